@@ -1,8 +1,9 @@
-//! Finds the permissions of a request.
+//! Authorizes an HTTP request: determines which streams its client may use.
 //!
-//! [`AccessPolicy`] has the rules that hold for every protocol. This module adds what is special
-//! about HTTP: the bearer token, and browsers and proxies, through which a stranger can reach a
-//! server from its own machine.
+//! [`AccessPolicy`] implements the rules that apply to every protocol. A server without a token
+//! file trusts the programs on its own machine, and nobody else. This module adds what is specific
+//! to HTTP: it reads the bearer token, and it detects browsers and proxies, through which a remote
+//! party could appear to be local.
 //!
 //! Invariants
 //!  ORIGIN-1. Without tokens, a web page of another site cannot use the streams of this machine.
@@ -10,7 +11,7 @@
 //!  ORIGIN-2. Without tokens, a request that a proxy marks as forwarded is refused.
 //!      Test: `requests_of_proxies_are_refused`.
 //!  ORIGIN-3. A token is accepted only from the `Authorization` header, never from a URL, and no
-//!      refusal quotes it.
+//!      error response quotes it.
 
 use std::net::IpAddr;
 
@@ -18,22 +19,22 @@ use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, REFERER};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, Version};
 use cairnlog_replication::frontend::{AccessError, AccessPolicy, Caller, Permissions};
 
-use super::common::Refusal;
+use super::common::HttpError;
 
 const USE_TOKENS: &str = "start the server with --token-file, and send a token";
 
-/// The permissions of a request, or why it has none.
+/// Returns the permissions of a request, or the error (401 or 403) that denies it access.
 pub(super) fn authorize(
     policy: &AccessPolicy,
     caller: Caller,
     uri: &Uri,
     headers: &HeaderMap,
-) -> Result<Permissions, Refusal> {
+) -> Result<Permissions, HttpError> {
     if policy.requires_token() {
-        return policy.authorize(caller, bearer_token(headers)).map_err(refusal_for);
+        return policy.authorize(caller, bearer_token(headers)).map_err(to_http_error);
     }
 
-    let permissions = policy.authorize(caller, None).map_err(refusal_for)?;
+    let permissions = policy.authorize(caller, None).map_err(to_http_error)?;
     check_origin(headers)?;
     check_host(uri, headers)?;
     check_not_forwarded(headers)?;
@@ -46,7 +47,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-fn refusal_for(error: AccessError) -> Refusal {
+fn to_http_error(error: AccessError) -> HttpError {
     match error {
         AccessError::NotLocal => forbidden(format!(
             "{error}: for others, start the server with --token-file and --tls-dir"
@@ -59,16 +60,16 @@ fn refusal_for(error: AccessError) -> Refusal {
     }
 }
 
-fn forbidden(message: String) -> Refusal {
-    Refusal::new(StatusCode::FORBIDDEN, message)
+fn forbidden(message: String) -> HttpError {
+    HttpError::new(StatusCode::FORBIDDEN, message)
 }
 
-fn unauthorized(message: String) -> Refusal {
-    Refusal::new(StatusCode::UNAUTHORIZED, message).with_header("www-authenticate", "Bearer")
+fn unauthorized(message: String) -> HttpError {
+    HttpError::new(StatusCode::UNAUTHORIZED, message).with_header("www-authenticate", "Bearer")
 }
 
 /// Refuses a request that a browser sends for a page of another site.
-fn check_origin(headers: &HeaderMap) -> Result<(), Refusal> {
+fn check_origin(headers: &HeaderMap) -> Result<(), HttpError> {
     if is_local_origin(headers) {
         return Ok(());
     }
@@ -81,14 +82,15 @@ fn check_origin(headers: &HeaderMap) -> Result<(), Refusal> {
 
 /// Refuses a request for a public host name. A site can make its own name resolve to this machine
 /// (DNS rebinding), and the browser then sends no foreign origin.
-fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), Refusal> {
+fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), HttpError> {
     let host = match (uri.authority(), headers.get(HOST)) {
         (Some(authority), _) => authority.as_str(),
-        // The placeholder for a host that is not text is refused below.
+        // A host that is not ASCII text is replaced by "?", which is rejected below.
         (None, Some(host)) => host.to_str().unwrap_or("?"),
         (None, None) => return Ok(()),
     };
-    // No public site has a name without a dot. A bracket begins an IPv6 address.
+    // A name without a dot cannot belong to a public site, so it is allowed. The placeholder "?"
+    // and IPv6 addresses, which begin with a bracket, contain no dot either, but are not names.
     let is_bare_name = !host.contains(['.', '?', '[']);
     if is_local_host(host) || is_bare_name {
         return Ok(());
@@ -102,7 +104,7 @@ fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), Refusal> {
 
 /// Refuses every request from a proxy. A loopback address in the proxy's header proves nothing: it
 /// may be that of a second proxy on this machine.
-fn check_not_forwarded(headers: &HeaderMap) -> Result<(), Refusal> {
+fn check_not_forwarded(headers: &HeaderMap) -> Result<(), HttpError> {
     let Some((name, value)) = proxy_header(headers) else { return Ok(()) };
     Err(forbidden(format!(
         "a proxy passed this request on (`{name}` is {value:?}), perhaps for another machine, and \
@@ -110,7 +112,7 @@ fn check_not_forwarded(headers: &HeaderMap) -> Result<(), Refusal> {
     )))
 }
 
-/// The first of the headers that proxies add to a request, and that programs do not send.
+/// Returns the first header that reveals a proxy. Ordinary clients do not send these headers.
 fn proxy_header(headers: &HeaderMap) -> Option<(&HeaderName, &HeaderValue)> {
     headers.iter().find(|(name, _)| {
         let name = name.as_str();
@@ -119,7 +121,7 @@ fn proxy_header(headers: &HeaderMap) -> Option<(&HeaderName, &HeaderValue)> {
 }
 
 /// Whether the client needs a `Content-Length` to notice a truncated response. HTTP/1.0 has no
-/// chunked encoding, and some proxies forward a response that breaks off as if it were complete.
+/// chunked encoding, and some proxies forward a truncated response as if it were complete.
 pub(super) fn needs_content_length(version: Version, headers: &HeaderMap) -> bool {
     version < Version::HTTP_11 || proxy_header(headers).is_some()
 }
@@ -129,8 +131,8 @@ pub(super) fn is_local_origin(headers: &HeaderMap) -> bool {
     if let Some(origin) = headers.get(ORIGIN) {
         return is_local_url(origin);
     }
-    // Browsers leave the origin out for links, images and scripts, and for what a page reads from
-    // its own site.
+    // Browsers omit `Origin` for links, images and scripts, and when a page reads from its own
+    // site.
     let is_cross_site = headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site");
     !is_cross_site && headers.get(REFERER).is_none_or(is_local_url)
 }
@@ -140,7 +142,7 @@ fn is_local_url(url: &HeaderValue) -> bool {
     url.split_once("://").is_some_and(|(_, after_scheme)| is_local_host(after_scheme))
 }
 
-/// Whether a host, which a port and a path may follow, is a loopback address or `localhost`.
+/// Whether `host` is a loopback address or `localhost`. A trailing port or path is ignored.
 fn is_local_host(host: &str) -> bool {
     let name = match host.strip_prefix('[') {
         Some(ipv6) => ipv6.split(']').next().unwrap_or_default(),
@@ -167,7 +169,7 @@ mod tests {
             headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
         let uri = "/v1/stream/a".parse().unwrap();
         authorize(&AccessPolicy::local_only(), caller, &uri, &headers.collect())
-            .map_err(|refusal| refusal.into_response().status().as_u16())
+            .map_err(|http_error| http_error.into_response().status().as_u16())
     }
 
     /// ORIGIN-1, S9.

@@ -1,4 +1,5 @@
-//! The headers that tell a browser which web pages may see a response, and what they may send.
+//! CORS: the headers that tell a browser which web pages may read a response, and what those pages
+//! may send.
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_SECURITY_POLICY, ORIGIN, VARY, X_CONTENT_TYPE_OPTIONS};
@@ -22,8 +23,8 @@ const EXPOSED_HEADERS: &str = "etag, location, stream-next-offset, stream-cursor
     cairnlog-ack, s2-provision-result";
 const PREFLIGHT_CACHED_SECONDS: &str = "600";
 
-/// The origin that may see the response to a request. With tokens, every page may. Without them,
-/// only pages of this machine may.
+/// Returns the value of `Access-Control-Allow-Origin`. If the server requires tokens, every origin
+/// is allowed. Otherwise only pages served from this machine are allowed.
 pub(super) fn allowed_origin(policy: &AccessPolicy, request: &HeaderMap) -> Option<HeaderValue> {
     if policy.requires_token() {
         return Some(HeaderValue::from_static("*"));
@@ -36,15 +37,15 @@ pub(super) fn allowed_origin(policy: &AccessPolicy, request: &HeaderMap) -> Opti
 pub(super) fn add_headers(response: &mut HeaderMap, allowed_origin: Option<HeaderValue>) {
     response.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response.insert(RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
-    // A record that a browser shows as a page must not act in the name of this server.
+    // If a browser renders a record as HTML, its scripts must not run with this server's origin.
     response.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
 
     if let Some(origin) = allowed_origin {
         response.insert("access-control-allow-origin", origin);
         response.insert("access-control-expose-headers", HeaderValue::from_static(EXPOSED_HEADERS));
     }
-    // Needed even if the request has no origin: otherwise a cache could return this response to a
-    // page, which then may not see it.
+    // `Vary` is needed even if the request has no origin. Otherwise a cache could serve this
+    // response, which lacks the CORS headers, to a web page, and the browser would block it.
     response.append(VARY, HeaderValue::from_static("origin"));
 }
 

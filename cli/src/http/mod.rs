@@ -1,7 +1,7 @@
 //! The HTTP side of a server: two protocols for streams, probes and metrics, and the web UI.
 //!
-//! A module imports only from those in the rows below its own, and streams are reached only through
-//! `cairnlog_replication::frontend`. `tests/tidy.rs` checks both rules.
+//! A module imports only from the modules in the rows below its own, and accesses streams only
+//! through `cairnlog_replication::frontend`. `tests/tidy.rs` checks both rules.
 //!
 //! | module | does |
 //! | --- | --- |
@@ -12,7 +12,7 @@
 //! | `s2`, `durable` | the S2 API at `/v1/streams`, and Durable Streams at `/v1/stream/` |
 //! | `cors` | decides which web pages may see a response |
 //! | `access` | finds the permissions of a request |
-//! | `common` | parses requests, and builds responses and refusals |
+//! | `common` | parses requests, and builds responses and errors |
 
 mod access;
 mod common;

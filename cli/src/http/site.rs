@@ -1,6 +1,11 @@
-//! The HTTP address of a server: routes each request, and keeps tokens and certificates current.
+//! The root of the HTTP server: routes each request, and periodically reloads tokens and
+//! certificates.
 //!
-//! Probes and metrics need no token. They name streams only to a client that may read all streams.
+//! There are two APIs for streams, Durable Streams and S2, as well as the web UI and the probes
+//! (`/livez`, `/readyz`, `/status`, `/metrics`).
+//!
+//! Probes require no token. They reveal the names of streams only to a client that may read all
+//! streams.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -32,7 +37,7 @@ use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate, SizeAbove};
 
 use super::access::authorize;
-use super::common::{Context, Refusal, Reply};
+use super::common::{Context, HttpError, Reply};
 use super::connections::{Connections, Handler, Limits};
 use super::durable::{self, ProducerRequest};
 use super::monitoring::probes::{self, Report};
@@ -66,9 +71,9 @@ pub(crate) struct Site {
     connections: Arc<Connections>,
 }
 
-/// The extension with which a request passes through the router.
+/// A request extension that passes the site and the caller through the router to the handlers.
 #[derive(Clone)]
-struct Visit {
+struct RouteState {
     site: Arc<Site>,
     caller: Caller,
 }
@@ -83,9 +88,9 @@ enum Api {
 
 impl Api {
     fn at(path: &str) -> Option<Api> {
-        if durable::owns(path) {
+        if durable::handles_path(path) {
             Some(Api::DurableStreams)
-        } else if s2::owns(path) {
+        } else if s2::handles_path(path) {
             Some(Api::S2)
         } else if page::is_api(path) {
             Some(Api::WebUi)
@@ -94,18 +99,18 @@ impl Api {
         }
     }
 
-    /// The response for a refusal, in the format of this API.
-    fn refusal_response(self, refusal: Refusal) -> Response<Body> {
+    /// Renders an error in the format of this API.
+    fn error_response(self, http_error: HttpError) -> Response<Body> {
         match self {
-            Api::S2 => s2::refusal_response(refusal),
-            Api::DurableStreams | Api::WebUi => refusal.into_response(),
+            Api::S2 => s2::error_response(http_error),
+            Api::DurableStreams | Api::WebUi => http_error.into_response(),
         }
     }
 }
 
 impl Site {
-    /// A site without streams, until [`Site::open`]. `observe` describes the node, and
-    /// `recent_events` returns its newest events for the web UI.
+    /// Creates a site, which serves no streams until [`Site::open`] is called. `observe` takes a
+    /// snapshot of the node, and `recent_events` returns the node's newest events for the web UI.
     pub(crate) fn new(
         observe: impl Fn() -> Observed + Send + Sync + 'static,
         recent_events: impl Fn() -> Vec<Value> + Send + Sync + 'static,
@@ -123,17 +128,17 @@ impl Site {
         Arc::new(site)
     }
 
-    /// Serves until the process ends, on the current runtime and on `more_threads`.
+    /// Serves until the process ends, on the current runtime and on `extra_runtimes`.
     pub(crate) async fn serve(
         self: Arc<Site>,
         listener: TcpListener,
         events: EventSender,
-        more_threads: Vec<Handle>,
+        extra_runtimes: Vec<Handle>,
     ) {
-        tokio::spawn(Arc::clone(&self).keep_credentials_current(events));
+        tokio::spawn(Arc::clone(&self).reload_credentials_periodically(events));
         let site = Arc::clone(&self);
         tokio::spawn(async move { site.monitor.record_history().await });
-        Arc::clone(&self.connections).serve(listener, self, more_threads).await;
+        Arc::clone(&self.connections).serve(listener, self, extra_runtimes).await;
     }
 
     /// Begins to serve streams. Call this when the log is open.
@@ -147,11 +152,12 @@ impl Site {
     }
 
     /// Reloads the certificate and the tokens regularly. Warns once about each new error.
-    async fn keep_credentials_current(self: Arc<Site>, events: EventSender) {
+    async fn reload_credentials_periodically(self: Arc<Site>, events: EventSender) {
         let mut last_error = None;
         loop {
             sleep(AccessPolicy::RELOAD_INTERVAL).await;
             let site = Arc::clone(&self);
+            // Joining fails only if the task panicked or was cancelled. The next round tries again.
             let Ok(reloaded) = spawn_blocking(move || site.reload_credentials()).await else {
                 continue;
             };
@@ -172,7 +178,8 @@ impl Site {
         self.config.access.reload()
     }
 
-    /// If the certificate is unusable, the previous one stays in use. The node reports that itself.
+    /// Loads the certificate. If it is unusable, the previous one stays in use. The error is
+    /// ignored here, because the node reports it separately.
     fn load_certificate(&self) {
         if let Some(dir) = &self.config.tls_dir
             && let Ok(settings) = https_settings(dir)
@@ -181,7 +188,8 @@ impl Site {
         }
     }
 
-    /// The node, with the names of streams only if the client may read all streams.
+    /// Takes a snapshot of the node, and hides the names of streams unless the client may read all
+    /// streams (the empty prefix).
     fn observe_for(&self, caller: Caller, head: &Parts) -> Observed {
         let mut observed = self.monitor.observe();
         let permissions = authorize(&self.config.access, caller, &head.uri, &head.headers);
@@ -193,8 +201,8 @@ impl Site {
 
     /// Responds to any request that is not a probe.
     async fn route(&self, caller: Caller, request: Request<Body>) -> Response<Body> {
-        if let Err(refusal) = check_host_header(&request) {
-            return refusal.into_response();
+        if let Err(http_error) = check_host_header(&request) {
+            return http_error.into_response();
         }
         let Some(api) = Api::at(request.uri().path()) else { return respond_with_file(&request) };
 
@@ -203,8 +211,8 @@ impl Site {
         let mut response = if request.method() == Method::OPTIONS {
             cors::preflight(request.headers())
         } else {
-            let reply = self.call(api, caller, request).await;
-            reply.unwrap_or_else(|refusal| api.refusal_response(refusal))
+            let reply = self.call_api(api, caller, request).await;
+            reply.unwrap_or_else(|http_error| api.error_response(http_error))
         };
 
         if let Some(producer) = producer {
@@ -215,15 +223,16 @@ impl Site {
     }
 
     /// Authorizes a request, and hands it to its API.
-    async fn call(&self, api: Api, caller: Caller, request: Request<Body>) -> Reply {
+    async fn call_api(&self, api: Api, caller: Caller, request: Request<Body>) -> Reply {
         let permissions = authorize(&self.config.access, caller, request.uri(), request.headers())?;
         let Some(streams) = self.streams.get() else {
-            return Err(Refusal::retry_later("the log is being opened: try again"));
+            return Err(HttpError::retry_later("the log is being opened: try again"));
         };
         let resources = &self.config.resources;
         let context = Context { streams, resources, permissions: &permissions, caller };
 
-        // Boxing the large futures keeps that of an append to Durable Streams small.
+        // The larger futures are boxed, so that this function's future stays small for the most
+        // frequent request, an append to Durable Streams.
         match api {
             Api::DurableStreams => durable::respond(&context, request).await,
             Api::S2 => Box::pin(s2::respond(&context, request)).await,
@@ -244,7 +253,8 @@ impl Handler for Site {
             return self.route(caller, request).await;
         }
 
-        request.extensions_mut().insert(Visit { site: Arc::clone(&self), caller });
+        request.extensions_mut().insert(RouteState { site: Arc::clone(&self), caller });
+        // The router's error type is `Infallible`.
         let Ok(response) = Box::pin(self.router.call(request)).await;
         response
     }
@@ -268,8 +278,8 @@ fn router() -> Router {
         .route("/readyz", probe(probes::readyz))
         .route("/status", probe(probes::status))
         .route("/metrics", probe(probes::metrics))
-        .fallback(async |Extension(visit): Extension<Visit>, request: Request<Body>| {
-            visit.site.route(visit.caller, request).await
+        .fallback(async |Extension(state): Extension<RouteState>, request: Request<Body>| {
+            state.site.route(state.caller, request).await
         })
         .layer(compression)
 }
@@ -278,16 +288,17 @@ fn router() -> Router {
 /// response of `GET`. axum adds `HEAD` by itself.
 fn probe(report: fn(&Observed) -> Report) -> MethodRouter {
     let methods = MethodFilter::GET.or(MethodFilter::OPTIONS);
-    on(methods, async move |Extension(visit): Extension<Visit>, head: Parts| {
-        report(&visit.site.observe_for(visit.caller, &head))
+    on(methods, async move |Extension(state): Extension<RouteState>, head: Parts| {
+        report(&state.site.observe_for(state.caller, &head))
     })
 }
 
-/// Probes are exempt from this check: some load balancers send them without a host.
-fn check_host_header(request: &Request<Body>) -> Result<(), Refusal> {
+/// Requires exactly one `Host` header in HTTP/1.1. Probes bypass this check, because some load
+/// balancers send them without a host.
+fn check_host_header(request: &Request<Body>) -> Result<(), HttpError> {
     let count = request.headers().get_all(HOST).iter().count();
     if request.version() == Version::HTTP_11 && count != 1 {
-        return Err(Refusal::bad_request(format!(
+        return Err(HttpError::bad_request(format!(
             "HTTP/1.1 needs the header `Host` once, and this request has it {count} times"
         )));
     }
@@ -300,7 +311,7 @@ fn respond_with_file(request: &Request<Body>) -> Response<Body> {
         None => {
             let message =
                 "there is nothing here: a stream is at /v1/stream/NAME, and /v1/streams lists all";
-            Refusal::new(StatusCode::NOT_FOUND, message).into_response()
+            HttpError::new(StatusCode::NOT_FOUND, message).into_response()
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Receives the body of a request in bounded memory.
 //!
-//! Bounds: [`BODY_BYTES_MAX`] after decompression and [`BODY_TIME_MAX`] for one body, and the
-//! request budget for all bodies together.
+//! Bounds: one body is limited to [`BODY_BYTES_MAX`] after decompression, and to [`BODY_TIME_MAX`].
+//! All bodies together are limited by the request budget, a [`MemoryBudget`] that all requests
+//! share.
 
 use std::time::Duration;
 
@@ -14,9 +15,9 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Refusal, compression};
+use super::{HttpError, compression};
 
-/// The most records in one request.
+/// The maximum number of records in one request.
 pub(in crate::http) const RECORDS_MAX: usize = 65_536;
 const BODY_BYTES_MAX: usize = 16 << 20;
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
@@ -36,14 +37,14 @@ impl ReceivedBody {
     }
 }
 
-/// Reads a body to its end.
+/// Reads and decompresses a body, and reserves memory for it from the budget as it arrives.
 pub(in crate::http) async fn receive(
     memory: &MemoryBudget,
     headers: &HeaderMap,
     body: Body,
-) -> Result<ReceivedBody, Refusal> {
+) -> Result<ReceivedBody, HttpError> {
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
-        return Err(too_long());
+        return Err(too_long_error());
     }
     let mut body = compression::decompress(headers, body)?;
     let known_length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
@@ -54,15 +55,17 @@ pub(in crate::http) async fn receive(
     let mut deadline = None;
     while !body.is_end_stream() {
         let Some(frame) = next_frame(&mut body, &mut deadline).await? else { break };
+        // A frame without data contains trailers, which are ignored.
         let Ok(data) = frame.into_data() else { continue };
 
         let length = buffer.len() + data.len();
         if length > BODY_BYTES_MAX {
-            return Err(too_long());
+            return Err(too_long_error());
         }
+        // Short bodies are exempt from the budget.
         if length > reserved_bytes.max(MemoryBudget::UNCOUNTED_BYTES_MAX) {
-            // A known length is reserved at once. Otherwise bodies that each hold a part of their
-            // memory could wait for each other.
+            // If the length is known, all of it is reserved in one step. Otherwise several bodies
+            // could each hold part of the memory that they need, and wait for each other.
             let next_step = (2 * length).clamp(FIRST_STEP_BYTES, BODY_BYTES_MAX);
             let needed_bytes = known_length.unwrap_or(next_step);
             reservation.merge(memory.reserve(needed_bytes - reserved_bytes).await?);
@@ -75,20 +78,20 @@ pub(in crate::http) async fn receive(
 
 /// The next frame, or `None` at the end of the body.
 ///
-/// Most bodies arrive with their head and need no timer, so `deadline` is set only by the first
-/// call that has to wait.
+/// Most bodies arrive together with the headers and need no timer, so `deadline` is set only by the
+/// first call that has to wait.
 async fn next_frame(
     body: &mut Body,
     deadline: &mut Option<Instant>,
-) -> Result<Option<Frame<Bytes>>, Refusal> {
+) -> Result<Option<Frame<Bytes>>, HttpError> {
     let frame = match body.frame().now_or_never() {
         Some(frame) => frame,
         None => {
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + BODY_TIME_MAX);
-            timeout_at(deadline, body.frame()).await.map_err(|_| too_slow())?
+            timeout_at(deadline, body.frame()).await.map_err(|_| too_slow_error())?
         }
     };
-    frame.transpose().map_err(|error| unreadable(&error))
+    frame.transpose().map_err(|error| read_error(&error))
 }
 
 /// The data of a body so far. Most bodies have a single frame, which needs no copy.
@@ -129,20 +132,20 @@ impl Buffer {
     }
 }
 
-fn too_long() -> Refusal {
+fn too_long_error() -> HttpError {
     let message = format!("a request has at most {BODY_BYTES_MAX} bytes");
-    Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, message)
+    HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message)
 }
 
-fn too_slow() -> Refusal {
+fn too_slow_error() -> HttpError {
     let message = format!("the body did not come within {} s", BODY_TIME_MAX.as_secs());
-    Refusal::new(StatusCode::REQUEST_TIMEOUT, message)
+    HttpError::new(StatusCode::REQUEST_TIMEOUT, message)
 }
 
-/// The refusal of a body that has failed before its end.
-fn unreadable(error: &axum::Error) -> Refusal {
-    match compression::exceeded_limit(error) {
-        Some(limit) => Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, limit.to_string()),
-        None => Refusal::bad_request(format!("the body is incomplete: {error}")),
+/// The error for a body that could not be read to its end.
+fn read_error(error: &axum::Error) -> HttpError {
+    match compression::find_member_limit_error(error) {
+        Some(limit) => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, limit.to_string()),
+        None => HttpError::bad_request(format!("the body is incomplete: {error}")),
     }
 }

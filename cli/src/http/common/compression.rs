@@ -1,5 +1,8 @@
 //! Decompresses the body of a request while it arrives.
 //!
+//! A gzip body may be a concatenation of separately compressed pieces, which RFC 1952 calls
+//! members.
+//!
 //! Bounds: a gzip body has at most [`MEMBERS_MAX`] members, of which [`EMPTY_MEMBERS_MAX`] may be
 //! empty. The caller limits the length of the output.
 
@@ -16,19 +19,20 @@ use hyper::body::Body as _;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 use tokio_util::io::{ReaderStream, StreamReader};
 
-use super::Refusal;
+use super::HttpError;
 use super::request::header;
 
 /// Allows one member for each record of a request. Each member costs a new decoder, even if it has
 /// no content.
 const MEMBERS_MAX: usize = 65_536;
-/// Only the compression of an empty file makes an empty member.
+/// An empty member results only from compressing an empty file, so few are expected.
 const EMPTY_MEMBERS_MAX: usize = 1024;
-/// The most bytes that are decompressed at once.
+/// The maximum number of bytes that one step of the gzip decoder produces.
 const OUTPUT_BYTES: usize = 4096;
 
-/// Removes the `Content-Encoding` from a body.
-pub(super) fn decompress(headers: &HeaderMap, body: Body) -> Result<Body, Refusal> {
+/// Returns a body that yields the decompressed bytes of `body`, according to its
+/// `Content-Encoding`.
+pub(super) fn decompress(headers: &HeaderMap, body: Body) -> Result<Body, HttpError> {
     let Some(encoding) = header(headers, "content-encoding")? else { return Ok(body) };
     let encoding = encoding.trim().to_ascii_lowercase();
     if matches!(encoding.as_str(), "" | "identity") || body.is_end_stream() {
@@ -42,14 +46,14 @@ pub(super) fn decompress(headers: &HeaderMap, body: Body) -> Result<Body, Refusa
         _ => {
             let message =
                 format!("content-encoding: {encoding:?} is none of gzip, deflate and identity");
-            let refusal = Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message);
-            Err(refusal.with_header("accept-encoding", "gzip, deflate"))
+            let http_error = HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message);
+            Err(http_error.with_header("accept-encoding", "gzip, deflate"))
         }
     }
 }
 
-/// The limit of this module that has caused the error of a body, if any.
-pub(super) fn exceeded_limit(error: &axum::Error) -> Option<&TooManyMembers> {
+/// Returns the [`TooManyMembers`] among the causes of `error`, if there is one.
+pub(super) fn find_member_limit_error(error: &axum::Error) -> Option<&TooManyMembers> {
     let mut causes = iter::successors(error.source(), |cause| (*cause).source());
     causes.find_map(|cause| cause.downcast_ref())
 }
@@ -76,8 +80,8 @@ fn gunzip<R: AsyncBufRead + Unpin + Send>(
     let members = GzipMembers {
         decoder: GzipDecoder::new(compressed),
         has_content: false,
-        ended: 0,
-        ended_empty: 0,
+        finished_members: 0,
+        empty_members: 0,
     };
     stream::try_unfold(members, GzipMembers::next_output)
 }
@@ -89,9 +93,9 @@ struct GzipMembers<R> {
     /// Whether the current member has produced any output.
     has_content: bool,
     /// The number of members before the current one.
-    ended: usize,
-    /// How many of those were empty.
-    ended_empty: usize,
+    finished_members: usize,
+    /// The number of empty members before the current one.
+    empty_members: usize,
 }
 
 impl<R: AsyncBufRead + Unpin> GzipMembers<R> {
@@ -99,18 +103,19 @@ impl<R: AsyncBufRead + Unpin> GzipMembers<R> {
     async fn next_output(mut self) -> Result<Option<(Bytes, Self)>, BoxError> {
         let mut output = BytesMut::with_capacity(OUTPUT_BYTES);
         while self.decoder.read_buf(&mut output).await? == 0 {
+            // The current member is exhausted. Any remaining input begins another member.
             let mut rest = self.decoder.into_inner();
             if rest.fill_buf().await?.is_empty() {
                 return Ok(None);
             }
 
-            let ended = self.ended + 1;
-            let ended_empty = self.ended_empty + usize::from(!self.has_content);
-            if ended >= MEMBERS_MAX || ended_empty > EMPTY_MEMBERS_MAX {
+            let finished_members = self.finished_members + 1;
+            let empty_members = self.empty_members + usize::from(!self.has_content);
+            if finished_members >= MEMBERS_MAX || empty_members > EMPTY_MEMBERS_MAX {
                 return Err(TooManyMembers.into());
             }
             let decoder = GzipDecoder::new(rest);
-            self = GzipMembers { decoder, has_content: false, ended, ended_empty };
+            self = GzipMembers { decoder, has_content: false, finished_members, empty_members };
         }
 
         self.has_content = true;

@@ -1,9 +1,9 @@
-//! What the protocols for streams have in common: the context of a request, its headers and body,
-//! responses and refusals.
+//! Code that the two HTTP APIs for streams (Durable Streams and S2) share: the context of a
+//! request, parsing of headers and bodies, responses and errors.
 
 pub(super) mod body;
 mod compression;
-mod refusal;
+mod http_error;
 pub(super) mod request;
 pub(super) mod response;
 
@@ -16,15 +16,16 @@ use cairnlog_replication::frontend::{
     Caller, ChunkReader, Encoder, NodeStreams, Permissions, Resources,
 };
 
-pub(super) use self::refusal::Refusal;
+pub(super) use self::http_error::HttpError;
 
-/// How often a request that has stored nothing is attempted while other requests change its stream.
+/// The maximum number of attempts for a request that races with other requests that change its
+/// stream. A request is retried only if it has stored nothing.
 pub(super) const ATTEMPTS_MAX: usize = 8;
-/// The longest time for which a waiting reader does not renew its stream.
+/// The upper bound of [`renewal_interval`].
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
-/// The result of a request handler. Each protocol turns the refusal into a response in its format.
-pub(super) type Reply = Result<Response<Body>, Refusal>;
+/// The result of a request handler. Each API turns the error into a response in its own format.
+pub(super) type Reply = Result<Response<Body>, HttpError>;
 
 /// What a handler needs besides its request.
 pub(super) struct Context<'a> {
@@ -35,7 +36,8 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// A reader of the stream that `info` describes, from the record with the number `from` on.
+    /// Creates a reader of the stream that `info` describes, starting at the sequence number
+    /// `from`.
     pub(super) fn reader<E: Encoder>(
         &self,
         info: &StreamInfo,
@@ -46,8 +48,9 @@ impl Context<'_> {
     }
 }
 
-/// How often a waiting reader uses its stream again, so that the stream does not expire as idle.
-/// Event streams send a sign of life at the same time, which reveals a client that has gone.
+/// The interval at which a waiting reader must access its stream, so that a stream with an idle
+/// timeout does not expire. Server-sent events send a keep-alive at the same interval, which
+/// detects a client that has disconnected.
 pub(super) fn renewal_interval(info: &StreamInfo) -> Duration {
     match info.settings.expire_idle_seconds {
         Some(idle_seconds) => (Duration::from_secs(idle_seconds) / 2).min(RENEWAL_INTERVAL_MAX),

@@ -3,25 +3,27 @@
 use axum::http::{HeaderMap, Uri};
 use percent_encoding::percent_decode_str;
 
-use super::Refusal;
+use super::HttpError;
 
-/// The text of a header that may occur only once. `None` if the request does not have it.
+/// Returns the value of a header, or `None` if it is absent. Fails if the header is repeated or is
+/// not ASCII text.
 pub(in crate::http) fn header<'a>(
     headers: &'a HeaderMap,
     name: &'static str,
-) -> Result<Option<&'a str>, Refusal> {
+) -> Result<Option<&'a str>, HttpError> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     let Ok(text) = value.to_str() else {
-        return Err(Refusal::bad_request(format!("{name}: use ASCII text")));
+        return Err(HttpError::bad_request(format!("{name}: use ASCII text")));
     };
     if values.next().is_some() {
-        return Err(Refusal::bad_request(format!("{name}: the request has it more than once")));
+        return Err(HttpError::bad_request(format!("{name}: the request has it more than once")));
     }
     Ok(Some(text))
 }
 
-/// The names and values of a query, decoded. What cannot be decoded becomes empty.
+/// Returns the decoded names and values of a query. A name or value that cannot be decoded becomes
+/// an empty string.
 pub(in crate::http) fn query_pairs(uri: &Uri) -> impl Iterator<Item = (String, String)> {
     let fields = uri.query().unwrap_or_default().split('&').filter(|field| !field.is_empty());
     fields.map(|field| {

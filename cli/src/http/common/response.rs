@@ -11,8 +11,8 @@ use futures_util::{Stream, StreamExt};
 /// The content type of server-sent events.
 pub(in crate::http) const EVENT_STREAM: &str = "text/event-stream";
 
-/// An extension that marks a response whose body may be ended after any of its frames, because the
-/// client knows how to resume. The server does so when it has to close the connection.
+/// A response extension that allows the server to end the body after any frame, because the client
+/// knows how to resume. The server does so when it has to close the connection.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::http) struct Resumable;
 
@@ -28,7 +28,7 @@ pub(in crate::http) fn empty(status: StatusCode) -> Response<Body> {
     response
 }
 
-/// A response with JSON, which no cache may keep.
+/// A JSON response that must not be cached.
 pub(in crate::http) fn json(status: StatusCode, json: impl Into<Body>) -> Response<Body> {
     let mut response = Response::new(json.into());
     *response.status_mut() = status;

@@ -1,4 +1,8 @@
-//! What a connection is doing, shared between its task and the list of all connections.
+//! Tracks the requests in flight on a connection, so that the server can choose which connection to
+//! close.
+//!
+//! A *sweep* is the periodic check of all connections for idleness. A *write* is a request whose
+//! method may change something, such as POST.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
@@ -6,13 +10,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use axum::http::Method;
 use tokio::sync::watch;
 
-/// The state of one connection. It only guides which connection is closed, so the counters need no
-/// ordering among each other.
+/// The state of one connection, shared between its task and the list of all connections. It only
+/// guides which connection is closed, so relaxed atomics suffice.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
-    /// The requests whose responses are not sent yet.
+    /// The number of requests whose responses have not been sent yet.
     requests: AtomicUsize,
-    /// Those of the `requests` that may change something.
+    /// How many of the `requests` are writes.
     writes: AtomicUsize,
     has_had_request: AtomicBool,
     /// The consecutive sweeps that have found no request in flight.
@@ -44,9 +48,9 @@ impl Activity {
         self.idle_sweeps.load(Ordering::Relaxed) > 0
     }
 
-    /// Notes a sweep. Returns how many consecutive sweeps, including this one, have found the
-    /// connection idle.
-    pub(super) fn note_sweep(&self) -> u32 {
+    /// Counts one more idle sweep, or resets the count if a request is in flight. Returns the new
+    /// count.
+    pub(super) fn update_idle_sweeps(&self) -> u32 {
         if self.requests.load(Ordering::Relaxed) > 0 {
             self.idle_sweeps.store(0, Ordering::Relaxed);
             return 0;
@@ -66,7 +70,11 @@ impl Activity {
     /// Resolves when the connection has to close.
     pub(super) fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut is_closing = self.is_closing.subscribe();
-        async move { drop(is_closing.wait_for(|is_closing| *is_closing).await) }
+        // The wait fails only if the `Activity` was dropped, in which case the connection is gone
+        // too.
+        async move {
+            let _ = is_closing.wait_for(|is_closing| *is_closing).await;
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Serves one socket. Its first bytes show whether it carries TLS, HTTP/1.1 or HTTP/2.
 //!
-//! Bounds: [`HEAD_BYTES_MAX`] for the head of a request, and the `HTTP2_` constants.
+//! Bounds: [`HEAD_BYTES_MAX`] for the head of a request (its request line and headers), and the
+//! `HTTP2_` constants.
 
 use std::convert::Infallible;
 use std::io;
@@ -27,17 +28,17 @@ use super::exchange::exchange;
 use super::{Handler, Limits};
 
 const HEAD_BYTES_MAX: u16 = 16 << 10;
-/// The kernel accepts only this many unsent bytes, so that this process sees a slow client make
-/// progress.
+/// Limits the unsent bytes that the kernel buffers. Writes then complete in small steps, so a slow
+/// client is seen to make progress and does not hit the write timeout.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The first byte of a connection with TLS.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The first bytes of HTTP/2 without TLS.
 const HTTP2_PREFACE: &[u8] = b"PRI";
-/// The pause before peeking again at a socket that has only a part of [`HTTP2_PREFACE`].
+/// The delay before peeking again at a socket that has received only part of [`HTTP2_PREFACE`].
 const PEEK_PAUSE: Duration = Duration::from_millis(1);
 const HTTP2_REQUESTS_MAX: u32 = 256;
-/// The bytes that a client may send ahead, on the connection and in each request.
+/// The flow-control window, both for the connection and for each request.
 const HTTP2_WINDOW_BYTES: u32 = 1 << 20;
 const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(75);
 
@@ -47,8 +48,8 @@ enum HttpVersion {
     Http2,
 }
 
-/// What the first bytes on a socket are the beginning of.
-enum Opening {
+/// The protocol that the first bytes on a socket indicate.
+enum Protocol {
     Tls,
     Plain(HttpVersion),
 }
@@ -59,34 +60,36 @@ pub(super) struct Connection<H> {
     pub(super) peer: IpAddr,
     pub(super) activity: Arc<Activity>,
     pub(super) limits: Limits,
-    /// Held until the connection ends, so that it counts as load of its thread.
-    pub(super) thread: Arc<Handle>,
+    /// The runtime that serves this connection. The reference count of the `Arc` measures the load
+    /// of the runtime, so this clone is held until the connection ends.
+    pub(super) runtime: Arc<Handle>,
 }
 
 impl<H: Handler> Connection<H> {
-    /// Serves requests until one side ends the connection. Errors just end it too.
+    /// Serves requests until either side closes the connection. An error closes it silently.
     pub(super) async fn serve(self, socket: std::net::TcpStream) {
         // This registers the socket with the runtime of the current thread.
         let Ok(socket) = TcpStream::from_std(socket) else { return };
-        let Ok(own) = socket.local_addr() else { return };
+        let Ok(local_address) = socket.local_addr() else { return };
         // If these options cannot be set, the connection is only slower.
         let _ = socket.set_nodelay(true);
         let _ = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 
-        let Ok(Ok(opening)) = timeout(self.limits.handshake, peek_opening(&socket)).await else {
+        let Ok(Ok(protocol)) = timeout(self.limits.handshake, detect_protocol(&socket)).await
+        else {
             return;
         };
-        match opening {
-            Opening::Plain(version) => {
-                let caller = Caller::plain(self.peer, own.ip());
+        match protocol {
+            Protocol::Plain(version) => {
+                let caller = Caller::plain(self.peer, local_address.ip());
                 self.serve_http(socket, caller, version).await;
             }
             // Boxed, so that a plain connection holds no memory for TLS.
-            Opening::Tls => Box::pin(self.serve_tls(socket, own.ip())).await,
+            Protocol::Tls => Box::pin(self.serve_tls(socket, local_address.ip())).await,
         }
     }
 
-    async fn serve_tls(self, socket: TcpStream, own: IpAddr) {
+    async fn serve_tls(self, socket: TcpStream, local_address: IpAddr) {
         let Some(tls) = self.handler.tls() else { return };
         let handshake = TlsAcceptor::from(tls).accept(socket);
         let Ok(Ok(socket)) = timeout(self.limits.handshake, handshake).await else { return };
@@ -96,7 +99,7 @@ impl<H: Handler> Connection<H> {
             Some(b"h2") => HttpVersion::Http2,
             _ => HttpVersion::Http1,
         };
-        let caller = Caller::encrypted(self.peer, own);
+        let caller = Caller::encrypted(self.peer, local_address);
         self.serve_http(socket, caller, version).await;
     }
 
@@ -106,7 +109,7 @@ impl<H: Handler> Connection<H> {
         caller: Caller,
         version: HttpVersion,
     ) {
-        let Connection { handler, activity, limits, thread: _thread, .. } = self;
+        let Connection { handler, activity, limits, runtime: _runtime, .. } = self;
         let closing = activity.closing();
         let service = service_fn(move |request| {
             exchange(Arc::clone(&handler), Arc::clone(&activity), caller, request)
@@ -116,7 +119,8 @@ impl<H: Handler> Connection<H> {
         socket.set_write_timeout(Some(limits.stalled_write));
         let socket = TokioIo::new(Box::pin(socket));
 
-        // The two kinds of connection have no trait for a graceful shutdown in common.
+        // The arms are alike because hyper's two connection types share no trait for a graceful
+        // shutdown. After the shutdown, awaiting the connection finishes the responses in flight.
         match version {
             HttpVersion::Http1 => {
                 let mut connection = pin!(http1_settings().serve_connection(socket, service));
@@ -138,25 +142,25 @@ impl<H: Handler> Connection<H> {
     }
 }
 
-/// Waits for the first bytes on a socket, and leaves them there.
-async fn peek_opening(socket: &TcpStream) -> io::Result<Opening> {
+/// Waits for the first bytes on a socket and identifies the protocol, without consuming the bytes.
+async fn detect_protocol(socket: &TcpStream) -> io::Result<Protocol> {
     let mut buffer = [0; HTTP2_PREFACE.len()];
     loop {
         let length = socket.peek(&mut buffer).await?;
         match &buffer[..length] {
             [] => return Err(io::ErrorKind::UnexpectedEof.into()),
-            [TLS_HANDSHAKE, ..] => return Ok(Opening::Tls),
-            HTTP2_PREFACE => return Ok(Opening::Plain(HttpVersion::Http2)),
+            [TLS_HANDSHAKE, ..] => return Ok(Protocol::Tls),
+            HTTP2_PREFACE => return Ok(Protocol::Plain(HttpVersion::Http2)),
             partial if HTTP2_PREFACE.starts_with(partial) => sleep(PEEK_PAUSE).await,
-            _ => return Ok(Opening::Plain(HttpVersion::Http1)),
+            _ => return Ok(Protocol::Plain(HttpVersion::Http1)),
         }
     }
 }
 
 fn http1_settings() -> http1::Builder {
     let mut builder = http1::Builder::new();
-    // The sweep for idle connections limits the time for a head. A timer for each request would
-    // cost more.
+    // The periodic check for idle connections already limits the time for receiving headers, and is
+    // cheaper than a timer for each request.
     builder.header_read_timeout(None).max_buf_size(HEAD_BYTES_MAX.into());
     builder
 }

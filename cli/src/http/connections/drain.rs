@@ -1,5 +1,6 @@
-//! Reads and discards what a client still sends after its request has got a response. If the
-//! connection closed at once, a TCP reset could destroy that response (RFC 9112, section 9.6).
+//! Reads and discards the rest of a request body after the server has already responded. If the
+//! connection were closed with unread data, the TCP reset could make the client lose the response
+//! (RFC 9112, section 9.6).
 //!
 //! Bounds: [`BYTES_MAX`] and [`TIME_MAX`] for one body.
 
@@ -15,10 +16,10 @@ use tokio::time::timeout;
 
 const BYTES_MAX: usize = 256 << 20;
 const TIME_MAX: Duration = Duration::from_secs(30);
-/// A client that sends nothing for this time has seen the response.
+/// A client that sends nothing for this long is assumed to have seen the response.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Wraps a body, so that a task drains it if it is dropped before its end.
+/// Wraps a body so that, if the handler drops it early, a background task reads the remainder.
 pub(super) fn drain_on_drop(body: Incoming) -> axum::body::Body {
     axum::body::Body::new(DrainOnDrop { body: Some(body) })
 }

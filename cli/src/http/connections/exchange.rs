@@ -1,4 +1,4 @@
-//! Carries one request to the handler, and adapts its response to the connection and the client.
+//! Passes one request to the handler, and adapts the response to the connection and the client.
 
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ use crate::http::s2;
 /// A longer response is handed to the connection in frames of this length.
 const FRAME_BYTES_MAX: usize = 256 << 10;
 
+/// Handles one request, and counts it in `activity` while it is in flight.
 pub(super) async fn exchange<H: Handler>(
     handler: Arc<H>,
     activity: Arc<Activity>,
@@ -35,25 +36,28 @@ pub(super) async fn exchange<H: Handler>(
 
     let mut response = handler.respond(caller, request.map(drain_on_drop)).await;
 
+    // These responses never have a body, so they must not announce a length of 0.
     if matches!(response.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
         response.headers_mut().remove(CONTENT_LENGTH);
     }
     if let Some(event_source) = event_source
         && response.status() == StatusCode::SERVICE_UNAVAILABLE
     {
-        response = Box::pin(event_source.make_reconnect(response)).await;
+        response = Box::pin(event_source.convert_to_event_stream(response)).await;
     }
     if response.extensions().get::<Resumable>().is_some() {
+        // The client can resume, so end the body as soon as the connection has to close.
         let closing = Box::pin(in_flight.activity().closing());
         response =
             response.map(|body| Body::from_stream(body.into_data_stream().take_until(closing)));
     }
-    count_until_sent(response, in_flight)
+    keep_in_flight_until_sent(response, in_flight)
 }
 
 /// A client that requests nothing but server-sent events, as a browser's `EventSource` does.
 #[derive(Clone, Copy)]
 enum EventSource {
+    /// The request is for the S2 API, whose clients expect an error event.
     S2,
     Other,
 }
@@ -64,7 +68,7 @@ impl EventSource {
             request.headers().get(ACCEPT).is_some_and(|accepted| accepted == EVENT_STREAM);
         if request.method() != Method::GET || !accepts_only_events {
             None
-        } else if s2::owns(request.uri().path()) {
+        } else if s2::handles_path(request.uri().path()) {
             Some(EventSource::S2)
         } else {
             Some(EventSource::Other)
@@ -72,8 +76,8 @@ impl EventSource {
     }
 
     /// Turns a 503 into a short event stream. An `EventSource` gives up after a 503, but reconnects
-    /// when an event stream ends, even an empty one (HTTPCONN-5).
-    async fn make_reconnect(self, unavailable: Response<Body>) -> Response<Body> {
+    /// when an event stream ends, even an empty one (invariant HTTPCONN-5 of the parent module).
+    async fn convert_to_event_stream(self, unavailable: Response<Body>) -> Response<Body> {
         let (mut head, body) = unavailable.into_parts();
         head.status = StatusCode::OK;
         head.headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
@@ -81,17 +85,19 @@ impl EventSource {
 
         let events = match self {
             EventSource::S2 => s2::response_to_event(body).await,
+            // An event stream that contains only a comment.
             EventSource::Other => Body::from(":\n\n"),
         };
         Response::from_parts(head, events)
     }
 }
 
-/// Keeps the request of a long response in flight until the client has almost all of it.
+/// Counts the request as in flight until nearly all of a long response has been sent. Otherwise a
+/// connection that is still sending to a slow client would be considered idle.
 ///
-/// The connection drops a body once it has taken the last frame, so the frames have to be short.
-/// Otherwise a connection that is still sending to a slow client would count as idle.
-fn count_until_sent(mut response: Response<Body>, in_flight: InFlight) -> Response<Body> {
+/// The body owns the `in_flight` guard, and hyper drops the body as soon as it has fetched the last
+/// frame. The body is therefore split into short frames.
+fn keep_in_flight_until_sent(mut response: Response<Body>, in_flight: InFlight) -> Response<Body> {
     let length = response.body().size_hint();
     if length.upper().is_some_and(|bytes| bytes <= FRAME_BYTES_MAX as u64) {
         return response;

@@ -1,4 +1,7 @@
-//! The limits on the number and the duration of connections. They hold for all threads together.
+//! Limits on the number and the duration of connections, which apply across all threads.
+//!
+//! Idle time is measured in *sweeps*: periodic checks of all connections. The *head* of a request
+//! is its request line and headers.
 
 use std::time::Duration;
 
@@ -6,22 +9,22 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const CONNECTIONS_MIN: usize = 128;
 const CONNECTIONS_MAX: usize = 16 << 10;
-/// A lower limit of open files restricts connections so much that `serve` warns.
+/// `serve` warns if the process may open fewer files than this.
 const OPEN_FILES_MIN: u64 = 4096;
-/// A new connection must have sent the head of a request after this many sweeps.
+/// A new connection must send the head of its first request within this many sweeps.
 pub(super) const FIRST_HEAD_SWEEPS: u32 = 5;
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::http) struct Limits {
     /// The number of open connections above which older ones are closed.
     pub(super) connections: usize,
-    /// The time for the first bytes of a connection, and again for the TLS handshake.
+    /// The timeout for the first bytes of a connection, and separately for the TLS handshake.
     pub(super) handshake: Duration,
-    /// The time for the head of the first request.
+    /// The timeout for the head of the first request.
     pub(super) first_head: Duration,
     /// After its first request, a connection is closed when this many sweeps have found it idle.
     pub(super) idle_sweeps: u32,
-    /// The time for which a client may accept no byte of a response.
+    /// A client is disconnected if it accepts no byte of a response for this long.
     pub(super) stalled_write: Duration,
 }
 
@@ -40,18 +43,19 @@ impl Limits {
 
 impl Default for Limits {
     fn default() -> Limits {
-        // The other half of the open files is left to the log.
+        // Connections may use half of the file descriptors. The other half is left to the log.
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 2;
         let files = usize::try_from(files).unwrap_or(usize::MAX);
         Limits {
             connections: files.clamp(CONNECTIONS_MIN, CONNECTIONS_MAX),
             handshake: Duration::from_secs(5),
             first_head: Duration::from_secs(75),
-            // This is 630 s. Load balancers close idle connections after up to 600 s, and lose a
-            // request if the server closes first.
+            // 42 sweeps at intervals of 15 s are 630 s. Load balancers close idle connections after
+            // up to 600 s, and can lose a request if the server closes first.
             idle_sweeps: 42,
-            // A client that reads 100 kB/s may accept several MB at once, and then nothing for
-            // 50 s. `TCP_USER_TIMEOUT` would count such a client as gone.
+            // A client that reads 100 kB/s may buffer several MB at once, and then accept nothing
+            // for 50 s. `TCP_USER_TIMEOUT` is not used because it would treat such a client as
+            // dead.
             stalled_write: Duration::from_secs(120),
         }
     }
@@ -64,6 +68,7 @@ pub(crate) fn raise_open_files() -> Option<String> {
     // Some systems refuse "unlimited". The limit then stays as it was.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 
+    // `None` means unlimited, which needs no warning.
     let files = getrlimit(Resource::Nofile).current?;
     if files >= OPEN_FILES_MIN {
         return None;

@@ -1,22 +1,32 @@
-//! Accepts HTTP connections, and limits their number. Neither slow clients nor many clients keep a
-//! probe from its response (row I5 of tests/FAULTS.md).
+//! Accepts HTTP connections, and limits their number, so that health probes get a response even if
+//! clients are slow or numerous (row I5 of tests/FAULTS.md).
 //!
-//! `connection` runs the protocols on one socket, and `exchange` carries one request on it.
+//! A *write* is a request whose method may change something, such as POST. A *sweep* is the
+//! periodic check of all connections for idleness.
+//!
+//! When a new connection would exceed the limit, an old connection is closed:
+//!
+//! 1. The oldest idle connection is chosen.
+//! 2. If none is idle, the oldest connection with no write in flight is chosen. It closes after its
+//!    current response, or immediately if that is a resumable stream of server-sent events.
+//! 3. At 112.5% of the limit, a connection is aborted without waiting for its response.
+//!
+//! The module `connection` serves one socket, and `exchange` handles one request.
 //!
 //! Invariants
-//!  HTTPCONN-1. A new connection is served at once. If there are too many already, the oldest idle
-//!      one closes, or else the oldest one without a write: after its response, or at once if it
-//!      sends events. At an eighth above the limit, the old connection is aborted.
-//!      Tests: `the_newest_is_answered`, `events_make_room`.
-//!  HTTPCONN-2. A connection without a request is closed after a time limit, even if it keeps
-//!      sending parts of a head. Test: `a_slow_head_is_not_waited_for`.
+//!  HTTPCONN-1. A new connection is served immediately, even at the limit: an old connection is
+//!      closed instead. Tests: `the_newest_is_answered`, `events_make_room`.
+//!  HTTPCONN-2. A connection without a request is closed after a timeout, even if it keeps sending
+//!      fragments of headers. Test: `a_slow_head_is_not_waited_for`.
 //!  HTTPCONN-3. When the server stops, the responses in flight are finished.
 //!      Test: `an_answer_is_finished`.
-//!  HTTPCONN-4. A slow client gets all of a long response. One that reads nothing is disconnected.
-//!      Test: `a_slow_client_gets_everything`.
-//!  HTTPCONN-5. A reader of events reconnects after a 503. Test: `readers_of_events_come_back`.
-//!  HTTPCONN-6. A connection stays on one thread, which keeps its requests in order. A new one goes
-//!      to the thread with the fewest. Test: `threads_share_the_connections`.
+//!  HTTPCONN-4. A slow client receives all of a long response. A client that reads nothing is
+//!      disconnected. Test: `a_slow_client_gets_everything`.
+//!  HTTPCONN-5. A client of server-sent events reconnects after a 503. Test:
+//!      `readers_of_events_come_back`.
+//!  HTTPCONN-6. A connection stays on one single-threaded runtime, which keeps its requests in
+//!      order. A new connection goes to the runtime with the fewest connections. Test:
+//!      `threads_share_the_connections`.
 //!
 //! Bounds: [`Limits`].
 
@@ -57,7 +67,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 /// How often a stopping server checks whether its connections have closed.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What the connections serve.
+/// The application that responds to the requests of all connections.
 pub(super) trait Handler: Send + Sync + 'static {
     fn respond(
         self: Arc<Self>,
@@ -73,7 +83,8 @@ pub(super) trait Handler: Send + Sync + 'static {
 #[derive(Debug)]
 pub(super) struct Connections {
     limits: Limits,
-    /// Oldest first. A connection that has closed stays until the list is next cleaned.
+    /// Oldest first. A closed connection stays in the list until the next sweep, or until the list
+    /// reaches the limit.
     open: Mutex<VecDeque<OpenConnection>>,
     is_shutting_down: AtomicBool,
 }
@@ -89,15 +100,17 @@ impl Connections {
         Connections { limits, open: Mutex::default(), is_shutting_down: AtomicBool::new(false) }
     }
 
-    /// Serves until the process ends, on the current runtime and on `more_threads`.
+    /// Serves until the process ends, on the current runtime and on `extra_runtimes`.
     pub(super) async fn serve<H: Handler>(
         self: Arc<Self>,
         listener: TcpListener,
         handler: Arc<H>,
-        more_threads: Vec<Handle>,
+        extra_runtimes: Vec<Handle>,
     ) {
-        // Each connection holds a clone of its thread's `Arc`, so the strong count is the load.
-        let threads: Vec<_> = once(Handle::current()).chain(more_threads).map(Arc::new).collect();
+        // Each connection holds a clone of its runtime's `Arc`, so the strong count measures the
+        // load.
+        let runtimes: Vec<_> =
+            once(Handle::current()).chain(extra_runtimes).map(Arc::new).collect();
         tokio::spawn(Arc::clone(&self).sweep_idle());
 
         loop {
@@ -105,19 +118,19 @@ impl Connections {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let thread = threads.iter().min_by_key(|thread| Arc::strong_count(thread));
-            let thread = thread.expect("the current thread is in the list");
+            let least_loaded = runtimes.iter().min_by_key(|runtime| Arc::strong_count(runtime));
+            let runtime = least_loaded.expect("the current runtime is in the list");
             let activity = Arc::new(Activity::default());
             let connection = Connection {
                 handler: Arc::clone(&handler),
                 peer: peer.ip(),
                 activity: Arc::clone(&activity),
                 limits: self.limits,
-                thread: Arc::clone(thread),
+                runtime: Arc::clone(runtime),
             };
 
             self.enforce_limit();
-            let task = thread.spawn(connection.serve(socket)).abort_handle();
+            let task = runtime.spawn(connection.serve(socket)).abort_handle();
             self.open.lock().push_back(OpenConnection { task, activity: Arc::clone(&activity) });
             // Checked after the push, so that `shut_down` cannot miss this connection.
             if self.is_shutting_down.load(Ordering::SeqCst) {
@@ -139,6 +152,7 @@ impl Connections {
                 sleep(CLOSE_POLL_INTERVAL).await;
             }
         };
+        // If the time limit expires, the shutdown proceeds without the remaining connections.
         let _ = timeout(time_limit, all_closed).await;
     }
 
@@ -154,7 +168,8 @@ impl Connections {
                 } else {
                     FIRST_HEAD_SWEEPS
                 };
-                if activity.note_sweep() > sweeps_max {
+                let idle_sweeps = activity.update_idle_sweeps();
+                if idle_sweeps > sweeps_max {
                     task.abort();
                 }
             }

@@ -1,8 +1,9 @@
-//! POST: appends to a stream, and closes it.
+//! POST of the Durable Streams protocol: appends records to a stream, closes the stream, or both.
 //!
-//! The offset in the response comes from the result of the append. The stream is looked up only if
-//! the result lacks it: for a retry that other appends have followed, for a closed stream, and with
-//! a leader of version 0.1.0.
+//! The response reports the offset after the appended records, which normally comes from the result
+//! of the append. An extra lookup of the stream is needed in three cases: the request is a retry
+//! and other appends have followed the original, the stream was already closed, or the leader runs
+//! version 0.1.0.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Request, StatusCode};
@@ -16,20 +17,20 @@ use super::offset::Offset;
 use super::{condition, messages};
 use crate::http::common::request::header;
 use crate::http::common::response::header_value;
-use crate::http::common::{Context, Refusal, Reply, body};
+use crate::http::common::{Context, HttpError, Reply, body};
 
 /// What the headers of a POST specify.
 struct Options<'a> {
     producer: Option<Producer<'a>>,
     closes_stream: bool,
-    /// `Stream-Seq`, which must sort after that of every earlier append.
+    /// The `Stream-Seq` header: a string that must sort after the value of every earlier append.
     mark: Option<&'a str>,
     ack: Ack,
     content_type: Option<&'a str>,
 }
 
 impl Options<'_> {
-    fn parse(headers: &HeaderMap) -> Result<Options<'_>, Refusal> {
+    fn parse(headers: &HeaderMap) -> Result<Options<'_>, HttpError> {
         Ok(Options {
             producer: headers::producer(headers)?,
             closes_stream: headers::closes_stream(headers),
@@ -53,13 +54,14 @@ pub(super) async fn post(context: &Context<'_>, name: &str, request: Request<Bod
     let (head, body) = request.into_parts();
     let options = Options::parse(&head.headers)?;
     let body = body::receive(context.resources.request_memory(), &head.headers, body).await?;
-    let records = records_in(body.bytes(), &options)?;
+    let records = split_into_records(body.bytes(), &options)?;
     let post = Post { name, options, records };
 
     let streams = context.streams;
     let mut append = post.to_append();
     if condition::is_conditional(&head.headers)? {
-        append = Box::pin(condition::guard(streams, name, &head.headers, append)).await?;
+        append =
+            Box::pin(condition::apply_conditions(streams, name, &head.headers, append)).await?;
     }
     match streams.append(&[append], post.options.ack).await {
         Ok(appended) => post.reply_to_success(streams, &appended).await,
@@ -67,22 +69,26 @@ pub(super) async fn post(context: &Context<'_>, name: &str, request: Request<Bod
     }
 }
 
-fn records_in<'a>(body: &'a [u8], options: &Options<'_>) -> Result<Vec<&'a [u8]>, Refusal> {
+/// Splits the body into records. An empty body is valid only if the request closes the stream.
+fn split_into_records<'a>(
+    body: &'a [u8],
+    options: &Options<'_>,
+) -> Result<Vec<&'a [u8]>, HttpError> {
     if body.is_empty() {
         if options.closes_stream {
             return Ok(Vec::new());
         }
         let message = "the body is empty: send at least one byte, or close the stream";
-        return Err(Refusal::bad_request(message));
+        return Err(HttpError::bad_request(message));
     }
 
     let content_type = match options.content_type {
-        None | Some("") => return Err(Refusal::bad_request("content-type: it is missing")),
+        None | Some("") => return Err(HttpError::bad_request("content-type: it is missing")),
         Some(content_type) => content_type,
     };
     let records = messages::split(body, &StreamSettings::default().content_type(content_type))?;
     if records.is_empty() {
-        return Err(Refusal::bad_request("the array is empty: send at least one message"));
+        return Err(HttpError::bad_request("the array is empty: send at least one message"));
     }
     Ok(records)
 }
@@ -113,7 +119,8 @@ impl Post<'_> {
 
     async fn reply_to_success(&self, streams: &NodeStreams, appended: &AppendedToStreams) -> Reply {
         let mut offset = offset_after(streams, self.name, appended).await?;
-        // After a change of leader, version 0.1.0 does not report where a stream was closed.
+        // After a leader change, version 0.1.0 does not report where a stream was closed, so look
+        // up the end. The close has succeeded, so a failed lookup must not fail the request.
         if !self.has_records()
             && offset.sequence() == 0
             && let Ok(info) = look_up_target(streams, self.name, appended).await
@@ -121,7 +128,8 @@ impl Post<'_> {
             offset = Offset::end_of(streams, &info);
         }
 
-        // A producer tells new records from a duplicate by the status.
+        // The status tells an idempotent producer whether its records were new (200) or duplicates
+        // (204).
         let has_new_records = self.has_records() && !appended.lsns.is_empty();
         let status = if has_new_records && self.options.producer.is_some() {
             StatusCode::OK
@@ -137,6 +145,7 @@ impl Post<'_> {
             headers.insert(PRODUCER_EPOCH, header_value(producer.epoch));
             headers.insert(PRODUCER_SEQ, header_value(newest_number.unwrap_or(producer.number)));
         }
+        // Report the ack level that was reached if it differs from the requested level.
         if appended.ack != self.options.ack {
             headers.insert("cairnlog-ack", header_value(appended.ack));
         }
@@ -154,13 +163,14 @@ impl Post<'_> {
                     let continuation = Continuation { offset, is_closed: true };
                     return Ok(continuation.into_response(StatusCode::NO_CONTENT));
                 }
-                Err(Refusal::from(error).with_header("stream-next-offset", offset))
+                Err(HttpError::from(error).with_header("stream-next-offset", offset))
             }
-            // This is not a gap in the numbers, but a new epoch that does not begin with 0.
+            // The protocol distinguishes a gap in the producer's sequence numbers (409) from this
+            // case: a new epoch whose first request is not number 0 (400).
             ClientError::Stream(error @ StreamError::Number { expected: 0, .. })
                 if producer.is_some_and(|producer| producer.epoch > 0) =>
             {
-                Err(Refusal::bad_request(error.to_string()))
+                Err(HttpError::bad_request(error.to_string()))
             }
             error => Err(error.into()),
         }
@@ -172,16 +182,20 @@ pub(super) async fn offset_after(
     streams: &NodeStreams,
     name: &str,
     appended: &AppendedToStreams,
-) -> Result<Offset, Refusal> {
+) -> Result<Offset, HttpError> {
     let part = appended.places.first().cloned().unwrap_or_default();
     let sequence = part.sequences.end;
+    // An offset needs the LSN of the preceding record, unless it is the start of the stream.
     if part.last_lsn > Lsn::NONE || sequence == 0 {
         return Ok(Offset::new(streams.lineage(appended.log), sequence, part.last_lsn));
     }
 
-    // For a retry that other appends have followed, the leader reports the numbers but no LSN.
+    // If the request is a retry and other appends have followed the original, the leader reports
+    // sequence numbers but no LSN, so the LSN is looked up.
     let has_stored_something = !appended.lsns.is_empty();
     match look_up_offset(streams, name, appended, sequence).await {
+        // An error would make the client repeat a successful append, so return an offset without
+        // the LSN.
         Err(_) if has_stored_something => Ok(Offset::first(sequence)),
         result => result,
     }
@@ -193,31 +207,31 @@ async fn look_up_offset(
     name: &str,
     appended: &AppendedToStreams,
     sequence: u64,
-) -> Result<Offset, Refusal> {
+) -> Result<Offset, HttpError> {
     let info = look_up_target(streams, name, appended).await?;
     Ok(Offset::before_or_end(streams, &info, sequence).await?)
 }
 
-/// Describes the stream that an append went to, and not a later one with its name.
+/// Looks up the stream that an append went to. Fails if the name now belongs to a newer stream.
 async fn look_up_target(
     streams: &NodeStreams,
     name: &str,
     appended: &AppendedToStreams,
-) -> Result<StreamInfo, Refusal> {
+) -> Result<StreamInfo, HttpError> {
     let info = streams.look(name, StreamUse::Look).await?;
-    // The id of a stream is the LSN of its creation.
+    // The id of a stream is the LSN of its creation, so an id past the append means a newer stream.
     if info.log != appended.log || info.id >= appended.lsns.end {
-        return Err(Refusal::deleted_meanwhile(name));
+        return Err(HttpError::deleted_concurrently(name));
     }
     Ok(info)
 }
 
 /// The end of a stream that has refused an append because it is closed.
-async fn end_of_closed_stream(streams: &NodeStreams, name: &str) -> Result<Offset, Refusal> {
+async fn end_of_closed_stream(streams: &NodeStreams, name: &str) -> Result<Offset, HttpError> {
     let info = streams.look(name, StreamUse::Look).await?;
     // A closed stream never opens again, so an open one is a new stream with the same name.
     if !info.is_closed {
-        return Err(Refusal::deleted_meanwhile(name));
+        return Err(HttpError::deleted_concurrently(name));
     }
     Ok(Offset::end_of(streams, &info))
 }

@@ -1,7 +1,8 @@
-//! Responds with the records that a stream has now, without waiting for more.
+//! A catch-up read of the Durable Streams protocol: responds with the records that a stream
+//! contains now, without waiting for more.
 //!
-//! Bounds: a response has about [`RESPONSE_BYTES`] of records. It is sent in chunks of
-//! [`CHUNK_BYTES`], of which one or two are in memory.
+//! Bounds: a response contains at most about [`RESPONSE_BYTES`] of records. It is sent in chunks of
+//! [`CHUNK_BYTES`], of which one or two are in memory at a time.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -20,12 +21,13 @@ use super::condition;
 use super::headers::{Continuation, TRUE, UP_TO_DATE, content_type_of};
 use super::offset::Offset;
 use crate::http::common::response::header_value;
-use crate::http::common::{Context, Refusal, Reply};
+use crate::http::common::{Context, HttpError, Reply};
 
 const RESPONSE_BYTES: u64 = 64 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
-/// Measuring a response reads this much at once, so that other reads get their turn in between.
-const MEASURED_BYTES: usize = 4 << 20;
+/// Computing a `Content-Length` reads this many bytes at a time, so that other reads can run in
+/// between.
+const MEASURE_STEP_BYTES: usize = 4 << 20;
 
 /// How the records of a stream are joined into a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -85,7 +87,8 @@ pub(super) struct CatchUp {
 }
 
 impl CatchUp {
-    /// Responds with the records, or with 304 if the `request` shows that the client has them.
+    /// Responds with the records, or with 304 if the `request` headers show that the client has
+    /// cached this response.
     pub(super) async fn respond(&self, context: &Context<'_>, request: &HeaderMap) -> Reply {
         let end = self.continuation_at(self.end_of_response(context.streams).await?);
         let etag = condition::etag(&self.info, self.start, end);
@@ -139,9 +142,10 @@ impl CatchUp {
     /// The end of the stream, or an earlier offset if records of average length would exceed
     /// [`RESPONSE_BYTES`]. The headers report this offset, so it is fixed before any record is
     /// read.
-    async fn end_of_response(&self, streams: &NodeStreams) -> Result<Offset, Refusal> {
+    async fn end_of_response(&self, streams: &NodeStreams) -> Result<Offset, HttpError> {
         let info = &self.info;
         let records = info.sequences.end - info.sequences.start;
+        // The first two `max(1)` avoid a division by zero. The third allows at least one record.
         let average_bytes = (info.bytes / records.max(1)).max(1);
         let records_max = (RESPONSE_BYTES / average_bytes).max(1);
 
@@ -152,8 +156,8 @@ impl CatchUp {
         Ok(Offset::before_or_end(streams, info, sequence).await?)
     }
 
-    /// The body with the records before the number `end`.
-    async fn body(&self, context: &Context<'_>, end: u64) -> Result<ResponseBody, Refusal> {
+    /// Builds the body from the records before the sequence number `end`.
+    async fn body(&self, context: &Context<'_>, end: u64) -> Result<ResponseBody, HttpError> {
         let format = BodyFormat::of(&self.info);
         let start = self.start.sequence();
         if start >= end {
@@ -164,7 +168,8 @@ impl CatchUp {
             return Ok(ResponseBody { body, length: None });
         }
 
-        // The first chunk is read before the head is sent, so that an error gets its status code.
+        // The first chunk is read before the headers are sent, so that an error can still set the
+        // status code.
         let records = context.reader(&self.info, start, format).splitting_long_records();
         let mut reader = BodyReader { records, end };
         let first_chunk = reader.read_chunk(format.opening()).await?;
@@ -177,15 +182,16 @@ impl CatchUp {
             length = Some(self.measure_body(context.streams, end).await?);
         }
         let chunks = stream::iter([Ok(first_chunk)]).chain(reader.into_stream());
-        // The compression layer polls a body again after its end.
+        // `fuse` is needed because the compression layer polls a body again after its end.
         Ok(ResponseBody { body: Body::from_stream(chunks.fuse()), length })
     }
 
-    /// The length of the body with the records before the number `end`. This reads all of them.
-    async fn measure_body(&self, streams: &NodeStreams, end: u64) -> Result<u64, Refusal> {
+    /// Computes the length of the body that ends before the sequence number `end`, by reading all
+    /// of its records.
+    async fn measure_body(&self, streams: &NodeStreams, end: u64) -> Result<u64, HttpError> {
         let add_length = move |bytes: &mut usize, record: RecordView<'_>| {
             *bytes += record.bytes.len();
-            if *bytes >= MEASURED_BYTES || record.sequence + 1 >= end {
+            if *bytes >= MEASURE_STEP_BYTES || record.sequence + 1 >= end {
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
@@ -197,22 +203,24 @@ impl CatchUp {
         while cursor.next_sequence() < end {
             let from = cursor.next_sequence();
             let (bytes, _) = streams.read_records(&self.info, &mut cursor, 0, add_length).await?;
+            // No progress means that the records have not been replicated to this node yet.
             if cursor.next_sequence() == from {
-                return Err(Refusal::node_lags());
+                return Err(HttpError::node_is_behind());
             }
             content_bytes += bytes as u64;
         }
 
         let format = BodyFormat::of(&self.info);
         let delimiter_bytes = (end - start - 1) * format.delimiter().len() as u64;
-        let frame_bytes = (format.opening().len() + format.closing().len()) as u64;
-        Ok(content_bytes + delimiter_bytes + frame_bytes)
+        let bracket_bytes = (format.opening().len() + format.closing().len()) as u64;
+        Ok(content_bytes + delimiter_bytes + bracket_bytes)
     }
 }
 
 struct ResponseBody {
     body: Body,
-    /// The length of a streamed body, if the client needs it. Other bodies know their own.
+    /// The length of a streamed body, if the client needs it. For a body that is entirely in
+    /// memory, hyper sets `Content-Length` itself.
     length: Option<u64>,
 }
 
@@ -229,7 +237,7 @@ impl BodyReader {
     }
 
     /// The next chunk, which begins with `header`.
-    async fn read_chunk(&mut self, header: &'static [u8]) -> Result<Bytes, Refusal> {
+    async fn read_chunk(&mut self, header: &'static [u8]) -> Result<Bytes, HttpError> {
         // A short stream needs no memory for a full chunk.
         let stream_bytes = usize::try_from(self.records.info().bytes).unwrap_or(usize::MAX);
         let target_bytes = stream_bytes.clamp(MemoryBudget::UNCOUNTED_BYTES_MAX, CHUNK_BYTES);
@@ -238,7 +246,7 @@ impl BodyReader {
 
         let mut chunk = self.records.read(request).await?;
         if chunk.records == 0 {
-            return Err(Refusal::node_lags());
+            return Err(HttpError::node_is_behind());
         }
         if self.is_finished() {
             chunk.bytes.extend_from_slice(self.records.encoder().closing());
@@ -248,12 +256,14 @@ impl BodyReader {
 
     /// The chunks after the first one. Each is read while the client receives the previous one.
     ///
-    /// An error breaks the response off. The client notices that, and retries from its last offset.
+    /// An error aborts the response. The client detects the truncation, and retries from its last
+    /// offset.
     fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> {
         stream::try_unfold(self, |mut reader| async move {
             if reader.is_finished() {
                 return Ok(None);
             }
+            // A long record may span chunks, and must not be interrupted by a delimiter.
             let header: &[u8] = if reader.records.is_inside_record() {
                 b""
             } else {
@@ -261,7 +271,7 @@ impl BodyReader {
             };
             match reader.read_chunk(header).await {
                 Ok(chunk) => Ok(Some((chunk, reader))),
-                Err(refusal) => Err(io::Error::other(refusal.message())),
+                Err(http_error) => Err(io::Error::other(http_error.message())),
             }
         })
     }

@@ -1,11 +1,13 @@
-//! ETags, and the conditions `If-Match` and `If-None-Match`, which name states of a stream by them
-//! (RFC 9110, section 13).
+//! Conditional requests (RFC 9110, section 13): ETags, `If-Match` and `If-None-Match`.
+//!
+//! An ETag identifies a state of a stream: its id, its end offset, and whether it is closed. A
+//! client can use `If-Match` to make a write a compare-and-swap.
 //!
 //! Invariants
 //!  CONDITION-1. The condition of a write is evaluated or refused, never ignored.
 //!      Test: `writes_have_conditions` in tests/http.rs.
-//!  CONDITION-2. If a write names the ETag of a state, no other write comes between that state and
-//!      it. See [`guard`].
+//!  CONDITION-2. If a write specifies an ETag in `If-Match`, no other write comes between the state
+//!      that the ETag identifies and this write. See [`apply_conditions`].
 
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use axum::http::{HeaderMap, HeaderName};
@@ -14,15 +16,15 @@ use cairnlog_replication::{StreamAppend, StreamInfo};
 
 use super::headers::Continuation;
 use super::offset::Offset;
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 
-/// No stream ends at this number, so an append that expects it stores nothing.
+/// No stream ends at this sequence number, so an append that expects this end stores nothing.
 const IMPOSSIBLE_END: u64 = u64::MAX;
 
 /// The ETag of a response with the records from `start` to `end`.
 pub(super) fn etag(info: &StreamInfo, start: Offset, end: Continuation) -> String {
-    let closure = if end.is_closed { ":c" } else { "" };
-    format!("\"{}:{start}:{}{closure}\"", info.id, end.offset)
+    let closed_suffix = if end.is_closed { ":c" } else { "" };
+    format!("\"{}:{start}:{}{closed_suffix}\"", info.id, end.offset)
 }
 
 /// Whether the client of a read has the response with this ETag already.
@@ -30,11 +32,12 @@ pub(super) fn is_cached(headers: &HeaderMap, etag: &str) -> bool {
     etags_in(headers, IF_NONE_MATCH).any(|cached| cached == etag || cached == "*")
 }
 
-/// Whether a write has conditions. Refuses one that this server cannot evaluate.
-pub(super) fn is_conditional(headers: &HeaderMap) -> Result<bool, Refusal> {
+/// Whether a write is conditional. Fails for `If-Unmodified-Since`, which this server cannot
+/// evaluate, unless an ETag condition takes precedence.
+pub(super) fn is_conditional(headers: &HeaderMap) -> Result<bool, HttpError> {
     let has_etags = headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH);
     if !has_etags && headers.contains_key(IF_UNMODIFIED_SINCE) {
-        return Err(Refusal::bad_request(
+        return Err(HttpError::bad_request(
             "if-unmodified-since: streams have no such time, send if-match with an ETag",
         ));
     }
@@ -42,7 +45,7 @@ pub(super) fn is_conditional(headers: &HeaderMap) -> Result<bool, Refusal> {
 }
 
 /// Whether the conditions of a write hold for the stream as `info` describes it.
-pub(super) fn holds(streams: &NodeStreams, headers: &HeaderMap, info: &StreamInfo) -> bool {
+pub(super) fn is_satisfied(streams: &NodeStreams, headers: &HeaderMap, info: &StreamInfo) -> bool {
     let end = Continuation { offset: Offset::end_of(streams, info), is_closed: info.is_closed };
     let current = etag(info, end.offset, end);
     let is_current = |etag: &str| etag == "*" || State::of(etag) == State::of(&current);
@@ -53,26 +56,27 @@ pub(super) fn holds(streams: &NodeStreams, headers: &HeaderMap, info: &StreamInf
     !etags_in(headers, IF_NONE_MATCH).any(is_current)
 }
 
-/// Evaluates the conditions of a write. If they name a state, returns an append that the log
-/// refuses unless the stream is still in that state.
-pub(super) async fn guard<'a>(
+/// Evaluates the conditions of a write. If `If-Match` specifies an ETag, the returned append
+/// succeeds only if the stream is still in the state that was checked.
+pub(super) async fn apply_conditions<'a>(
     streams: &NodeStreams,
     name: &str,
     headers: &HeaderMap,
     append: StreamAppend<'a>,
-) -> Result<StreamAppend<'a>, Refusal> {
+) -> Result<StreamAppend<'a>, HttpError> {
     let info = streams.look(name, StreamUse::Look).await?;
-    if !holds(streams, headers, &info) {
+    if !is_satisfied(streams, headers, &info) {
         if headers.contains_key("producer-id") {
-            // This may be a retry whose first attempt has changed the stream. The log recognizes a
-            // duplicate before it checks the expected end, and refuses anything else.
+            // This may be a retry of an idempotent producer, whose first attempt changed the
+            // stream. The log detects a duplicate before it checks the expected end. With an
+            // impossible end, a duplicate therefore succeeds, and any other append is rejected.
             return Ok(append.expecting(IMPOSSIBLE_END));
         }
-        return Err(Refusal::condition_failed(&info.name));
+        return Err(HttpError::condition_failed(&info.name));
     }
 
-    let names_a_state = headers.get(IF_MATCH).is_some_and(|etags| etags != "*");
-    if !names_a_state {
+    let requires_exact_state = headers.get(IF_MATCH).is_some_and(|etags| etags != "*");
+    if !requires_exact_state {
         return Ok(append);
     }
     let append = append.identified(info.id);
@@ -83,11 +87,13 @@ pub(super) async fn guard<'a>(
 /// The ETags in all headers with this name.
 fn etags_in(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
     let lists = headers.get_all(name).into_iter().filter_map(|list| list.to_str().ok());
-    // Proxies that compress a response mark its ETag as weak. These ETags name states, not bytes.
+    // Proxies that compress a response mark its ETag as weak (`W/`). The mark is ignored, because
+    // these ETags identify a state of the stream and not the bytes of a response.
     lists.flat_map(|list| list.split(',')).map(|etag| etag.trim().trim_start_matches("W/"))
 }
 
-/// The parts of an ETag that identify a state of the stream, wherever its response began.
+/// The parts of an ETag that identify a state of the stream. The start offset of the response is
+/// irrelevant to that.
 #[derive(PartialEq, Eq)]
 struct State<'a> {
     stream_id: &'a str,

@@ -1,5 +1,8 @@
-//! PUT: creates a stream, perhaps as a fork of another one. The request also succeeds if the stream
-//! exists with the same configuration.
+//! PUT of the Durable Streams protocol: creates a stream. The request is idempotent: it also
+//! succeeds if the stream exists with the same configuration.
+//!
+//! The new stream may be a *fork*, which begins with the records of an existing *source* stream.
+//! The storage layer calls a fork a branch.
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, HOST, IF_MATCH, LOCATION};
@@ -16,7 +19,7 @@ use super::headers::{self, Continuation, DEFAULT_CONTENT_TYPE, content_type_of};
 use super::offset::Offset;
 use super::{condition, messages};
 use crate::http::common::response::header_value;
-use crate::http::common::{ATTEMPTS_MAX, Context, Refusal, Reply, body};
+use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, body};
 
 /// The stream that a PUT describes.
 struct Configuration {
@@ -35,7 +38,7 @@ pub(super) async fn put(context: &Context<'_>, name: &str, request: Request<Body
     let (head, body) = request.into_parts();
     let settings = headers::settings(&head.headers)?;
     let ack = headers::ack(&head.headers)?;
-    let configuration = Configuration::complete(context, &head.headers, settings).await?;
+    let configuration = Configuration::from_request(context, &head.headers, settings).await?;
 
     let body = body::receive(context.resources.request_memory(), &head.headers, body).await?;
     if configuration.is_closed || !body.bytes().is_empty() {
@@ -48,7 +51,8 @@ pub(super) async fn put(context: &Context<'_>, name: &str, request: Request<Body
     match create_or_find(streams, name, &head.headers, create, ack).await? {
         Outcome::Created(appended) => {
             if let Some(fork) = &configuration.fork {
-                // Forking counts as a use of the source. The fork exists even if this fails.
+                // Forking counts as a read of the source, which restarts the source's idle timeout.
+                // An error is ignored, because the fork has already been created.
                 let _ = streams.look(fork.source_name(), StreamUse::Read).await;
             }
             let offset = offset_after(streams, name, &appended).await?;
@@ -57,12 +61,12 @@ pub(super) async fn put(context: &Context<'_>, name: &str, request: Request<Body
             Ok(response)
         }
         Outcome::Exists(info) => {
-            if !condition::holds(streams, &head.headers, &info) {
-                return Err(Refusal::condition_failed(&info.name));
+            if !condition::is_satisfied(streams, &head.headers, &info) {
+                return Err(HttpError::condition_failed(&info.name));
             }
-            if let Some(property) = configuration.difference_to(&info) {
+            if let Some(property) = configuration.first_difference(&info) {
                 let message = format!("the stream {:?} exists with another {property}", info.name);
-                return Err(Refusal::new(StatusCode::CONFLICT, message));
+                return Err(HttpError::new(StatusCode::CONFLICT, message));
             }
             Ok(configuration.to_response(StatusCode::OK, Offset::end_of(streams, &info)))
         }
@@ -70,15 +74,16 @@ pub(super) async fn put(context: &Context<'_>, name: &str, request: Request<Body
 }
 
 impl Configuration {
-    /// Adds the rest of the request to its `settings`, and fills in what it leaves open.
-    async fn complete(
+    /// Combines `settings` with the other headers of the request. Unspecified settings are
+    /// inherited from the source of a fork, or get their defaults.
+    async fn from_request(
         context: &Context<'_>,
         headers: &HeaderMap,
         mut settings: StreamSettings,
-    ) -> Result<Configuration, Refusal> {
-        let fork = Fork::requested_by(context, headers).await?;
+    ) -> Result<Configuration, HttpError> {
+        let fork = Fork::from_headers(context, headers).await?;
         if let Some(fork) = &fork {
-            settings = fork.inherit(settings)?;
+            settings = fork.inherit_settings(settings)?;
         } else if settings.content_type.is_none() {
             settings = settings.content_type(DEFAULT_CONTENT_TYPE);
         }
@@ -101,7 +106,7 @@ impl Configuration {
     }
 
     /// The first property in which an existing stream differs from this configuration.
-    fn difference_to(&self, existing: &StreamInfo) -> Option<&'static str> {
+    fn first_difference(&self, existing: &StreamInfo) -> Option<&'static str> {
         let has_same_expiry = existing.settings.expire_at_ms == self.settings.expire_at_ms
             && existing.settings.expire_idle_seconds == self.settings.expire_idle_seconds;
         let has_same_source = match (&self.fork, &existing.branch) {
@@ -130,21 +135,21 @@ impl Configuration {
     }
 }
 
-/// Creates the stream, or describes the one that has its name.
+/// Creates the stream, or returns the existing stream with that name.
 async fn create_or_find(
     streams: &NodeStreams,
     name: &str,
     headers: &HeaderMap,
     create: StreamAppend<'_>,
     ack: Ack,
-) -> Result<Outcome, Refusal> {
+) -> Result<Outcome, HttpError> {
     use StreamError::{Deleted, Exists, Expired, LeftToBranches, OutOfRange, Unknown};
 
     // `If-Match` holds only for an existing stream, so such a request never creates one.
     if condition::is_conditional(headers)? && headers.contains_key(IF_MATCH) {
         return match streams.look(name, StreamUse::Look).await {
             Ok(info) => Ok(Outcome::Exists(Box::new(info))),
-            Err(ClientError::Stream(_)) => Err(Refusal::condition_failed(name)),
+            Err(ClientError::Stream(_)) => Err(HttpError::condition_failed(name)),
             Err(error) => Err(error.into()),
         };
     }
@@ -153,25 +158,28 @@ async fn create_or_find(
     for _ in 0..ATTEMPTS_MAX {
         match streams.append(&create, ack).await {
             Ok(appended) => return Ok(Outcome::Created(appended)),
+            // The existing stream is looked up below.
             Err(ClientError::Stream(Exists(_))) => {}
             // The source, or a stream with this name, is deleted but still has forks.
             Err(ClientError::Stream(error @ LeftToBranches(_))) => {
-                return Err(Refusal::new(StatusCode::CONFLICT, error.to_string()));
+                return Err(HttpError::new(StatusCode::CONFLICT, error.to_string()));
             }
+            // The fork point is outside of the source's records.
             Err(ClientError::Stream(error @ OutOfRange { .. })) => {
-                return Err(Refusal::bad_request(error.to_string()));
+                return Err(HttpError::bad_request(error.to_string()));
             }
             Err(error) => return Err(error.into()),
         }
 
         match streams.look(name, StreamUse::Look).await {
             Ok(info) => return Ok(Outcome::Exists(Box::new(info))),
-            // The stream has gone since the creation was refused.
+            // The stream was deleted or expired after the creation failed, so try to create it
+            // again.
             Err(ClientError::Stream(Unknown(_) | Deleted(_) | Expired(_) | LeftToBranches(_))) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Err(Refusal::deleted_meanwhile(name))
+    Err(HttpError::deleted_concurrently(name))
 }
 
 /// The URL of the stream, as the client wrote it.
@@ -180,7 +188,8 @@ fn location(caller: Caller, head: &Parts) -> String {
         Some(authority) => authority.as_str(),
         None => head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost"),
     };
-    let proxy_ends_tls = head.headers.get("x-forwarded-proto").is_some_and(|used| used == "https");
-    let scheme = if caller.is_encrypted() || proxy_ends_tls { "https" } else { "http" };
+    let proxy_terminates_tls =
+        head.headers.get("x-forwarded-proto").is_some_and(|used| used == "https");
+    let scheme = if caller.is_encrypted() || proxy_terminates_tls { "https" } else { "http" };
     format!("{scheme}://{host}{}", head.uri.path())
 }

@@ -1,4 +1,6 @@
-//! Cursors: numbers that a client copies from a live response into the URL of its next request.
+//! Cache-busting cursors of the Durable Streams protocol. A cursor is not a position in a stream:
+//! it is a number, derived from the time, that a client copies from a live response into the URL of
+//! its next request.
 //!
 //! Clients that wait at the same time get the same cursor, so a cache can combine their requests. A
 //! client never gets the same cursor twice, so no cache returns the same response to it forever.
@@ -10,7 +12,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const INTERVAL_SECONDS: u64 = 20;
 /// The start of interval 0, which the protocol defines: 2024-10-09, in seconds since 1970.
 const EPOCH_SECONDS: u64 = 1_728_432_000;
-/// A cursor that would repeat advances by up to this many intervals, which is an hour.
+/// If a client would get the same cursor again, the cursor advances by a random number of
+/// intervals, up to this many (one hour).
 const JITTER_MAX: u64 = 3600 / INTERVAL_SECONDS;
 
 /// The cursor for the present time.
@@ -30,8 +33,9 @@ pub(super) fn after(previous: Option<u64>) -> u64 {
     }
 }
 
-/// A number for jitter. It is not suitable for secrets.
+/// A random number below `limit`, for jitter. It is not cryptographically secure.
 pub(super) fn random_below(limit: u64) -> u64 {
+    // Each `RandomState` has different keys, so hashing a constant yields a random number.
     RandomState::new().hash_one(0) % limit
 }
 

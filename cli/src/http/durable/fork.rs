@@ -1,4 +1,8 @@
-//! Forks: new streams that begin with the records of a source stream. The log calls them branches.
+//! Forks of the Durable Streams protocol: new streams that begin with the records of a *source*
+//! stream. This module turns the `Stream-Fork*` headers of a PUT into a fork point.
+//!
+//! The storage layer calls such a stream a *branch*. It is unrelated to the storage layer's own
+//! forks, which hold records that were truncated from a log.
 
 use std::ops::ControlFlow;
 
@@ -12,30 +16,31 @@ use super::headers::{self, content_type_of};
 use super::offset::Start;
 use super::{PATH_PREFIX, stream_name};
 use crate::http::common::request::header;
-use crate::http::common::{Context, Refusal};
+use crate::http::common::{Context, HttpError};
 
-/// The source of a fork, and where the fork leaves it.
+/// The source of a fork, and the point at which the fork diverges from the source.
 pub(super) struct Fork {
     source: StreamInfo,
-    /// The number of the first record that the fork does not inherit. `None` if the request leaves
-    /// that open: the fork then inherits all that the source has at the creation.
-    sequence: Option<u64>,
-    /// If the fork leaves the source inside of that record, the bytes before that point. They
-    /// become the first own record of the fork.
+    /// The sequence number of the first record that the fork does not inherit. `None` if the
+    /// request specifies no fork point: the fork then inherits all records that the source contains
+    /// when the fork is created.
+    fork_sequence: Option<u64>,
+    /// If the fork point is in the middle of that record, the bytes of the record before the fork
+    /// point. They are copied into the fork as its first record that is not inherited.
     partial_record: Vec<u8>,
 }
 
 impl Fork {
     /// The fork that the headers of a PUT specify, if any.
-    pub(super) async fn requested_by(
+    pub(super) async fn from_headers(
         context: &Context<'_>,
         headers: &HeaderMap,
-    ) -> Result<Option<Fork>, Refusal> {
+    ) -> Result<Option<Fork>, HttpError> {
         let offset = header(headers, "stream-fork-offset")?;
         let sub_offset = headers::number(headers, "stream-fork-sub-offset")?;
         let Some(path) = header(headers, "stream-forked-from")? else {
             if offset.is_some() || sub_offset.is_some() {
-                return Err(Refusal::bad_request("stream-fork-offset needs stream-forked-from"));
+                return Err(HttpError::bad_request("stream-fork-offset needs stream-forked-from"));
             }
             return Ok(None);
         };
@@ -46,12 +51,12 @@ impl Fork {
             None => source.sequences.end,
         };
         let sub_offset = sub_offset.unwrap_or(0);
-        let point = advance(context.streams, &source, start, sub_offset).await?;
+        let point = apply_sub_offset(context.streams, &source, start, sub_offset).await?;
 
         let has_explicit_point = offset.is_some() || sub_offset > 0;
         Ok(Some(Fork {
             source,
-            sequence: has_explicit_point.then_some(point.sequence),
+            fork_sequence: has_explicit_point.then_some(point.sequence),
             partial_record: point.partial_record,
         }))
     }
@@ -62,12 +67,15 @@ impl Fork {
 
     /// Completes the `requested` settings. A fork has the content type of its source, and also its
     /// expiry unless the request specifies one.
-    pub(super) fn inherit(&self, requested: StreamSettings) -> Result<StreamSettings, Refusal> {
+    pub(super) fn inherit_settings(
+        &self,
+        requested: StreamSettings,
+    ) -> Result<StreamSettings, HttpError> {
         let source = &self.source.settings;
         let content_type = content_type_of(source);
         if requested.content_type.as_ref().is_some_and(|requested| !source.has_type(requested)) {
             let message = format!("the source of the fork has the content type {content_type}");
-            return Err(Refusal::new(StatusCode::CONFLICT, message));
+            return Err(HttpError::new(StatusCode::CONFLICT, message));
         }
 
         let settings = requested.content_type(content_type);
@@ -81,8 +89,10 @@ impl Fork {
 
     /// Turns the creation of a stream into the creation of this fork.
     pub(super) fn apply_to<'a>(&'a self, create: StreamAppend<'a>) -> StreamAppend<'a> {
+        // The second call adds to the first: it requires the source to still have this id, and
+        // records how many bytes were copied from the partial record.
         let create = create
-            .branching(&self.source.name, self.sequence)
+            .branching(&self.source.name, self.fork_sequence)
             .branching_exactly(self.source.id, self.partial_record.len() as u64);
         if self.partial_record.is_empty() { create } else { create.record(&self.partial_record) }
     }
@@ -92,15 +102,16 @@ impl Fork {
         if branch.source_id != self.source.id {
             return false;
         }
-        let Some(sequence) = self.sequence else { return true };
+        // A request without a fork point matches any fork of the same source.
+        let Some(sequence) = self.fork_sequence else { return true };
         branch.next_sequence == sequence && branch.copied_bytes == self.partial_record.len() as u64
     }
 }
 
-/// Describes the stream at the `path` from `Stream-Forked-From`.
-async fn look_up_source(context: &Context<'_>, path: &str) -> Result<StreamInfo, Refusal> {
+/// Looks up the source stream. `path` is the value of `Stream-Forked-From`.
+async fn look_up_source(context: &Context<'_>, path: &str) -> Result<StreamInfo, HttpError> {
     let Some(name) = stream_name(path) else {
-        return Err(Refusal::bad_request(format!(
+        return Err(HttpError::bad_request(format!(
             "stream-forked-from: {path:?} is no path like {PATH_PREFIX}NAME"
         )));
     };
@@ -108,8 +119,9 @@ async fn look_up_source(context: &Context<'_>, path: &str) -> Result<StreamInfo,
 
     match context.streams.look(&name, StreamUse::Look).await {
         Ok(source) => Ok(source),
+        // The source was deleted, and its records are kept only for its existing forks.
         Err(ClientError::Stream(error @ StreamError::LeftToBranches(_))) => {
-            Err(Refusal::new(StatusCode::CONFLICT, error.to_string()))
+            Err(HttpError::new(StatusCode::CONFLICT, error.to_string()))
         }
         Err(error) => Err(error.into()),
     }
@@ -120,7 +132,7 @@ async fn sequence_at(
     streams: &NodeStreams,
     source: &StreamInfo,
     offset: &str,
-) -> Result<u64, Refusal> {
+) -> Result<u64, HttpError> {
     match Start::parse(offset.trim()) {
         Some(Start::Now) => Ok(source.sequences.end),
         Some(Start::Beginning) => Ok(source.sequences.start),
@@ -128,17 +140,17 @@ async fn sequence_at(
             let is_trimmed = offset.sequence() < source.sequences.start;
             if is_trimmed || offset.verify(streams, source).await?.is_none() {
                 let message = "stream-fork-offset: the source does not have this offset";
-                return Err(Refusal::bad_request(message));
+                return Err(HttpError::bad_request(message));
             }
             Ok(offset.sequence())
         }
-        None => Err(Refusal::bad_request("stream-fork-offset: it is none that this server gave")),
+        None => Err(HttpError::bad_request("stream-fork-offset: it is none that this server gave")),
     }
 }
 
-/// A point in a stream that may be inside of a record.
+/// A position in a stream, which may be in the middle of a record.
 struct Point {
-    /// The record in which or before which the point is.
+    /// The sequence number of the record that contains or follows the point.
     sequence: u64,
     /// The bytes of that record before the point.
     partial_record: Vec<u8>,
@@ -152,31 +164,33 @@ impl Point {
 
 /// The point that is `sub_offset` past the start of the record `start`. The sub-offset counts the
 /// records of a JSON stream, and the bytes of any other stream.
-async fn advance(
+async fn apply_sub_offset(
     streams: &NodeStreams,
     source: &StreamInfo,
     start: u64,
     sub_offset: u64,
-) -> Result<Point, Refusal> {
+) -> Result<Point, HttpError> {
     if source.settings.is_json() || sub_offset == 0 {
-        return within(source, Point::before(start.saturating_add(sub_offset)));
+        return check_in_bounds(source, Point::before(start.saturating_add(sub_offset)));
     }
 
     let search = ByteSearch { point: Point::before(start), remaining_bytes: sub_offset };
     let mut cursor = ReadCursor::at(start);
-    let (search, _) = streams.read_records(source, &mut cursor, search, ByteSearch::pass).await?;
+    let (search, _) =
+        streams.read_records(source, &mut cursor, search, ByteSearch::consume_record).await?;
     if search.remaining_bytes > 0 {
-        return Err(beyond_the_end());
+        return Err(past_the_end_error());
     }
-    within(source, search.point)
+    check_in_bounds(source, search.point)
 }
 
-fn within(source: &StreamInfo, point: Point) -> Result<Point, Refusal> {
-    if point.sequence > source.sequences.end { Err(beyond_the_end()) } else { Ok(point) }
+/// Returns `point`, or fails if it is past the end of `source`.
+fn check_in_bounds(source: &StreamInfo, point: Point) -> Result<Point, HttpError> {
+    if point.sequence > source.sequences.end { Err(past_the_end_error()) } else { Ok(point) }
 }
 
-fn beyond_the_end() -> Refusal {
-    Refusal::bad_request("stream-fork-sub-offset: it is behind the end of the source")
+fn past_the_end_error() -> HttpError {
+    HttpError::bad_request("stream-fork-sub-offset: it is behind the end of the source")
 }
 
 /// Moves a point forward by a number of bytes, record by record.
@@ -186,7 +200,9 @@ struct ByteSearch {
 }
 
 impl ByteSearch {
-    fn pass(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
+    /// Moves the point past `record`, or into it if fewer bytes remain. Breaks once no bytes
+    /// remain.
+    fn consume_record(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
         let remaining_bytes = usize::try_from(self.remaining_bytes).unwrap_or(usize::MAX);
         if remaining_bytes < record.bytes.len() {
             self.point.partial_record = record.bytes[..remaining_bytes].to_vec();

@@ -1,4 +1,4 @@
-//! The headers of the protocol: parses those of requests, and sets those of responses.
+//! Parses the request headers of the Durable Streams protocol, and sets its response headers.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
@@ -6,7 +6,7 @@ use cairnlog_replication::{Ack, StreamSettings};
 use chrono::DateTime;
 
 use super::offset::Offset;
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 use crate::http::common::request::header;
 use crate::http::common::response::{self, header_value};
 
@@ -52,8 +52,8 @@ impl Continuation {
     }
 }
 
-/// A header whose value is a whole number, without a sign or leading zeros.
-pub(super) fn number(headers: &HeaderMap, name: &'static str) -> Result<Option<u64>, Refusal> {
+/// Parses a header whose value must be a non-negative integer, without a sign or leading zeros.
+pub(super) fn number(headers: &HeaderMap, name: &'static str) -> Result<Option<u64>, HttpError> {
     let Some(text) = header(headers, name)? else { return Ok(None) };
     let has_only_digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let has_leading_zero = text.starts_with('0') && text != "0";
@@ -61,7 +61,7 @@ pub(super) fn number(headers: &HeaderMap, name: &'static str) -> Result<Option<u
         Ok(number) if has_only_digits && !has_leading_zero && number <= NUMBER_MAX => {
             Ok(Some(number))
         }
-        _ => Err(Refusal::bad_request(format!(
+        _ => Err(HttpError::bad_request(format!(
             "{name}: {text:?} is no whole number from 0 to {NUMBER_MAX}"
         ))),
     }
@@ -73,14 +73,14 @@ pub(super) fn closes_stream(headers: &HeaderMap) -> bool {
 }
 
 /// The ack level that the request names in `Cairnlog-Ack`, or the default.
-pub(super) fn ack(headers: &HeaderMap) -> Result<Ack, Refusal> {
+pub(super) fn ack(headers: &HeaderMap) -> Result<Ack, HttpError> {
     let Some(text) = header(headers, "cairnlog-ack")? else { return Ok(Ack::default()) };
     for ack in [Ack::Buffered, Ack::Local, Ack::Quorum, Ack::All] {
         if text.eq_ignore_ascii_case(ack.name()) {
             return Ok(ack);
         }
     }
-    Err(Refusal::bad_request(format!(
+    Err(HttpError::bad_request(format!(
         "cairnlog-ack: {text:?} is none of buffered, local, quorum and all"
     )))
 }
@@ -94,22 +94,22 @@ pub(super) struct Producer<'a> {
     pub(super) number: u64,
 }
 
-pub(super) fn producer(headers: &HeaderMap) -> Result<Option<Producer<'_>>, Refusal> {
+pub(super) fn producer(headers: &HeaderMap) -> Result<Option<Producer<'_>>, HttpError> {
     let id = header(headers, "producer-id")?;
     let epoch = number(headers, "producer-epoch")?;
     let number = number(headers, "producer-seq")?;
     match (id, epoch, number) {
         (None, None, None) => Ok(None),
-        (Some(""), ..) => Err(Refusal::bad_request("producer-id: it is empty")),
+        (Some(""), ..) => Err(HttpError::bad_request("producer-id: it is empty")),
         (Some(id), Some(epoch), Some(number)) => Ok(Some(Producer { id, epoch, number })),
-        _ => Err(Refusal::bad_request(
+        _ => Err(HttpError::bad_request(
             "producer-id, producer-epoch and producer-seq belong together",
         )),
     }
 }
 
 /// The settings that a request specifies for a new stream.
-pub(super) fn settings(headers: &HeaderMap) -> Result<StreamSettings, Refusal> {
+pub(super) fn settings(headers: &HeaderMap) -> Result<StreamSettings, HttpError> {
     let mut settings = StreamSettings::default();
     if let Some(content_type) = header(headers, "content-type")? {
         settings = settings.content_type(content_type);
@@ -119,19 +119,20 @@ pub(super) fn settings(headers: &HeaderMap) -> Result<StreamSettings, Refusal> {
     let expires_at = header(headers, "stream-expires-at")?;
     match (idle_seconds, expires_at) {
         (None, None) => Ok(settings),
-        // The log has no TTL of 0, so an unused stream exists for at least a second.
+        // The log does not support a TTL of 0, so it is rounded up to one second.
         (Some(seconds), None) => Ok(settings.expire_idle_seconds(seconds.max(1))),
         (None, Some(text)) => Ok(settings.expire_at_ms(parse_expiry_ms(text)?)),
         (Some(_), Some(_)) => {
-            Err(Refusal::bad_request("stream-ttl and stream-expires-at exclude each other"))
+            Err(HttpError::bad_request("stream-ttl and stream-expires-at exclude each other"))
         }
     }
 }
 
-/// Parses `Stream-Expires-At`. A time up to the beginning of 1970 becomes 1, which has passed too.
-fn parse_expiry_ms(text: &str) -> Result<u64, Refusal> {
+/// Parses `Stream-Expires-At` into milliseconds since 1970. The result is at least 1: an earlier
+/// time is clamped, which makes no difference because both are in the past.
+fn parse_expiry_ms(text: &str) -> Result<u64, HttpError> {
     let time = DateTime::parse_from_rfc3339(text.trim()).map_err(|error| {
-        Refusal::bad_request(format!(
+        HttpError::bad_request(format!(
             "stream-expires-at: {text:?} is no time like 2027-01-31T23:59:59Z: {error}"
         ))
     })?;

@@ -1,4 +1,8 @@
-//! `live=long-poll`: a read that waits until the stream has records after its offset.
+//! Long polling in the Durable Streams protocol (`live=long-poll`): a read that waits until the
+//! stream contains records after its offset.
+//!
+//! Each response includes a *cursor*: a number that the client puts into its next URL, so that
+//! caches can tell successive polls apart.
 //!
 //! Bounds: a poll waits for at most [`WAIT_MAX`]. Then the client polls again.
 
@@ -17,20 +21,22 @@ use super::catch_up::{BodyFormat, CatchUp};
 use super::cursor;
 use super::headers::{CURSOR, Continuation, TRUE, UP_TO_DATE};
 use crate::http::common::response::header_value;
-use crate::http::common::{Context, Refusal, Reply, renewal_interval};
+use crate::http::common::{Context, HttpError, Reply, renewal_interval};
 
 const WAIT_MAX: Duration = Duration::from_secs(20);
-/// The first poll of a client ends sooner. It gives the client a cursor, by which caches tell the
-/// next polls apart, and some clients wait only 1 s for it.
+/// The shorter wait for a client's first poll, which has no cursor yet. Some clients wait only 1 s
+/// for the response that gives them their first cursor.
 const FIRST_WAIT_MAX: Duration = Duration::from_millis(800);
-/// The longest record that the waiting read returns. A longer one is read again, in chunks.
+/// The longest record that the waiting reader returns directly. A longer record is left to a
+/// catch-up read, which streams it in chunks.
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
 /// How the wait of a poll has ended.
 enum Wakeup {
-    /// The stream has new records. Unless the chunk is at the end, it has only some, or none.
+    /// New records have arrived. If the chunk does not reach the end of the stream, it contains
+    /// only some of them, or none.
     Records(Arc<Chunk>),
-    /// The time is over, or the stream was closed.
+    /// The poll timed out, or the stream was closed.
     NoRecords { is_closed: bool },
 }
 
@@ -65,12 +71,13 @@ async fn wait_for_records(
     context: &Context<'_>,
     reader: &mut ChunkReader<BodyFormat>,
     deadline: Instant,
-) -> Result<Wakeup, Refusal> {
+) -> Result<Wakeup, HttpError> {
     let request = ChunkRequest::new(MemoryBudget::UNCOUNTED_BYTES_MAX)
         .with_header(reader.encoder().opening());
     loop {
         let renewal = Instant::now() + renewal_interval(reader.info());
         let chunk = reader.follow(request, deadline.min(renewal)).await?;
+        // The token may have been revoked during the wait.
         context.permissions.check(Permission::Read, &reader.info().name)?;
 
         if let Some(chunk) = chunk {
@@ -84,11 +91,13 @@ async fn wait_for_records(
         if Instant::now() >= deadline {
             return Ok(Wakeup::NoRecords { is_closed: false });
         }
+        // The lookup restarts the idle timeout of the stream.
         context.streams.look_again(reader.info(), StreamUse::Read).await?;
     }
 }
 
-/// Sends the chunk if it has all new records. Otherwise responds like a read that has not waited.
+/// Sends the chunk if it contains all new records. Otherwise falls back to an ordinary catch-up
+/// read.
 async fn respond_with_records(
     context: &Context<'_>,
     mut read: CatchUp,

@@ -1,4 +1,4 @@
-//! Splits the body of a request into records, which the protocol calls messages.
+//! Splits the body of a request into records, which the Durable Streams protocol calls messages.
 //!
 //! Bounds: [`RECORDS_MAX`] records in a body.
 
@@ -7,18 +7,18 @@ use cairnlog_replication::StreamSettings;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 use crate::http::common::body::RECORDS_MAX;
 
 /// Some editors begin a file with these bytes.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// The records in a body for a stream with these settings. An empty body has none, a JSON array has
-/// one for each element, and any other body is one record.
+/// Splits a body into records. An empty body yields no records. For a JSON stream, an array yields
+/// one record for each element. Any other body is a single record.
 pub(super) fn split<'a>(
     body: &'a [u8],
     settings: &StreamSettings,
-) -> Result<Vec<&'a [u8]>, Refusal> {
+) -> Result<Vec<&'a [u8]>, HttpError> {
     if body.is_empty() {
         Ok(Vec::new())
     } else if settings.is_json() {
@@ -28,47 +28,49 @@ pub(super) fn split<'a>(
     }
 }
 
-fn split_json(body: &[u8]) -> Result<Vec<&[u8]>, Refusal> {
+fn split_json(body: &[u8]) -> Result<Vec<&[u8]>, HttpError> {
     let json = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
     let is_array = json.trim_ascii_start().starts_with(b"[");
     if !is_array {
-        let value: &RawValue = serde_json::from_slice(json).map_err(not_json)?;
+        let value: &RawValue = serde_json::from_slice(json).map_err(invalid_json_error)?;
         return Ok(vec![value.get().as_bytes()]);
     }
 
     check_count(json)?;
-    let elements: Vec<&RawValue> = serde_json::from_slice(json).map_err(not_json)?;
+    let elements: Vec<&RawValue> = serde_json::from_slice(json).map_err(invalid_json_error)?;
     Ok(elements.into_iter().map(|element| element.get().as_bytes()).collect())
 }
 
 /// Refuses an array with too many elements, without allocating anything for them.
-fn check_count(array: &[u8]) -> Result<(), Refusal> {
-    // With its comma, each element has at least two bytes.
+fn check_count(array: &[u8]) -> Result<(), HttpError> {
+    // Each element occupies at least two bytes including its comma, so a short array needs no
+    // counting.
     if array.len() <= 2 * RECORDS_MAX {
         return Ok(());
     }
-    let count = serde_json::from_slice::<Vec<IgnoredAny>>(array).map_err(not_json)?.len();
+    let count = serde_json::from_slice::<Vec<IgnoredAny>>(array).map_err(invalid_json_error)?.len();
     if count > RECORDS_MAX {
         let message = format!("a request has at most {RECORDS_MAX} messages, this one has {count}");
-        return Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, message));
+        return Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
     }
     Ok(())
 }
 
-fn not_json(error: serde_json::Error) -> Refusal {
+fn invalid_json_error(error: serde_json::Error) -> HttpError {
     let reason = error.to_string();
     let has_several_values = reason.starts_with("trailing characters");
     let advice = if has_several_values { ". For several messages, send an array" } else { "" };
-    Refusal::bad_request(format!("the body is no JSON: {reason}{advice}"))
+    HttpError::bad_request(format!("the body is no JSON: {reason}{advice}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The records of a JSON body, or the status of its refusal.
+    /// The records of a JSON body, or the status of its error.
     fn records(json: &str) -> Result<Vec<&str>, u16> {
-        let records = split_json(json.as_bytes()).map_err(|refusal| refusal.status().as_u16())?;
+        let records =
+            split_json(json.as_bytes()).map_err(|http_error| http_error.status().as_u16())?;
         Ok(records.into_iter().map(|record| str::from_utf8(record).unwrap()).collect())
     }
 

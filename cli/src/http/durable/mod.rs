@@ -1,4 +1,5 @@
-//! The Durable Streams protocol, at `/v1/stream/NAME`.
+//! The Durable Streams protocol, an open HTTP API for append-only streams, served at
+//! `/v1/stream/NAME`. The server's other API, S2, is at `/v1/streams`.
 //!
 //! | request | module |
 //! | --- | --- |
@@ -7,8 +8,9 @@
 //! | `GET`, `HEAD` | `read`, which hands over to `catch_up`, `long_poll` or `events` |
 //! | `DELETE` | this module |
 //!
-//! `headers`, `query` and `messages` parse the parts of a request. `offset` and `condition` have
-//! the positions and ETags that clients see, and `cursor` keeps caches from repeating live reads.
+//! `headers`, `query` and `messages` parse the parts of a request. `offset` and `condition` define
+//! the positions and ETags that clients see. `cursor` prevents caches from serving the same live
+//! response repeatedly.
 
 mod append;
 mod catch_up;
@@ -32,13 +34,13 @@ use cairnlog_replication::{Ack, StreamAppend};
 
 pub(super) use self::producer::ProducerRequest;
 use super::common::request::percent_decode;
-use super::common::{Context, Refusal, Reply, response};
+use super::common::{Context, HttpError, Reply, response};
 
 /// The path of a stream is this prefix, followed by its name.
 const PATH_PREFIX: &str = "/v1/stream/";
 
 /// Whether `path` belongs to this protocol.
-pub(super) fn owns(path: &str) -> bool {
+pub(super) fn handles_path(path: &str) -> bool {
     path.starts_with(PATH_PREFIX)
 }
 
@@ -48,20 +50,20 @@ fn stream_name(path: &str) -> Option<String> {
     if name.is_empty() { None } else { Some(name) }
 }
 
-/// Carries out a request.
+/// Dispatches a request by its method.
 pub(super) async fn respond(context: &Context<'_>, request: Request<Body>) -> Reply {
     let Some(name) = stream_name(request.uri().path()) else {
         let message = "the name of the stream is empty, or no UTF-8 text";
-        return Err(Refusal::bad_request(message));
+        return Err(HttpError::bad_request(message));
     };
     if name == "__ds" || name.starts_with("__ds/") {
         let message =
             "this server has no subscriptions: names that begin with __ds are reserved for them";
-        return Err(Refusal::new(StatusCode::NOT_IMPLEMENTED, message));
+        return Err(HttpError::new(StatusCode::NOT_IMPLEMENTED, message));
     }
 
-    // Appends are the most frequent requests. The other futures are boxed, so that their size costs
-    // appends nothing.
+    // Appends are the most frequent requests. The futures of the other methods are boxed, so that
+    // they do not enlarge this function's future.
     let reply = match *request.method() {
         Method::POST => append::post(context, &name, request).await,
         Method::GET => Box::pin(read::get(context, &name, &request.into_parts().0)).await,
@@ -70,7 +72,7 @@ pub(super) async fn respond(context: &Context<'_>, request: Request<Body>) -> Re
         Method::DELETE => Box::pin(delete(context, &name, request.headers())).await,
         _ => Err(method_not_allowed()),
     };
-    reply.map_err(|refusal| with_hint_for_s2(refusal, &name))
+    reply.map_err(|http_error| with_hint_for_s2(http_error, &name))
 }
 
 async fn delete(context: &Context<'_>, name: &str, headers: &HeaderMap) -> Reply {
@@ -78,24 +80,24 @@ async fn delete(context: &Context<'_>, name: &str, headers: &HeaderMap) -> Reply
 
     let mut delete = StreamAppend::to(name).deleting();
     if condition::is_conditional(headers)? {
-        delete = condition::guard(context.streams, name, headers, delete).await?;
+        delete = condition::apply_conditions(context.streams, name, headers, delete).await?;
     }
     context.streams.append(&[delete], Ack::default()).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-fn method_not_allowed() -> Refusal {
-    Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "use GET, HEAD, POST, PUT or DELETE")
+fn method_not_allowed() -> HttpError {
+    HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "use GET, HEAD, POST, PUT or DELETE")
         .with_header("allow", "GET, HEAD, POST, PUT, DELETE, OPTIONS")
 }
 
 /// Points to the S2 API if the client has probably left out the `s` of `/v1/streams/`.
-fn with_hint_for_s2(refusal: Refusal, name: &str) -> Refusal {
+fn with_hint_for_s2(http_error: HttpError, name: &str) -> HttpError {
     let looks_like_s2 = name.ends_with("/records") || name.ends_with("/records/tail");
-    if refusal.status() != StatusCode::NOT_FOUND || !looks_like_s2 {
-        return refusal;
+    if http_error.status() != StatusCode::NOT_FOUND || !looks_like_s2 {
+        return http_error;
     }
-    refusal.with_hint(
+    http_error.with_hint(
         "Records with numbers are at /v1/streams/NAME/records, with / in the name as %2F",
     )
 }

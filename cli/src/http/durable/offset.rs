@@ -1,9 +1,12 @@
-//! Offsets: positions in a stream, as clients see them.
+//! Offsets: positions in a stream, as clients of the Durable Streams protocol see them.
 //!
-//! An offset is two numbers of 16 digits, joined by `_`. The first is the sequence number of the
-//! next record. The second is a fingerprint of the record before it, by which the server notices an
-//! offset from a deleted stream of the same name, or from before a restore. Later offsets of a
-//! stream sort after earlier ones, also as text.
+//! An offset is two 16-digit numbers, joined by `_`. The first is the sequence number of the next
+//! record. The second is a fingerprint of the previous record, which lets the server detect an
+//! offset from a deleted stream of the same name, or from before a restore. Offsets of one stream
+//! sort in order, also when compared as strings.
+//!
+//! The fingerprint includes the *lineage* of the log: a number that identifies the log's history,
+//! and changes when a rollback or a restore may have put different records at the same LSNs.
 
 use std::fmt;
 
@@ -12,7 +15,7 @@ use cairnlog_replication::{ClientError, Lsn, StreamInfo};
 
 /// The digits of each of the two numbers.
 const DIGITS: usize = 16;
-/// A fingerprint has the last 8 decimal digits of an LSN, preceded by the lineage of the log.
+/// A fingerprint consists of the lineage, followed by the last 8 decimal digits of an LSN.
 const LSN_MODULUS: u64 = 100_000_000;
 
 /// The position before a record.
@@ -24,8 +27,8 @@ pub(super) struct Offset {
 }
 
 impl Offset {
-    /// The position before the record `sequence`. The previous record has `previous_lsn` in this
-    /// `lineage` of the log, or does not exist if that is [`Lsn::NONE`].
+    /// The position before the record `sequence`. `previous_lsn` is the LSN of the previous record
+    /// in this `lineage` of the log, or [`Lsn::NONE`] if there is no previous record.
     pub(super) fn new(lineage: u32, sequence: u64, previous_lsn: Lsn) -> Offset {
         if previous_lsn == Lsn::NONE {
             return Offset::first(sequence);
@@ -68,8 +71,9 @@ impl Offset {
         self.sequence
     }
 
-    /// Checks an offset from a client against the stream. Returns the same position as this server
-    /// writes it, or `None` if the stream has another record before it, or none.
+    /// Checks an offset from a client against the stream. Returns the offset in its canonical form,
+    /// or `None` if the offset is past the end or its fingerprint does not match the previous
+    /// record.
     pub(super) async fn verify(
         self,
         streams: &NodeStreams,
@@ -79,25 +83,31 @@ impl Offset {
             return Ok(None);
         }
         let Some(previous_lsn) = streams.lsn_before(info, self.sequence).await? else {
-            // The previous record was removed, so only its plausibility can be checked. The
-            // inherited records of a fork are older than the fork itself.
+            // The previous record was removed, so the fingerprint can only be checked for
+            // plausibility. Even that is impossible for a fork (a stream that inherits records from
+            // another stream), because inherited records are older than the fork itself.
             let is_plausible = self.is_within_lifetime_of(info) || info.branch.is_some();
             return Ok(is_plausible.then_some(self));
         };
 
         let actual = Offset::new(streams.lineage(info.log), self.sequence, previous_lsn);
-        // Some programs add 1 to an offset to get past it, for example the server of
-        // `y-durable-streams`.
+        // A difference of 1 is tolerated, because some programs add 1 to an offset to get past it,
+        // for example the server of `y-durable-streams`.
         let is_same_lsn = matches!(self.lsn_digits().checked_sub(actual.lsn_digits()), Some(0 | 1));
+        // If the offset is from an earlier lineage, the record must have survived the change.
         let is_valid = is_same_lsn && streams.has_kept(info.log, self.lineage(), previous_lsn);
         Ok(is_valid.then_some(actual))
     }
 
-    /// Whether the fingerprint can be that of a record between the creation of the stream and its
-    /// last record, and so not of an older stream with the same name.
+    /// Whether the fingerprint could belong to a record that was written between the creation of
+    /// the stream and its last record, as opposed to a record of an older stream with the same
+    /// name.
     fn is_within_lifetime_of(self, info: &StreamInfo) -> bool {
         let last_digits = info.last_lsn.get() % LSN_MODULUS;
+        // The distance is modular, because the fingerprint contains only the last digits of the
+        // LSN.
         let lsns_before_last = (last_digits + LSN_MODULUS - self.lsn_digits()) % LSN_MODULUS;
+        // The id of a stream is the LSN of its creation. `max(1)` always accepts `last_lsn` itself.
         let lifetime_lsns = info.last_lsn.since(info.id).max(1);
         lsns_before_last < lifetime_lsns
     }

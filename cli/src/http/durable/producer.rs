@@ -1,8 +1,9 @@
-//! Keeps the clients of idempotent producers from retrying a refusal that no retry cures.
+//! Prevents the client libraries of idempotent producers from retrying a permanent error forever.
 //!
-//! These clients take 403 for a newer epoch, and 409 for a gap in their requests unless the
-//! response says otherwise. They retry both without end. So such refusals are adjusted, wherever in
-//! the server they arise.
+//! These libraries interpret 403 as "fenced by a newer epoch", and 409 as "gap in the sequence
+//! numbers" unless the response headers show otherwise. They retry both indefinitely. Responses
+//! that use these codes for another reason are therefore adjusted here, wherever in the server they
+//! originate.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Response, StatusCode};
@@ -24,13 +25,14 @@ impl ProducerRequest {
         Some(ProducerRequest { number: request.get(PRODUCER_SEQ).cloned() })
     }
 
-    /// Changes a refusal that has nothing to do with the producer's epoch or numbers, so that the
-    /// client does not retry it.
+    /// Adjusts an error response that is unrelated to the producer's epoch or sequence numbers, so
+    /// that the client does not retry.
     pub(in crate::http) fn prevent_retries(self, response: &mut Response<Body>) {
         let status = response.status();
         let headers = response.headers_mut();
         match status {
             StatusCode::CONFLICT if !headers.contains_key(PRODUCER_EXPECTED_SEQ) => {
+                // Equal expected and received numbers tell the client that there is no gap.
                 if let Some(number) = self.number {
                     headers.insert(PRODUCER_EXPECTED_SEQ, number.clone());
                     headers.insert(PRODUCER_RECEIVED_SEQ, number);

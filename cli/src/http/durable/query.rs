@@ -1,9 +1,9 @@
-//! Parses the query of a read.
+//! Parses the query string of a read in the Durable Streams protocol.
 
 use axum::http::Uri;
 
 use super::offset::Start;
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 use crate::http::common::request::query_pairs;
 
 /// How a read waits for new records.
@@ -19,19 +19,20 @@ pub(super) struct Query {
     pub(super) start: Option<Start>,
     /// `None` for a read that does not wait.
     pub(super) live: Option<LiveMode>,
-    /// The cursor of the client's previous response.
+    /// The cache-busting number that the client copied from its previous response.
     pub(super) cursor: Option<u64>,
 }
 
 impl Query {
-    pub(super) fn parse(uri: &Uri) -> Result<Query, Refusal> {
+    pub(super) fn parse(uri: &Uri) -> Result<Query, HttpError> {
         let mut query = Query::default();
         for (name, text) in query_pairs(uri) {
             match name.as_str() {
                 "offset" => match Start::parse(&text) {
                     Some(start) if query.start.is_none() => query.start = Some(start),
+                    // The offset is malformed, or the query contains more than one offset.
                     _ => {
-                        return Err(Refusal::bad_request(format!(
+                        return Err(HttpError::bad_request(format!(
                             "offset: {text:?} is none that this server gave, nor -1 or now"
                         )));
                     }
@@ -39,7 +40,7 @@ impl Query {
                 "live" => match text.as_str() {
                     "long-poll" => query.live = Some(LiveMode::LongPoll),
                     "sse" => query.live = Some(LiveMode::Events),
-                    _ => return Err(Refusal::bad_request("live: use long-poll or sse")),
+                    _ => return Err(HttpError::bad_request("live: use long-poll or sse")),
                 },
                 // A cursor that is not a number comes from another server, and is ignored.
                 "cursor" => query.cursor = text.parse().ok(),
@@ -48,7 +49,7 @@ impl Query {
         }
 
         if query.live.is_some() && query.start.is_none() {
-            return Err(Refusal::bad_request("live: it needs an offset"));
+            return Err(HttpError::bad_request("live: it needs an offset"));
         }
         Ok(query)
     }

@@ -1,4 +1,5 @@
-//! GET and HEAD: describes a stream, or finds where a read begins and chooses its mode.
+//! GET and HEAD of the Durable Streams protocol. HEAD returns the metadata of a stream. GET
+//! resolves the start offset, and dispatches to a catch-up read, a long poll or server-sent events.
 
 use std::io;
 
@@ -21,25 +22,27 @@ use super::{condition, long_poll};
 use crate::http::access::needs_content_length;
 use crate::http::common::request::header;
 use crate::http::common::response::header_value;
-use crate::http::common::{Context, Refusal, Reply};
+use crate::http::common::{Context, HttpError, Reply};
 
 /// The longest time for which a cache may keep a response without revalidating it.
 const MAX_AGE_SECONDS: u64 = 60;
 /// A cache may return a stale response for this many times its maximum age while it revalidates.
 const STALE_FACTOR: u64 = 5;
-/// A cached response does not renew a stream that expires when it is idle. So its maximum age is
-/// only this fraction of the stream's TTL, and it ends before the TTL even if it is used stale.
+/// A cache hit does not restart the idle timeout (TTL) of a stream. The maximum age is therefore at
+/// most the TTL divided by this number, so that the cached response expires before the stream does,
+/// even if it is served stale.
 const TTL_DIVISOR: u64 = 8;
 
 pub(super) async fn head(context: &Context<'_>, name: &str) -> Reply {
     context.permissions.check(Permission::Read, name)?;
     let info = context.streams.look(name, StreamUse::Look).await?;
-    let start = resolve(context.streams, &info, Start::Beginning).await?;
+    let start = resolve_start(context.streams, &info, Start::Beginning).await?;
     let offset = Offset::end_of(context.streams, &info);
     let end = Continuation { offset, is_closed: info.is_closed };
 
     let mut response = end.into_response(StatusCode::OK);
-    // An empty body would get the length 0, which the response to GET does not have.
+    // `Body::empty` would cause `Content-Length: 0`, which is not the length of the response to
+    // GET.
     *response.body_mut() = Body::from_stream(stream::empty::<io::Result<Bytes>>());
 
     let headers = response.headers_mut();
@@ -67,7 +70,7 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
     let requested_start = resumed_at.or(query.start).unwrap_or(Start::Beginning);
 
     let info = context.streams.look(name, StreamUse::Read).await?;
-    let start = resolve(context.streams, &info, requested_start).await?;
+    let start = resolve_start(context.streams, &info, requested_start).await?;
     let needs_length = needs_content_length(head.version, &head.headers);
     let read = CatchUp { info, start, needs_length };
 
@@ -91,43 +94,44 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
     }
 }
 
-/// Where an `EventSource` continues. It reconnects with its first URL, and with the id of the last
-/// event that it has received.
-fn last_event_id(headers: &HeaderMap, query: &Query) -> Result<Option<Start>, Refusal> {
+/// Where a reconnecting `EventSource` resumes. It sends its original URL again, and the id of the
+/// last event that it received in `Last-Event-ID`.
+fn last_event_id(headers: &HeaderMap, query: &Query) -> Result<Option<Start>, HttpError> {
     let Some(id) = header(headers, "last-event-id")? else { return Ok(None) };
     if query.live != Some(LiveMode::Events) || id.is_empty() {
         return Ok(None);
     }
     match Start::parse(id) {
         Some(start) => Ok(Some(start)),
-        None => Err(Refusal::bad_request(format!(
+        None => Err(HttpError::bad_request(format!(
             "last-event-id: {id:?} is none that this server gave"
         ))),
     }
 }
 
 /// The offset at which a read begins.
-async fn resolve(
+async fn resolve_start(
     streams: &NodeStreams,
     info: &StreamInfo,
     start: Start,
-) -> Result<Offset, Refusal> {
+) -> Result<Offset, HttpError> {
     let first = info.sequences.start;
     match start {
         Start::Beginning if !info.sequences.is_empty() => Ok(Offset::first(first)),
         Start::Beginning | Start::Now => Ok(Offset::end_of(streams, info)),
         Start::At(offset) if offset.sequence() < first => {
             let message = format!("the records before number {first} were removed: read from -1");
-            Err(Refusal::new(StatusCode::GONE, message))
+            Err(HttpError::new(StatusCode::GONE, message))
         }
         Start::At(offset) => offset.verify(streams, info).await?.ok_or_else(|| {
             let message = "the stream no longer has the records before this offset: read from -1";
-            Refusal::new(StatusCode::GONE, message)
+            HttpError::new(StatusCode::GONE, message)
         }),
     }
 }
 
-/// What caches may do with the response to a read from `start`, which has these headers.
+/// Returns the `Cache-Control` value for a read from `start`. `response` contains the other headers
+/// of the response.
 fn cache_control(info: &StreamInfo, start: Start, response: &HeaderMap) -> HeaderValue {
     const REVALIDATE: HeaderValue = HeaderValue::from_static("private, no-cache");
 
@@ -136,8 +140,9 @@ fn cache_control(info: &StreamInfo, start: Start, response: &HeaderMap) -> Heade
         Start::Beginning => return REVALIDATE,
         Start::At(offset) => offset,
     };
-    // An offset identifies its stream only if the record before it is one of the stream's own. A
-    // new fork with the same name could inherit the same records.
+    // A response may be cached only if its URL cannot refer to a later stream of the same name. The
+    // offset guarantees that only if the preceding record was appended to this very stream. If the
+    // record was inherited from another stream (a fork), a new fork could inherit it too.
     let inherited_end = info.branch.map_or(0, |branch| branch.next_sequence);
     let identifies_stream = offset.sequence() > inherited_end.max(info.sequences.start);
     let may_grow = response.contains_key(UP_TO_DATE) && !response.contains_key(CLOSED);

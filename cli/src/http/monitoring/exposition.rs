@@ -1,10 +1,10 @@
 //! Writes the text format of Prometheus, version 0.0.4.
 //!
 //! Invariants
-//!  EXPOSITION-1. The samples of a metric are together, after one HELP and one TYPE line. A scraper
-//!      would refuse anything else. Test: `samples_are_together`.
-//!  EXPOSITION-2. No label value or help text can end its line, or its label.
-//!      Test: `texts_are_escaped`.
+//!  EXPOSITION-1. The samples of a metric are contiguous, after one HELP and one TYPE line. A
+//!      scraper would reject anything else. Test: `samples_are_together`.
+//!  EXPOSITION-2. Label values and help texts are escaped, so they cannot terminate their line or
+//!      label. Test: `texts_are_escaped`.
 
 use std::fmt::{Display, Write};
 
@@ -48,7 +48,7 @@ impl Exposition {
         value: impl Display,
     ) {
         let labels = format_labels(labels);
-        let family = self.family(name, help);
+        let family = self.get_or_add_family(name, help);
         // Writing to a string cannot fail.
         let _ = writeln!(family.text, "{PREFIX}{name}{labels} {value}");
     }
@@ -58,7 +58,7 @@ impl Exposition {
     }
 
     /// The family with this name, which is added if it is new.
-    fn family(&mut self, name: &str, help: &str) -> &mut Family {
+    fn get_or_add_family(&mut self, name: &str, help: &str) -> &mut Family {
         if let Some(index) = self.families.iter().position(|family| family.name == name) {
             return &mut self.families[index];
         }

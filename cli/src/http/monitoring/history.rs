@@ -1,5 +1,5 @@
-//! The last minutes of a node: its throughput, and the latency of the appends that it has made as
-//! the leader.
+//! Keeps the last five minutes of a node's throughput and append latency, for the charts of the web
+//! UI. Latency covers only the appends that the node handled as the leader.
 //!
 //! Bounds: [`SAMPLES_MAX`] samples.
 
@@ -25,7 +25,9 @@ pub(super) struct History(Mutex<State>);
 struct State {
     /// Oldest first.
     samples: VecDeque<Sample>,
+    /// Turns the commit LSN of each log into the number of records since the previous sample.
     record_growth: Growth,
+    /// Turns the byte counter of each log into the number of bytes since the previous sample.
     byte_growth: Growth,
 }
 
@@ -40,7 +42,7 @@ struct Sample {
 
 impl History {
     /// Adds a sample for the time since the previous call.
-    pub(super) fn sample(&self, observed: &Observed) {
+    pub(super) fn add_sample(&self, observed: &Observed) {
         let replicas = replicas_of(&observed.status);
         let mut commit_lsns = BTreeMap::new();
         for replica in replicas.iter().filter(|replica| replica.is_open()) {
@@ -105,11 +107,11 @@ mod tests {
         let mut status = Status::default();
         status.log_id = Some(1);
         status.counters = vec![("batch_bytes_total", "", 0.0)];
-        history.sample(&status.clone().into());
+        history.add_sample(&status.clone().into());
         status.commit_lsn = 500;
         status.append_p99_ms = Some(1.5);
         status.counters = vec![("batch_bytes_total", "", 4096.0)];
-        history.sample(&status.into());
+        history.add_sample(&status.into());
         let json = history.to_json();
         assert_eq!((&json["records"], &json["bytes"][1]), (&json!([0, 500]), &json!(4096)));
         assert_eq!(json["append_p99_ms"], json!([null, 1.5]));

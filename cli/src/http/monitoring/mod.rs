@@ -1,4 +1,5 @@
-//! What a node reports about itself: probes, status, metrics, and its last minutes for the web UI.
+//! What a node reports about itself: health probes, status, metrics, and recent history for the web
+//! UI.
 
 mod exposition;
 mod history;
@@ -34,7 +35,8 @@ impl Monitor {
         }
     }
 
-    /// The node as it is now, including the names of streams.
+    /// Takes a snapshot of the node. It includes the names of streams, which not every client may
+    /// see.
     pub(super) fn observe(&self) -> Observed {
         (self.observe)()
     }
@@ -54,7 +56,7 @@ impl Monitor {
             sleep(history::INTERVAL).await;
             let observed = self.observe();
             if observed.is_open {
-                self.history.sample(&observed);
+                self.history.add_sample(&observed);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A snapshot of a node, from which probes, status and metrics are made.
+//! A snapshot of a node's state, from which probes, status and metrics are rendered.
 
 use std::sync::{Arc, Weak};
 
@@ -6,18 +6,19 @@ use cairnlog_replication::{LogStatus, Server, Status};
 use serde_json::{Value, json};
 
 /// Replaces each entry of `streams.overruled`, which names a stream.
-const OVERRULED: &str = "a limit of the log removes records that a stream would keep";
+const REDACTED_OVERRULED: &str = "a limit of the log removes records that a stream would keep";
 /// Replaces `streams.held_back_because`, which names a stream.
-const HELD_BACK: &str = "an old record keeps removed records on the disk";
+const REDACTED_HELD_BACK: &str = "an old record keeps removed records on the disk";
 
 /// A node at one moment.
 pub(crate) struct Observed {
     /// While the log is being opened or closed, most fields are missing.
     pub(in crate::http) status: Value,
+    /// Whether the log is open, in which case `status` is complete.
     pub(super) is_open: bool,
     /// For each log, the metrics that are not fields of the status.
     pub(super) counts: Vec<LogCounts>,
-    /// For the web UI, which requests the status of the other nodes through it.
+    /// The web UI uses the server to request the status of the other nodes.
     pub(in crate::http) server: Weak<Server>,
 }
 
@@ -54,7 +55,7 @@ impl LogCounts {
 
 impl From<Status> for Observed {
     fn from(status: Status) -> Observed {
-        // The status of a node is that of log 1, and contains those of the further logs.
+        // The top level of a node's status describes log 1. Any further logs are nested in it.
         let mut counts = vec![LogCounts::of(1, &status)];
         for LogStatus { entry, status, .. } in &status.logs {
             counts.push(LogCounts::of(entry.number, status));
@@ -89,10 +90,10 @@ pub(in crate::http) fn hide_stream_names(status: &mut Value) {
     streams.insert("oldest".to_owned(), Value::Null);
     streams.insert("slowest_consumers".to_owned(), Value::Array(Vec::new()));
     if let Some(Value::Array(overruled)) = streams.get_mut("overruled") {
-        overruled.fill(OVERRULED.into());
+        overruled.fill(REDACTED_OVERRULED.into());
     }
     if let Some(Value::String(reason)) = streams.get_mut("held_back_because") {
-        HELD_BACK.clone_into(reason);
+        REDACTED_HELD_BACK.clone_into(reason);
     }
 }
 

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //!  PROBES-1. While the log is being opened or closed, `/livez` succeeds: a restart would only
-//!      begin that again. Test: `an_opening_log_is_live_and_not_ready`.
+//!      repeat the work. Test: `an_opening_log_is_live_and_not_ready`.
 
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
@@ -59,7 +59,7 @@ pub(in crate::http) fn status(node: &Observed) -> Report {
     Report { code, content_type: JSON, body: format!("{}\n", NodeHealth::added_to(&node.status)) }
 }
 
-/// Never fails, because a scraper takes a node without metrics for dead.
+/// Always responds with 200, because a scraper considers a node without metrics dead.
 pub(in crate::http) fn metrics(node: &Observed) -> Report {
     Report { code: StatusCode::OK, content_type: EXPOSITION, body: metrics::to_text(node) }
 }

@@ -27,7 +27,7 @@ const LOG_FIELDS: [&str; 9] = [
     "at_risk_ms",
 ];
 
-/// For each node that has sent no status, by its id: the reason.
+/// Maps the id of each node that returned no status to the reason.
 type Unreachable = BTreeMap<u64, String>;
 
 pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Value {
@@ -48,6 +48,7 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
             }
         }
     }
+    // The empty prefix stands for all streams.
     if !permissions.allows(Permission::Read, "") {
         statuses.iter_mut().for_each(hide_stream_names);
     }
@@ -82,7 +83,7 @@ fn describe_problems(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> V
     sentences
 }
 
-/// A log, as its leader or else the best informed replica reports it.
+/// Describes a log as its leader reports it, or else as the best-informed replica does.
 fn describe_log(health: &ClusterHealth<'_>, log: u32) -> Value {
     let leader_id = health.leader(log).map(|leader| &leader["node_id"]);
     let mut description = json!({"log": log, "leader": leader_id});
@@ -122,7 +123,8 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         None => "no answer".to_owned(),
     };
 
-    // What the leader remembers of a closed replica says nothing about that replica's files.
+    // The leader's last known progress of a closed replica may no longer match that replica's
+    // files, so it is not shown.
     let is_closed = replica.is_some_and(|replica| !replica.is_open());
     let progress = if is_closed { None } else { health.progress(node_id, log) };
     let durable_lsn_at_leader = progress.map(|progress| progress.durable_lsn);

@@ -3,14 +3,14 @@
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Response, StatusCode};
 
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 
 /// The web UI sends requests only to this server, and runs only its own files.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'";
 
-/// A file of this folder.
+/// A static file from this source directory.
 pub(in crate::http) struct File {
     name: &'static str,
     content: &'static str,
@@ -50,7 +50,7 @@ impl File {
 
     pub(in crate::http) fn respond(&self, method: &Method) -> Response<Body> {
         if method != Method::GET && method != Method::HEAD {
-            return Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "use GET")
+            return HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "use GET")
                 .with_header("allow", "GET, HEAD")
                 .into_response();
         }
@@ -62,7 +62,8 @@ impl File {
             ("x-content-type-options", "nosniff"),
             ("referrer-policy", "no-referrer"),
             ("cross-origin-resource-policy", "same-origin"),
-            // The next request may reach another version of the server.
+            // Browsers must revalidate, because the next request may reach another version of the
+            // server.
             ("cache-control", "no-cache"),
         ] {
             response.headers_mut().insert(name, HeaderValue::from_static(value));

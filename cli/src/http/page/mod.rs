@@ -1,5 +1,5 @@
-//! The web UI: its static files, and the API that only it uses. It gets lists of streams and their
-//! records from the routes of S2.
+//! The web UI: its static files, and the private API that only the web UI uses. For lists of
+//! streams and for records, the web UI calls the public S2 API (`/v1/streams`).
 
 mod cluster;
 mod files;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 pub(super) use self::files::File;
 use super::common::request::query_pairs;
-use super::common::{Context, Refusal, Reply, response};
+use super::common::{Context, HttpError, Reply, response};
 use super::monitoring::Monitor;
 
 // These routes may change with the web UI.
@@ -33,8 +33,10 @@ pub(super) async fn respond(context: &Context<'_>, monitor: &Monitor, uri: &Uri)
     Ok(response::json(StatusCode::OK, json))
 }
 
-/// The consumers of the stream in the query, and the records that their workers have claimed.
-async fn describe_consumers(context: &Context<'_>, uri: &Uri) -> Result<Value, Refusal> {
+/// Describes the consumers of a stream, and their claims: the ranges of records that are currently
+/// leased to workers.
+async fn describe_consumers(context: &Context<'_>, uri: &Uri) -> Result<Value, HttpError> {
+    // The value of the first query parameter is the name of the stream.
     let (_, name) = query_pairs(uri).next().unwrap_or_default();
     context.permissions.check(Permission::Read, &name)?;
 

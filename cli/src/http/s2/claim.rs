@@ -1,4 +1,6 @@
-//! `/v1/log/claim`: gives records to a worker for some time, and renews or releases such a claim.
+//! `/v1/log/claim`: uses streams as work queues. A *claim* is a lease on a range of records that a
+//! consumer has not processed yet. A worker uses this route to obtain, renew or release a claim. It
+//! completes the claim with an append that commits the consumer's position.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -13,36 +15,39 @@ use serde_json::json;
 use super::WAIT_SECONDS_MAX;
 use super::records::{Format, JsonRecord};
 use super::request::{JsonBody, check_log_route, json_body};
-use crate::http::common::{Context, Refusal, Reply, response};
+use crate::http::common::{Context, HttpError, Reply, response};
 
 const DEFAULT_CLAIM_SECONDS: u64 = 30;
 const CLAIM_SECONDS_MAX: u64 = 3600;
-/// The most records in a claim, and the default.
+/// The maximum number of records in a claim, which is also the default.
 const CLAIM_RECORDS_MAX: u64 = 1000;
 /// Renewing a claim for this time releases it.
 const RELEASE_SECONDS: u64 = 0;
 const NO_RECORDS: &str = r#"{"records":[]}"#;
 
-/// The body of a request. It has one of `stream`, `prefix` and `renew`.
+/// The body of a request. Exactly one of `stream`, `prefix` and `renew` must be set.
 #[derive(Debug, Default, Deserialize)]
-// Clients see `expecting` in errors of the parser, so it does not follow the name of the type.
+// `expecting` appears in error responses, so it must stay the same even though the type has another
+// name.
 #[serde(default, deny_unknown_fields, expecting = "struct Wanted")]
 struct ClaimRequest {
     consumer: String,
     stream: Option<String>,
     prefix: Option<String>,
-    /// The most records.
+    /// The maximum number of records to claim.
     limit: Option<u64>,
     /// How long the claim lasts.
     seconds: Option<u64>,
     /// How many seconds to wait for records.
     wait: Option<u64>,
+    /// An existing claim to renew or release.
     renew: Option<Claim>,
 }
 
 pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply {
     check_log_route(&request, "POST")?;
     let format = Format::of(request.headers())?;
+    // `_received` keeps the memory of the body reserved until this function returns.
     let JsonBody { value, received: _received } = json_body(context, request).await?;
     let request: ClaimRequest = value.unwrap_or_default();
 
@@ -60,7 +65,7 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
             return renew(context, claim, request.seconds).await;
         }
         _ => {
-            return Err(Refusal::invalid(
+            return Err(HttpError::invalid(
                 "use one of stream, prefix and renew. The prefix \"\" stands for all streams",
             ));
         }
@@ -73,8 +78,9 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
     }
 }
 
-/// A worker reads records, and moves the position of its consumer.
-fn check_permissions(context: &Context<'_>, stream_or_prefix: &str) -> Result<(), Refusal> {
+/// A worker needs both permissions: it reads records, and it appends to commit its consumer's
+/// position.
+fn check_permissions(context: &Context<'_>, stream_or_prefix: &str) -> Result<(), HttpError> {
     context.permissions.check(Permission::Read, stream_or_prefix)?;
     context.permissions.check(Permission::Append, stream_or_prefix)?;
     Ok(())
@@ -82,11 +88,11 @@ fn check_permissions(context: &Context<'_>, stream_or_prefix: &str) -> Result<()
 
 impl ClaimRequest {
     /// Validates the other fields of a request for a new claim, and adds them to `options`.
-    fn add_limits(&self, options: ClaimOptions) -> Result<ClaimOptions, Refusal> {
+    fn add_limits(&self, options: ClaimOptions) -> Result<ClaimOptions, HttpError> {
         let seconds = self.seconds.unwrap_or(DEFAULT_CLAIM_SECONDS);
         check_range("seconds", seconds, 1..=CLAIM_SECONDS_MAX)?;
         if self.consumer.is_empty() {
-            return Err(Refusal::invalid("consumer: it is missing"));
+            return Err(HttpError::invalid("consumer: it is missing"));
         }
         let limit = self.limit.unwrap_or(CLAIM_RECORDS_MAX);
         check_range("limit", limit, 1..=CLAIM_RECORDS_MAX)?;
@@ -97,12 +103,12 @@ impl ClaimRequest {
     }
 }
 
-fn check_range(field: &str, value: u64, range: RangeInclusive<u64>) -> Result<(), Refusal> {
+fn check_range(field: &str, value: u64, range: RangeInclusive<u64>) -> Result<(), HttpError> {
     if range.contains(&value) {
         return Ok(());
     }
     let (min, max) = range.into_inner();
-    Err(Refusal::invalid(format!("{field}: {value} is not from {min} to {max}")))
+    Err(HttpError::invalid(format!("{field}: {value} is not from {min} to {max}")))
 }
 
 async fn renew(context: &Context<'_>, claim: &Claim, seconds: Option<u64>) -> Reply {
@@ -114,10 +120,11 @@ async fn renew(context: &Context<'_>, claim: &Claim, seconds: Option<u64>) -> Re
 
     let message = "the records were committed, or another worker has claimed them: claim again";
     let json = json!({"stream": claim.stream, "code": "invalid", "message": message});
-    Err(Refusal::new(StatusCode::PRECONDITION_FAILED, message).with_json(json))
+    Err(HttpError::new(StatusCode::PRECONDITION_FAILED, message).with_json(json))
 }
 
-/// Responds with the claimed records. If that fails, another worker can claim them at once.
+/// Responds with the claimed records. If no memory is available for the response, releases the
+/// claim, so that another worker can claim the records immediately.
 async fn deliver(context: &Context<'_>, claimed: ClaimedRecords, format: Format) -> Reply {
     let ClaimedRecords { claim, records, .. } = claimed;
     let mut json = format.begin_response(records.iter().map(|record| JsonRecord {
@@ -126,21 +133,23 @@ async fn deliver(context: &Context<'_>, claimed: ClaimedRecords, format: Format)
         time_ms: record.time_ms,
         body: &record.bytes,
     }));
-    json.extend_from_slice(closing_for(&claim).as_bytes());
-    // The budget counts only the JSON, and may be waited for.
+    json.extend_from_slice(json_after_records(&claim).as_bytes());
+    // Free the records before waiting for the memory budget, which accounts only for the JSON.
     drop(records);
 
     match context.resources.response_memory().charge(json).await {
         Ok(json) => Ok(response::json(StatusCode::OK, json)),
         Err(error) => {
+            // If the release fails, the claim still expires by itself.
             let _ = context.streams.keep_claim(&claim, RELEASE_SECONDS).await;
             Err(error.into())
         }
     }
 }
 
-/// The JSON after the records. A worker sends `commit` back as a part of its append.
-fn closing_for(claim: &Claim) -> String {
+/// The rest of the JSON response after the records. The worker sends the `commit` object back in
+/// its append, to complete the claim.
+fn json_after_records(claim: &Claim) -> String {
     let Claim { stream, id, consumer, from, to, first, attempt, .. } = claim;
     let mut commit =
         json!({"stream": stream, "id": id, "consumer": consumer, "from": from, "to": to});

@@ -1,28 +1,29 @@
-//! Errors as S2 reports them: JSON with a code and a message, in a response or in an event.
+//! Formats errors for the S2 API: JSON with a code and a message, sent in a response or in a
+//! server-sent event.
 
 use axum::body::{Body, to_bytes};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, Response, StatusCode};
 use serde_json::{Value, json};
 
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 
-/// More than the JSON of any refusal with the status 503.
+/// An upper bound for the JSON body of a 503 response.
 const ERROR_BYTES_MAX: usize = 8 << 10;
 
-pub(super) fn unknown_path(message: &str) -> Refusal {
-    Refusal::new(StatusCode::NOT_FOUND, message).with_code("bad_path")
+pub(super) fn unknown_path(message: &str) -> HttpError {
+    HttpError::new(StatusCode::NOT_FOUND, message).with_code("bad_path")
 }
 
-pub(super) fn method_not_allowed(allowed: &'static str) -> Refusal {
-    Refusal::new(StatusCode::METHOD_NOT_ALLOWED, format!("use {allowed}"))
+pub(super) fn method_not_allowed(allowed: &'static str) -> HttpError {
+    HttpError::new(StatusCode::METHOD_NOT_ALLOWED, format!("use {allowed}"))
         .with_header("allow", allowed)
 }
 
-/// The response for a refusal.
-pub(in crate::http) fn refusal_response(refusal: Refusal) -> Response<Body> {
-    let json = refusal_json(&refusal);
-    let mut response = refusal.into_response();
+/// Renders an error as a JSON response.
+pub(in crate::http) fn error_response(http_error: HttpError) -> Response<Body> {
+    let json = error_json(&http_error);
+    let mut response = http_error.into_response();
     // In S2, the code `invalid` has the status 422.
     if response.status() == StatusCode::BAD_REQUEST && json["code"] == "invalid" {
         *response.status_mut() = StatusCode::UNPROCESSABLE_ENTITY;
@@ -32,11 +33,12 @@ pub(in crate::http) fn refusal_response(refusal: Refusal) -> Response<Body> {
     response
 }
 
-/// The JSON for a refusal: its own, or else its message with the code that fits its status best.
-pub(super) fn refusal_json(refusal: &Refusal) -> Value {
-    match refusal.json() {
+/// Returns the error's own JSON if it has any, or else its message with the code that best fits its
+/// status.
+pub(super) fn error_json(http_error: &HttpError) -> Value {
+    match http_error.json() {
         Some(json) => json.clone(),
-        None => json!({"code": code_for(refusal.status()), "message": refusal.message()}),
+        None => json!({"code": code_for(http_error.status()), "message": http_error.message()}),
     }
 }
 
@@ -57,17 +59,18 @@ fn code_for(status: StatusCode) -> &'static str {
     }
 }
 
-/// The event for an error. `id_line` is the field `id` with its line end, or empty.
+/// Formats an error as a server-sent event. `id_line` is either empty, or an `id` field including
+/// its newline.
 pub(super) fn error_event(mut error: Value, id_line: &str) -> String {
-    // Clients reconnect only after this code.
+    // S2 clients reconnect only after the code `server_draining`.
     if error["code"] == "unavailable" {
         error["code"] = "server_draining".into();
     }
     format!("event: error\ndata: {error}\n{id_line}\n")
 }
 
-/// Turns the body of a response with the status 503 into an error event. After an event stream that
-/// just ends, clients of S2 would not reconnect.
+/// Turns the body of a 503 response into an error event. S2 clients would not reconnect after an
+/// event stream that ends without such an event.
 pub(in crate::http) async fn response_to_event(body: Body) -> Body {
     let text = to_bytes(body, ERROR_BYTES_MAX).await.unwrap_or_default();
     let error = serde_json::from_slice(&text).unwrap_or_else(|_| json!({"code": "unavailable"}));

@@ -1,4 +1,6 @@
-//! The S2 API v1: streams with sequence numbers, times, conditions and settings, as JSON.
+//! Version 1 of the API of S2 (s2.dev), a hosted stream store whose clients can use this server. It
+//! exposes streams as JSON, with sequence numbers, timestamps, conditional appends and settings.
+//! The routes below `/v1/log` are extensions of this server.
 //!
 //! | path | module |
 //! | --- | --- |
@@ -8,12 +10,13 @@
 //! | `/v1/log/claim` | `claim` |
 //! | `/v1/log/records`, for a prefix | `prefix` |
 //!
-//! What S2 calls a basin is a prefix of stream names. What this version cannot store is refused,
-//! never left out.
+//! S2 groups streams into *basins*, which map to prefixes of stream names here. A request with data
+//! that this server cannot store is rejected: the data is never silently dropped. A *claim* is a
+//! worker's lease on a range of records.
 //!
 //! Invariants
-//!  S2API-1. A change obeys each condition of its request, or is refused.
-//!      Test: `changes_refuse_conditions_of_the_other_door` in tests/s2.rs.
+//!  S2API-1. A mutating request either honors all of its conditions, or is rejected. Test:
+//!      `changes_refuse_conditions_of_the_other_door` in tests/s2.rs.
 //!  S2API-2. A response describes one state of its stream: the state at the commit of a change, or
 //!      at one lookup of a read. Nothing fails after a commit. Tests: tests/s2/responses.rs.
 
@@ -32,11 +35,11 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Method, Request, StatusCode};
 
+pub(super) use self::errors::{error_response, response_to_event};
 use self::errors::{method_not_allowed, unknown_path};
-pub(super) use self::errors::{refusal_response, response_to_event};
 use self::request::Basin;
 use super::common::request::percent_decode;
-use super::common::{Context, Refusal, Reply};
+use super::common::{Context, HttpError, Reply};
 
 const STREAMS_PATH: &str = "/v1/streams";
 const LOG_PATH: &str = "/v1/log";
@@ -44,30 +47,30 @@ const LOG_PATH: &str = "/v1/log";
 const ACCOUNT_PATHS: [&str; 4] =
     ["/v1/basins", "/v1/access-tokens", "/v1/metrics", "/v1/locations"];
 
-/// The most records in a batch: a response, an event, or an append to one stream.
+/// The maximum number of records in a batch: a response, an event, or an append to one stream.
 const BATCH_RECORDS_MAX: usize = 1000;
-/// The most metered bytes in a batch.
+/// The maximum size of a batch in *metered* bytes, which include a fixed overhead for each record.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The longest time for which a response waits for records. Many proxies give up after 50 or 60 s.
 const WAIT_SECONDS_MAX: u64 = 30;
-/// Without records, an event stream has a ping after this time. Some clients give up after 20 s.
+/// An event stream sends a ping after this long without records. Some clients give up after 20 s.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether `path` belongs to this protocol.
-pub(super) fn owns(path: &str) -> bool {
+pub(super) fn handles_path(path: &str) -> bool {
     let mut roots = [STREAMS_PATH, LOG_PATH].into_iter().chain(ACCOUNT_PATHS);
     roots.any(|root| {
         path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     })
 }
 
-/// Carries out a request.
+/// Validates a request, and routes it to its handler.
 pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -> Reply {
     match *request.method() {
         Method::GET => {}
-        // The router removes the body of the response.
+        // HEAD is handled as GET, and the router strips the body from the response.
         Method::HEAD => *request.method_mut() = Method::GET,
-        _ => request::check_no_foreign_options(&request)?,
+        _ => request::check_no_unsupported_options(&request)?,
     }
     request::check_media_types(request.headers())?;
 
@@ -82,7 +85,7 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
         _ if path.starts_with(LOG_PATH) => Err(unknown_path(
             "there is nothing here: use /v1/log/append, /v1/log/claim or /v1/log/records",
         )),
-        _ => Err(Refusal::new(
+        _ => Err(HttpError::new(
             StatusCode::NOT_IMPLEMENTED,
             "this server has no accounts: basins are folders of names, and need no creation",
         )),
@@ -93,6 +96,7 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
 async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>) -> Reply {
     let basin = Basin::of(request.headers())?;
     let method = request.method().clone();
+    // `rest` is empty or begins with a slash, so the first item of the split is empty.
     let segments: Vec<&str> = rest.split('/').skip(1).collect();
     let (name, resource) = match segments.as_slice() {
         [name, resource @ ..] if !name.is_empty() => (name, resource),
@@ -105,20 +109,20 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
         }
     };
     let Some(name) = percent_decode(name) else {
-        return Err(Refusal::bad_request("the name is no UTF-8 text").with_code("bad_path"));
+        return Err(HttpError::bad_request("the name is no UTF-8 text").with_code("bad_path"));
     };
     let name = basin.full_name(&name);
 
     match (resource, method) {
         ([], Method::GET) => streams::get_config(context, &name).await,
-        ([], Method::PUT) => streams::ensure(context, &basin, &name, request).await,
+        ([], Method::PUT) => streams::create_or_update(context, &basin, &name, request).await,
         ([], Method::PATCH) => streams::reconfigure(context, &name, request).await,
         ([], Method::DELETE) => streams::delete(context, &name).await,
         ([], _) => {
             let message = "use GET, PUT, PATCH or DELETE. To append, use /v1/streams/NAME/records \
                 with JSON, or /v1/stream/NAME";
-            let refusal = Refusal::new(StatusCode::METHOD_NOT_ALLOWED, message);
-            Err(refusal.with_header("allow", "GET, HEAD, PUT, PATCH, DELETE"))
+            let http_error = HttpError::new(StatusCode::METHOD_NOT_ALLOWED, message);
+            Err(http_error.with_header("allow", "GET, HEAD, PUT, PATCH, DELETE"))
         }
         (["records"], Method::GET) => read::get(context, &name, &request.into_parts().0).await,
         (["records"], Method::POST) => append::to_one_stream(context, &name, request).await,

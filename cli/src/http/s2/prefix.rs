@@ -1,10 +1,10 @@
-//! `/v1/log/records`: reads the records of all streams with a prefix, in the order of the log, once
-//! or as events.
+//! `/v1/log/records`: reads the records of all streams whose names begin with a prefix, in log
+//! order, either as one response or as server-sent events.
 //!
 //! Invariants
-//!  S2PREFIX-1. Every response and event reports the position after it, even if it has no records.
-//!      Otherwise the reader of a quiet prefix would scan the same part of the log again.
-//!      Test: `a_folder_is_followed` in tests/work.rs.
+//!  S2PREFIX-1. Every response and event reports the position at which to continue, even if it
+//!      contains no records. Otherwise the reader of an inactive prefix would scan the same part of
+//!      the log repeatedly. Test: `a_folder_is_followed` in tests/work.rs.
 
 use std::time::Duration;
 
@@ -21,12 +21,12 @@ use futures_util::stream;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::errors::{error_event, refusal_json};
+use super::errors::{error_event, error_json};
 use super::records::{Format, JsonRecord};
 use super::request::{QueryFields, check_log_route, wants_events};
 use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, PING_INTERVAL, WAIT_SECONDS_MAX};
 use crate::http::common::request::header;
-use crate::http::common::{Context, Refusal, Reply, response};
+use crate::http::common::{Context, HttpError, Reply, response};
 
 pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply {
     check_log_route(&request, "GET")?;
@@ -36,7 +36,9 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
     let wait_seconds = fields.take_number("wait")?.unwrap_or(0);
     fields.finish()?;
     let Some(prefix) = prefix else {
-        return Err(Refusal::invalid("prefix: it is missing. An empty one stands for all streams"));
+        return Err(HttpError::invalid(
+            "prefix: it is missing. An empty one stands for all streams",
+        ));
     };
     context.permissions.check(Permission::Read, &prefix)?;
 
@@ -51,7 +53,7 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
     let Some(reader) = context.streams.open_prefix(&prefix, position).await? else {
         let message = "records behind this place were removed, by retention, rollback or restore: \
             read without `after`";
-        return Err(Refusal::new(StatusCode::GONE, message));
+        return Err(HttpError::new(StatusCode::GONE, message));
     };
     let read = PrefixRead {
         reader,
@@ -66,7 +68,7 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
     read.respond_once(Duration::from_secs(wait_seconds.min(WAIT_SECONDS_MAX))).await
 }
 
-/// The read of one client.
+/// The state of one client's read.
 struct PrefixRead {
     reader: PrefixReader,
     permissions: Permissions,
@@ -88,17 +90,18 @@ impl PrefixRead {
 
     /// Sends events until the client leaves, or until an error, which is the last event.
     fn respond_with_events(self) -> Response<Body> {
+        // The state becomes `None` after an error, which ends the stream.
         response::events(stream::unfold(Some(self), |read| async move {
             let mut read = read?;
             match read.next_events().await {
                 Ok(events) => Some((events, Some(read))),
-                Err(refusal) => Some((error_event(refusal_json(&refusal), "").into(), None)),
+                Err(http_error) => Some((error_event(error_json(&http_error), "").into(), None)),
             }
         }))
     }
 
     /// One event for each of the next records, or a ping if none arrive in time.
-    async fn next_events(&mut self) -> Result<Bytes, Refusal> {
+    async fn next_events(&mut self) -> Result<Bytes, HttpError> {
         let records = self.next_batch(PING_INTERVAL).await?.records;
         if records.is_empty() {
             let id = encode_position(self.reader.position());
@@ -117,9 +120,10 @@ impl PrefixRead {
     }
 
     /// The next records. If there are none, waits up to `wait` for some.
-    async fn next_batch(&mut self, wait: Duration) -> Result<PrefixBatch, Refusal> {
+    async fn next_batch(&mut self, wait: Duration) -> Result<PrefixBatch, HttpError> {
         let deadline = Instant::now() + wait;
         let batch = self.reader.next_batch(BATCH_RECORDS_MAX, BATCH_BYTES_MAX, deadline).await?;
+        // The token may have been revoked during the wait.
         self.permissions.check(Permission::Read, &self.prefix)?;
         Ok(batch)
     }
@@ -134,17 +138,17 @@ fn to_json_record(PrefixRecord { stream, record, .. }: &PrefixRecord) -> JsonRec
     }
 }
 
-/// A position as clients see it. They treat it as opaque.
+/// Encodes a position as an opaque string for clients.
 fn encode_position(position: &PrefixPosition) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(json!(position).to_string())
 }
 
-/// The empty text stands for the beginning.
-fn decode_position(text: &str) -> Result<PrefixPosition, Refusal> {
+/// Decodes a position from a client. The empty string means the beginning of the log.
+fn decode_position(text: &str) -> Result<PrefixPosition, HttpError> {
     if text.is_empty() {
         return Ok(PrefixPosition::default());
     }
-    let invalid = || Refusal::invalid(format!("after: {text:?} is none that this server gave"));
+    let invalid = || HttpError::invalid(format!("after: {text:?} is none that this server gave"));
     let json = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid())?;
     serde_json::from_slice(&json).map_err(|_| invalid())
 }

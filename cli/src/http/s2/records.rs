@@ -1,4 +1,4 @@
-//! Records and positions in the JSON of S2.
+//! Encodes and decodes records and positions in the JSON format of the S2 API.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -9,16 +9,16 @@ use base64::prelude::BASE64_STANDARD;
 use cairnlog_replication::frontend::{Encoder, RecordView};
 use serde_json::{Value, json};
 
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 use crate::http::common::request::header;
 
 /// What S2 adds to the length of each record for its limits. The sum is the *metered* size.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 8;
-/// Every response with records begins so. The records follow, separated by commas.
+/// The beginning of every response that contains records. The records follow, separated by commas.
 pub(super) const RECORDS_OPENING: &[u8] = b"{\"records\":[";
 
-/// A position in a stream. In a tail, `seq_num` is the number of the next record, and `timestamp`
-/// the time of the last one.
+/// A position in a stream. For the tail (the end of a stream), `seq_num` is the sequence number of
+/// the next record, and `timestamp` is the time of the last record.
 pub(super) fn position(seq_num: u64, timestamp: u64) -> Value {
     json!({"seq_num": seq_num, "timestamp": timestamp})
 }
@@ -42,23 +42,23 @@ pub(super) enum Format {
 
 impl Format {
     /// The format that a request specifies in `S2-Format`.
-    pub(super) fn of(headers: &HeaderMap) -> Result<Format, Refusal> {
+    pub(super) fn of(headers: &HeaderMap) -> Result<Format, HttpError> {
         match header(headers, "s2-format")? {
             None | Some("raw") => Ok(Format::Text),
             Some("base64") => Ok(Format::Base64),
             Some(other) => {
-                Err(Refusal::invalid(format!("s2-format: {other:?} is neither raw nor base64")))
+                Err(HttpError::invalid(format!("s2-format: {other:?} is neither raw nor base64")))
             }
         }
     }
 
-    /// The bytes of a body in a request.
-    pub(super) fn decode(self, body: String) -> Result<Vec<u8>, Refusal> {
+    /// Decodes the `body` field of a record in a request.
+    pub(super) fn decode(self, body: String) -> Result<Vec<u8>, HttpError> {
         match self {
             Format::Text => Ok(body.into_bytes()),
             Format::Base64 => BASE64_STANDARD
                 .decode(body)
-                .map_err(|error| Refusal::invalid(format!("body: it is no base64: {error}"))),
+                .map_err(|error| HttpError::invalid(format!("body: it is no base64: {error}"))),
         }
     }
 

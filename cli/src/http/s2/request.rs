@@ -1,4 +1,7 @@
-//! Checks and parses what the routes of S2 have in common: headers, the query, and a JSON body.
+//! Validates and parses the parts that all requests of the S2 API share: headers, the query string,
+//! and a JSON body.
+//!
+//! S2 groups streams into *basins*. On this server, a basin is a prefix of stream names.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +15,14 @@ use super::text_lengths;
 use crate::http::common::body::{self, ReceivedBody};
 use crate::http::common::request::{header, query_pairs};
 use crate::http::common::response::EVENT_STREAM;
-use crate::http::common::{Context, Refusal};
+use crate::http::common::{Context, HttpError};
 
 /// The name of the basin that contains all streams.
 const ROOT_BASIN: &str = "cairnlog";
 
-/// The prefixes of the headers that would give a change another meaning. Only `/v1/stream/NAME`
-/// obeys them, or no route at all.
-const FOREIGN_HEADERS: [&str; 8] = [
+/// Prefixes of headers that would alter the meaning of a mutating request, but that this API does
+/// not implement. Some are supported at `/v1/stream/NAME`, and the others not at all.
+const UNSUPPORTED_HEADER_PREFIXES: [&str; 8] = [
     "cairnlog-ack",
     "idempotency-key",
     "if-match",
@@ -30,10 +33,11 @@ const FOREIGN_HEADERS: [&str; 8] = [
     "stream-",
 ];
 
-/// Refuses a change with a header or a query that it would not obey (S2API-1).
-pub(super) fn check_no_foreign_options(request: &Request<Body>) -> Result<(), Refusal> {
+/// Rejects a mutating request with a header or a query parameter that would otherwise be silently
+/// ignored (invariant S2API-1 of the parent module).
+pub(super) fn check_no_unsupported_options(request: &Request<Body>) -> Result<(), HttpError> {
     for name in request.headers().keys().map(HeaderName::as_str) {
-        if FOREIGN_HEADERS.iter().any(|prefix| name.starts_with(prefix)) {
+        if UNSUPPORTED_HEADER_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
             return Err(unsupported_option(name));
         }
     }
@@ -43,28 +47,28 @@ pub(super) fn check_no_foreign_options(request: &Request<Body>) -> Result<(), Re
     }
 }
 
-fn unsupported_option(name: &str) -> Refusal {
-    Refusal::invalid(format!(
+fn unsupported_option(name: &str) -> HttpError {
+    HttpError::invalid(format!(
         "{name}: this route supports no such header or query: use match_seq_num in the body of an \
          append, or /v1/stream/NAME"
     ))
 }
 
-/// Refuses a client that wants protobuf, or a session in frames. Such a client would take JSON for
-/// the end of the stream.
-pub(super) fn check_media_types(headers: &HeaderMap) -> Result<(), Refusal> {
+/// Rejects a client that requires protobuf, or S2's framed session protocol (`s2s/`). Such a client
+/// would misread a JSON response as the end of the stream.
+pub(super) fn check_media_types(headers: &HeaderMap) -> Result<(), HttpError> {
     if let Some(session) = media_types(headers, CONTENT_TYPE).find(|kind| kind.starts_with("s2s/"))
     {
         let message =
             format!("content-type: sessions in frames ({session}) are not supported: use JSON");
-        return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+        return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
 
     let mut accepted = media_types(headers, ACCEPT).peekable();
     if accepted.peek().is_some() && accepted.all(|kind| kind.contains("proto")) {
         let message =
             "accept: protobuf is not supported: accept application/json or text/event-stream";
-        return Err(Refusal::new(StatusCode::NOT_ACCEPTABLE, message));
+        return Err(HttpError::new(StatusCode::NOT_ACCEPTABLE, message));
     }
     Ok(())
 }
@@ -76,7 +80,7 @@ fn media_types(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = St
 }
 
 /// Whether the client accepts server-sent events.
-pub(super) fn wants_events(headers: &HeaderMap) -> Result<bool, Refusal> {
+pub(super) fn wants_events(headers: &HeaderMap) -> Result<bool, HttpError> {
     let accepted = header(headers, "accept")?.unwrap_or_default();
     Ok(accepted.to_ascii_lowercase().contains(EVENT_STREAM))
 }
@@ -85,9 +89,9 @@ pub(super) fn wants_events(headers: &HeaderMap) -> Result<bool, Refusal> {
 pub(super) fn check_log_route(
     request: &Request<Body>,
     method: &'static str,
-) -> Result<(), Refusal> {
+) -> Result<(), HttpError> {
     if !Basin::of(request.headers())?.prefix.is_empty() {
-        return Err(Refusal::invalid("s2-basin: this route takes full names of streams"));
+        return Err(HttpError::invalid("s2-basin: this route takes full names of streams"));
     }
     if request.method() != method {
         return Err(method_not_allowed(method));
@@ -102,10 +106,10 @@ pub(super) struct Basin {
 }
 
 impl Basin {
-    pub(super) fn of(headers: &HeaderMap) -> Result<Basin, Refusal> {
+    pub(super) fn of(headers: &HeaderMap) -> Result<Basin, HttpError> {
         let prefix = match header(headers, "s2-basin")? {
             None | Some(ROOT_BASIN) => String::new(),
-            Some("") => return Err(Refusal::invalid("s2-basin: it is empty")),
+            Some("") => return Err(HttpError::invalid("s2-basin: it is empty")),
             Some(name) => format!("{}/", name.trim_end_matches('/')),
         };
         Ok(Basin { prefix })
@@ -126,8 +130,8 @@ impl Basin {
 pub(super) struct JsonBody<T> {
     /// `None` if the body is empty.
     pub(super) value: Option<T>,
-    /// Holds the part of the request budget that also accounts for `value`. A handler whose value
-    /// can be long keeps this as long as the value.
+    /// The raw body. Its reservation in the memory budget also covers `value`, so a handler whose
+    /// `value` can be large must keep this field alive for as long as `value`.
     pub(super) received: ReceivedBody,
 }
 
@@ -135,12 +139,12 @@ pub(super) struct JsonBody<T> {
 pub(super) async fn json_body<T: DeserializeOwned>(
     context: &Context<'_>,
     request: Request<Body>,
-) -> Result<JsonBody<T>, Refusal> {
+) -> Result<JsonBody<T>, HttpError> {
     let (head, body) = request.into_parts();
     let content_type = header(&head.headers, "content-type")?.unwrap_or_default();
     if content_type.contains("proto") {
         let message = format!("{content_type} is not supported: send JSON");
-        return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+        return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
 
     let received = body::receive(context.resources.request_memory(), &head.headers, body).await?;
@@ -151,14 +155,15 @@ pub(super) async fn json_body<T: DeserializeOwned>(
     text_lengths::check(received.bytes())?;
     match serde_json::from_slice(received.bytes()) {
         Ok(value) => Ok(JsonBody { value: Some(value), received }),
-        Err(error) if error.is_data() => Err(Refusal::invalid(error.to_string())),
+        Err(error) if error.is_data() => Err(HttpError::invalid(error.to_string())),
         Err(error) => {
-            Err(Refusal::bad_request(format!("the body is no JSON: {error}")).with_code("bad_json"))
+            Err(HttpError::bad_request(format!("the body is no JSON: {error}"))
+                .with_code("bad_json"))
         }
     }
 }
 
-/// The fields of a query that its handler has not taken yet.
+/// The query parameters that the handler has not consumed yet.
 pub(super) struct QueryFields(BTreeMap<String, String>);
 
 impl QueryFields {
@@ -170,18 +175,18 @@ impl QueryFields {
         self.0.remove(name)
     }
 
-    pub(super) fn take_number(&mut self, name: &str) -> Result<Option<u64>, Refusal> {
+    pub(super) fn take_number(&mut self, name: &str) -> Result<Option<u64>, HttpError> {
         let Some(text) = self.take_text(name) else { return Ok(None) };
         match text.parse() {
             Ok(number) => Ok(Some(number)),
-            Err(_) => Err(Refusal::bad_request(format!("{name}: {text:?} is no whole number"))),
+            Err(_) => Err(HttpError::bad_request(format!("{name}: {text:?} is no whole number"))),
         }
     }
 
     /// Refuses any remaining field, so that a misspelt condition is not ignored.
-    pub(super) fn finish(self) -> Result<(), Refusal> {
+    pub(super) fn finish(self) -> Result<(), HttpError> {
         match self.0.keys().next() {
-            Some(name) => Err(Refusal::invalid(format!("{name:?} is unknown here"))),
+            Some(name) => Err(HttpError::invalid(format!("{name:?} is unknown here"))),
             None => Ok(()),
         }
     }

@@ -1,21 +1,23 @@
 //! Checks the lengths of the strings in a JSON body before it is parsed.
 //!
-//! Only the body of a record may be long. The parser and the log would quote any other string in
-//! their errors, at up to 7 times its length.
+//! Only the body of a record may be long. The parser and the log quote other strings in their error
+//! messages, where escaping can make a string up to 7 times as long. This check bounds the memory
+//! for such messages.
 
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 
-/// The longest string that is not the body of a record. The longest name has 1,024 bytes, and JSON
-/// may write each of them in 6.
+/// The maximum length of any string other than the body of a record. A name is at most 1,024 bytes
+/// long, and a JSON escape can expand each byte to 6 bytes.
 const STRING_BYTES_MAX: usize = 8192;
-/// A refusal quotes a longer string up to this index.
+/// The error message quotes an oversized string up to this index.
 const QUOTED_BYTES: usize = 32;
 
 /// Refuses JSON with a string over the limit. Invalid JSON is left to the parser.
-pub(super) fn check(json: &[u8]) -> Result<(), Refusal> {
+pub(super) fn check(json: &[u8]) -> Result<(), HttpError> {
     let mut rest = json;
     // Both `previous_string` and `string` include their quotes.
     let mut previous_string: &[u8] = &[];
+    // Once the remaining input is within the limit, it cannot contain an oversized string.
     while rest.len() > STRING_BYTES_MAX
         && let Some(start) = rest.iter().position(|byte| *byte == b'"')
     {
@@ -24,7 +26,7 @@ pub(super) fn check(json: &[u8]) -> Result<(), Refusal> {
         if string.len() > STRING_BYTES_MAX {
             let field = field_name(previous_string, between);
             if field.as_deref() != Some("body") {
-                return Err(too_long(field, string));
+                return Err(too_long_error(field, string));
             }
         }
         previous_string = string;
@@ -46,7 +48,8 @@ fn string_length(json: &[u8]) -> usize {
     json.len()
 }
 
-/// The name of the field whose value a string is, if only a colon is `between` the two strings.
+/// Returns the key of a string value. `previous_string` is that key if the bytes `between` the two
+/// strings are just a colon.
 fn field_name(previous_string: &[u8], between: &[u8]) -> Option<String> {
     if between.trim_ascii() != b":" {
         return None;
@@ -54,11 +57,12 @@ fn field_name(previous_string: &[u8], between: &[u8]) -> Option<String> {
     serde_json::from_slice(previous_string).ok()
 }
 
-fn too_long(field: Option<String>, string: &[u8]) -> Refusal {
+fn too_long_error(field: Option<String>, string: &[u8]) -> HttpError {
     let field = field.map(|field| format!("{field}: ")).unwrap_or_default();
+    // Index 0 is the opening quote.
     let start = String::from_utf8_lossy(&string[1..QUOTED_BYTES]);
     let bytes_without_quotes = string.len() - 2;
-    Refusal::invalid(format!(
+    HttpError::invalid(format!(
         "{field}the text that begins with {start:?} has {bytes_without_quotes} bytes: a name has \
          at most 1024 bytes, and only the body of a record more than {STRING_BYTES_MAX}"
     ))

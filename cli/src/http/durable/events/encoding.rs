@@ -1,7 +1,7 @@
-//! Turns records into the text of a data event.
+//! Encodes a chunk (a batch of consecutive records) as the data of one server-sent event.
 //!
 //! Invariants
-//!  SSEDATA-1. The text of a record never ends an event. Test: `text_stays_in_its_event`.
+//!  SSEDATA-1. The text of a record never terminates an event. Test: `text_stays_in_its_event`.
 //!  SSEDATA-2. An event does not change the text of a record, except for the line ends in
 //!      [`Encoding::LenientText`]. Test: `events_keep_every_text` in tests/http.rs.
 
@@ -30,7 +30,8 @@ pub(super) enum Encoding {
 }
 
 impl Encoding {
-    /// The encoding for a stream, as long as its records allow it.
+    /// The encoding to try first. The caller falls back to base64 if this one cannot represent the
+    /// records.
     pub(super) fn preferred(info: &StreamInfo, subscription: &Subscription) -> Encoding {
         let (kind, _) = content_type_of(&info.settings).split_once('/').unwrap_or_default();
         if info.settings.is_json() {
@@ -45,19 +46,18 @@ impl Encoding {
     }
 
     /// Whether an event with this encoding delivers `records` intact.
-    fn can_carry(self, records: &[u8]) -> bool {
-        let has_no_return = |text: &str| !text.contains('\r');
+    fn can_encode(self, records: &[u8]) -> bool {
+        let has_no_carriage_return = |text: &str| !text.contains('\r');
         match self {
             Encoding::Json | Encoding::Base64 => true,
-            Encoding::Text => str::from_utf8(records).is_ok_and(has_no_return),
-            Encoding::LenientText => {
-                str::from_utf8(records).is_ok_and(|text| text.split("\r\n").all(has_no_return))
-            }
+            Encoding::Text => str::from_utf8(records).is_ok_and(has_no_carriage_return),
+            Encoding::LenientText => str::from_utf8(records)
+                .is_ok_and(|text| text.split("\r\n").all(has_no_carriage_return)),
         }
     }
 
-    /// Appends the type and the data of an event. Each line of the records gets a field of its own,
-    /// so that an empty line cannot end the event.
+    /// Appends the `event` and `data` fields to `event`. Each line of the records gets its own
+    /// `data` field, so that an empty line in a record cannot terminate the event.
     fn write_data(self, records: &[u8], event: &mut String) {
         let data = match self {
             Encoding::Json => format!("[{}]", String::from_utf8_lossy(records)),
@@ -67,7 +67,7 @@ impl Encoding {
 
         event.push_str("event: data\n");
         for line in data.replace("\r\n", "\n").split(['\n', '\r']) {
-            // Clients drop one space at the start of a field.
+            // Clients strip one leading space from a field, so a leading space must be doubled.
             let padding = if line.starts_with(' ') { " " } else { "" };
             // Writing to a string cannot fail.
             let _ = writeln!(event, "data:{padding}{line}");
@@ -88,7 +88,7 @@ impl Encoder for Encoding {
     /// Replaces the joined records by their event. A chunk without records stays empty.
     fn finish(&self, chunk: &mut Chunk) {
         let Some(offset) = Offset::after(chunk) else { return };
-        if !self.can_carry(&chunk.bytes) {
+        if !self.can_encode(&chunk.bytes) {
             chunk.cutoff = Some(Cutoff::Unencodable);
             return;
         }
@@ -127,13 +127,13 @@ mod tests {
         let half_a_character = &"é".as_bytes()[..1];
         for encoding in [Encoding::Text, Encoding::LenientText] {
             for text in ["", "\n", "a\n\n é\u{1f600}\0"] {
-                assert!(encoding.can_carry(text.as_bytes()), "{text:?}");
+                assert!(encoding.can_encode(text.as_bytes()), "{text:?}");
             }
             for text in [&b"\r"[..], b"a\r\r\n", b"\n\ra", b"a\xff", half_a_character] {
-                assert!(!encoding.can_carry(text), "{text:?}");
+                assert!(!encoding.can_encode(text), "{text:?}");
             }
         }
-        assert!(!Encoding::Text.can_carry(b"a\r\nb\r\n"));
-        assert!(Encoding::LenientText.can_carry(b"a\r\nb\r\n"));
+        assert!(!Encoding::Text.can_encode(b"a\r\nb\r\n"));
+        assert!(Encoding::LenientText.can_encode(b"a\r\nb\r\n"));
     }
 }

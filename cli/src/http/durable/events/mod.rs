@@ -1,10 +1,13 @@
-//! `live=sse`: sends records as server-sent events, as they are committed.
+//! Live reads of the Durable Streams protocol (`live=sse`): sends records as server-sent events, as
+//! they are committed.
 //!
-//! Each data event with records is followed by a control event with the next offset.
+//! Records are read in chunks. Each chunk becomes a data event, followed by a control event with
+//! the next offset and a *cursor*, which is a number that the client puts into its next URL to
+//! bypass caches.
 //!
 //! Invariants
-//!  SSE-1. The records that close a stream reach its live readers before the end.
-//!      Test: `a_reader_gets_the_last_records` in tests/http.rs.
+//!  SSE-1. If an append closes a stream, live readers receive its records before they are told that
+//!      the stream is closed. Test: `a_reader_gets_the_last_records` in tests/http.rs.
 //!  SSE-2. An `EventSource` that reconnects gets each record once: the id of an event is the offset
 //!      after it. Test: `an_event_source_comes_back` in tests/http.rs.
 //!
@@ -38,7 +41,7 @@ const DURATION_MAX: Duration = Duration::from_secs(60);
 const JITTER_SECONDS: u64 = 10;
 /// The bytes of records in one data event.
 const EVENT_BYTES: usize = 64 << 10;
-/// A comment, which clients ignore. Writing it reveals a client that has gone.
+/// An SSE comment, which clients ignore. Writing it detects a client that has disconnected.
 const KEEP_ALIVE: &[u8] = b":\n\n";
 
 /// What a client has requested.
@@ -69,15 +72,17 @@ pub(super) async fn respond(
         has_ended: false,
     };
 
-    // The head of the response announces the encoding, so the first records decide on it.
+    // A response header announces the encoding, so the first chunk is read beforehand to find out
+    // whether base64 is needed.
     let mut first_chunk = events.next_chunk().await?;
     if first_chunk.as_deref().is_some_and(is_unencodable) {
         events.reader = context.reader(info, from, Encoding::Base64);
         first_chunk = events.next_chunk().await?;
     }
 
-    let is_over = first_chunk.as_ref().is_some_and(|chunk| chunk.records == 0 && chunk.is_closed);
-    if subscription.is_reconnect && is_over {
+    let is_at_closed_end =
+        first_chunk.as_ref().is_some_and(|chunk| chunk.records == 0 && chunk.is_closed);
+    if subscription.is_reconnect && is_at_closed_end {
         // Only 204 stops an `EventSource`. It would reconnect after any other success.
         let continuation = Continuation { offset: subscription.start, is_closed: true };
         let mut response = continuation.into_response(StatusCode::NO_CONTENT);
@@ -107,8 +112,8 @@ fn is_unencodable(chunk: &Chunk) -> bool {
 struct EventStream {
     permissions: Permissions,
     reader: ChunkReader<Encoding>,
-    /// The chunk that was read before the head was sent. Even without records, it gets a control
-    /// event, so that the client learns its offset.
+    /// The chunk that was read before the headers were sent. Even if it is empty, a control event
+    /// is sent for it, so that the client learns its offset.
     first_chunk: Option<Arc<Chunk>>,
     /// The offset after the records that were sent.
     offset: Offset,
@@ -128,8 +133,8 @@ impl EventStream {
 
     /// The next events for the client. `None` ends the response.
     ///
-    /// Errors end it too. Unless the stream is closed, the client reconnects, and gets the reason
-    /// as the status of that request.
+    /// An error also ends the response. Unless the stream is closed, the client reconnects, and
+    /// learns the reason from the status of the new request.
     async fn next_event(&mut self) -> Option<Bytes> {
         if self.has_ended {
             return None;
@@ -138,10 +143,12 @@ impl EventStream {
             Some(chunk) => Some(chunk),
             None => self.next_chunk().await.ok()?,
         };
-        // The client's next request begins with these records, and so gets base64.
+        // The encoding cannot change within a response, so end this one. The client reconnects, and
+        // since these records are then in the first chunk, the new response uses base64.
         if chunk.as_deref().is_some_and(is_unencodable) {
             return None;
         }
+        // The token may have been revoked since the response began.
         if !self.permissions.allows(Permission::Read, &self.reader.info().name) {
             return None;
         }
@@ -153,7 +160,8 @@ impl EventStream {
         self.reader.with_trailer(chunk, control.as_bytes()).await.ok()
     }
 
-    /// Renews the stream while no records arrive. `None` ends the response.
+    /// Restarts the idle timeout of the stream while no records arrive, and returns a keep-alive
+    /// comment. `None` ends the response.
     async fn keep_alive(&self) -> Option<Bytes> {
         if Instant::now() >= self.deadline {
             return None;

@@ -1,5 +1,8 @@
-//! The metrics that are fields of the status. Their names are an interface for dashboards and
-//! alerts.
+//! Tables of the Prometheus metrics whose values are read from the JSON status of a node.
+//! Dashboards and alerts depend on these names, so they must not change.
+//!
+//! In the help texts, a *packed* segment is an old segment file that was compressed, and a *plain*
+//! file is an uncompressed one. A follower is *in service* if the ack level `all` waits for it.
 //!
 //! Units: seconds, bytes and LSNs. True and false are 1 and 0.
 
@@ -47,7 +50,7 @@ impl Metric {
     }
 }
 
-/// For the status of each log.
+/// Metrics that are read from the status of each log.
 pub(super) const LOG_METRICS: &[Metric] = &[
     Metric { name: "node_id", source: Field("/node_id"), help: "Number of this node." },
     Metric {
@@ -198,7 +201,7 @@ pub(super) const LOG_METRICS: &[Metric] = &[
     },
 ];
 
-/// For each entry of `followers`.
+/// Metrics that are read from each entry of `followers`.
 pub(super) const FOLLOWER_METRICS: &[Metric] = &[
     Metric {
         name: "follower_durable_lsn",
@@ -232,14 +235,14 @@ pub(super) const FOLLOWER_METRICS: &[Metric] = &[
     },
 ];
 
-/// For each entry of `streams.slowest_consumers`.
+/// Metrics that are read from each entry of `streams.slowest_consumers`.
 pub(super) const CONSUMER_METRICS: &[Metric] = &[Metric {
     name: "slow_consumer_lag_records",
     source: Field("/lag"),
     help: "Records that one of the ten slowest consumers has not processed.",
 }];
 
-/// For each entry of `certificates`.
+/// Metrics that are read from each entry of `certificates`.
 pub(super) const CERTIFICATE_METRICS: &[Metric] = &[Metric {
     name: "certificate_end_seconds",
     source: Millis("/ends_ms"),

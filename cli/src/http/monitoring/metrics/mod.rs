@@ -1,4 +1,5 @@
-//! The text of `/metrics`. Most metrics are fields of the status, and are listed in `fields`.
+//! Renders `/metrics` for Prometheus. Most metrics are read from the JSON status of the node, and
+//! are listed in `fields`. A node can host several logs, which the label `log` distinguishes.
 //!
 //! Bounds: for each log, one sample for each follower, role, kind of problem and kind of event, and
 //! for ten consumers. One sample for each certificate.
@@ -40,7 +41,7 @@ pub(super) fn to_text(observed: &Observed) -> String {
 
     let mut samples = Samples::of_node(&mut exposition);
     for certificate in elements(&observed.status, "/certificates") {
-        let label = Label::new("certificate", text(certificate, "certificate"));
+        let label = Label::new("certificate", string_field(certificate, "certificate"));
         samples.add_fields(CERTIFICATE_METRICS, certificate, &[label]);
     }
 
@@ -62,7 +63,8 @@ impl<'a> Samples<'a> {
         Samples { exposition, log: None }
     }
 
-    /// Log 1 has no label, so that `log add` changes none of its series.
+    /// Log 1 gets no label, so that its time series stay the same when `cairnlog log add` creates a
+    /// second log.
     fn of_log(exposition: &'a mut Exposition, log: u32) -> Samples<'a> {
         Samples { exposition, log: (log != 1).then(|| log.to_string()) }
     }
@@ -105,8 +107,8 @@ impl<'a> Samples<'a> {
         }
 
         for consumer in elements(status, "/streams/slowest_consumers") {
-            let stream = text(consumer, "stream");
-            let name = text(consumer, "consumer");
+            let stream = string_field(consumer, "stream");
+            let name = string_field(consumer, "consumer");
             // Both names may contain colons, so the joined name alone can be ambiguous.
             let joined = format!("{stream}:{name}");
             let labels = [
@@ -146,6 +148,6 @@ fn elements<'a>(status: &'a Value, pointer: &str) -> &'a [Value] {
     }
 }
 
-fn text<'a>(object: &'a Value, field: &str) -> &'a str {
+fn string_field<'a>(object: &'a Value, field: &str) -> &'a str {
     object[field].as_str().unwrap_or_default()
 }

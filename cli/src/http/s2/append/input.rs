@@ -1,14 +1,19 @@
-//! The JSON bodies of appends. Clients see the names of these types in errors of the parser.
+//! The JSON bodies of appends in the S2 API. serde puts the names of these types into error
+//! responses, so renaming a type changes the API.
 //!
-//! Bounds: lists are counted while they are parsed, because a short record takes 20 times the
-//! length of its JSON in memory.
+//! An append to several streams consists of one *part* for each stream. Besides adding records, a
+//! part can commit the position of a consumer. A worker uses this to store its results atomically
+//! with completing its *claim*, which is a lease on a range of input records.
+//!
+//! Bounds: the length of a list is checked during parsing, not afterwards, because a short record
+//! occupies 20 times as much memory as its JSON.
 
 use std::fmt;
 
 use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 use crate::http::common::body::RECORDS_MAX;
 use crate::http::s2::BATCH_RECORDS_MAX;
 use crate::http::s2::records::Format;
@@ -17,16 +22,16 @@ use crate::http::s2::records::Format;
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Input {
-    #[serde(deserialize_with = "records::<_, BATCH_RECORDS_MAX>")]
+    #[serde(deserialize_with = "deserialize_records::<_, BATCH_RECORDS_MAX>")]
     pub(super) records: Vec<Record>,
     pub(super) match_seq_num: Option<u64>,
-    /// Not supported. It is parsed so that the refusal can name an alternative.
+    /// Not supported. The field is parsed only so that the error can suggest an alternative.
     pub(super) fencing_token: Option<IgnoredAny>,
 }
 
 /// An append to several streams.
 #[derive(Debug, Deserialize)]
-pub(super) struct Parts(#[serde(deserialize_with = "parts")] pub(super) Vec<Part>);
+pub(super) struct Parts(#[serde(deserialize_with = "deserialize_parts")] pub(super) Vec<Part>);
 
 /// What an append to several streams does in one of them.
 #[derive(Debug, Deserialize)]
@@ -36,15 +41,17 @@ pub(super) struct Part {
     /// Creates the stream if it does not exist.
     #[serde(default)]
     pub(super) create: bool,
-    #[serde(default, deserialize_with = "records::<_, RECORDS_MAX>")]
+    #[serde(default, deserialize_with = "deserialize_records::<_, RECORDS_MAX>")]
     pub(super) records: Vec<Record>,
     pub(super) match_seq_num: Option<u64>,
-    /// The id of a claim.
+    /// The id of the claim that this part commits. The append fails if the stream is no longer the
+    /// one on which the claim was made.
     pub(super) id: Option<String>,
-    /// The holder of a claim. A commit does not depend on it: the consumer's position decides.
+    /// The worker that holds the claim. Workers send this field back, but it is ignored: only the
+    /// consumer's position decides whether a commit succeeds.
     #[serde(rename = "holder")]
     _holder: Option<IgnoredAny>,
-    /// A consumer that has processed the records from `from` up to, not including, `to`.
+    /// The consumer whose position this part commits. It has processed the records `from..to`.
     pub(super) consumer: Option<String>,
     pub(super) from: Option<u64>,
     pub(super) to: Option<u64>,
@@ -54,36 +61,36 @@ pub(super) struct Part {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object such as {\"body\": \"text\"}")]
 pub(super) struct Record {
-    #[serde(default, deserialize_with = "body")]
+    #[serde(default, deserialize_with = "deserialize_body")]
     body: String,
     #[serde(default)]
     headers: Vec<IgnoredAny>,
     timestamp: Option<IgnoredAny>,
 }
 
-/// The bytes that the log stores for each of the records.
-pub(super) fn decode(records: Vec<Record>, format: Format) -> Result<Vec<Vec<u8>>, Refusal> {
+/// Converts each record into the bytes that the log stores.
+pub(super) fn decode(records: Vec<Record>, format: Format) -> Result<Vec<Vec<u8>>, HttpError> {
     let mut contents = Vec::with_capacity(records.len());
     for (index, record) in records.into_iter().enumerate() {
         if !record.headers.is_empty() {
-            return Err(cannot_store(index, "headers"));
+            return Err(unsupported_field_error(index, "headers"));
         }
         if record.timestamp.is_some() {
-            return Err(cannot_store(index, "a timestamp of the client"));
+            return Err(unsupported_field_error(index, "a timestamp of the client"));
         }
         contents.push(format.decode(record.body)?);
     }
     Ok(contents)
 }
 
-fn cannot_store(index: usize, field: &str) -> Refusal {
-    Refusal::invalid(format!(
+fn unsupported_field_error(index: usize, field: &str) -> HttpError {
+    HttpError::invalid(format!(
         "record {index}: this server cannot store {field}: put it into the body"
     ))
 }
 
 /// Parses a string, with advice for a client that has sent another type.
-fn body<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+fn deserialize_body<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     struct BodyVisitor;
 
     impl Visitor<'_> for BodyVisitor {
@@ -101,30 +108,31 @@ fn body<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> 
     deserializer.deserialize_str(BodyVisitor)
 }
 
-fn records<'de, D: Deserializer<'de>, const LIMIT: usize>(
+fn deserialize_records<'de, D: Deserializer<'de>, const LIMIT: usize>(
     deserializer: D,
 ) -> Result<Vec<Record>, D::Error> {
     deserializer.deserialize_seq(BoundedList {
         limit: LIMIT,
         description: "records",
-        records_in: |_| 1,
+        count_records: |_| 1,
     })
 }
 
-fn parts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Part>, D::Error> {
+fn deserialize_parts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Part>, D::Error> {
     deserializer.deserialize_seq(BoundedList {
         limit: RECORDS_MAX,
         description: "parts, and as many records",
-        records_in: |part: &Part| part.records.len(),
+        count_records: |part: &Part| part.records.len(),
     })
 }
 
 /// Parses a list, and fails as soon as its items, or the records in them, exceed the limit.
 struct BoundedList<T> {
     limit: usize,
-    /// What errors call the items.
+    /// Completes two error messages: "a list of ..." and "an append has at most N ...".
     description: &'static str,
-    records_in: fn(&T) -> usize,
+    /// Returns the number of records in one item.
+    count_records: fn(&T) -> usize,
 }
 
 impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedList<T> {
@@ -138,7 +146,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedList<T> {
         let mut items = Vec::new();
         let mut records = 0;
         while let Some(item) = sequence.next_element()? {
-            records += (self.records_in)(&item);
+            records += (self.count_records)(&item);
             items.push(item);
             if items.len() > self.limit || records > self.limit {
                 let message = format!("an append has at most {} {}", self.limit, self.description);

@@ -1,7 +1,9 @@
-//! Appends records to one stream, or atomically to several.
+//! Appends of the S2 API: to one stream, or atomically to several streams. The latter consists of
+//! one *part* for each stream, and a part can also commit the position of a consumer.
 //!
-//! Bounds: an append to one stream is one batch, as in S2. An append to several has the limits of
-//! every request, and as many parts as it may have records.
+//! Bounds: as in S2, an append to one stream is limited to [`BATCH_RECORDS_MAX`] records and
+//! [`BATCH_BYTES_MAX`] bytes. An append to several streams is subject only to the general limits of
+//! a request, and the limit on its records also applies to the number of its parts.
 
 mod input;
 
@@ -15,11 +17,11 @@ use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError, StreamSe
 use serde_json::{Value, json};
 
 use self::input::{Input, Part, Parts};
-use super::errors::refusal_json;
+use super::errors::error_json;
 use super::records::{Format, RECORD_OVERHEAD_BYTES, position};
 use super::request::{JsonBody, check_log_route, json_body};
 use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
-use crate::http::common::{Context, Refusal, Reply, response};
+use crate::http::common::{Context, HttpError, Reply, response};
 
 pub(super) async fn to_one_stream(
     context: &Context<'_>,
@@ -28,12 +30,15 @@ pub(super) async fn to_one_stream(
 ) -> Reply {
     context.permissions.check(Permission::Append, name)?;
     let format = Format::of(request.headers())?;
+    // `_received` keeps the memory of the body reserved until this function returns.
     let JsonBody { value, received: _received } = json_body(context, request).await?;
     let Some(Input { records, match_seq_num, fencing_token }) = value else {
-        return Err(Refusal::invalid("the body is empty: send {\"records\": [{\"body\": TEXT}]}"));
+        return Err(HttpError::invalid(
+            "the body is empty: send {\"records\": [{\"body\": TEXT}]}",
+        ));
     };
     if fencing_token.is_some() {
-        return Err(Refusal::invalid("fencing_token: it is not supported: use match_seq_num"));
+        return Err(HttpError::invalid("fencing_token: it is not supported: use match_seq_num"));
     }
     let records = input::decode(records, format)?;
     check_batch(&records)?;
@@ -49,13 +54,13 @@ pub(super) async fn to_one_stream(
 }
 
 /// Refuses a batch that is empty or too long. The parser has limited the number of records.
-fn check_batch(records: &[Vec<u8>]) -> Result<(), Refusal> {
+fn check_batch(records: &[Vec<u8>]) -> Result<(), HttpError> {
     let count = records.len();
     let bytes: usize = records.iter().map(|record| record.len() + RECORD_OVERHEAD_BYTES).sum();
     if count > 0 && bytes <= BATCH_BYTES_MAX {
         return Ok(());
     }
-    Err(Refusal::invalid(format!(
+    Err(HttpError::invalid(format!(
         "an append has 1 to {BATCH_RECORDS_MAX} records and at most {BATCH_BYTES_MAX} bytes, with \
          {RECORD_OVERHEAD_BYTES} for each record: this one has {count} and {bytes}"
     )))
@@ -64,12 +69,13 @@ fn check_batch(records: &[Vec<u8>]) -> Result<(), Refusal> {
 pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<Body>) -> Reply {
     check_log_route(&request, "POST")?;
     let format = Format::of(request.headers())?;
+    // `_received` keeps the memory of the body reserved until this function returns.
     let JsonBody { value, received: _received } = json_body(context, request).await?;
     let mut parts = match value {
         Some(Parts(parts)) if !parts.is_empty() => parts,
         _ => {
             let message = "the body is empty: send a list of parts, one for each stream";
-            return Err(Refusal::invalid(message));
+            return Err(HttpError::invalid(message));
         }
     };
 
@@ -79,20 +85,20 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
     }
     let mut appends = Vec::with_capacity(parts.len());
     for (part, records) in parts.iter().zip(&records_of_parts) {
-        appends.push(append_for(context.permissions, part, records)?);
+        appends.push(build_append(context.permissions, part, records)?);
     }
 
     let appended = context.streams.append_with_receipt(&appends, Ack::default()).await;
-    let receipt = appended.map_err(refusal_with_stream)?;
+    let receipt = appended.map_err(error_with_stream_name)?;
     Ok(response::json(StatusCode::OK, Value::from(acknowledgements(&receipt)).to_string()))
 }
 
-/// The append for one part, with its decoded `records`, if the client has the permissions for it.
-fn append_for<'a>(
+/// Builds the append for one part from its decoded `records`, and checks the client's permissions.
+fn build_append<'a>(
     permissions: &Permissions,
     part: &'a Part,
     records: &'a [Vec<u8>],
-) -> Result<StreamAppend<'a>, Refusal> {
+) -> Result<StreamAppend<'a>, HttpError> {
     let stream = &part.stream;
     let needs_append_permission =
         !records.is_empty() || part.consumer.is_some() || part.match_seq_num.is_some();
@@ -117,17 +123,18 @@ fn append_for<'a>(
             permissions.check(Permission::Read, stream)?;
             append = append.committing_from(consumer, from..to);
         }
-        _ => return Err(Refusal::invalid("consumer, from and to belong together")),
+        _ => return Err(HttpError::invalid("consumer, from and to belong together")),
     }
 
     if !needs_append_permission && !part.create {
-        return Err(Refusal::invalid(format!("the part for the stream {stream:?} does nothing")));
+        return Err(HttpError::invalid(format!("the part for the stream {stream:?} does nothing")));
     }
     Ok(append)
 }
 
-/// The refusal for an error. If a condition has failed, its JSON also names the stream.
-fn refusal_with_stream(error: ClientError) -> Refusal {
+/// Converts an error. If a condition of a part has failed, the JSON also identifies that part's
+/// stream.
+fn error_with_stream_name(error: ClientError) -> HttpError {
     let stream = match &error {
         ClientError::Stream(
             StreamError::Unexpected { name, .. }
@@ -137,16 +144,18 @@ fn refusal_with_stream(error: ClientError) -> Refusal {
         _ => return error.into(),
     };
 
-    let refusal = Refusal::from(error);
-    let mut json = refusal_json(&refusal);
+    let http_error = HttpError::from(error);
+    let mut json = error_json(&http_error);
     json["stream"] = stream.into();
-    refusal.with_json(json)
+    http_error.with_json(json)
 }
 
-/// For each part of an append: where its records are, and the tail of its stream at the commit.
+/// Returns one JSON object for each part: the positions of its records, and the tail (the end) of
+/// its stream at the commit.
 ///
-/// The append is stored, and an error would make the client send it again. So where the receipt
-/// lacks a time, new records get that of this node's clock, and an older tail gets 0.
+/// This must not fail: the append is already stored, and an error would make the client send it
+/// again. If the receipt lacks a timestamp, new records are reported with this node's current time,
+/// and a tail without new records with 0.
 fn acknowledgements(receipt: &Receipt) -> Vec<Value> {
     let time_ms = receipt.time_ms.unwrap_or_else(now_ms);
     let mut acknowledgements = Vec::with_capacity(receipt.parts.len());

@@ -1,8 +1,13 @@
-//! Sends the records of a stream as server-sent events, one batch in each, as they are committed.
+//! Live reads of the S2 API: sends the records of a stream as server-sent events, one batch in each
+//! event, as they are committed.
+//!
+//! The *tail* is the current end of the stream. *Metered* bytes are the size of the records plus a
+//! fixed overhead for each, which is how S2 measures its limits.
 //!
 //! Invariants
-//!  S2EVENTS-1. The events end with `[DONE]` only if no record can follow. A client would take that
-//!      for the end of the stream. Test: `a_stopping_node_says_so` in tests/s2.rs.
+//!  S2EVENTS-1. The response ends with `[DONE]` only if the read is complete, and not after an
+//!      error, because a client treats `[DONE]` as the end of the stream. Test:
+//!      `a_stopping_node_says_so` in tests/s2.rs.
 //!  S2EVENTS-2. An `EventSource` that reconnects continues after a record that is too long, and
 //!      never in another stream of the same name. Tests: `events_continue_behind_a_long_record`
 //!      and `events_belong_to_one_stream` in tests/s2.rs.
@@ -26,12 +31,13 @@ use tokio::time::Instant;
 use super::query::{Query, Start};
 use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, check_record_fits, tail};
 use crate::http::common::request::header;
-use crate::http::common::{Context, Refusal, Reply, renewal_interval, response};
-use crate::http::s2::errors::{error_event, refusal_json};
+use crate::http::common::{Context, HttpError, Reply, renewal_interval, response};
+use crate::http::s2::errors::{error_event, error_json};
 use crate::http::s2::records::{Format, position};
 use crate::http::s2::{BATCH_RECORDS_MAX, PING_INTERVAL};
 
-/// The highest `wait` that has an effect. Without `wait`, unbounded events do not end.
+/// A larger `wait` is reduced to this value. A read with neither `wait` nor a limit never times
+/// out.
 const IDLE_SECONDS_MAX: u64 = 24 * 3600;
 const BATCH_OPENING: &[u8] = b"event: batch\ndata: {\"records\":[";
 const DONE: &[u8] = b"data: [DONE]\n\n";
@@ -55,7 +61,7 @@ pub(super) async fn respond(
     let events = EventStream {
         permissions: context.permissions.clone(),
         reader,
-        idle_max: idle_max(&query),
+        idle_timeout: idle_timeout(&query),
         query,
         delivered: last_event.map(|id| id.delivered).unwrap_or_default(),
         idle_since: Instant::now(),
@@ -63,8 +69,8 @@ pub(super) async fn respond(
         has_ended: false,
     };
 
-    let is_at_final_end = info.is_closed && from == info.sequences.end;
-    if last_event.is_some() && (events.has_reached_limits() || is_at_final_end) {
+    let is_at_closed_end = info.is_closed && from == info.sequences.end;
+    if last_event.is_some() && (events.has_reached_limits() || is_at_closed_end) {
         // After a 200, a browser would reconnect forever.
         return Ok(response::empty(StatusCode::NO_CONTENT));
     }
@@ -74,8 +80,8 @@ pub(super) async fn respond(
     })))
 }
 
-/// How long the events continue without a record. `None` if they continue forever.
-fn idle_max(query: &Query) -> Option<Duration> {
+/// How long the response stays open while no record arrives. `None` means forever.
+fn idle_timeout(query: &Query) -> Option<Duration> {
     match query.wait_seconds {
         Some(seconds) => Some(Duration::from_secs(seconds.min(IDLE_SECONDS_MAX))),
         // As in S2, a read with a limit also ends at the tail.
@@ -84,14 +90,15 @@ fn idle_max(query: &Query) -> Option<Duration> {
     }
 }
 
-/// What a client has received, also on earlier connections. It counts against the query's limits.
+/// What a client has received so far, including on earlier connections. These totals count against
+/// the limits in the query.
 #[derive(Clone, Copy, Debug, Default)]
 struct Delivered {
     records: u64,
     metered_bytes: u64,
 }
 
-/// The id of an event: all that the server needs to continue after it.
+/// The id of an event. It contains everything that the server needs to resume after that event.
 #[derive(Clone, Copy, Debug)]
 struct EventId {
     last_sequence: u64,
@@ -100,15 +107,16 @@ struct EventId {
 }
 
 impl EventId {
-    /// The id with which a client reconnects to the stream that `info` describes, if it does.
-    fn from_request(headers: &HeaderMap, info: &StreamInfo) -> Result<Option<EventId>, Refusal> {
+    /// Parses `Last-Event-ID`, which a reconnecting client sends. Fails if the id belongs to an
+    /// earlier stream with the same name as the one that `info` describes.
+    fn from_request(headers: &HeaderMap, info: &StreamInfo) -> Result<Option<EventId>, HttpError> {
         let text = match header(headers, "last-event-id")? {
             None | Some("") => return Ok(None),
             Some(text) => text,
         };
         let Some(id) = EventId::parse(text) else {
             let message = format!("last-event-id: {text:?} is none that this server gave");
-            return Err(Refusal::invalid(message));
+            return Err(HttpError::invalid(message));
         };
         if id.stream_id != info.id.get() {
             let message = format!(
@@ -116,7 +124,7 @@ impl EventId {
                  seq_num=0",
                 info.name
             );
-            return Err(Refusal::new(StatusCode::GONE, message).with_code("stream_not_found"));
+            return Err(HttpError::new(StatusCode::GONE, message).with_code("stream_not_found"));
         }
         Ok(Some(id))
     }
@@ -173,7 +181,7 @@ struct EventStream {
     query: Query,
     delivered: Delivered,
     /// The events end if no record arrives for this time.
-    idle_max: Option<Duration>,
+    idle_timeout: Option<Duration>,
     /// When the last batch was read, or the response began.
     idle_since: Instant,
     /// The time of the record before the reader's position, if it is known.
@@ -189,34 +197,35 @@ impl EventStream {
         }
         match self.try_next_event().await {
             Ok(event) => Some(event),
-            Err(refusal) => Some(self.end_with_error(&refusal)),
+            Err(http_error) => Some(self.end_with_error(&http_error)),
         }
     }
 
-    async fn try_next_event(&mut self) -> Result<Bytes, Refusal> {
+    async fn try_next_event(&mut self) -> Result<Bytes, HttpError> {
         if self.has_reached_limits() {
-            return Ok(self.end());
+            return Ok(self.end_with_done());
         }
         let chunk = self.next_chunk().await?;
+        // The token may have been revoked during the wait.
         self.permissions.check(Permission::Read, &self.reader.info().name)?;
 
         if let Some(chunk) = chunk {
             if chunk.records > 0 {
-                return self.deliver(chunk).await;
+                return self.batch_event(chunk).await;
             }
             check_record_fits(&chunk, &self.reader.info().name)?;
             if chunk.cutoff == Some(Cutoff::Limit) || chunk.is_closed {
-                return Ok(self.end());
+                return Ok(self.end_with_done());
             }
         }
         if self.is_idle_too_long() {
-            return Ok(self.end());
+            return Ok(self.end_with_done());
         }
         self.ping().await
     }
 
-    /// The next batch. `None` if no record has arrived until a ping is due.
-    async fn next_chunk(&mut self) -> Result<Option<Arc<Chunk>>, Refusal> {
+    /// The next batch. `None` if no record arrives before a ping is due or the read times out.
+    async fn next_chunk(&mut self) -> Result<Option<Arc<Chunk>>, HttpError> {
         self.reader.limits_mut().metered_bytes = self.remaining_bytes();
         let count = self.remaining_records().min(BATCH_RECORDS_MAX as u64);
         let prefers_small = self.reader.is_caught_up() || self.reader.memory().is_scarce();
@@ -226,8 +235,8 @@ impl EventStream {
             .with_end_sequence(self.reader.next_sequence().saturating_add(count));
 
         let mut deadline = Instant::now() + PING_INTERVAL.min(renewal_interval(self.reader.info()));
-        if let Some(idle_max) = self.idle_max {
-            deadline = deadline.min(self.idle_since + idle_max);
+        if let Some(idle_timeout) = self.idle_timeout {
+            deadline = deadline.min(self.idle_since + idle_timeout);
         }
 
         let chunk = self.reader.follow(request, deadline).await?;
@@ -241,7 +250,7 @@ impl EventStream {
     }
 
     /// The event for a chunk that has records.
-    async fn deliver(&mut self, chunk: Arc<Chunk>) -> Result<Bytes, Refusal> {
+    async fn batch_event(&mut self, chunk: Arc<Chunk>) -> Result<Bytes, HttpError> {
         self.idle_since = Instant::now();
         self.last_time_ms = chunk.last_record.map(|last| last.time_ms);
         self.delivered.records += chunk.records as u64;
@@ -251,13 +260,14 @@ impl EventStream {
         Ok(self.reader.with_trailer(chunk, trailer.as_bytes()).await?)
     }
 
-    /// A ping event. Its lookup also keeps the stream from expiring.
-    async fn ping(&mut self) -> Result<Bytes, Refusal> {
+    /// Builds a ping event. Looking up the stream also restarts its idle timeout.
+    async fn ping(&mut self) -> Result<Bytes, HttpError> {
         let streams = self.reader.streams();
         let info = streams.look_again(self.reader.info(), StreamUse::Read).await?;
 
-        // A client may continue from the tail in a ping, so it is the reader's position, even if
-        // the stream has grown since the last read.
+        // A client may resume from the tail that a ping reports. The ping therefore reports the
+        // reader's position, even if the stream has grown since the last read, so that no record is
+        // skipped.
         let next_sequence = self.reader.next_sequence();
         if self.last_time_ms.is_none() && info.sequences.end == next_sequence {
             self.last_time_ms = tail::last_time_ms(streams, &info).await?;
@@ -267,14 +277,14 @@ impl EventStream {
         Ok(format!("event: ping\ndata: {ping}\n\n").into())
     }
 
-    fn end(&mut self) -> Bytes {
+    fn end_with_done(&mut self) -> Bytes {
         self.has_ended = true;
         Bytes::from_static(DONE)
     }
 
-    fn end_with_error(&mut self, refusal: &Refusal) -> Bytes {
+    fn end_with_error(&mut self, http_error: &HttpError) -> Bytes {
         self.has_ended = true;
-        let error = refusal_json(refusal);
+        let error = error_json(http_error);
         // After a record that is too long, the id lets the client skip it (S2EVENTS-2).
         let id_line = match error["next_seq_num"].as_u64() {
             Some(next_sequence) => format!("id: {}\n", self.id_before(next_sequence)),
@@ -308,6 +318,6 @@ impl EventStream {
     }
 
     fn is_idle_too_long(&self) -> bool {
-        self.idle_max.is_some_and(|idle_max| self.idle_since.elapsed() >= idle_max)
+        self.idle_timeout.is_some_and(|idle_timeout| self.idle_since.elapsed() >= idle_timeout)
     }
 }

@@ -1,12 +1,12 @@
-//! Reads the records of one stream with their numbers and times: as one response (`once`), or as
-//! server-sent events (`events`).
+//! Reads of the S2 API: returns the records of one stream with their sequence numbers and
+//! timestamps, as one response (`once`) or as server-sent events (`events`).
 //!
 //! Invariants
 //!  S2READ-1. A read that finds records returns at least one, or is refused.
 //!      Test: `a_long_record_names_the_other_door` in tests/s2.rs.
 //!
-//! Bounds: a response or an event is one batch. While memory is scarce, it has
-//! [`SMALL_BATCH_BYTES`] or one longer record.
+//! Bounds: a response or an event contains one batch. While memory is scarce, a batch is limited to
+//! [`SMALL_BATCH_BYTES`], or to a single record if that record is longer.
 
 mod events;
 mod once;
@@ -22,12 +22,12 @@ use self::query::Query;
 use super::BATCH_BYTES_MAX;
 use super::records::{Format, RECORD_OVERHEAD_BYTES};
 use super::request::wants_events;
-use crate::http::common::{Context, Refusal, Reply, response};
+use crate::http::common::{Context, HttpError, Reply, response};
 
 /// The longest record that fits into a batch.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - RECORD_OVERHEAD_BYTES;
-/// The bytes of JSON at which a batch is full. The margin is for a last record that is too small
-/// for the budget to count, which is always added.
+/// The size of the JSON at which a batch is considered full. It leaves a margin because the reader
+/// always adds one last record if that record is small enough to be exempt from the memory budget.
 const FULL_BATCH_BYTES: usize = BATCH_BYTES_MAX - 2 * MemoryBudget::UNCOUNTED_BYTES_MAX;
 /// The bytes of JSON in a batch while memory is scarce. The kernel buffers this much even for a
 /// client that reads nothing.
@@ -47,6 +47,7 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
     }
 }
 
+/// Responds with the tail of a stream: its next sequence number, and the time of its last record.
 pub(super) async fn get_tail(context: &Context<'_>, name: &str) -> Reply {
     context.permissions.check(Permission::Read, name)?;
     let info = context.streams.look(name, StreamUse::Look).await?;
@@ -55,7 +56,7 @@ pub(super) async fn get_tail(context: &Context<'_>, name: &str) -> Reply {
 }
 
 /// Refuses a read of `stream` whose next record does not fit into a batch (S2READ-1).
-fn check_record_fits(chunk: &Chunk, stream: &str) -> Result<(), Refusal> {
+fn check_record_fits(chunk: &Chunk, stream: &str) -> Result<(), HttpError> {
     let Some(Cutoff::RecordTooLong { bytes }) = chunk.cutoff else { return Ok(()) };
     let sequence = chunk.next_sequence;
     let next_sequence = sequence + 1;
@@ -64,5 +65,5 @@ fn check_record_fits(chunk: &Chunk, stream: &str) -> Result<(), Refusal> {
          read it at /v1/stream/{stream}, and go on here with seq_num={next_sequence}"
     );
     let json = json!({"code": "invalid", "message": message, "next_seq_num": next_sequence});
-    Err(Refusal::invalid(message).with_json(json))
+    Err(HttpError::invalid(message).with_json(json))
 }

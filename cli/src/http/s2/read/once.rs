@@ -1,8 +1,9 @@
-//! Responds with one batch of records and the tail, after waiting for records if the client wants.
+//! A non-streaming read of the S2 API: responds with one batch of records and the *tail* (the
+//! current end of the stream). The client can ask to wait for records first.
 //!
 //! Invariants
-//!  S2ONCE-1. The records and the tail of a response are those of one lookup of the stream.
-//!      Test: `a_read_describes_one_state` in tests/s2/responses.rs.
+//!  S2ONCE-1. The records and the tail in a response are consistent: both come from the same lookup
+//!      of the stream. Test: `a_read_describes_one_state` in tests/s2/responses.rs.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::query::{Query, Start};
 use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, check_record_fits, tail};
-use crate::http::common::{ATTEMPTS_MAX, Context, Refusal, Reply, renewal_interval, response};
+use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, renewal_interval, response};
 use crate::http::s2::records::{Format, RECORDS_OPENING, position};
 use crate::http::s2::{BATCH_RECORDS_MAX, WAIT_SECONDS_MAX};
 
@@ -30,38 +31,43 @@ pub(super) async fn respond(
     let from = query.first_sequence(streams, &info).await?;
     if from == info.sequences.end && query.records_max != Some(0) {
         let wait = Duration::from_secs(query.wait_seconds.unwrap_or(0).min(WAIT_SECONDS_MAX));
-        // To a client whose records were removed, 416 would say that it has missed nothing.
+        // A read at the tail normally gets 416. If the requested records were removed, 416 would
+        // wrongly suggest that the client has missed nothing, so the client gets an empty batch
+        // instead.
         let has_missed_records = matches!(query.start, Start::Sequence(start) if start < from);
         if !wait.is_zero() {
             info = wait_for_records(streams, info, from, wait).await?;
         } else if !has_missed_records {
-            return Err(tail::no_record_yet(streams, &info).await);
+            return Err(tail::out_of_range_error(streams, &info).await);
         }
     }
 
     let read = BatchRead { context, query, format, from };
     let mut attempts = 1;
     loop {
-        match read.to_json(&info).await {
+        match read.read_as_json(&info).await {
             Ok(json) => return Ok(response::json(StatusCode::OK, json)),
-            // The first records were trimmed after the lookup.
-            Err(refusal) if refusal.status() == StatusCode::GONE && attempts < ATTEMPTS_MAX => {
+            // The first records were trimmed after the lookup, so look up the stream again and
+            // retry.
+            Err(http_error)
+                if http_error.status() == StatusCode::GONE && attempts < ATTEMPTS_MAX =>
+            {
                 info = streams.look_again(&info, StreamUse::Look).await?;
                 attempts += 1;
             }
-            Err(refusal) => return Err(refusal),
+            Err(http_error) => return Err(http_error),
         }
     }
 }
 
-/// Describes the stream once it has records from the number `from` on or is closed, or after
-/// `wait`.
+/// Waits until the stream contains a record at or after `from`, is closed, or `wait` has elapsed.
+/// Returns the state of the stream at that time.
 async fn wait_for_records(
     streams: &NodeStreams,
     mut info: StreamInfo,
     from: u64,
     wait: Duration,
-) -> Result<StreamInfo, Refusal> {
+) -> Result<StreamInfo, HttpError> {
     let deadline = Instant::now() + wait;
     let watch = streams.watch(&info);
     loop {
@@ -74,11 +80,13 @@ async fn wait_for_records(
         if has_records || info.is_closed || now >= deadline {
             return Ok(info);
         }
+        // A change and a timeout both lead to another lookup, which also restarts the stream's idle
+        // timeout.
         let _ = timeout_at(deadline.min(now + renewal_interval(&info)), changed).await;
     }
 }
 
-/// The read of one batch, from the record with the number `from` on.
+/// A read of one batch, starting at the sequence number `from`.
 struct BatchRead<'a> {
     context: &'a Context<'a>,
     query: &'a Query,
@@ -88,8 +96,9 @@ struct BatchRead<'a> {
 
 impl BatchRead<'_> {
     /// The records and the tail, as `info` describes the stream (S2ONCE-1).
-    async fn to_json(&self, info: &StreamInfo) -> Result<Bytes, Refusal> {
+    async fn read_as_json(&self, info: &StreamInfo) -> Result<Bytes, HttpError> {
         let chunk = self.read_records(info).await?;
+        // The token may have been revoked while the request was waiting.
         self.context.permissions.check(Permission::Read, &info.name)?;
 
         // If the batch has the last record, the time of the tail needs no lookup.
@@ -111,7 +120,7 @@ impl BatchRead<'_> {
     }
 
     /// `None` if the stream has no records to read, or the client wants none.
-    async fn read_records(&self, info: &StreamInfo) -> Result<Option<Chunk>, Refusal> {
+    async fn read_records(&self, info: &StreamInfo) -> Result<Option<Chunk>, HttpError> {
         let from = self.from.max(info.sequences.start);
         let available = info.sequences.end.saturating_sub(from);
         let requested = self.query.records_max.unwrap_or(u64::MAX);
@@ -131,8 +140,10 @@ impl BatchRead<'_> {
             ChunkRequest::new(bytes).with_header(RECORDS_OPENING).with_end_sequence(from + count);
         let chunk = reader.read(request).await?;
         check_record_fits(&chunk, &info.name)?;
+        // Records exist, and no limit of the query excluded them, so this node has not received
+        // them yet.
         if chunk.records == 0 && chunk.cutoff != Some(Cutoff::Limit) {
-            return Err(Refusal::node_lags());
+            return Err(HttpError::node_is_behind());
         }
         Ok(Some(chunk))
     }

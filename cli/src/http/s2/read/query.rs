@@ -1,4 +1,5 @@
-//! The query of a read, and the record at which the read begins.
+//! Parses the query string of a read in the S2 API, and finds the record at which the read begins.
+//! The *tail* is the current end of the stream.
 
 use axum::http::Uri;
 use cairnlog_replication::StreamInfo;
@@ -6,7 +7,7 @@ use cairnlog_replication::events::now_ms;
 use cairnlog_replication::frontend::NodeStreams;
 
 use super::tail;
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 use crate::http::s2::request::QueryFields;
 
 /// Where a client wants a read to begin.
@@ -24,8 +25,9 @@ pub(super) enum Start {
 pub(super) struct Query {
     pub(super) start: Start,
     /// Whether a start beyond the tail means the tail, instead of being refused.
-    clamps: bool,
+    clamp_to_tail: bool,
     pub(super) records_max: Option<u64>,
+    /// The limit on the size of the records, including S2's fixed overhead for each record.
     pub(super) metered_bytes_max: Option<u64>,
     /// Only records before this time are read.
     pub(super) until_ms: Option<u64>,
@@ -34,7 +36,7 @@ pub(super) struct Query {
 }
 
 impl Query {
-    pub(super) fn parse(uri: &Uri) -> Result<Query, Refusal> {
+    pub(super) fn parse(uri: &Uri) -> Result<Query, HttpError> {
         let mut fields = QueryFields::of(uri);
         let seq_num = fields.take_number("seq_num")?;
         let timestamp = fields.take_number("timestamp")?;
@@ -45,20 +47,20 @@ impl Query {
             (Some(sequence), None, None) => Start::Sequence(sequence),
             (None, Some(time_ms), None) => Start::Time(time_ms),
             (None, None, offset) => Start::TailOffset(offset.unwrap_or(0)),
-            _ => return Err(Refusal::invalid("use one of seq_num, timestamp and tail_offset")),
+            _ => return Err(HttpError::invalid("use one of seq_num, timestamp and tail_offset")),
         };
         if let Some(time_ms) = timestamp
             && let Some(until_ms) = until_ms
             && time_ms >= until_ms
         {
-            return Err(Refusal::invalid(format!(
+            return Err(HttpError::invalid(format!(
                 "timestamp: {time_ms} is not before until, {until_ms}"
             )));
         }
 
         let query = Query {
             start,
-            clamps: fields.take_text("clamp").is_some_and(|value| value == "true"),
+            clamp_to_tail: fields.take_text("clamp").is_some_and(|value| value == "true"),
             records_max: fields.take_number("count")?,
             metered_bytes_max: fields.take_number("bytes")?,
             until_ms,
@@ -78,19 +80,21 @@ impl Query {
         &self,
         streams: &NodeStreams,
         info: &StreamInfo,
-    ) -> Result<u64, Refusal> {
+    ) -> Result<u64, HttpError> {
         let stored = &info.sequences;
         match self.start {
-            Start::Sequence(sequence) if sequence > stored.end && !self.clamps => {
-                Err(tail::no_record_yet(streams, info).await)
+            Start::Sequence(sequence) if sequence > stored.end && !self.clamp_to_tail => {
+                Err(tail::out_of_range_error(streams, info).await)
             }
-            // If the first records were removed, the client sees that from the others' numbers.
+            // If the requested records were removed, the read begins at the oldest remaining
+            // record. The client can detect the gap from the sequence numbers.
             Start::Sequence(sequence) => Ok(sequence.clamp(stored.start, stored.end)),
             Start::Time(time_ms) => {
                 let sequence = streams.sequence_at_time(info, time_ms).await?;
-                // A client that waits at the tail would get records from before its time.
-                if sequence == stored.end && time_ms > now_ms() && !self.clamps {
-                    return Err(tail::no_record_yet(streams, info).await);
+                // The requested time is in the future. Waiting at the tail would return records
+                // that are older than requested.
+                if sequence == stored.end && time_ms > now_ms() && !self.clamp_to_tail {
+                    return Err(tail::out_of_range_error(streams, info).await);
                 }
                 Ok(sequence)
             }

@@ -1,11 +1,12 @@
-//! The tail of a stream: the number of its next record, and the time of its last one.
+//! The *tail* of a stream in the S2 API: the sequence number of its next record, and the timestamp
+//! of its last record.
 
 use axum::http::StatusCode;
 use cairnlog_replication::frontend::NodeStreams;
 use cairnlog_replication::{ClientError, Lsn, StreamInfo};
 use serde_json::{Value, json};
 
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 use crate::http::s2::records::position;
 
 /// The tail of the stream as `info` describes it. Its time is 0 if there is no last record.
@@ -17,7 +18,8 @@ pub(super) async fn to_json(
     Ok(position(info.sequences.end, time_ms.unwrap_or(0)))
 }
 
-/// The time of the last record that `info` describes. `None` if there is none, or no longer.
+/// The timestamp of the stream's last record. `None` if the stream is empty, or the record has been
+/// removed.
 pub(super) async fn last_time_ms(
     streams: &NodeStreams,
     info: &StreamInfo,
@@ -28,12 +30,12 @@ pub(super) async fn last_time_ms(
     streams.time_at(info.log, info.last_lsn).await
 }
 
-/// The refusal of a read that begins at or after the tail. It reports the tail, or why that cannot
-/// be read.
-pub(super) async fn no_record_yet(streams: &NodeStreams, info: &StreamInfo) -> Refusal {
+/// The error for a read that begins at or after the tail: a 416 that reports the tail. If the tail
+/// cannot be read, returns that error instead.
+pub(super) async fn out_of_range_error(streams: &NodeStreams, info: &StreamInfo) -> HttpError {
     match to_json(streams, info).await {
         Ok(tail) => {
-            Refusal::new(StatusCode::RANGE_NOT_SATISFIABLE, "").with_json(json!({"tail": tail}))
+            HttpError::new(StatusCode::RANGE_NOT_SATISFIABLE, "").with_json(json!({"tail": tail}))
         }
         Err(error) => error.into(),
     }

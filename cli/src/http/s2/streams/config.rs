@@ -1,14 +1,15 @@
-//! The configuration of a stream in the JSON of S2, and the settings of the log that it stands for.
-//! Clients see the names of these types in errors of the parser.
+//! Converts between the configuration of a stream in the S2 API and [`StreamSettings`]. serde puts
+//! the names of these types into error responses, so renaming a type changes the API.
 
 use cairnlog_replication::StreamSettings;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use crate::http::common::Refusal;
+use crate::http::common::HttpError;
 
-/// The configuration in a request. A field that is `None` is not mentioned, and stays as it is.
+/// The configuration in a request. `None` means that the request omits the field, which leaves the
+/// setting unchanged.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Config {
@@ -57,30 +58,30 @@ fn null_as_infinite<'de, D: Deserializer<'de>>(
 }
 
 impl Config {
-    /// Changes the settings that the request mentions. Those that S2 does not have stay as they
-    /// are.
-    pub(super) fn apply(&self, settings: StreamSettings) -> Result<StreamSettings, Refusal> {
+    /// Applies the fields that the request specifies to `settings`. Settings that S2 has no field
+    /// for are left unchanged.
+    pub(super) fn apply(&self, settings: StreamSettings) -> Result<StreamSettings, HttpError> {
         self.check_supported()?;
         match self.retention_policy {
             None => Ok(settings),
             Some(Retention::Age(0)) => {
-                Err(Refusal::invalid("retention_policy: age: it is at least 1 s"))
+                Err(HttpError::invalid("retention_policy: age: it is at least 1 s"))
             }
             Some(Retention::Age(seconds)) => Ok(settings.retain_seconds(seconds)),
             Some(Retention::Infinite(_)) => Ok(settings.retain_seconds(None)),
         }
     }
 
-    fn check_supported(&self) -> Result<(), Refusal> {
+    fn check_supported(&self) -> Result<(), HttpError> {
         if let Some(Timestamping { mode, uncapped }) = &self.timestamping
             && (mode.as_ref().is_some_and(|mode| mode != "arrival") || *uncapped == Some(true))
         {
-            return Err(Refusal::invalid(
+            return Err(HttpError::invalid(
                 "timestamping: this server stores the time of arrival: use the mode arrival",
             ));
         }
         if let Some(DeleteOnEmpty { min_age_secs: Some(1..) }) = self.delete_on_empty {
-            return Err(Refusal::invalid(
+            return Err(HttpError::invalid(
                 "delete_on_empty: this server does not delete empty streams",
             ));
         }

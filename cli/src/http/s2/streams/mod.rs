@@ -1,4 +1,8 @@
-//! Lists, creates and deletes streams, and shows and changes their configuration.
+//! Stream management in the S2 API: lists, creates and deletes streams, and reads and changes their
+//! configuration.
+//!
+//! Stream names in requests and responses are relative to a *basin*, which is S2's term for a group
+//! of streams. On this server, a basin is a prefix of stream names.
 //!
 //! Bounds: a list has at most [`LIST_MAX`] streams.
 
@@ -20,7 +24,7 @@ use serde_json::{Value, json};
 
 use self::config::Config;
 use super::request::{Basin, QueryFields, json_body};
-use crate::http::common::{ATTEMPTS_MAX, Context, Refusal, Reply, response};
+use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
 
 const LIST_MAX: usize = 1000;
 /// The longest name of a new stream, without its basin.
@@ -69,20 +73,20 @@ impl Description {
     }
 }
 
-/// What a request that creates or configures a stream has done.
+/// The outcome of a request that creates or configures a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Provision {
+enum ProvisionResult {
     Created,
     Updated,
     Unchanged,
 }
 
-impl Provision {
+impl ProvisionResult {
     fn to_response(self, stream: &Description, basin: &Basin) -> Response<Body> {
         let (status, result) = match self {
-            Provision::Created => (StatusCode::CREATED, "created"),
-            Provision::Updated => (StatusCode::OK, "updated"),
-            Provision::Unchanged => (StatusCode::OK, "noop"),
+            ProvisionResult::Created => (StatusCode::CREATED, "created"),
+            ProvisionResult::Updated => (StatusCode::OK, "updated"),
+            ProvisionResult::Unchanged => (StatusCode::OK, "noop"),
         };
         let mut response = response::json(status, stream.to_json(basin).to_string());
         response.headers_mut().insert("s2-provision-result", HeaderValue::from_static(result));
@@ -104,12 +108,12 @@ pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Rep
     };
     fields.finish()?;
 
-    // One stream beyond the limit shows whether there are more.
+    // Fetch one stream more than the limit, to find out whether there are more.
     let mut streams = Vec::new();
     for readable in context.permissions.readable_prefixes() {
         let Some(prefix) = intersection(&prefix, &readable) else { continue };
-        let missing = limit + 1 - streams.len();
-        streams.extend(context.streams.list(prefix, start_after.as_deref(), missing).await?);
+        let remaining = limit + 1 - streams.len();
+        streams.extend(context.streams.list(prefix, start_after.as_deref(), remaining).await?);
         if streams.len() > limit {
             break;
         }
@@ -123,7 +127,8 @@ pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Rep
     Ok(response::json(StatusCode::OK, json.to_string()))
 }
 
-/// The prefix of the names that begin with both `first` and `second`, if there are such names.
+/// Returns the prefix that matches exactly the names that begin with both `first` and `second`.
+/// `None` if no name can begin with both.
 fn intersection<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
     if first.starts_with(second) {
         Some(first)
@@ -137,19 +142,19 @@ fn intersection<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
 /// Creates a stream that must not exist yet.
 pub(super) async fn create(context: &Context<'_>, basin: &Basin, request: Request<Body>) -> Reply {
     let Some(Create { stream, config }) = json_body(context, request).await?.value else {
-        return Err(Refusal::invalid("the body is empty: send {\"stream\": NAME}"));
+        return Err(HttpError::invalid("the body is empty: send {\"stream\": NAME}"));
     };
     let name = basin.full_name(&stream);
     check_may_create(context, basin, &name)?;
     let settings = config.unwrap_or_default().apply(StreamSettings::default())?;
 
     let created = create_new(context.streams, &name, settings).await?;
-    Ok(Provision::Created.to_response(&created, basin))
+    Ok(ProvisionResult::Created.to_response(&created, basin))
 }
 
 /// Creates a stream, or gives an existing one the configuration in the body. Without a body, an
 /// existing stream stays as it is.
-pub(super) async fn ensure(
+pub(super) async fn create_or_update(
     context: &Context<'_>,
     basin: &Basin,
     name: &str,
@@ -163,18 +168,20 @@ pub(super) async fn ensure(
 
     for _ in 0..ATTEMPTS_MAX {
         match create_new(context.streams, name, requested.clone().unwrap_or_default()).await {
-            Ok(created) => return Ok(Provision::Created.to_response(&created, basin)),
+            Ok(created) => return Ok(ProvisionResult::Created.to_response(&created, basin)),
+            // The existing stream is updated below.
             Err(ClientError::Stream(Exists(_))) => {}
             Err(error) => return Err(error.into()),
         }
         match update_existing(context.streams, name, requested.as_ref()).await {
             Ok((provision, stream)) => return Ok(provision.to_response(&stream, basin)),
-            // The stream has gone since the creation was refused.
+            // The stream was deleted or expired after the creation failed, so try to create it
+            // again.
             Err(ClientError::Stream(Unknown(_) | Deleted(_) | Expired(_))) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Err(Refusal::deleted_meanwhile(name))
+    Err(HttpError::deleted_concurrently(name))
 }
 
 pub(super) async fn get_config(context: &Context<'_>, name: &str) -> Reply {
@@ -209,11 +216,11 @@ pub(super) async fn delete(context: &Context<'_>, name: &str) -> Reply {
 }
 
 /// Checks the client's permission, and the length of the name.
-fn check_may_create(context: &Context<'_>, basin: &Basin, name: &str) -> Result<(), Refusal> {
+fn check_may_create(context: &Context<'_>, basin: &Basin, name: &str) -> Result<(), HttpError> {
     context.permissions.check(Permission::Manage, name)?;
     let bytes = basin.relative_name(name).len();
     if !(1..=NAME_BYTES_MAX).contains(&bytes) {
-        return Err(Refusal::invalid(format!(
+        return Err(HttpError::invalid(format!(
             "stream: the name has {bytes} bytes, and takes 1 to {NAME_BYTES_MAX}"
         )));
     }
@@ -237,7 +244,7 @@ async fn update_existing(
     streams: &NodeStreams,
     name: &str,
     requested: Option<&StreamSettings>,
-) -> Result<(Provision, Description), ClientError> {
+) -> Result<(ProvisionResult, Description), ClientError> {
     let info = streams.look(name, StreamUse::Look).await?;
     let mut settings = info.settings.clone();
     if let Some(requested) = requested {
@@ -248,16 +255,17 @@ async fn update_existing(
     Ok((provision, Description::of(info)))
 }
 
-/// Replaces the settings of the described stream, and not those of a later one with its name.
+/// Replaces the settings of the stream that `info` describes. Fails if its name now belongs to a
+/// newer stream.
 async fn replace_settings(
     streams: &NodeStreams,
     info: &StreamInfo,
     settings: &StreamSettings,
-) -> Result<Provision, ClientError> {
+) -> Result<ProvisionResult, ClientError> {
     if *settings == info.settings {
-        return Ok(Provision::Unchanged);
+        return Ok(ProvisionResult::Unchanged);
     }
     let change = StreamAppend::to(&info.name).identified(info.id).setting(settings.clone());
     streams.append(&[change], Ack::default()).await?;
-    Ok(Provision::Updated)
+    Ok(ProvisionResult::Updated)
 }
