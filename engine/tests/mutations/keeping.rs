@@ -83,7 +83,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "scrub: a repaired segment is not read back",
         edits: &[(
             "segment/parity.rs",
-            "if self.matches(file, progress) { Ok(()) } else { Err(changed()) }",
+            "if self.matches(file, progress) { Ok(()) } else { Err(damage_grew()) }",
             "Ok(())",
         )],
         test: "all::parity::d11_",
@@ -219,8 +219,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "repair: a new segment is renamed before it is synced",
         edits: &[(
             "segment/rewriter.rs",
-            "        file.sync()?;\n        let mut read",
-            "        let mut read",
+            "        file.sync()?;\n        let mut read_extent",
+            "        let mut read_extent",
         )],
         test: "all::repair::a_power_cut_during_a_repair",
     },
@@ -228,8 +228,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "repair: a new segment is not read back",
         edits: &[(
             "segment/rewriter.rs",
-            "if read == self.extent && check_ends(&*file, header, &read, index)?.is_none() {",
-            "if (check_ends, index, read).1.is_some() || true {",
+            "if read_extent == self.extent && check_ends(&*file, header, &read_extent, index)?.is_none() {",
+            "if (check_ends, index, read_extent).1.is_some() || true {",
         )],
         test: "all::repair::d11_",
     },

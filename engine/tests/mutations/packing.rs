@@ -12,8 +12,8 @@ pub(super) const PACKING: &[Mutation] = &[
         what: "packing: the new file is not read back",
         edits: &[(
             "segment/rewriter.rs",
-            "if read == self.extent && check_ends(&*file, header, &read, index)?.is_none() {",
-            "if (check_ends, index, read).1.is_some() || true {",
+            "if read_extent == self.extent && check_ends(&*file, header, &read_extent, index)?.is_none() {",
+            "if (check_ends, index, read_extent).1.is_some() || true {",
         )],
         test: "all::packing::a_packed_file_is_read_back",
     },
@@ -22,12 +22,12 @@ pub(super) const PACKING: &[Mutation] = &[
         edits: &[
             (
                 "scrub/packing.rs",
-                "        let allowed = maintenance.superblock.set_packing(true);\n",
+                "        let flag_result = maintenance.superblock.set_packing(true);\n",
                 "",
             ),
             (
                 "scrub/packing.rs",
-                "        allowed.map_err(|failure| io::Error::other(self.not_changed(failure)))?;\n",
+                "        flag_result.map_err(|failure| io::Error::other(self.not_changed(failure)))?;\n",
                 "",
             ),
             (

@@ -25,7 +25,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: a sealed segment after damage does not count as evidence",
         edits: &[(
             "recovery/examine/search.rs",
-            "                self.recognize(durable_lsn, distance);\n",
+            "                self.record_header(durable_lsn, distance);\n",
             "                let _ = durable_lsn;\n",
         )],
         test: "unit::sealed_segments_behind_damage",
@@ -218,7 +218,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: a damaged epoch start is skipped",
-        edits: &[("epoch_history.rs", "            self.lose(extent.last_epoch);\n", "")],
+        edits: &[("epoch_history.rs", "            self.forget_through(extent.last_epoch);\n", "")],
         test: "all::replica::divergence::a_damaged_epoch_start_hides_earlier_epochs",
     },
     Mutation {

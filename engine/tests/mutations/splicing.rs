@@ -66,8 +66,8 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: the new file is renamed before it is synced",
         edits: &[(
             "segment/rewriter.rs",
-            "        file.sync()?;\n        let mut read",
-            "        let mut read",
+            "        file.sync()?;\n        let mut read_extent",
+            "        let mut read_extent",
         )],
         test: "all::segment_repair::meanwhile::a_power_cut_while",
     },
@@ -75,8 +75,8 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: the new file is not read back",
         edits: &[(
             "segment/rewriter.rs",
-            "if read == self.extent && check_ends(&*file, header, &read, index)?.is_none() {",
-            "if (check_ends, index, read).1.is_some() || true {",
+            "if read_extent == self.extent && check_ends(&*file, header, &read_extent, index)?.is_none() {",
+            "if (check_ends, index, read_extent).1.is_some() || true {",
         )],
         test: "all::segment_repair::meanwhile::d11_",
     },
