@@ -77,9 +77,9 @@ async fn pending_appends_keep_little_memory() {
         budget.join(RequestBudget { frames: vec![share.take(bytes).await], records: Vec::new() });
     }
     budget.records.push(share.take(4000).await);
-    budget.keep_records(10);
+    budget.shrink_to_records(10);
     assert_eq!(used(&share), 30_700 + 10 * RECORD_OVERHEAD_BYTES);
-    budget.keep_for_responses();
+    budget.shrink_to_responses();
     assert_eq!(used(&share), 3 * PENDING_APPEND_BYTES);
     drop(budget);
     assert_eq!(used(&share), 0);
