@@ -19,7 +19,8 @@ use cairnlog_replication::{ClientError, ErrorKind, Outcome, ServerError, StreamE
 pub(crate) enum Exit {
     /// Done.
     Done = 0,
-    /// The answer is no: for example damage was found, or the server is not the leader.
+    /// The command ran, but its result is negative: for example, damage was found, or the server is
+    /// not the leader.
     No = 1,
     /// The command failed: wrong usage, or an I/O error.
     Failed = 2,
@@ -101,7 +102,7 @@ impl From<Exit> for Failure {
     }
 }
 
-/// A text is the reason why the command failed.
+/// A plain string becomes the message of a failure with [`Exit::Failed`].
 impl From<String> for Failure {
     fn from(message: String) -> Failure {
         Failure::new(Exit::Failed, message)
@@ -126,8 +127,8 @@ impl<T, E: Display> Context<T> for Result<T, E> {
     }
 }
 
-/// Whether the damage may come from copying a log in use. Such a copy lacks the newest records, not
-/// a whole file.
+/// Whether the damage could result from copying the files of a log that was in use. Such a copy
+/// lacks the newest records, but not an entire file.
 pub(crate) fn may_be_copy(verdict: &Verdict) -> bool {
     match verdict {
         Verdict::Damaged(damage) => damage.fault != Fault::Missing,
@@ -135,7 +136,7 @@ pub(crate) fn may_be_copy(verdict: &Verdict) -> bool {
     }
 }
 
-/// If the storage of the server failed, this is exit code 2: only the server itself exits with 3.
+/// A storage failure on the server gets exit code 2 here: only the server itself exits with 3.
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Failure {
         if let ClientError::Stream(error) = error {
@@ -149,13 +150,13 @@ impl From<ClientError> for Failure {
             | ErrorKind::Stream => Exit::No,
             _ => Exit::Failed,
         };
-        // A producer that the servers do not know can be replaced.
+        // A producer error is temporary, because the caller can retry as a new producer.
         let is_temporary = error.outcome() != Outcome::Final
             || matches!(
                 error.kind(),
                 ErrorKind::Busy | ErrorKind::UnknownProducer | ErrorKind::SequenceGap(_)
             );
-        // The text of the error reports it if the outcome is unknown.
+        // If the outcome is unknown, the error message already says so.
         Failure { is_temporary, ..Failure::new(exit, error.to_string()) }
     }
 }
@@ -165,7 +166,7 @@ impl From<StreamError> for Failure {
         match error {
             StreamError::Append(error) => Failure::from(error),
             StreamError::Change(error) => Failure::from(error),
-            // The range of a read error has LSNs, not numbers in the stream.
+            // A read error reports LSNs, but the caller expects sequence numbers of the stream.
             StreamError::Read(error) => Failure { missing_records: None, ..Failure::from(error) },
             StreamError::OutOfRange { sequence, ref range, .. } if sequence < range.start => {
                 Failure {

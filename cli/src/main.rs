@@ -54,7 +54,8 @@ fn run() -> Result<(), Failure> {
             output::print_message(format_args!("warning: {warning}"));
         }
     }
-    // Some commands open all segments of a log. Programs that `work` starts keep the usual limit.
+    // Raise the limit on open files (best effort), because some commands open every segment.
+    // `doctor` must report the original limit, and the children of `work` must inherit it.
     if !matches!(command, Command::Work(_) | Command::Doctor(_)) {
         let _ = http::raise_open_files();
     }

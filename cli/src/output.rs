@@ -18,8 +18,8 @@ use crate::exit::Failure;
 /// Size of the buffer for standard output.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Prints a message to standard error. Text in it that comes from users, files and servers cannot
-/// control the terminal.
+/// Prints a message to standard error. Control characters are escaped, so that text from users,
+/// files and servers cannot control the terminal.
 pub(crate) fn print_message(message: impl Display) {
     let message = without_controls(&message.to_string());
     // An error on standard error cannot be reported anywhere.
@@ -66,7 +66,7 @@ pub(crate) fn print_json(value: &Value) -> Result<(), Failure> {
     print(&format!("{value}\n"))
 }
 
-/// A number of bytes, and its size for people if that is easier to read.
+/// Formats a byte count, adding binary units if the number is large.
 pub(crate) fn readable(bytes: u64) -> String {
     match bytes {
         0..10_000 => bytes.to_string(),
@@ -81,6 +81,7 @@ pub(crate) fn reader_is_gone() -> bool {
 
 /// Whether `poll` reports this event. `ERR` and `HUP` mean that the other end of a pipe is closed.
 pub(crate) fn has_event(file: &impl AsFd, event: PollFlags) -> bool {
+    // `poll` always reports `ERR` and `HUP`, so no events need to be requested.
     let mut descriptors = [PollFd::new(file, PollFlags::empty())];
     let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
     poll(&mut descriptors, Some(&no_wait)).is_ok_and(|ready| ready > 0)

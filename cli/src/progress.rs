@@ -73,6 +73,7 @@ impl Progress {
     }
 
     fn print_line(&self, verb: &str, done_bytes: u64, total_bytes: u64) {
+        // Both divisors are at least 1, to avoid a division by zero.
         let seconds = self.started_at.elapsed().as_secs().max(1);
         let remaining_bytes = u128::from(total_bytes.saturating_sub(done_bytes));
         let seconds_left = remaining_bytes * u128::from(seconds) / u128::from(done_bytes.max(1));

@@ -11,8 +11,8 @@ use crate::exit::{Context, Failure};
 /// Signals within this time count as one.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 
-/// Whether this process was started with the signal of this number ignored, as `nohup` and
-/// background jobs of scripts do. Always `false` on systems other than Linux.
+/// Whether this process inherited the signal as ignored, as it does under `nohup` or as a
+/// background job of a script. Always `false` on systems other than Linux.
 pub(crate) fn is_ignored(number: i32) -> bool {
     // Signal 1 is the lowest bit.
     ignored_mask().is_some_and(|mask| (mask >> (number - 1)) & 1 == 1)

@@ -34,7 +34,7 @@ use super::values::{Format, parse_lsn};
     subcommand_negates_reqs = true
 )]
 pub(crate) struct BackupArgs {
-    // Before `command`, which takes the subcommand out of the matches.
+    // Must precede `command`, whose parsing removes the subcommand from the matches.
     #[command(flatten)]
     pub(crate) source: BackupSource,
     #[command(subcommand)]

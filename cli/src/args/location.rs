@@ -56,12 +56,12 @@ pub(crate) struct Cluster {
     pub(crate) log: Option<u32>,
 }
 
-/// For commands that need servers.
+/// Makes `--server` mandatory. For use with clap's `mut_args`.
 pub(super) fn require_servers(arg: Arg) -> Arg {
     if arg.get_id() == "servers" { arg.required(true) } else { arg }
 }
 
-/// For commands that use the server on this machine by default.
+/// Makes `--server` default to this machine. For use with clap's `mut_args`.
 pub(super) fn default_to_local_server(arg: Arg) -> Arg {
     if arg.get_id() == "servers" { arg.default_value(DEFAULT_ADDRESS) } else { arg }
 }
@@ -99,20 +99,22 @@ impl FromArgMatches for Location {
             }
             // Both are set, so the one on the command line wins over the one in the environment.
             Some(directory) if has_servers => {
-                if is_flag(matches, "directory") == is_flag(matches, "servers") {
+                if is_on_command_line(matches, "directory")
+                    == is_on_command_line(matches, "servers")
+                {
                     let text = "use either --dir or --server, not both";
                     return Err(Error::raw(ErrorKind::ArgumentConflict, text));
                 }
-                is_flag(matches, "directory").then_some(directory)
+                is_on_command_line(matches, "directory").then_some(directory)
             }
             directory => directory,
         };
 
         let Some(directory) = directory else {
-            refuse(matches, &DIRECTORY_FLAGS, "--dir, not with --server")?;
+            reject_flags(matches, &DIRECTORY_FLAGS, "--dir, not with --server")?;
             return Ok(Location::Servers(Cluster { log: flags.log.number, ..flags.cluster }));
         };
-        refuse(matches, &SERVER_FLAGS, "--server, not with --dir")?;
+        reject_flags(matches, &SERVER_FLAGS, "--server, not with --dir")?;
         refuse_cluster_ack(matches)?;
         match flags.log.directory(&directory) {
             Ok(directory) => Ok(Location::Directory(directory)),
@@ -127,14 +129,14 @@ impl FromArgMatches for Location {
 }
 
 /// Whether the value comes from the command line, not from the environment or a default.
-fn is_flag(matches: &ArgMatches, id: &str) -> bool {
+fn is_on_command_line(matches: &ArgMatches, id: &str) -> bool {
     let exists = matches.try_contains_id(id).is_ok();
     exists && matches.value_source(id) == Some(ValueSource::CommandLine)
 }
 
 /// Refuses flags that have no meaning at this location.
-fn refuse(matches: &ArgMatches, flags: &[&str], only_with: &str) -> Result<(), Error> {
-    let Some(id) = flags.iter().find(|id| is_flag(matches, id)) else { return Ok(()) };
+fn reject_flags(matches: &ArgMatches, flags: &[&str], only_with: &str) -> Result<(), Error> {
+    let Some(id) = flags.iter().find(|id| is_on_command_line(matches, id)) else { return Ok(()) };
     let text = format!("--{} works only with {only_with}", id.replace('_', "-"));
     Err(Error::raw(ErrorKind::ArgumentConflict, text))
 }
@@ -142,7 +144,7 @@ fn refuse(matches: &ArgMatches, flags: &[&str], only_with: &str) -> Result<(), E
 /// Refuses `--ack quorum` and `--ack all`, which a directory cannot reach.
 fn refuse_cluster_ack(matches: &ArgMatches) -> Result<(), Error> {
     if let Ok(Some(&ack)) = matches.try_get_one::<Ack>("ack")
-        && is_flag(matches, "ack")
+        && is_on_command_line(matches, "ack")
         && ack > Ack::Local
     {
         let text = format!("--ack {ack} works only with --server. With --dir, use --ack local");
@@ -238,7 +240,7 @@ pub(crate) struct Directory {
 /// Checks the form `host:port`. The name is resolved later.
 pub(super) fn parse_address(text: &str) -> Result<String, String> {
     let is_port = |port: &str| port.parse::<u16>().is_ok();
-    // Each of these would mean that the text is a list of another form.
+    // These characters suggest a list of addresses in some other syntax.
     let is_host = |host: &str| !host.is_empty() && !host.contains([' ', ',', ';', '=']);
     let text = text.trim();
     match text.rsplit_once(':') {

@@ -78,7 +78,7 @@ fn parse_size_limit(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Extends a parser to accept `none`, as 0, which servers read as no limit.
+/// Extends a parser to map `none` to 0, which servers interpret as no limit.
 fn or_none(
     parse: impl Fn(&str) -> Result<u64, String> + Clone,
 ) -> impl Fn(&str) -> Result<u64, String> + Clone {

@@ -178,11 +178,11 @@ pub(crate) fn parse() -> Result<Args, Failure> {
     };
     let Some(path) = &serve.config else { return Ok(args) };
     let text = std::fs::read_to_string(path).context(path.display())?;
-    with_file(&text, name, std::env::args_os()).context(path.display())
+    reparse_with_file(&text, name, std::env::args_os()).context(path.display())
 }
 
 /// Parses the arguments again, with the values of the file as defaults.
-fn with_file<T: Into<std::ffi::OsString> + Clone>(
+fn reparse_with_file<T: Into<std::ffi::OsString> + Clone>(
     text: &str,
     name: &str,
     arguments: impl IntoIterator<Item = T>,
@@ -194,12 +194,12 @@ fn with_file<T: Into<std::ffi::OsString> + Clone>(
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => error.to_string(),
 
         // The advice on usage is left out, because it does not fit an error in a file.
-        _ => on_one_line(&variables::name_source(error).to_string()),
+        _ => summarize_error(&variables::name_source(error).to_string()),
     })
 }
 
 /// Reduces an error of clap to its first line and its tip.
-fn on_one_line(error: &str) -> String {
+fn summarize_error(error: &str) -> String {
     let line = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
     match error.lines().find_map(|line| line.trim_start().strip_prefix("tip: ")) {
         Some(tip) => format!("{line}; {tip}"),
@@ -218,7 +218,7 @@ mod tests {
 
     fn serve(text: &str, arguments: &[&str]) -> Result<Box<ServeArgs>, String> {
         let arguments = [&["cairnlog", "serve"], arguments].concat();
-        match with_file(text, "serve", arguments)?.command {
+        match reparse_with_file(text, "serve", arguments)?.command {
             Command::Serve(serve) => Ok(serve),
             _ => Err("another command".to_owned()),
         }

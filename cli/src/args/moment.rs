@@ -1,14 +1,14 @@
-//! Moments as people type them, such as `14:03`, `yesterday 14:03`, `2026-12-22T14:03:00Z` and
-//! `2h30m ago`.
+//! Parses points in time as users type them, such as `14:03`, `yesterday 14:03`,
+//! `2026-12-22T14:03:00Z` and `2h30m ago`.
 //!
-//! [`moment_at`] depends only on the text and on the current time, which also has the local time
-//! zone.
+//! [`moment_at`] is pure: it receives the current time, including the local time zone.
 //!
 //! Invariants
 //!  MOMENT-1. A time of day without a date is never in the future.
 //!            Test: `a_time_of_day_is_the_latest_one`.
-//!  MOMENT-2. A local time that summer time skips moves forward by the length of the gap. If it
-//!            occurs twice, the first one counts. Test: `changes_of_summer_time_are_defined`.
+//!  MOMENT-2. A local time that a daylight saving change skips moves forward by the length of the
+//!            gap. If a local time occurs twice, the first occurrence is used.
+//!            Test: `changes_of_summer_time_are_defined`.
 
 use std::fmt;
 
@@ -52,8 +52,8 @@ pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
 fn moment_at<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Result<Moment, String> {
     let text = text.trim();
     let found = match split_zone(text) {
-        Some((text, zone)) => absolute(text, &now.with_timezone(&zone)),
-        None => relative(text, now).or_else(|| absolute(text, now)),
+        Some((text, zone)) => parse_absolute(text, &now.with_timezone(&zone)),
+        None => parse_relative(text, now).or_else(|| parse_absolute(text, now)),
     };
     found.map(|time| Moment(time.trunc_subsecs(3))).ok_or_else(|| {
         "expected a time such as 14:03, 14:03:20, yesterday 14:03, 2026-12-22, 2026-12-22 14:03, \
@@ -68,15 +68,15 @@ fn split_zone(text: &str) -> Option<(&str, FixedOffset)> {
         Some(rest) => (rest, "+00:00"),
         None => text.split_at_checked(text.len().checked_sub("+01:00".len())?)?,
     };
-    // Without a time, the end of a date could be an offset. The parser of chrono also accepts
-    // `+0100`, and ignores what follows.
-    let has_form = rest.contains(':') && zone.as_bytes()[3] == b':';
+    // Require a time of day, or the end of a date could be mistaken for an offset. Require the
+    // colon, because chrono also accepts `+0100` and ignores what follows.
+    let is_well_formed = rest.contains(':') && zone.as_bytes()[3] == b':';
     let zone: FixedOffset = zone.parse().ok()?;
-    has_form.then_some((rest, zone))
+    is_well_formed.then_some((rest, zone))
 }
 
 /// `now`, or a time ago such as `2h30m ago`.
-fn relative<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<FixedOffset>> {
+fn parse_relative<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<FixedOffset>> {
     let ago_ms = match text.strip_suffix(" ago") {
         Some(ago) => i64::try_from(sum_ms(ago.trim_end())?).ok()?,
         None if text == "now" => 0,
@@ -86,14 +86,14 @@ fn relative<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<Fixed
     Some(moment.fixed_offset())
 }
 
-/// A date, a time of day, or both, in the zone of `now`. A date alone is its beginning.
-fn absolute<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<FixedOffset>> {
+/// Parses a date, a time of day, or both, in the zone of `now`. A date alone means midnight.
+fn parse_absolute<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<FixedOffset>> {
     let zone = now.timezone();
     let today = now.date_naive();
     let yesterday = || today.checked_sub_days(Days::new(1));
     if let Some(time) = time_of_day(text) {
         let moment = in_zone(today.and_time(time), &zone)?;
-        // MOMENT-1.
+        // If that time is still to come today, it refers to yesterday (MOMENT-1).
         let is_past = moment <= *now;
         return if is_past { Some(moment) } else { in_zone(yesterday()?.and_time(time), &zone) };
     }
@@ -123,8 +123,8 @@ fn calendar_date(text: &str) -> Option<NaiveDate> {
 /// A time of day such as `14:03`, `14:03:20` or `14:03:20.5`.
 fn time_of_day(text: &str) -> Option<NaiveTime> {
     // The parser of chrono also accepts spaces and signs.
-    let has_form = text.bytes().all(|b| b.is_ascii_digit() || matches!(b, b':' | b'.'));
-    if !has_form {
+    let is_well_formed = text.bytes().all(|b| b.is_ascii_digit() || matches!(b, b':' | b'.'));
+    if !is_well_formed {
         return None;
     }
     let format = if text.matches(':').count() == 1 { "%H:%M" } else { "%H:%M:%S%.f" };
@@ -145,7 +145,7 @@ fn in_zone<Z: TimeZone>(local: NaiveDateTime, zone: &Z) -> Option<DateTime<Fixed
             shown.min().map(|moment| moment.fixed_offset())
         }
         MappedLocalTime::None => {
-            // The offset before the gap, which is at most a day long.
+            // The time was skipped. Use the UTC offset of a day earlier, which is before the gap.
             let before = local.checked_sub_days(Days::new(1))?;
             let before = zone.from_local_datetime(&before).earliest()?.fixed_offset();
             let moment = before.timezone().from_local_datetime(&local).single()?;

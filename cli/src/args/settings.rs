@@ -104,15 +104,16 @@ pub(super) fn with_file_as_defaults(
     name: &str,
     text: &str,
 ) -> Result<Command, String> {
-    let table: Table = text.parse().map_err(|error| describe(text, &error))?;
+    let table: Table = text.parse().map_err(|error| describe_toml_error(text, &error))?;
     let mut defaults = BTreeMap::new();
     // `build` adds the arguments that clap generates, such as `help`.
     let mut built = command.clone();
     built.build();
     let subcommand = built.find_subcommand(name).ok_or_else(|| format!("no command {name}"))?;
     for (key, value) in table {
-        let arg = find_argument(subcommand, &key).ok_or_else(|| unknown_key(subcommand, &key))?;
-        defaults.insert(arg.get_id().clone(), texts_of(arg, &key, value)?);
+        let arg =
+            find_argument(subcommand, &key).ok_or_else(|| unknown_key_error(subcommand, &key))?;
+        defaults.insert(arg.get_id().clone(), to_flag_values(arg, &key, value)?);
     }
     Ok(command.mut_subcommand(name, |subcommand| {
         // `mut_args` keeps the order of the arguments; `mut_arg` would move each one to the end.
@@ -127,7 +128,7 @@ fn find_argument<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|arg| key_of(arg).as_deref() == Some(key))
 }
 
-fn unknown_key(command: &Command, key: &str) -> String {
+fn unknown_key_error(command: &Command, key: &str) -> String {
     let keys: Vec<String> = command.get_arguments().filter_map(key_of).collect();
     let advice = match most_similar(key, keys.iter().map(String::as_str)) {
         Some(similar) => format!("did you mean `{similar}`? "),
@@ -153,8 +154,8 @@ fn key_of(arg: &Arg) -> Option<String> {
     (!NOT_IN_FILE.contains(&&*key)).then_some(key)
 }
 
-/// The values as texts, in the form of the command line.
-fn texts_of(arg: &Arg, key: &str, value: Value) -> Result<Vec<OsStr>, String> {
+/// Converts a TOML value to the strings that the flag would take on the command line.
+fn to_flag_values(arg: &Arg, key: &str, value: Value) -> Result<Vec<OsStr>, String> {
     let values = match value {
         Value::Array(values) if matches!(arg.get_action(), ArgAction::Append) => values,
         Value::Array(_) => return Err(format!("`{key}` takes one value, not a list")),
@@ -172,19 +173,19 @@ fn texts_of(arg: &Arg, key: &str, value: Value) -> Result<Vec<OsStr>, String> {
     values.into_iter().map(text_of).collect()
 }
 
-/// The error on one line. `toml` would quote the file over several lines.
-fn describe(text: &str, error: &toml::de::Error) -> String {
+/// Describes a TOML error on one line. The `toml` crate would quote the file over several lines.
+fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
     let start = error.span().map_or(0, |span| span.start.min(text.len()));
     let line = text.as_bytes()[..start].iter().filter(|byte| **byte == b'\n').count() + 1;
-    if let Some(quoted) = text.lines().nth(line - 1).and_then(quoted) {
-        return format!("line {line}: text needs quotes: {quoted}");
+    if let Some(with_quotes) = text.lines().nth(line - 1).and_then(with_quotes) {
+        return format!("line {line}: text needs quotes: {with_quotes}");
     }
     let message = error.message().replace('\n', ", ");
     format!("line {line}: {message}")
 }
 
-/// The line with quotes around its value, if only they are missing.
-fn quoted(line: &str) -> Option<String> {
+/// Returns the line with its value quoted, if the missing quotes are what makes the line invalid.
+fn with_quotes(line: &str) -> Option<String> {
     let (key, value) = line.split_once('=')?;
     let key = key.trim();
     let value = value.split(" #").next()?.trim();

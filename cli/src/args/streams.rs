@@ -132,7 +132,7 @@ pub(crate) struct Stream {
     pub(crate) target: Target,
 }
 
-/// A setting that was given; `None` removes it.
+/// A setting that the user has specified. `None` stands for the value `none`, which clears it.
 #[derive(Clone, Debug)]
 struct Given<T>(Option<T>);
 

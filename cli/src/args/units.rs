@@ -1,6 +1,6 @@
 //! Parses sizes and times with units, such as `64MiB`, `8GB`, `90s`, `2h30m` and `7d`.
 //!
-//! A plain number counts in the unit that the name of the flag states.
+//! A number without a unit is interpreted in the unit that the flag's name states.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

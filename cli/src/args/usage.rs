@@ -1,4 +1,4 @@
-//! Errors of usage: each one shows the usage of its command, and a tip if it is a near miss.
+//! Reports usage errors, with the usage of the command and, for a near miss, a suggestion.
 
 use std::path::Path;
 
@@ -37,7 +37,7 @@ const FLAGS: [(&str, &str); 8] = [
 
 /// Prints an error, or the help that was asked for, and ends the process.
 pub(super) fn exit(error: Error) -> ! {
-    // Help is no error, also if it is printed because the command is missing.
+    // Help is not an error, even if it is printed because the subcommand is missing.
     if !error.use_stderr() || error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         error.exit()
     }
@@ -61,13 +61,13 @@ fn explain(error: Error, arguments: &[String]) -> String {
         error.insert(ContextKind::Usage, usage);
     }
     if let Some(tip) = tip(&error, &command, arguments) {
-        // clap may have found a word that is similar and means something else.
+        // Drop clap's own suggestion, which may be a similar word with a different meaning.
         error.remove(ContextKind::SuggestedSubcommand);
         let tip = StyledStr::from(format!("use '{tip}'"));
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
     }
     let text = error.render().ansi().to_string();
-    // clap names only the flag, as if each command had the same help.
+    // clap suggests a bare `--help`. Prefix the subcommand, so that the user gets the right help.
     let name = name_of(&command);
     match text.rsplit_once("--help") {
         Some((front, end)) => format!("{front}{name} --help{end}"),
@@ -94,8 +94,8 @@ fn tip(error: &Error, command: &Command, arguments: &[String]) -> Option<String>
     if let Some(name) = word.strip_prefix("--") {
         tip_for_long_flag(name, command)
     } else if let Some(letter) = word.strip_prefix('-') {
-        long_flags(letter, command)
-    } else if let Some(flag) = flag_of(word, command, arguments) {
+        suggest_long_flags(letter, command)
+    } else if let Some(flag) = suggest_flag_for_value(word, command, arguments) {
         Some(flag)
     } else if name_of(command) == "cairnlog append" {
         Some("echo TEXT | cairnlog append --dir DIR".to_owned())
@@ -122,7 +122,7 @@ fn tip_for_subcommand(
     let mut subcommands = command.get_subcommands().map(Command::get_name);
     match subcommands.find(|subcommand| is_typo(word, subcommand)) {
         Some(subcommand) => Some(format!("{name} {subcommand}")),
-        None => flag_of(word, command, arguments),
+        None => suggest_flag_for_value(word, command, arguments),
     }
 }
 
@@ -148,8 +148,8 @@ fn translate(table: &[(&str, &'static str)], word: &str) -> Option<&'static str>
     table.iter().find(|(foreign, _)| *foreign == word).map(|(_, translation)| *translation)
 }
 
-/// Whether one letter is wrong, missing or too much, or two are swapped. clap finds this in longer
-/// words.
+/// Whether the words differ by one wrong, missing or extra letter, or by one transposition. clap
+/// detects such typos only in longer words.
 fn is_typo(word: &str, known: &str) -> bool {
     strsim::damerau_levenshtein(word, known) == 1
 }
@@ -160,16 +160,16 @@ fn has_flag(command: &Command, flag: &str) -> bool {
     command.get_arguments().any(|arg| arg.get_long() == Some(name))
 }
 
-/// The flags that a short one may stand for. There are no short ones but `-h` and `-V`.
-fn long_flags(letter: &str, command: &Command) -> Option<String> {
+/// Suggests the long flags that begin with `letter`. The only short flags are `-h` and `-V`.
+fn suggest_long_flags(letter: &str, command: &Command) -> Option<String> {
     let longs = command.get_arguments().filter_map(|arg| arg.get_long());
     let matching: Vec<String> =
         longs.filter(|long| long.starts_with(letter)).map(|long| format!("--{long}")).collect();
     (!matching.is_empty()).then(|| matching.join("' or '"))
 }
 
-/// The flag for a value that came without one.
-fn flag_of(value: &str, command: &Command, arguments: &[String]) -> Option<String> {
+/// Suggests a flag for a value that was given as a positional argument.
+fn suggest_flag_for_value(value: &str, command: &Command, arguments: &[String]) -> Option<String> {
     let flags: &[&str] = if parse_address(value).is_ok() {
         &["--server", "--listen"]
     } else if Path::new(value).is_file() {

@@ -88,8 +88,8 @@ pub(super) const ACKS: &[Choice<Ack>] = &[
     },
 ];
 
-/// The level with `--dir`. `location` refuses the flags `--ack quorum` and `--ack all`. From the
-/// environment they mean `local` here, because `CAIRNLOG_ACK` may be set for servers.
+/// The acknowledgement level to use with `--dir`. On the command line, `quorum` and `all` are
+/// rejected earlier. From `CAIRNLOG_ACK`, which may be meant for servers, they become `local`.
 pub(crate) fn ack_of_directory(requested: Option<Ack>) -> Ack {
     match requested {
         Some(ack) if ack <= Local => ack,

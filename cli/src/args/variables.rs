@@ -19,11 +19,11 @@ pub(crate) fn unknown_variables() -> Vec<String> {
     let variables = env::vars_os().map(|(name, value)| {
         (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
     });
-    unknown(variables)
+    warnings_for_unknown(variables)
 }
 
-/// Warnings for the unknown ones among these pairs of name and value.
-fn unknown(variables: impl Iterator<Item = (String, String)>) -> Vec<String> {
+/// Returns a warning for each unknown variable among these pairs of name and value.
+fn warnings_for_unknown(variables: impl Iterator<Item = (String, String)>) -> Vec<String> {
     // The build reads this variable, and it may still be set when the program runs.
     let mut known = BTreeSet::from(["CAIRNLOG_BUILD_COMMIT".to_owned()]);
     collect_variables(&Args::command(), &mut known);
@@ -32,7 +32,7 @@ fn unknown(variables: impl Iterator<Item = (String, String)>) -> Vec<String> {
     for (name, value) in variables {
         if !name.starts_with("CAIRNLOG_")
             || known.contains(&name)
-            || is_of_kubernetes(&name, &value)
+            || is_injected_by_kubernetes(&name, &value)
         {
             continue;
         }
@@ -57,8 +57,8 @@ fn variable_of(arg: &Arg) -> Option<String> {
     Some(arg.get_env()?.to_string_lossy().into_owned())
 }
 
-/// Kubernetes sets such variables for a service with the name `cairnlog`.
-fn is_of_kubernetes(name: &str, value: &str) -> bool {
+/// Whether Kubernetes has injected this variable, as it does for a service named `cairnlog`.
+fn is_injected_by_kubernetes(name: &str, value: &str) -> bool {
     name.contains("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
         || (name.contains("_PORT") && (value.contains("://") || name.contains("_PORT_")))
@@ -112,8 +112,9 @@ mod tests {
 
     #[test]
     fn misspelled_variables_are_named() {
-        let warnings =
-            |name: &str, value: &str| unknown([(name.to_owned(), value.to_owned())].into_iter());
+        let warnings = |name: &str, value: &str| {
+            warnings_for_unknown([(name.to_owned(), value.to_owned())].into_iter())
+        };
         for (name, right) in [
             ("CAIRNLOG_RETAIN_BYTE", "CAIRNLOG_RETAIN_BYTES"),
             ("CAIRNLOG_PEERS", "CAIRNLOG_PEER"),

@@ -7,8 +7,8 @@
 //! standard output blocks.
 //!
 //! Invariants
-//!  APPENDCMD-1. An LSN is published when its record and all records before it have reached the
-//!               requested level.
+//!  APPENDCMD-1. An LSN is published (queued for printing) when its record and all records before
+//!               it have reached the requested acknowledgement level.
 //!  APPENDCMD-2. After the first append that fails, nothing more is published or submitted. The
 //!               command waits for the responses to the appends in flight, and reports them.
 //!               Test: `a_failure_says_what_is_known`.
@@ -17,8 +17,8 @@
 //!               Test: `a_named_input_gets_its_lsns_again` in tests/server.rs.
 //!
 //! Bounds: a buffer for the longest line, and the appends in flight, which `local` or the client
-//! limits. A stream gets one batch at a time. Beyond that nothing is read, so that a pipe fills,
-//! and its writer waits.
+//! limits. A stream has one batch in flight. At the limit the command stops reading, so the pipe
+//! fills up and applies backpressure to its writer.
 
 mod buffer;
 mod input;

@@ -1,4 +1,8 @@
 //! `backup`: copy a log to a directory or a bucket, and list, verify and prune the copies.
+//!
+//! A server may have several numbered logs, each with its own backup under the same URL. A backup
+//! consists of objects and a *manifest* that lists them. A *span* is a gap-free range of records in
+//! a backup. A *lineage* is one history of a log: a restore or a rollback starts a new one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +25,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::print_message;
 use crate::progress::Progress;
 
-/// Objects that are written at the same time.
+/// The maximum number of concurrent object uploads.
 const WRITES_MAX: usize = 3;
 /// A request to a bucket is retried for this long.
 const RETRY_TIME: Duration = Duration::from_secs(10);
@@ -38,7 +42,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     }
 }
 
-/// A log that cannot be copied does not keep the others from being copied.
+/// Backs up every log. If one log fails, the others are still copied.
 fn copy_all_logs(args: &BackupArgs, location: &Location, url: &BackupUrl) -> Result<(), Failure> {
     let logs = of_all_logs(location)?;
     let mut reports = Vec::new();
@@ -88,7 +92,7 @@ pub(super) fn combine_reports(mut reports: Vec<LogReport>) -> Value {
     combined
 }
 
-/// Copies what the backup of a log lacks.
+/// Copies the records that the backup of one log does not have yet.
 fn copy(args: &BackupArgs, log: &LogLocation, url: &BackupUrl) -> Result<Copied, Failure> {
     let store = Arc::new(LogStore::new(open(url)?, log.number));
     let copier = Copier::new(store).with_writes_max(WRITES_MAX).with_packing(args.pack);
@@ -117,6 +121,8 @@ fn copy_directory(
     };
     let mut source = DirectorySource::open(directory).map_err(failure)?;
     let destination = BackupPlace::new(source.state().map_err(failure)?.lineage_id, url);
+    // If this log has had a backup at this URL, a missing one is an error (perhaps an unmounted
+    // disk), not a reason to start a new backup.
     if destination.is_known_in(directory).map_err(|error| backup_failure(url, &error.into()))? {
         copier.expect_backup();
     }
@@ -256,7 +262,7 @@ pub(super) fn backup_failure(url: &BackupUrl, error: &BackupError) -> Failure {
     }
 }
 
-/// A time in the local zone; `None` for 0.
+/// Formats a time in the local time zone. Returns `None` for 0, which means that there is no time.
 pub(super) fn local_time(time_ms: u64) -> Option<String> {
     if time_ms == 0 {
         return None;

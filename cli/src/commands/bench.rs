@@ -26,7 +26,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
     }
 }
 
-/// The size of the records, if the log accepts it.
+/// Returns the requested record size, or an error if it exceeds `bytes_max`.
 fn record_bytes(args: &BenchArgs, bytes_max: usize) -> Result<usize, AppendError> {
     let bytes = usize::try_from(args.record_bytes).unwrap_or(usize::MAX);
     if bytes > bytes_max {
@@ -42,7 +42,7 @@ struct Measurement {
     elapsed: Duration,
 }
 
-/// Random bytes. They do not compress, so no layer below can write less.
+/// Generates incompressible bytes, so that compression in the storage cannot improve the result.
 fn random_bytes(length: usize, seed: u64) -> Vec<u8> {
     let mut state = seed;
     let mut next = || {
@@ -60,7 +60,7 @@ fn random_bytes(length: usize, seed: u64) -> Vec<u8> {
     bytes
 }
 
-fn show(
+fn print_results(
     args: &BenchArgs,
     measurement: &Measurement,
     ack: Ack,

@@ -1,4 +1,4 @@
-//! `cert dev`: makes a CA and certificates, to try a cluster.
+//! `cert dev`: generates a CA and certificates for a development cluster.
 
 use std::path::Path;
 

@@ -14,6 +14,7 @@ use crate::exit::Failure;
 use crate::output;
 
 pub(crate) fn run(args: &ConfigArgs) -> Result<(), Failure> {
+    // `question` is set by `cairnlog config check`.
     if args.question.is_some() { check(&args.serve) } else { print(&args.serve) }
 }
 
@@ -26,8 +27,8 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
     check_certificates(args)
 }
 
-/// Refuses certificates that are not valid today. `serve` only warns about those, because it can
-/// load new ones while it runs.
+/// Fails if one of the node's own certificates is expired or not yet valid. `serve` only warns in
+/// that case, because it can load a new certificate while it runs.
 fn check_certificates(args: &ServeArgs) -> Result<(), Failure> {
     for folder in [&args.tls_dir, &args.etcd_tls_dir].into_iter().flatten() {
         for certificate in certificates_in(folder).map_err(|error| error.to_string())? {
@@ -67,7 +68,7 @@ fn toml_line(setting: &Setting) -> String {
 
 /// Converts the text of a flag, so that numbers, `true` and `false` are printed without quotes.
 fn toml_value(text: &str) -> Value {
-    // A text such as `007` stays a string, because the number would be read back as `7`.
+    // A value such as `007` stays a string, because as a number it would be read back as `7`.
     if let Ok(number) = text.parse::<i64>()
         && number.to_string() == text
     {

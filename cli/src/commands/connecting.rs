@@ -23,8 +23,8 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit of a request allows for at least this many round trips.
 const DEADLINE_ROUND_TRIPS_MIN: u32 = 10;
 
-/// Runs the future, and the network, on this thread. A second thread would cost more in switches
-/// than it gains.
+/// Runs the future and the network I/O on this thread. A second thread would cost more in context
+/// switches than it gains.
 pub(super) fn run<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     run_with(&mut Builder::new_current_thread(), |runtime| runtime.block_on(work))
 }
@@ -53,7 +53,7 @@ pub(super) fn run_with<T>(
 /// The client configuration for these servers.
 pub(super) fn config(cluster: &Cluster) -> ClientConfig {
     if let Some(folder) = &cluster.tls_dir {
-        // Once, because some commands connect several times.
+        // Warn only once, because some commands connect several times.
         static ONCE: Once = Once::new();
         ONCE.call_once(|| {
             for warning in certificate_warnings(folder) {
@@ -70,9 +70,9 @@ pub(super) fn config(cluster: &Cluster) -> ClientConfig {
     config
 }
 
-/// Sentences about certificates in a folder that expire soon, or are not valid today.
+/// Returns a warning for each certificate in `folder` that is not currently valid or expires soon.
 pub(super) fn certificate_warnings(folder: &Path) -> Vec<String> {
-    // Connecting reports files that are missing or damaged.
+    // Errors are ignored here, because connecting reports missing or damaged files.
     let certificates = certificates_in(folder).unwrap_or_default();
     let warnings = certificates.iter().filter_map(CertificateStatus::warning);
     warnings.map(|warning| format!("{}: {warning}", folder.display())).collect()
@@ -98,7 +98,7 @@ pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure
     Client::connect(config).await.map_err(|error| {
         let is_refused = matches!(error, ClientError::Unreachable { is_refused: true, .. });
         let failure = match error {
-            // The text says what to correct.
+            // The reason already tells the user what to correct.
             ClientError::Final(reason) => reason.text.into(),
             error => Failure::from(error),
         };
@@ -124,7 +124,7 @@ pub(super) async fn connect_to(
     config.servers = vec![server.to_owned()];
     config.deadline = deadline_for(&config, deadline);
     if !cluster.servers.iter().any(|given| given == server) {
-        // The command has found this server by itself, so a slow connection is not reported.
+        // The server was discovered, not specified by the user, so do not report it as slow.
         config = config.on_slow_connect(|_| ());
     }
     connect_with(config).await

@@ -4,8 +4,8 @@
 //! start the old one again, and check that every node has every acknowledged record.
 //!
 //! Bounds: the load lasts a few seconds, and each step has a time limit.
-//! Crash: the directory stays in the system's temporary directory. The servers end with the
-//! terminal, or must be killed by hand.
+//! Crash: the demo's files remain in the system's temporary directory. The servers exit when the
+//! terminal closes, or must be killed by hand.
 
 mod nodes;
 
@@ -32,11 +32,11 @@ const LOAD_AFTER_KILL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Records in one append.
 const BATCH_RECORDS: usize = 20;
-/// Time between two appends, which leaves some for other users of the disk.
+/// The pause between two appends, which leaves disk bandwidth for other programs.
 const APPEND_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(crate) fn run(input: Option<&Path>) -> Result<(), Failure> {
-    let lines = input.map(lines_of).transpose()?.unwrap_or_default();
+    let lines = input.map(read_lines).transpose()?.unwrap_or_default();
     // The network needs its own thread: this one blocks on processes.
     connecting::run_with_network_thread(async {
         let began = Instant::now();
@@ -49,7 +49,7 @@ pub(crate) fn run(input: Option<&Path>) -> Result<(), Failure> {
     })
 }
 
-fn lines_of(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
+fn read_lines(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
     let name = path.display();
     let bytes_max = RECORD_BYTES_MAX / BATCH_RECORDS;
     let bytes = fs::read(path).context(&name)?;
@@ -63,8 +63,8 @@ fn lines_of(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
     Ok(lines)
 }
 
-/// The record with this number, from 0: the lines are used in turn. Without lines, the record
-/// contains its number.
+/// Returns the record with this zero-based number, cycling through `lines`. If `lines` is empty,
+/// the record contains its own number.
 fn record(lines: &[Vec<u8>], number: usize) -> Vec<u8> {
     match lines.len() {
         0 => format!("record {number}").into_bytes(),
@@ -76,7 +76,7 @@ async fn run_steps(nodes: &mut Nodes, lines: &[Vec<u8>], began: Instant) -> Resu
     let leader = nodes.leader().await?;
     let directory = nodes.directory().display();
     print_message(format_args!("three servers with certificates run in {directory}"));
-    print_message(format_args!("node {leader} leads after {}", in_ms(began.elapsed())));
+    print_message(format_args!("node {leader} leads after {}", format_ms(began.elapsed())));
 
     let client = nodes.client(None, REQUEST_TIMEOUT).await?;
     let load = Load::default();
@@ -85,7 +85,7 @@ async fn run_steps(nodes: &mut Nodes, lines: &[Vec<u8>], began: Instant) -> Resu
     let records = load.records.get();
     print_message(format_args!("{records} records acknowledged; checking every node"));
     for node in 1..=NODES {
-        check(nodes, node, lines, &load).await?;
+        verify_node(nodes, node, lines, &load).await?;
     }
     client.close().await;
     let segments = nodes.stop_and_compare()?;
@@ -93,7 +93,7 @@ async fn run_steps(nodes: &mut Nodes, lines: &[Vec<u8>], began: Instant) -> Resu
         "RPO 0: all {records} acknowledged records are on all {NODES} nodes, once and in order\n\
          RTO {}: the longest time without an acknowledgement, after the leader was killed\n\
          {segments} sealed segments are identical on all nodes\n",
-        in_ms(load.longest_gap.get()),
+        format_ms(load.longest_gap.get()),
     ))
 }
 
@@ -108,7 +108,7 @@ async fn replace_leader(nodes: &mut Nodes, leader: usize, load: &Load) -> Result
     nodes.kill(leader)?;
     print_message(format_args!("killed node {leader}, the leader, with kill -9"));
     let next = nodes.leader().await?;
-    print_message(format_args!("node {next} leads after {}", in_ms(killed_at.elapsed())));
+    print_message(format_args!("node {next} leads after {}", format_ms(killed_at.elapsed())));
     sleep(LOAD_AFTER_KILL).await;
 
     nodes.start_node(leader)?;
@@ -118,7 +118,7 @@ async fn replace_leader(nodes: &mut Nodes, leader: usize, load: &Load) -> Result
     Ok(())
 }
 
-fn in_ms(duration: Duration) -> String {
+fn format_ms(duration: Duration) -> String {
     format!("{} ms", duration.as_millis())
 }
 
@@ -168,7 +168,12 @@ impl Load {
 }
 
 /// Compares the records of a node with those that were acknowledged.
-async fn check(nodes: &Nodes, node: usize, lines: &[Vec<u8>], load: &Load) -> Result<(), Failure> {
+async fn verify_node(
+    nodes: &Nodes,
+    node: usize,
+    lines: &[Vec<u8>],
+    load: &Load,
+) -> Result<(), Failure> {
     let client = nodes.client(Some(node), REQUEST_TIMEOUT).await?;
     let mut reader = client.read(ReadOptions::default().with_min_lsn(load.end_lsn.get())).await?;
     let mut found = 0;

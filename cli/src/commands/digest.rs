@@ -1,8 +1,9 @@
-//! `digest`: records hashes of the records in a file, so that `verify --against` finds every later
-//! change.
+//! `digest`: writes hashes of a log's records to a file, so that `verify --against` can detect any
+//! later change.
 //!
-//! A file covers one stream, or the records without a stream. `file` has its format, `subject`
-//! reads the records, and `compare` checks them against files.
+//! Each run appends one *line* to the file, with the hash of the records since the previous line.
+//! The *subject* of a file is what it covers: one stream, or all records outside of streams. `file`
+//! defines the format, `subject` reads the records, and `compare` verifies them.
 //!
 //! Invariants
 //!  DIGESTCMD-1. A line covers committed records only: see [`Subject::committed_end`].
@@ -23,7 +24,7 @@ use cairnlog_replication::backup::BackupUrl;
 use chrono::{SecondsFormat, Utc};
 
 use super::backup::{self, backup_failure};
-use super::server_logs::{LeftOut, location_of_stream, note_left_out};
+use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::streams::{Access, Streams};
 use crate::args::{DigestArgs, Location};
 use crate::exit::{Context, Failure};
@@ -31,7 +32,7 @@ use crate::output::{self, print_message};
 use file::{DigestFile, LineHasher};
 use subject::Subject;
 
-/// The digits of a digest that the name of a copy contains.
+/// How many digits of the last digest go into the object name for `--copy-to`.
 const NAME_DIGITS: usize = 8;
 
 pub(crate) fn run(args: &DigestArgs) -> Result<(), Failure> {
@@ -41,14 +42,14 @@ pub(crate) fn run(args: &DigestArgs) -> Result<(), Failure> {
             if let Location::Directory(directory) = &args.location
                 && !args.log.is_given()
             {
-                note_left_out(directory, LeftOut::UseLogFlag);
+                report_uncovered_logs(directory, LeftOut::UseLogFlag);
             }
             args.location.clone()
         }
     };
     Streams::with(&location, Access::Read, |streams| {
         if !args.file.exists() {
-            // A wrong name of a stream or a log must not leave an empty file.
+            // Fail before the file is created, so that a mistyped name leaves no empty file.
             Subject::open(streams, args.stream.as_deref())?;
         }
         let mut locked = open_locked(&args.file).context(args.file.display())?;
@@ -73,8 +74,8 @@ fn open_locked(path: &Path) -> io::Result<File> {
 /// Adds the line for the new records to the locked file, and prints the file.
 fn add_line(args: &DigestArgs, streams: &Streams<'_>, locked: &mut File) -> Result<(), Failure> {
     let path = args.file.display();
-    // The subject is opened under the lock. Otherwise the line of an earlier run could cover
-    // records that this run does not know.
+    // Open the subject while holding the lock. Otherwise a concurrent run could first add a line
+    // for records that are newer than this run's view of the log.
     let subject = Subject::open(streams, args.stream.as_deref())?;
     let mut content = Vec::new();
     locked.read_to_end(&mut content).context(&path)?;
@@ -138,8 +139,8 @@ fn new_line(
     Ok(format!("{fields}{}\n", hasher.finish()))
 }
 
-/// Copies the file into a backup, under a name that no other content gets. A file without lines
-/// is not copied.
+/// Uploads the file to a backup store, under a name derived from its content. A file without lines
+/// is not uploaded.
 fn copy(file: &DigestFile, stream_id: Lsn, url: &BackupUrl) -> Result<(), Failure> {
     let Some(last) = file.lines().last() else { return Ok(()) };
     let name = format!("digests/{stream_id}-{}-{}", last.numbers.end, &last.digest[..NAME_DIGITS]);

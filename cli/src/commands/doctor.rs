@@ -21,7 +21,7 @@ use indicatif::BinaryBytes;
 use rustix::process::{Resource, getrlimit};
 use serde_json::{Map, Value, json};
 
-use super::server_logs::{LeftOut, note_left_out};
+use super::server_logs::{LeftOut, report_uncovered_logs};
 use crate::args::Directory;
 use crate::exit::{Exit, Failure};
 use crate::output;
@@ -29,17 +29,18 @@ use durable_writes::WriteTimes;
 use file_system::{free_bytes, type_of};
 
 /// A durable write above this time gets a warning.
-const SLOW_US: f64 = 5000.0;
-/// One segment for appends, one that is prepared, and two to recycle.
+const SLOW_WRITE_US: f64 = 5000.0;
+/// One active segment, one preallocated segment, and two for recycling.
 const SEGMENTS_MIN: u64 = 4;
 const OPEN_FILES_MIN: u64 = 256;
 /// File systems that lose everything at a power cut.
-const VOLATILE: [&str; 2] = ["tmpfs", "ramfs"];
+const VOLATILE_FILE_SYSTEMS: [&str; 2] = ["tmpfs", "ramfs"];
 /// File systems whose durability depends on another machine or program.
-const REMOTE: [&str; 8] = ["nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "fuse", "virtiofs"];
+const REMOTE_FILE_SYSTEMS: [&str; 8] =
+    ["nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "fuse", "virtiofs"];
 
 pub(crate) fn run(directory: &Directory) -> Result<(), Failure> {
-    note_left_out(&directory.path, LeftOut::UseDirectory);
+    report_uncovered_logs(&directory.path, LeftOut::UseDirectory);
     let mut report = Report::default();
     report.examine(&directory.path);
     output::print_as(directory.format, &report.as_text(), &report.as_json())?;
@@ -103,7 +104,7 @@ impl Report {
     fn examine_directory(&mut self, directory: &Path) -> Option<PathBuf> {
         let error = match LogReader::open(directory) {
             Ok(reader) => {
-                let (rating, text) = describe(&reader);
+                let (rating, text) = rate_existing_log(&reader);
                 self.add_finding(rating, "directory", text);
                 return Some(directory.to_owned());
             }
@@ -137,9 +138,9 @@ impl Report {
             Err(error) => (Rating::Warn, format!("unknown: {error}")),
             Ok(kind) => {
                 self.add_value("file_system", kind.as_str());
-                if VOLATILE.contains(&&*kind) {
+                if VOLATILE_FILE_SYSTEMS.contains(&&*kind) {
                     (Rating::Warn, format!("{kind}: in memory, so nothing survives a power cut"))
-                } else if REMOTE.contains(&&*kind) || kind.starts_with("fuse.") {
+                } else if REMOTE_FILE_SYSTEMS.contains(&&*kind) || kind.starts_with("fuse.") {
                     let text = "durability depends on the server of this file system";
                     (Rating::Warn, format!("{kind}: {text}"))
                 } else {
@@ -159,12 +160,12 @@ impl Report {
             }
         }
         match free_bytes(directory) {
-            Ok(bytes) => self.note_free(bytes),
+            Ok(bytes) => self.report_free_space(bytes),
             Err(error) => self.add_finding(Rating::Warn, "free", format!("unknown: {error}")),
         }
     }
 
-    fn note_free(&mut self, bytes: u64) {
+    fn report_free_space(&mut self, bytes: u64) {
         self.add_value("free_bytes", bytes);
         let segments = bytes / Config::default().segment_bytes;
         let rating = if segments < SEGMENTS_MIN { Rating::Warn } else { Rating::Ok };
@@ -195,8 +196,8 @@ impl Report {
         }
         self.add_value("dsync_us", dsync_us);
         self.add_value("write_sync_us", write_sync_us);
-        // A log uses the faster method, but RWF_DSYNC only on file systems that are known to honour
-        // it.
+        // A log uses the faster method, but trusts RWF_DSYNC only on file systems that are known to
+        // honour that flag.
         let disk = OsDisk::open(directory, false, BackendChoice::Blocking);
         let may_dsync = disk.is_ok_and(|disk| disk.durable_write() == DurableWrite::Dsync);
         let best_us = match dsync_us {
@@ -206,7 +207,7 @@ impl Report {
         let dsync = dsync_us.map_or("not supported".to_owned(), |us| format!("{us} µs"));
         let text =
             format!("RWF_DSYNC {dsync}, write and fdatasync {write_sync_us} µs (medians, 4 KiB)");
-        let rating = if best_us > SLOW_US { Rating::Warn } else { Rating::Ok };
+        let rating = if best_us > SLOW_WRITE_US { Rating::Warn } else { Rating::Ok };
         self.add_finding(rating, "durable write", text);
     }
 
@@ -273,13 +274,13 @@ impl Report {
     }
 }
 
-/// The name of a file that keeps a log from being created in a directory.
+/// The name of the first file that would prevent creating a log in this directory.
 fn first_foreign_file(entries: ReadDir) -> Option<String> {
     let mut names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
     names.find(|name| !leaves_directory_empty(name) && name != "lock")
 }
 
-fn describe(reader: &LogReader) -> (Rating, String) {
+fn rate_existing_log(reader: &LogReader) -> (Rating, String) {
     let range = reader.range();
     let records = match range.end.since(range.start) {
         0 => "an empty log".to_owned(),

@@ -1,4 +1,5 @@
-//! Formats a JSON result as text: one line for each key, and for each entry of a list.
+//! Formats the JSON result of a command as text: one `key value` line (a *fact*) for each key, and
+//! one line for each entry of a list.
 
 use std::fmt::Write;
 
@@ -33,11 +34,11 @@ pub(super) fn to_text(result: &Value) -> String {
     let Value::Object(facts) = result else {
         return format!("{}\n", plain(result));
     };
-    for (key, value) in in_order(facts) {
+    for (key, value) in in_display_order(facts) {
         let lines: Vec<String> = match value {
-            Value::Array(entries) => entries.iter().map(on_one_line).collect(),
-            Value::Object(_) => vec![on_one_line(value)],
-            value => vec![fact(key, value)],
+            Value::Array(entries) => entries.iter().map(format_on_one_line).collect(),
+            Value::Object(_) => vec![format_on_one_line(value)],
+            value => vec![format_fact(key, value)],
         };
         for line in lines {
             // Writing to a string does not fail.
@@ -47,27 +48,28 @@ pub(super) fn to_text(result: &Value) -> String {
     text
 }
 
-fn on_one_line(value: &Value) -> String {
+fn format_on_one_line(value: &Value) -> String {
     let Value::Object(facts) = value else { return plain(value) };
-    let pairs = in_order(facts).map(|(key, value)| format!("{key} {}", fact(key, value)));
+    let pairs =
+        in_display_order(facts).map(|(key, value)| format!("{key} {}", format_fact(key, value)));
     pairs.collect::<Vec<_>>().join(", ")
 }
 
-fn in_order(facts: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
+fn in_display_order(facts: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
     let leading = LEADING_KEYS.into_iter().filter_map(|key| facts.get_key_value(key));
     let others = facts.iter().filter(|(key, _)| !LEADING_KEYS.contains(&key.as_str()));
     leading.chain(others)
 }
 
-/// The value of a key. A large number of bytes also gets its size in binary units.
-fn fact(key: &str, value: &Value) -> String {
+/// Formats the value of a key. A large byte count is also shown in binary units.
+fn format_fact(key: &str, value: &Value) -> String {
     match value.as_u64() {
         Some(bytes) if key.ends_with("bytes") => readable(bytes),
         _ => plain(value),
     }
 }
 
-/// A value on one line.
+/// Formats a value on one line, without quotes.
 pub(super) fn plain(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),

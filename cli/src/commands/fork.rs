@@ -1,4 +1,7 @@
 //! `fork`: list the records that truncations have removed, print them, or append them again.
+//!
+//! When a rollback or a leader change truncates a log, the removed records are saved in a file, a
+//! *fork*. A fork is identified by its first LSN and its epoch.
 
 use std::ops::Range;
 use std::path::Path;
@@ -12,7 +15,7 @@ use serde_json::json;
 
 use super::ownership::create_for_owner_of;
 use super::read::format::{OutputRecord, RecordWriter};
-use super::server_logs::{LeftOut, note_left_out};
+use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
 use crate::args::{ForkArgs, RecordFormat};
 use crate::exit::{Exit, Failure};
@@ -20,7 +23,7 @@ use crate::output::{self, print_message};
 
 pub(crate) fn run(args: &ForkArgs) -> Result<(), Failure> {
     let directory = &args.directory;
-    note_left_out(directory, LeftOut::UseDirectory);
+    report_uncovered_logs(directory, LeftOut::UseDirectory);
     let forks = ForkReader::list(directory);
     let has_forks = forks.as_ref().is_ok_and(|forks| !forks.is_empty());
     // A wrong directory must not look like a log without forks.
@@ -58,7 +61,7 @@ fn list(directory: &Path, forks: &[(Lsn, Epoch)], format: RecordFormat) -> Resul
             Ok(fork) => fork,
             Err(error) => {
                 print_message(&error);
-                result = Err(exit_of(&error).into());
+                result = Err(exit_code_for(&error).into());
                 continue;
             }
         };
@@ -90,7 +93,7 @@ fn list(directory: &Path, forks: &[(Lsn, Epoch)], format: RecordFormat) -> Resul
 
 /// Prints the records of a fork.
 fn print(directory: &Path, lsn: Lsn, epoch: Epoch, format: RecordFormat) -> Result<(), Failure> {
-    let mut fork = ForkReader::open(directory, lsn, epoch).map_err(unreadable)?;
+    let mut fork = ForkReader::open(directory, lsn, epoch).map_err(fork_failure)?;
     let mut writer = RecordWriter::new(output::stdout()?, format);
     loop {
         let next = fork.next_record();
@@ -100,33 +103,33 @@ fn print(directory: &Path, lsn: Lsn, epoch: Epoch, format: RecordFormat) -> Resu
         }
         // Print the records before the error.
         writer.flush()?;
-        return next.map(drop).map_err(unreadable);
+        return next.map(drop).map_err(fork_failure);
     }
 }
 
 /// Undoes a rollback.
 fn restore(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<(), Failure> {
     create_for_owner_of(directory);
-    let others = others_of(directory);
+    let other_members = others_of(directory);
     let undone = lineage::undo(directory, lsn, epoch).map_err(|error| match error {
         LineageError::Open(error) => Failure::open(directory, &error),
-        LineageError::Fork(error) => unreadable(error),
+        LineageError::Fork(error) => fork_failure(error),
         error => format!("{}: {error}", directory.display()).into(),
     });
     let Range { start, end } = undone?;
     print_message(format_args!("the log has its records from LSN {start} to {end} again"));
-    if others > 0 {
+    if other_members > 0 {
         print_message("start this node first, and every other node once with `serve --adopt`");
     }
     print_paused_expiry(directory);
     Ok(())
 }
 
-fn unreadable(error: ForkError) -> Failure {
-    Failure::new(exit_of(&error), error.to_string())
+fn fork_failure(error: ForkError) -> Failure {
+    Failure::new(exit_code_for(&error), error.to_string())
 }
 
 /// The exit code is 1 for damage, and 2 for a file that cannot be read.
-fn exit_of(error: &ForkError) -> Exit {
+fn exit_code_for(error: &ForkError) -> Exit {
     if matches!(error, ForkError::Damaged { .. }) { Exit::No } else { Exit::Failed }
 }

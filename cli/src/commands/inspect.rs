@@ -1,4 +1,8 @@
 //! `inspect`: print what the files of a log contain, one item per line.
+//!
+//! Besides segments and checkpoints, a log has a *superblock* (its metadata), a *watermark* (an LSN
+//! below which records are known to be durable), *parity* files (error correction for segments) and
+//! *forks* (records saved from a truncation).
 
 mod json;
 
@@ -16,14 +20,14 @@ use cairnlog_engine::format::watermark::Watermark;
 use cairnlog_engine::offline::Inspected;
 use cairnlog_engine::replica::Missing;
 
-use super::server_logs::{LeftOut, note_left_out};
+use super::server_logs::{LeftOut, report_uncovered_logs};
 use crate::args::{Directory, Format};
 use crate::exit::Failure;
 use crate::output;
 
 pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     let directory = &args.path;
-    note_left_out(directory, LeftOut::UseDirectory);
+    report_uncovered_logs(directory, LeftOut::UseDirectory);
     let mut output = output::stdout()?;
     let mut written = Ok(());
     let inspected = cairnlog_engine::offline::inspect(directory, &mut |item| {

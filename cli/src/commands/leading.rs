@@ -1,8 +1,8 @@
 //! The commands that change the leader or the voters: `promote`, `handover` and `member`.
 //! `promote --force` starts a new cluster from one surviving directory.
 //!
-//! The exit code is 1 for every final refusal, for a server that does not lead, and for a lost
-//! election.
+//! The exit code is 1 if the server rejects the request permanently, is not the leader, or loses
+//! the election.
 //!
 //! Bounds: a server that is down is reported after [`connecting::REQUEST_TIMEOUT`], the result of
 //! an election after [`PROMOTION_TIMEOUT`].
@@ -15,7 +15,7 @@ use cairnlog_replication::{ClientError, MembershipChange, Outcome};
 use serde_json::{Value, json};
 
 use super::ownership::create_for_owner_of;
-use super::server_logs::{LeftOut, note_left_out};
+use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::status::left_out;
 use super::{connecting, facts, status};
 use crate::args::{
@@ -41,7 +41,7 @@ pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
             [server] => {
                 let mode = if args.dry_run { Mode::DryRun } else { Mode::Promote };
                 request_promotion(cluster, server, mode, args.target.format)?;
-                left_out::note(cluster);
+                left_out::connect_and_report(cluster);
                 Ok(())
             }
             _ => Err("only one server can lead: name only that one with --server".into()),
@@ -49,8 +49,9 @@ pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     }
 }
 
-/// Makes the directory the first node of a new cluster, or with `--keep-members` abandons another
-/// cluster. With `--dry-run`, only reports its content.
+/// Makes the directory the first node of a new cluster. With `--keep-members`, it instead keeps
+/// this cluster and abandons a rival one that continued the same log. With `--dry-run`, only
+/// reports what the directory contains.
 fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure> {
     create_for_owner_of(directory);
     let continue_log =
@@ -88,7 +89,7 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
     });
     facts::print(&response, args.target.format)?;
     if !args.target.log.is_given() {
-        note_left_out(directory, LeftOut::UseLogFlag);
+        report_uncovered_logs(directory, LeftOut::UseLogFlag);
     }
     Ok(())
 }
@@ -117,20 +118,20 @@ fn request_promotion(
     })?;
     facts::print(&response, format)?;
     if response["leads"] == false {
-        let because = response["because"].as_str().unwrap_or("no reason given");
-        return Err(Failure::no(format!("{server} is not the leader: {because}")));
+        let reason = response["because"].as_str().unwrap_or("no reason given");
+        return Err(Failure::no(format!("{server} is not the leader: {reason}")));
     }
     if response["would_lead"] != false { Ok(()) } else { Err(Exit::No.into()) }
 }
 
-/// The failure for an error of a server. Every final refusal is exit code 1, whatever its reason.
+/// Converts a client error. Every permanent rejection by a server gets exit code 1.
 fn failure_of(error: ClientError) -> Failure {
     let is_refused = error.reason().is_some() && error.outcome() == Outcome::Final;
     let failure = Failure::from(error);
     if is_refused { Failure { exit: Exit::No, ..failure } } else { failure }
 }
 
-/// Finds the leader, which adds or removes the member.
+/// Asks the leader to add or remove a voting member.
 pub(crate) fn change_members(args: &MemberArgs) -> Result<(), Failure> {
     let Servers { cluster, format } = &args.servers;
     let statuses = status::query_with_leader(cluster);
@@ -150,7 +151,7 @@ pub(crate) fn hand_over(args: &HandoverArgs) -> Result<(), Failure> {
     let cluster = Cluster { log: args.log.number, ..args.servers.cluster.clone() };
     let statuses = status::query_with_leader(&cluster);
     if cluster.log.is_none() {
-        left_out::note_in(&statuses);
+        left_out::report_from_statuses(&statuses);
     }
     let is_target =
         |status: &&Value| status["role"] == "leader" && status["node_id"].as_u64() == args.to;

@@ -1,4 +1,5 @@
-//! Finds all logs at a location, for the commands that cover every log of a server.
+//! Lists the logs at a location (a directory or servers), for commands that cover all of them. A
+//! server runs one or more logs, numbered from 1.
 
 use tokio::time::timeout;
 

@@ -1,4 +1,7 @@
-//! `log`: add logs for a prefix of streams, change their limits, and list them.
+//! `log`: add logs to a cluster, change their retention limits, and list them.
+//!
+//! Every cluster has log 1. Each additional log stores the streams under one name prefix, which the
+//! output calls its *folder*.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -78,7 +81,8 @@ fn request<T>(
     })
 }
 
-/// Prints what a change would do, and how to confirm it. `confirm_suffix` follows `--confirm`.
+/// Prints what a change would do, and how to confirm it. `confirm_suffix` is the argument, if any,
+/// that the user must pass to `--confirm`.
 fn print_change(
     change: &LogChange,
     effect_text: &str,
@@ -105,7 +109,7 @@ fn print_change(
     output::print(&without_controls(&text))
 }
 
-/// How long and how much a log keeps, as it was given. 0 is no limit.
+/// Describes the retention limits given on the command line. A value of 0 means no limit.
 fn describe_limits(limits: &LogLimitArgs) -> Option<String> {
     let age = limits.retain_seconds.map(|age| match age {
         0 => "for ever".to_owned(),
@@ -154,8 +158,8 @@ fn problems_of<'a>(health: &ClusterHealth<'a>, log: u32) -> Vec<NodeProblem<'a>>
     found
 }
 
-/// A log as its leader knows it, with its problems on all nodes. The limits of log 1 are in the
-/// configuration of each server.
+/// Describes a log from its leader's status, with its problems on all nodes. Unlike the other logs,
+/// log 1 has its limits in the configuration of each server.
 fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
     let status = health.best(log).unwrap_or(&Value::Null);
     let with_node = |entry: &NodeProblem<'_>| {
@@ -192,14 +196,14 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
             folder,
             status["streams"]["streams"].as_u64().unwrap_or(0).to_string(),
             format_size(status["log_bytes"].as_u64().unwrap_or(0)),
-            limits_of(log, status),
-            state_of(&problems_of(health, log)),
+            format_retention(log, status),
+            summarize_state(&problems_of(health, log)),
         ]);
     }
     without_controls(&table(&rows))
 }
 
-fn limits_of(log: u32, status: &Value) -> String {
+fn format_retention(log: u32, status: &Value) -> String {
     if log == 1 {
         return "as configured".to_owned();
     }
@@ -209,8 +213,8 @@ fn limits_of(log: u32, status: &Value) -> String {
     if limits.is_empty() { "all".to_owned() } else { limits.join(", ") }
 }
 
-/// The worst problem of a log. The table of `status` has all of them.
-fn state_of(problems: &[NodeProblem<'_>]) -> String {
+/// Summarizes the worst problem of a log. `cairnlog status` lists all problems.
+fn summarize_state(problems: &[NodeProblem<'_>]) -> String {
     let not_ready = problems.iter().find(|entry| entry.problem.kind == Kind::NotReady);
     let Some(worst) = not_ready.or(problems.first()) else { return "ready".to_owned() };
     let state = format!("on node {}: {}", worst.node_id, worst.problem.text);

@@ -22,7 +22,7 @@ pub(super) fn create_for_owner_of(path: &Path) {
         return;
     }
 
-    // Not every container allows these calls. The files then belong to root.
+    // Some containers forbid these calls. Errors are ignored, and the files then belong to root.
     if keep_capabilities().is_ok() {
         let _ = set_thread_res_gid(None, Some(Gid::from_raw(metadata.gid())), None);
         let _ = set_thread_res_uid(None, Some(Uid::from_raw(metadata.uid())), None);

@@ -17,9 +17,9 @@ use cairnlog_replication::{Client, ReadOptions, Visibility};
 use tokio::time::timeout;
 
 use super::connecting;
-use super::server_logs::{LeftOut, location_of_stream, note_left_out};
+use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
-use super::stream::{note_missing, note_unknown};
+use super::stream::{warn_if_unknown_consumer, warn_of_skipped_records};
 use super::streams::{Access, ReadEvent, ReadRange, Streams, forward_records, read_failure};
 use crate::args::{Cluster, Location, ReadArgs};
 use crate::exit::Failure;
@@ -29,7 +29,7 @@ use printer::Printer;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &ReadArgs) -> Result<(), Failure> {
-    announce_period(args)?;
+    check_and_print_period(args)?;
     let mut printer = Printer::new(args)?;
     let result = match (&args.location, &args.stream) {
         (location, Some(name)) => {
@@ -40,7 +40,7 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), Failure> {
         }
         (Location::Directory(path), None) => {
             if !args.log.is_given() {
-                note_left_out(path, LeftOut::UseLogFlag);
+                report_uncovered_logs(path, LeftOut::UseLogFlag);
             }
             directory::print(args, path, &mut printer)
         }
@@ -49,13 +49,13 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), Failure> {
             connecting::run_with_network_thread(print_log(args, cluster, &mut printer))
         }
     };
-    // Print the records before the error.
+    // Flush first, so that the records appear before any error message.
     printer.flush()?;
     result
 }
 
 /// Prints how `--since` and `--until` were understood, and checks their order.
-fn announce_period(args: &ReadArgs) -> Result<(), Failure> {
+fn check_and_print_period(args: &ReadArgs) -> Result<(), Failure> {
     let period = match (args.since, args.until) {
         (Some(since), Some(until)) if since > until => {
             return Err(format!("--until {until} is before --since {since}").into());
@@ -85,8 +85,8 @@ fn print_stream(
     let mut from = args.from.map(Lsn::get);
     if let Some(consumer) = &args.consumer {
         let info = streams.info(name)?;
-        note_missing(&info, consumer);
-        note_unknown(&info.consumers, consumer, "is new here");
+        warn_of_skipped_records(&info, consumer);
+        warn_if_unknown_consumer(&info.consumers, consumer, "is new here");
         from = Some(info.next_of(consumer));
     }
     let end = if printer.is_done() { 0 } else { args.to.map_or(u64::MAX, Lsn::get) };
@@ -104,7 +104,7 @@ fn print_stream(
             return Ok(ControlFlow::Break(()));
         }
         let flow = printer.handle(event)?;
-        // The read ends with the last wanted record, and does not wait for the one after it.
+        // Stop at the last requested record, instead of waiting for the one after it.
         Ok(if sequence + 1 == end { ControlFlow::Break(()) } else { flow })
     })
 }
@@ -115,7 +115,7 @@ async fn print_log(
     printer: &mut Printer,
 ) -> Result<(), Failure> {
     let client = connecting::connect(cluster).await?;
-    left_out::note_with(cluster, &client).await;
+    left_out::report_using_client(cluster, &client).await;
 
     let mut options = ReadOptions::default().with_follow(printer.follows());
     options.from = args.from;
@@ -130,8 +130,8 @@ async fn print_log(
         options.from = Some(args.from.map_or(lsn, |from| from.max(lsn)));
         // The read may go to another server, which lags and does not have that record yet.
         options.min_lsn = Some(args.min_lsn.map_or(lsn, |min_lsn| min_lsn.max(lsn)));
-        // A lagging server may have returned an LSN before the period. The records up to the start
-        // of the period must not count, so only the printer applies `--count`.
+        // A lagging server may have returned an LSN before `--since`. The server would count the
+        // extra records toward the limit, so only the printer applies `--count`.
         options.count = None;
     }
 
@@ -144,15 +144,15 @@ async fn print_log(
     Ok(())
 }
 
-/// Explains an empty result without a leader: a restarted node does not know what is committed
-/// until there is one.
+/// Explains an empty result if there is no leader: a restarted node does not know which records are
+/// committed until a leader is elected.
 async fn warn_without_leader(client: &Client) {
     let status = client.status().await.unwrap_or_default();
     let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
     if status.get("leader").is_some_and(serde_json::Value::is_null) {
-        let because = status["not_ready_because"].as_str().unwrap_or("there is no leader");
+        let reason = status["not_ready_because"].as_str().unwrap_or("there is no leader");
         print_message(format_args!(
-            "{because}. The log may have records that are not known to be committed"
+            "{reason}. The log may have records that are not known to be committed"
         ));
     }
 }

@@ -1,7 +1,8 @@
 //! `repair`: print the plan of a repair, or carry it out.
 //!
-//! Refuses to mark records as lost while other replicas may have them, unless the user gives
-//! `--alone`.
+//! Refuses to mark records as lost while other replicas may still have them, unless the user passes
+//! `--alone`. `--copy` declares that the directory is a file copy of a running log, whose
+//! incomplete tail can be cut off.
 
 use std::fmt::{Display, Write};
 use std::path::Path;
@@ -12,7 +13,7 @@ use cairnlog_replication::lineage::others_of;
 use serde_json::{Value, json};
 
 use super::ownership::create_for_owner_of;
-use super::server_logs::{LeftOut, note_left_out};
+use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::verify::verdict_as_json;
 use crate::args::RepairArgs;
 use crate::exit::{Context, Exit, Failure, may_be_copy};
@@ -21,7 +22,7 @@ use crate::output;
 pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     let directory = &args.directory.path;
     create_for_owner_of(directory);
-    note_left_out(directory, LeftOut::UseDirectory);
+    report_uncovered_logs(directory, LeftOut::UseDirectory);
 
     let mut report = run_stage(args, directory, Stage::Plan)?;
     // The number of other replicas that may have the records which the plan would lose.

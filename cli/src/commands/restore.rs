@@ -1,4 +1,8 @@
 //! `restore`: restore a log from a backup.
+//!
+//! A server has one or more numbered logs; all are restored unless `--log` selects one. The
+//! *manifest* of a backup lists its objects. `--salvage` restores what is intact in a damaged
+//! backup.
 
 mod streams;
 
@@ -70,7 +74,7 @@ fn restore_streams(
     Ok(completeness)
 }
 
-/// Checks that the log which is already in the directory can serve this run.
+/// Checks that the log already in the directory is an earlier restore that this run can reuse.
 fn check_earlier_restore(args: &RestoreArgs, reader: &LogReader) -> Result<(), Failure> {
     let directory = &args.directory.path;
     let url = &args.backup.url;
@@ -174,8 +178,8 @@ fn print_incomplete_logs(restored: &Restored) {
     }
 }
 
-/// The moment to restore. Refuses a time at which the log was still empty: it is a mistake in the
-/// date or the time zone.
+/// Returns the point to restore to. Rejects a time before the first record, which is probably a
+/// mistake in the date or the time zone.
 fn target_of(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failure> {
     let Some(moment) = args.to_time else {
         return Ok(args.to_lsn.map_or(Target::End, Target::Lsn));
@@ -195,7 +199,8 @@ fn target_of(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failure> {
     Ok(Target::Time(moment.ms()))
 }
 
-/// Checks for `--log` that the directory is that of a node which lacks exactly this log.
+/// For `--log`: checks that the directory belongs to a stopped node that has lost this log, and
+/// that the backup is of the same log.
 fn check_lost_log(args: &RestoreArgs, log: u32, store: &dyn Store) -> Result<(), Failure> {
     let url = &args.backup.url;
     let node = args.directory.path.display();

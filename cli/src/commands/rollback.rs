@@ -1,4 +1,5 @@
-//! `rollback`: remove the newest records of a stopped log. `fork` can append them again.
+//! `rollback`: remove the newest records of a stopped log. They are saved in a file, a *fork*, from
+//! which `cairnlog fork --restore` can append them again.
 //!
 //! This file finds the first record to remove, and reports the result with the steps that follow.
 //! `cairnlog_replication::lineage` changes the log.
@@ -15,7 +16,7 @@ use serde_json::json;
 
 use super::doctor::file_system::free_bytes;
 use super::ownership::create_for_owner_of;
-use super::server_logs::{LeftOut, note_left_out};
+use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
 use super::{facts, open};
 use crate::args::{Moment, RollbackArgs, RollbackTarget};
@@ -25,14 +26,14 @@ use crate::output::print_message;
 pub(crate) fn run(args: &RollbackArgs) -> Result<(), Failure> {
     let directory = &*args.directory.path;
     create_for_owner_of(directory);
-    note_left_out(directory, LeftOut::UseDirectory);
+    report_uncovered_logs(directory, LeftOut::UseDirectory);
     let reader = open::log_reader(directory)?;
-    // An append to streams is atomic, so the cut may be before the requested record.
+    // A stream append is atomic, so the truncation point may move back to the start of that append.
     let (lsn, fork_bytes) = reader.truncated_at(first_removed(&reader, args.target)?)?;
     let mut report = json!({
         "done": !args.dry_run,
         "end_lsn": lsn.get(),
-        "removed_since": time_of(&reader, lsn).map(|time| time.to_string()),
+        "removed_since": record_time(&reader, lsn).map(|time| time.to_string()),
     });
     let removed = if args.dry_run {
         check_end(directory, &reader, lsn)?;
@@ -63,9 +64,10 @@ fn first_removed(reader: &LogReader, target: RollbackTarget) -> Result<Lsn, Fail
     if let Some(time) = to_time {
         print_message(format_args!("records before {time} stay"));
         let lsn = reader.lsn_at_time(time.ms())?;
-        // It is unknown whether the trimmed records before the first one are older than the time.
+        // The time is at or before the first retained record. The trimmed records may also be newer
+        // than that time, so the correct truncation point is unknown.
         if lsn == range.start && lsn > Lsn::FIRST {
-            let oldest = time_of(reader, lsn).map(|time| format!(", of {time}"));
+            let oldest = record_time(reader, lsn).map(|time| format!(", of {time}"));
             return Err(format!(
                 "the log cannot go back to {time}: older records were trimmed, and it begins with \
                  LSN {lsn}{}",
@@ -96,24 +98,24 @@ fn first_removed(reader: &LogReader, target: RollbackTarget) -> Result<Lsn, Fail
 }
 
 /// The time of a record. `None` if it does not exist or cannot be read.
-fn time_of(reader: &LogReader, lsn: Lsn) -> Option<Moment> {
+fn record_time(reader: &LogReader, lsn: Lsn) -> Option<Moment> {
     let mut records = reader.iter(lsn..lsn.next()).ok()?;
     let record = records.next_record().ok()??;
     Moment::of_record(record.time_ms)
 }
 
-/// Refuses a damaged log, and an LSN after its end, as the rollback itself would.
+/// For `--dry-run`: fails on a damaged log or an LSN past the end, as a real rollback would.
 fn check_end(directory: &Path, reader: &LogReader, lsn: Lsn) -> Result<(), Failure> {
     match reader.verdict() {
         verdict @ (Verdict::Damaged(_) | Verdict::LostDurable { .. }) => {
             Err(Failure::from(verdict.to_string()).with_repair_hint(directory))
         }
-        _ if lsn > reader.range().end => Err(beyond_end(lsn, reader.range().end)),
+        _ if lsn > reader.range().end => Err(past_end_failure(lsn, reader.range().end)),
         _ => Ok(()),
     }
 }
 
-fn beyond_end(lsn: Lsn, end_lsn: Lsn) -> Failure {
+fn past_end_failure(lsn: Lsn, end_lsn: Lsn) -> Failure {
     format!("LSN {lsn} is behind the end of the log, LSN {end_lsn}").into()
 }
 
@@ -123,7 +125,7 @@ fn next_steps(directory: &Path, rolled_back: &RolledBack) -> Vec<String> {
     if removed.is_empty() {
         return Vec::new();
     }
-    // An earlier rollback may have gone to the same record.
+    // An earlier rollback may have left a fork at the same LSN, so pick the newest epoch.
     let forks = ForkReader::list(directory).unwrap_or_default().into_iter();
     let epoch = forks.filter(|(lsn, _)| *lsn == removed.start).map(|(_, epoch)| epoch).max();
     let epoch = epoch.map(|epoch| format!(" --epoch {epoch}")).unwrap_or_default();
@@ -169,7 +171,7 @@ fn failure_of(directory: &Path, error: LineageError, fork_bytes: u64) -> Failure
             ))
         }
         LineageError::Change(ChangeError::OutOfRange { lsn, durable_lsn }) => {
-            beyond_end(lsn, durable_lsn)
+            past_end_failure(lsn, durable_lsn)
         }
         LineageError::Change(error @ ChangeError::BeforeCheckpoints { oldest_lsn, .. }) => {
             in_directory(error.to_string()).with_note(&format!(

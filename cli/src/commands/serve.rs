@@ -1,4 +1,7 @@
-//! `serve`: the life of a server process, from start to exit.
+//! `serve`: runs a server process, from startup to exit.
+//!
+//! Two things are called "log" here: the replicated log that the server stores, and the
+//! [`EventLog`], which writes diagnostic events to standard error.
 //!
 //! Invariants
 //!  SERVE-1. The process reports that it serves only after both addresses are bound and the log is
@@ -61,7 +64,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     }
 
     let mut result = configure_and_serve(args, &log);
-    // The reason for a failure becomes an event, and `main` must not print it again.
+    // Log the failure as an event, and take its message so that `main` does not print it again.
     if let Err(failure) = &mut result
         && let Some(reason) = failure.message.take()
     {
@@ -91,8 +94,9 @@ fn warning(text: impl Into<String>) -> Event {
 /// Starts the threads that serve HTTP in addition to the main thread.
 fn start_http_threads() -> io::Result<Vec<Handle>> {
     let cores = available_parallelism().map_or(1, NonZero::get);
-    // One core is left for the log.
+    // Leave one core for the node's thread.
     let threads = (cores - 1).clamp(HTTP_THREADS_MIN, HTTP_THREADS_MAX);
+    // Start at 1, because the main thread is one of the HTTP threads.
     (1..threads).map(|_| start_thread("cairnlog-http")).collect()
 }
 
@@ -127,14 +131,15 @@ async fn serve(
     let mut signals = Signals::new()?;
     let node = config.node;
 
-    // HTTP starts first, because opening the log may take long (SERVE-5). So an address that is in
-    // use is also reported at once.
+    // Start HTTP first, because opening the log may take a long time (SERVE-5). This also reports
+    // an address conflict immediately.
     let listener = bind_http(&args.http).await?;
     let http_address = listener.local_addr().context("--http")?;
     let server_slot = Arc::default();
     let recent_events = log.recent_events();
     let events = move || recent_events.to_vec();
-    let site = Site::new(observer(node, Arc::clone(&server_slot)), events, site_config(args)?);
+    let site =
+        Site::new(status_callback(node, Arc::clone(&server_slot)), events, site_config(args)?);
     tokio::spawn(Arc::clone(&site).serve(listener, log.sender(), http_threads));
     if let Some(folder) = args.etcd_tls_dir.clone() {
         tokio::spawn(watch_certificates(folder, log.sender()));
@@ -155,7 +160,7 @@ async fn serve(
         () = signals.next() => None,
     };
     systemd::notify_stopping();
-    // One extension is enough, because the stop takes less than a minute.
+    // Extend systemd's stop timeout once, which is enough: stopping takes less than a minute.
     systemd::extend_timeout();
     if let Some(error) = server_error {
         // Dropping the server would wait for the disk, which may never respond (SERVE-4).
@@ -190,9 +195,9 @@ async fn watch_certificates(folder: PathBuf, events: EventSender) {
     }
 }
 
-/// Returns the function from which HTTP gets the status of the node, or the reason why the node
-/// has no open log. `server_slot` is empty until the server has started.
-fn observer(
+/// Returns the callback that gives the HTTP server the node's status, or the reason why the log is
+/// not open. `server_slot` is empty until the server has started.
+fn status_callback(
     node: NodeId,
     server_slot: Arc<OnceLock<Weak<Server>>>,
 ) -> impl Fn() -> Observed + Send + Sync + 'static {
@@ -221,8 +226,8 @@ async fn start(
 ) -> Result<Option<Arc<Server>>, Failure> {
     let directory = config.directory.clone();
     let listen = listen.to_owned();
-    let mut task =
-        node_thread.spawn(async move { Server::start(with_address(config, &listen).await).await });
+    let mut task = node_thread
+        .spawn(async move { Server::start(resolve_listen_address(config, &listen).await).await });
 
     let joined = loop {
         tokio::select! {
@@ -231,7 +236,7 @@ async fn start(
             () = sleep(systemd::EXTEND_INTERVAL) => systemd::extend_timeout(),
         }
     };
-    // Nothing has been acknowledged yet, so no error here has exit code 3.
+    // Nothing has been acknowledged yet, so even a storage error exits with code 2, not 3.
     match joined.unwrap_or_else(|panic| resume_unwind(panic.into_panic())) {
         Ok(server) => Ok(Some(Arc::new(server))),
         Err(ServerError::Open(error)) => Err(Failure::open(&directory, &error)),
@@ -239,8 +244,9 @@ async fn start(
     }
 }
 
-/// Sets the address of a server with certificates, which other machines can reach.
-async fn with_address(mut config: ServerConfig, listen: &str) -> ServerConfig {
+/// Resolves the listen address if the server has certificates. Without them, the configuration
+/// already contains a loopback address.
+async fn resolve_listen_address(mut config: ServerConfig, listen: &str) -> ServerConfig {
     if config.tls_folder.is_some() {
         let (address, problem) = address::choose(listen).await;
         config.listen = address;

@@ -1,4 +1,8 @@
-//! The logs in the directory of a server, for the commands that accept `--dir`.
+//! Finds the logs in a server's directory, for the commands that accept `--dir`.
+//!
+//! Log 1 is stored in the directory itself, and each additional log in `logs/N`, possibly on
+//! another disk. An additional log stores the streams under one name prefix, its *folder*. The
+//! *list of logs* records the number, id and folder of each additional log.
 //!
 //! Invariants
 //!  SERVERLOGS-1. Such a command covers all logs, or reports which ones it leaves out.
@@ -32,24 +36,25 @@ impl ServerLog {
 
     /// Whether the directory has a log with a superblock that can be read.
     pub(super) fn exists(&self) -> bool {
-        id_in(&self.directory).is_some()
+        read_log_id(&self.directory).is_some()
     }
 
-    /// Whether the directory has another log than the list says, as after two links were swapped.
+    /// Whether the directory holds a different log than the list expects, for example because two
+    /// symbolic links were swapped.
     pub(super) fn is_another_log(&self) -> bool {
         let Some(listed) = self.listed_id else { return false };
-        id_in(&self.directory).is_some_and(|found| found != listed)
+        read_log_id(&self.directory).is_some_and(|found| found != listed)
     }
 }
 
-/// All logs of a directory by their numbers, also those whose disk is missing. The first one is
-/// that in the directory itself.
+/// Returns all logs of a directory in numeric order, including those whose disk is missing. The
+/// first is the log in the directory itself.
 pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
     // If log 1 is damaged, the directories below it still reveal the other logs.
     let list = StreamReader::logs_in(directory).unwrap_or_default();
-    // Every log has a copy of the list. If this log is in it, the directory is that of a further
-    // log, and contains no others.
-    if list.logs.iter().any(|entry| Some(entry.log_id) == id_in(directory)) {
+    // Every log has a copy of the list. If this log is listed, it is itself an additional log, and
+    // has no others below it.
+    if list.logs.iter().any(|entry| Some(entry.log_id) == read_log_id(directory)) {
         return vec![ServerLog::alone(directory)];
     }
     let found = directories(directory).into_iter();
@@ -68,8 +73,8 @@ pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
     logs
 }
 
-/// The id of the log in a directory, also of one that does not open.
-fn id_in(directory: &Path) -> Option<u128> {
+/// Reads the id of the log in a directory from its superblock, even if the log cannot be opened.
+fn read_log_id(directory: &Path) -> Option<u128> {
     let mut log_id = None;
     // Without a superblock that can be read, the id is unknown.
     let _ = inspect(directory, &mut |found| match found {
@@ -83,8 +88,8 @@ fn id_in(directory: &Path) -> Option<u128> {
     log_id
 }
 
-/// The location of the log that has a stream, or would have it, unless `--log` has chosen one.
-/// Servers find that log themselves.
+/// Narrows a directory to the log that stores `stream`, or would store it. The location is
+/// unchanged if `--log` was given, or if it refers to servers, which route requests themselves.
 pub(super) fn location_of_stream(location: &Location, chosen: ChosenLog, stream: &str) -> Location {
     let Location::Directory(directory) = location else { return location.clone() };
     if chosen.is_given() || directories(directory).len() == 1 {
@@ -112,7 +117,7 @@ pub(super) enum LeftOut {
 }
 
 /// Reports that the command covers only log 1, if the directory has other logs. Reads no log.
-pub(super) fn note_left_out(directory: &Path, left_out: LeftOut) {
+pub(super) fn report_uncovered_logs(directory: &Path, left_out: LeftOut) {
     let others = directories(directory).split_off(1);
     let Some((first, first_directory)) = others.first() else { return };
     let flag = match left_out {

@@ -63,7 +63,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     if is_complete { Ok(()) } else { Err(Exit::Failed.into()) }
 }
 
-/// All facts of a node: first those of log 1, then a paragraph for each further log.
+/// Formats a node's full status: first log 1, then a paragraph for each additional log.
 fn to_verbose_text(node: &Value) -> String {
     let mut log_1 = NodeHealth::added_to(node);
     if let Some(fields) = log_1.as_object_mut() {
@@ -76,7 +76,8 @@ fn to_verbose_text(node: &Value) -> String {
     paragraphs.join("\n")
 }
 
-/// The status of every node that responds, given or not. Prints the errors of the others.
+/// Returns the status of every cluster member that responds, including members that the user did
+/// not specify. Prints an error for each member that does not respond.
 pub(super) fn query_cluster(cluster: &Cluster) -> Result<Vec<Value>, Failure> {
     let mut responses = query_each(cluster, &cluster.servers, REQUEST_TIMEOUT)?;
     query_other_members(cluster, &mut responses)?;
@@ -120,14 +121,14 @@ fn query_each(
 ) -> Result<Vec<Response>, Failure> {
     let response = async |server: &String| {
         let status = query(cluster, server, time_limit).await;
-        let status = status.map_err(|failure| reason_of(server, failure));
+        let status = status.map_err(|failure| describe_failure(server, failure));
         Response { server: server.clone(), status }
     };
     connecting::run(async { Ok(join_all(servers.iter().map(response)).await) })
 }
 
-/// Why a server gives no status, without its address.
-fn reason_of(server: &str, failure: Failure) -> String {
+/// Describes why a status request failed, leaving out the server's address.
+fn describe_failure(server: &str, failure: Failure) -> String {
     let text = failure.message.unwrap_or_default();
     if text.ends_with("did not answer in time") {
         return "does not answer".to_owned();

@@ -13,7 +13,7 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::location::of_all_logs;
-use super::server_logs::{LeftOut, location_of_stream, note_left_out};
+use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::streams::{Access, ReadEvent, ReadRange, Streams};
 use super::{connecting, facts};
@@ -42,8 +42,8 @@ pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
     run_at(command, location)?;
     if !target.log.is_given() {
         match location {
-            Location::Directory(directory) => note_left_out(directory, LeftOut::UseLogFlag),
-            Location::Servers(cluster) => left_out::note(cluster),
+            Location::Directory(directory) => report_uncovered_logs(directory, LeftOut::UseLogFlag),
+            Location::Servers(cluster) => left_out::connect_and_report(cluster),
         }
     }
     Ok(())
@@ -78,7 +78,7 @@ fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
         _ => Access::Append,
     };
     Streams::with(location, access, |streams| {
-        carry_out(streams, command, stream, target.format)?;
+        execute(streams, command, stream, target.format)?;
         match stream {
             Some(name) => print_outcome(streams, command, name, target.format),
             None => Ok(()),
@@ -109,7 +109,7 @@ fn print_outcome(
     if matches!(command, StreamCommand::Trim { .. }) {
         let info = streams.info(name)?;
         for consumer in &info.consumers {
-            note_missing(&info, &consumer.name);
+            warn_of_skipped_records(&info, &consumer.name);
         }
     }
     Ok(())
@@ -121,8 +121,8 @@ fn list_line(info: &StreamInfo) -> String {
     format!("{name} {}..{} {bytes}{closed}", sequences.start, sequences.end)
 }
 
-/// Carries out a command on a stream, or on the log if there is no name.
-fn carry_out(
+/// Executes a command on the stream `name`, or on the whole log if `name` is `None`.
+fn execute(
     streams: &Streams<'_>,
     command: &StreamCommand,
     name: Option<&str>,
@@ -130,6 +130,7 @@ fn carry_out(
 ) -> Result<(), Failure> {
     let append = name.map_or_else(StreamAppend::to_log, StreamAppend::to);
     match command {
+        // `print_outcome` prints the information.
         StreamCommand::Info(_) => Ok(()),
         StreamCommand::List { prefix, .. } => {
             streams.list(prefix, |page| print_each(page, format, list_line))
@@ -152,7 +153,7 @@ fn carry_out(
             let known = streams.consumers(name)?;
             let commit = if *forward { StreamAppend::advancing } else { StreamAppend::committing };
             streams.append(commit(append, consumer, *next))?;
-            note_unknown(&known, consumer, "is new here");
+            warn_if_unknown_consumer(&known, consumer, "is new here");
             let previous = known.iter().find(|known| known.name == *consumer);
             if let Some(&ConsumerInfo { next: before, .. }) = previous
                 && *next < before
@@ -164,7 +165,7 @@ fn carry_out(
             Ok(())
         }
         StreamCommand::RemoveConsumer { consumer, .. } => {
-            note_unknown(&streams.consumers(name)?, consumer, "has no position here");
+            warn_if_unknown_consumer(&streams.consumers(name)?, consumer, "has no position here");
             streams.append(append.removing_consumer(consumer))
         }
         StreamCommand::ResumeExpiry(_) => streams.append(append.resuming_expiry()),
@@ -172,7 +173,7 @@ fn carry_out(
     }
 }
 
-/// Changes the settings that are given.
+/// Changes the settings that the user has specified, and keeps the others.
 fn set<'a>(
     streams: &Streams<'_>,
     append: StreamAppend<'a>,
@@ -181,8 +182,8 @@ fn set<'a>(
 ) -> Result<(), Failure> {
     let before = &info.settings;
     let settings = given.applied_to(info.settings.clone());
-    // The conditions refuse the change if another client has meanwhile changed the content type, or
-    // has appended records that were not checked.
+    // The change is conditional. It fails if another client has changed the content type in the
+    // meantime, or has appended records that were not validated as JSON.
     let old_type = before.content_type.as_deref().unwrap_or("application/octet-stream");
     let mut set = append.of_type(old_type);
     if settings.is_json() && !before.is_json() {
@@ -208,8 +209,9 @@ fn check_json(streams: &Streams<'_>, info: &StreamInfo) -> Result<(), Failure> {
     })
 }
 
-/// If `consumer` is not among the known ones, prints `remark` about it, and lists the others.
-pub(super) fn note_unknown(known: &[ConsumerInfo], consumer: &str, remark: &str) {
+/// If `consumer` is not in `known`, prints `remark` and lists the known consumers, so that the user
+/// notices a typo.
+pub(super) fn warn_if_unknown_consumer(known: &[ConsumerInfo], consumer: &str, remark: &str) {
     if known.iter().any(|known| known.name == consumer) {
         return;
     }
@@ -219,8 +221,8 @@ pub(super) fn note_unknown(known: &[ConsumerInfo], consumer: &str, remark: &str)
     print_message(format_args!("consumer {consumer:?} {remark}; others: {names}"));
 }
 
-/// Reports which records a consumer has missed.
-pub(super) fn note_missing(info: &StreamInfo, consumer: &str) {
+/// Warns if records were removed before the consumer had processed them.
+pub(super) fn warn_of_skipped_records(info: &StreamInfo, consumer: &str) {
     if let Some(missing) = info.missing_of(consumer) {
         let first = missing.start;
         let last = missing.end - 1;
@@ -232,7 +234,7 @@ pub(super) fn note_missing(info: &StreamInfo, consumer: &str) {
     }
 }
 
-/// After a restore or a rollback, expiry is paused. Reports that, if any stream is set to expire.
+/// Tells the user that expiry is paused after a restore or a rollback, if any stream has an expiry.
 pub(super) fn print_paused_expiry(directory: &Path) {
     // Streams that cannot be read are reported when they are used.
     let some_expire = directories(directory)

@@ -1,4 +1,4 @@
-//! The streams of a log, with the same functions for a directory and for servers.
+//! One interface to the streams of a log, whether it is in a local directory or on servers.
 //!
 //! Bounds: [`PAGE_STREAMS`] streams, and the buffers of the readers.
 
@@ -36,8 +36,7 @@ pub(super) enum Streams<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
     Read,
-    /// The command appends. At its end it waits until the servers know that the connection is
-    /// closed.
+    /// The command appends, and closes its connection gracefully at the end.
     Append,
 }
 
@@ -161,7 +160,8 @@ impl Streams<'_> {
     }
 }
 
-/// `fetch_page` gets the name of the last stream of the previous page.
+/// Passes each page to `handle`. The argument of `fetch_page` is the last name of the previous
+/// page.
 fn for_each_page(
     fetch_page: impl Fn(Option<&str>) -> Result<Vec<StreamInfo>, Failure>,
     handle: impl Fn(&[StreamInfo]) -> Result<(), Failure>,
@@ -239,12 +239,12 @@ where
     for<'a> OutputRecord<'a>: From<&'a R>,
 {
     loop {
-        // One future serves the whole wait, because each new call would restart its time limit.
+        // Keep polling the same future, because a new call would restart its timeout.
         let mut next = pin!(next());
         let received = tokio::select! {
             biased;
             received = &mut next => received,
-            // The next record is not ready at once.
+            // The next record is not ready yet: send idle events until it arrives.
             () = ready(()) => loop {
                 if handle(ReadEvent::Idle)?.is_break() {
                     return Ok(());
@@ -262,8 +262,8 @@ where
     }
 }
 
-/// The failure for an error of a read from servers. Damage has exit code 1, as with a directory,
-/// and so has a log with another id than the expected one.
+/// Converts an error of a read from servers. Corruption gets exit code 1, as it does for a
+/// directory, and so does a mismatch of the log id.
 pub(super) fn read_failure(error: ClientError) -> Failure {
     let is_about_data = matches!(error.kind(), ErrorKind::Storage | ErrorKind::AnotherLog(_));
     if is_about_data && error.outcome() == Outcome::Final {

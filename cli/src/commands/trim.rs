@@ -1,8 +1,9 @@
 //! `trim`: delete the oldest records of a directory.
 //!
-//! Refuses logs that belong to another program: only that program knows which records it needs.
-//! Also refuses a log with only one checkpoint. Keeps the records that a consumer of the whole log
-//! has not processed.
+//! Refuses a log that another program owns, because only that program knows which records it needs.
+//! Such a log has a non-empty *cell*, the value that a log persists for its application. Also
+//! refuses a log with only one checkpoint. Keeps the records that a consumer of the whole log has
+//! not processed.
 
 use std::path::Path;
 
@@ -12,7 +13,7 @@ use indicatif::BinaryBytes;
 use serde_json::json;
 
 use super::open;
-use super::server_logs::{LeftOut, note_left_out};
+use super::server_logs::{LeftOut, report_uncovered_logs};
 use crate::args::{TrimArgs, config_for};
 use crate::exit::Failure;
 use crate::output::{self, print_message};
@@ -20,15 +21,15 @@ use crate::output::{self, print_message};
 pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     let directory = &*args.log.directory(&args.directory.path)?;
     if args.log.number.is_none() {
-        note_left_out(directory, LeftOut::UseLogFlag);
+        report_uncovered_logs(directory, LeftOut::UseLogFlag);
     }
     let mut config = config_for(segment_bytes(directory));
-    // Create no log, and delete old segments instead of keeping them for recycling: the user wants
-    // the space.
+    // Do not create a missing log. Delete old segments instead of recycling them, because the user
+    // wants the space back.
     config.create = false;
     config.spare_segments_max = 0;
     let (log, report) = open::log(directory, config)?;
-    refuse_foreign_log(&log, directory)?;
+    check_trim_is_safe(&log, directory)?;
 
     let consumers = if log.has_streams() {
         open::stream_reader(directory)?.log_consumers()
@@ -38,6 +39,7 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     // The slowest consumer limits the trim, if it still needs records before `--before`.
     let slowest = consumers.iter().min_by_key(|consumer| consumer.next);
     let blocking = slowest.filter(|consumer| consumer.next < args.before.get());
+    // `max(1)`, because LSNs start at 1.
     let before = blocking.map_or(args.before, |consumer| Lsn::new(consumer.next.max(1)));
     let first_lsn = log.trim(before)?;
     log.close()?;
@@ -59,7 +61,8 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     output::print_as(args.directory.format, &text, &json!({ "first_lsn": first_lsn }))
 }
 
-/// The size of the newest segment. A full disk may not have space for a larger one.
+/// The size of the newest segment. Commands reopen the log with this size, because a nearly full
+/// disk may have no space for a larger segment.
 pub(super) fn segment_bytes(directory: &Path) -> Option<u64> {
     let entries = std::fs::read_dir(directory).ok()?.filter_map(Result::ok);
     let is_segment = |path: &Path| path.extension().is_some_and(|extension| extension == "seg");
@@ -67,7 +70,7 @@ pub(super) fn segment_bytes(directory: &Path) -> Option<u64> {
     newest.metadata().ok().map(|metadata| metadata.len())
 }
 
-fn refuse_foreign_log(log: &Log, directory: &Path) -> Result<(), Failure> {
+fn check_trim_is_safe(log: &Log, directory: &Path) -> Result<(), Failure> {
     let reason = if !log.cell().is_empty() {
         "another program owns this log, and trims it itself"
     } else if log.checkpoints().len() == 1 || (log.has_streams() && log.checkpoints().is_empty()) {

@@ -1,4 +1,5 @@
-//! `unpack`: make the packed segments of a stopped server plain again, in all of its logs.
+//! `unpack`: decompress the *packed* (compressed) segments in all logs of a stopped server, so that
+//! versions without compression can open them. Uncompressed segments are called *plain*.
 
 use std::path::Path;
 
@@ -18,7 +19,7 @@ use crate::args::{Directory, Location, config_for};
 use crate::exit::Failure;
 use crate::output::{self, print_message};
 
-/// The length of a segment divided by that of its parity file.
+/// A segment is about this many times as large as its parity (error correction) file.
 const PARITY_RATIO: u64 = 30;
 
 pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
@@ -81,7 +82,7 @@ fn check_free_space(directory: &Path, archives: &[Archive]) -> Result<(), Failur
     Ok(())
 }
 
-/// Opens the log of a program or a server, without background work that needs space.
+/// Opens a standalone log or a server's replica, without background scrubbing, which needs space.
 fn open(directory: &Path) -> Result<Log, Failure> {
     let mut config = config_for(segment_bytes(directory));
     config.create = false;

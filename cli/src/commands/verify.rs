@@ -1,6 +1,9 @@
 //! `verify`: check every byte of each log in a directory, and print the engine's reports.
 //! `digest::compare` compares the records with earlier digests.
 //!
+//! A server has one or more numbered logs. In the output, "whole" means intact. The engine's
+//! *verdict* says how a log ends: cleanly, with a torn write, or at corruption.
+//!
 //! Invariants
 //!  VERIFYCMD-1. The verdict and the exit code cover all logs of a server, unless `--log` chooses
 //!               one. Test: `verify_covers_all_logs` in tests/backup/several_logs.rs.
@@ -55,7 +58,7 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
 
     let is_intact = checked.iter().all(Checked::is_intact);
     let comparison = match compare(&args.location, &logs, &files, args.since) {
-        // The damage may be the reason, and its report matters more.
+        // The damage may have caused this error, and the damage report matters more.
         Err(failure) if !is_intact => {
             let reason = failure.message.unwrap_or_default();
             Comparison { texts: vec![format!("not compared: {reason}")], ..Comparison::default() }
@@ -79,14 +82,15 @@ struct Checked<'a> {
 
 enum Finding {
     Report(Box<VerifyReport>),
-    /// The records cannot be checked. `kind` is that of the verdict in JSON.
+    /// The records cannot be checked at all. `kind` becomes `verdict.kind` in the JSON output.
     Unusable {
         kind: &'static str,
         reason: String,
     },
 }
 
-/// Reads a log. Fails only if the directory that the user has given has no log, or cannot be read.
+/// Verifies one log. Problems become findings; only a log 1 that is missing or unreadable is an
+/// error.
 fn examine(log: &ServerLog) -> Result<Finding, Failure> {
     let unusable = |kind, reason| Ok(Finding::Unusable { kind, reason });
     if log.is_another_log() {
@@ -245,7 +249,7 @@ fn as_json(report: &VerifyReport) -> Value {
         _ => None,
     };
     let damage: Vec<Value> = report.damage.iter().chain(at_end).map(corruption_as_json).collect();
-    // The verdict covers the whole log: it may have a clean end and damage elsewhere.
+    // In JSON, `verdict` covers the whole log, which may end cleanly but be damaged elsewhere.
     let has_clean_end = matches!(report.verdict, Verdict::Clean | Verdict::TornTail { .. });
     let verdict = match damage.first() {
         Some(first) if has_clean_end => {

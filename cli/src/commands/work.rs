@@ -1,9 +1,15 @@
-//! `work`: run a command for records that no other worker has.
+//! `work`: runs the user's command on the records of streams, as one of several queue workers.
 //!
-//! This file connects and claims. `processing` takes one claim from its records to its commit.
-//! `run` starts the command once, with the `input` and `output` of a run and below a `supervisor`,
-//! whose handle is `supervised`. `descendants` finds the processes that leave the command's group.
-//! `results` stores the outcome of a run, and `stop` counts the signals to the worker.
+//! A *claim* is a lease on a range of records, which no other worker receives while the lease
+//! lasts. A *run* is one execution of the command. A *commit* advances the consumer's position past
+//! the processed records.
+//!
+//! This file connects to the servers and requests claims. The submodules do the rest:
+//! - `processing` handles one claim, up to its commit.
+//! - `run` executes the command once, with `input` and `output` as its standard streams.
+//! - `supervisor` is the command's parent process, and `supervised` is the worker's handle to it.
+//! - `descendants` finds the processes that have left the command's process group.
+//! - `results` stores the outcome of a run, and `stop` tracks the signals to the worker.
 //!
 //! Invariants, with their tests in tests/work/
 //!  WORKCMD-1. A run that was ended or signalled is never committed, whatever its exit code.
@@ -13,7 +19,7 @@
 //!  WORKCMD-3. Only a record that has failed alone goes to `--failed`.
 //!             Test: `only_the_bad_record_is_a_dead_letter`.
 //!
-//! Bounds: the records of one claim, twice, and the output of one run.
+//! Bounds: memory holds two copies of the records of one claim, and the output of one run.
 
 mod descendants;
 mod input;
@@ -37,7 +43,8 @@ use crate::exit::Failure;
 use processing::{CLAIM_SECONDS, Worker};
 use stop::{Stop, Stopping};
 
-/// A claim waits this long for work. The end of an outage is reported after this time at most.
+/// How long a claim request waits for records. This also bounds the delay before the end of an
+/// outage is reported.
 const CLAIM_WAIT: Duration = Duration::from_secs(5);
 /// Pause after a claim has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -46,7 +53,7 @@ const OUTAGE: Wording =
 
 pub(crate) fn run(args: &WorkArgs) -> Result<(), Failure> {
     let mut outputs = args.results.iter().chain(&args.failed);
-    if let Some(name) = outputs.find(|name| results::is_claimed(args, name)) {
+    if let Some(name) = outputs.find(|name| results::is_input_stream(args, name)) {
         let text = format!(
             "records of {name:?} would come back as work: choose a name outside of --prefix and \
              --stream"
@@ -62,7 +69,7 @@ async fn work(args: &WorkArgs) -> Result<(), Failure> {
     cluster.log = args.log.number;
     let mut config = connecting::config(&cluster);
     let outage = OutageReporter::new(OUTAGE, config.deadline);
-    // With `--once`, the time limit of the client holds. Other workers outlive an outage.
+    // With `--once`, the client's deadline applies. Otherwise the worker retries indefinitely.
     if !args.once {
         let outage = outage.clone();
         config = config.on_slow_connect(|_| ()).on_failed_attempt(move |error| {
@@ -77,7 +84,7 @@ async fn work(args: &WorkArgs) -> Result<(), Failure> {
     let worker = Worker { args, client: &client, stopping: &stopping };
     let result = claim_until_stopped(&worker, &outage).await;
     // Closing the connection keeps the leader from assigning more records to this worker.
-    stopping.unless_late(Stop::AfterRun, client.clone().close()).await;
+    stopping.await_with_grace(Stop::AfterRun, client.clone().close()).await;
     result
 }
 
@@ -103,8 +110,8 @@ async fn claim_until_stopped(worker: &Worker<'_>, outage: &OutageReporter) -> Re
             }
             Ok(None) if args.once => return Ok(()),
             Ok(None) => outage.end(),
-            // If the lost response had a claim, that claim expires and its records are offered
-            // again.
+            // The response was lost. If it contained a claim, that claim expires and its records
+            // are redelivered.
             Err(ClientError::Unknown(_)) => sleep(RETRY_PAUSE).await,
             Err(error @ ClientError::Retryable(_)) if !args.once => {
                 outage.record_error(&error);

@@ -1,4 +1,8 @@
-//! The report of a cluster: what follows from comparing the statuses of its nodes.
+//! The health report of a cluster: finds leaders, replication lag and problems by comparing the
+//! JSON statuses of the nodes.
+//!
+//! A cluster runs several numbered logs, each with its own leader. A *witness* is a node that votes
+//! in elections but stores no records.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +10,7 @@ use serde_json::Value;
 
 use super::{Kind, NodeHealth, Problem, Replica, items, replicas_of};
 
-/// How far a node has come in a log, according to the leader of that log.
+/// A node's replication progress in one log, according to the leader of that log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
     pub(crate) durable_lsn: u64,
@@ -43,14 +47,16 @@ impl<'a> ClusterHealth<'a> {
 
     /// The numbers of the logs that any node reports, in ascending order.
     pub(crate) fn logs(&self) -> Vec<u32> {
-        // A witness has no list of logs, so it may still report one that was replaced.
-        let has_list = self.replicas().any(|replica| !replica.is_witness());
-        let listed = self.replicas().filter(|replica| !has_list || !replica.is_witness());
+        // A witness does not know the current list of logs, and may report a log that was replaced.
+        // So witnesses are consulted only if no other node has responded.
+        let has_data_node = self.replicas().any(|replica| !replica.is_witness());
+        let listed = self.replicas().filter(|replica| !has_data_node || !replica.is_witness());
         let logs: BTreeSet<u32> = listed.map(|replica| replica.log).collect();
         logs.into_iter().collect()
     }
 
-    /// The status of a log on its leader. A former leader may not know yet that it was replaced.
+    /// The status of a log on its leader. The highest epoch wins, because a deposed leader may
+    /// still report itself as leader.
     pub(crate) fn leader(&self, log: u32) -> Option<&'a Value> {
         let leaders = self.replicas().filter(|replica| replica.log == log && replica.is_leader());
         leaders.map(|replica| replica.status).max_by_key(|status| status["epoch"].as_u64())
@@ -77,7 +83,8 @@ impl<'a> ClusterHealth<'a> {
         let follower =
             items(leader, "followers").find(|follower| follower["node_id"] == node_id)?;
         let durable_lsn = follower["durable_lsn"].as_u64()?;
-        // A leader assumes an empty log for a node that was gone before its election.
+        // A leader assumes an empty log (LSN 1 is the first) for a node that it has not heard from
+        // since its election. That is not real progress.
         if durable_lsn <= 1 && follower["connected"] != true {
             return None;
         }
@@ -117,9 +124,10 @@ impl<'a> ClusterHealth<'a> {
         self.nodes.iter().copied().find(|node| node["node_id"] == node_id)
     }
 
-    /// The problems of a node, for people: each reason is listed once.
+    /// The problems of a node, for display: each cause is listed once.
     pub(crate) fn problems(&self, node: &Value) -> Vec<Problem> {
-        // A node reports its own certificate, unless its version is too old.
+        // Peers also report a node's expiring certificate. Their reports are dropped if the node
+        // reports the certificate itself, which old versions do not.
         let reports_itself =
             |node_id| self.node(node_id).is_some_and(|other| other["certificates"].is_array());
         let logs = self.logs();
@@ -138,14 +146,15 @@ impl<'a> ClusterHealth<'a> {
                 ));
             }
         }
-        problems.extend(self.other_cluster(node));
+        problems.extend(self.detect_foreign_cluster(node));
         problems.sort_by_key(|problem| problem.log);
         problems
     }
 
-    /// The problem of a node whose log 1 is not that of most nodes. Each log may look healthy by
-    /// itself, as after an emptied node was started without its peers.
-    fn other_cluster(&self, node: &Value) -> Option<Problem> {
+    /// Returns a problem if the id of the node's log 1 differs from that of most nodes. This
+    /// happens if a wiped node was started without its peers; each log then looks healthy by
+    /// itself.
+    fn detect_foreign_cluster(&self, node: &Value) -> Option<Problem> {
         let own_id = node["log_id"].as_str()?;
         let log_ids = || self.nodes.iter().filter_map(|other| other["log_id"].as_str());
         let count = |log_id: &str| log_ids().filter(|other| *other == log_id).count();

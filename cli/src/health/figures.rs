@@ -1,4 +1,4 @@
-//! Figures of several logs together.
+//! Aggregates the numeric status fields of several logs into totals for a node or a cluster.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +21,8 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    /// Returns how much all logs have grown since the last call. A log that one of the two calls
-    /// lacks adds nothing: otherwise all its records would count as new when it is opened.
+    /// Returns the total growth of all logs since the last call. A log counts only if it is present
+    /// in both calls: otherwise all its records would count as new when it is opened.
     pub(crate) fn advance(&mut self, by_log: BTreeMap<u32, u64>) -> u64 {
         let mut growth: u64 = 0;
         for (log, current) in &by_log {

@@ -17,7 +17,7 @@ pub(crate) use cluster::{ClusterHealth, KnownAddress};
 pub(crate) use figures::{Growth, highest, sum};
 pub(crate) use problems::{Kind, NodeHealth, Problem};
 
-/// One log on one node. On a witness, this is its vote for the leader of the log.
+/// One log on one node. A witness stores no records, and only votes for the leader of the log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replica<'a> {
     pub(crate) log: u32,
@@ -39,14 +39,16 @@ impl Replica<'_> {
         self.status.get("log_id") != Some(&Value::Null)
     }
 
-    /// The role for people. A node without an open log calls itself a learner.
+    /// The role to display. `None` for a node that has not opened the log, although such a node
+    /// reports itself as a learner.
     pub(crate) fn role(&self) -> Option<&str> {
         let has_role = self.is_open() || self.is_witness();
         self.status["role"].as_str().filter(|_| has_role)
     }
 }
 
-/// The logs in the status of a node. Log 1 is the first.
+/// The replicas in the status of a node. The top level of the status describes log 1, and its array
+/// `logs` describes the other logs.
 pub(crate) fn replicas_of(node: &Value) -> Vec<Replica<'_>> {
     let mut replicas = vec![Replica { log: 1, status: node }];
     for status in items(node, "logs") {

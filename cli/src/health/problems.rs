@@ -1,4 +1,7 @@
-//! The problems of one node, in all of its logs.
+//! Derives the problems of one node, in all of its logs, from the node's JSON status.
+//!
+//! A node runs several numbered logs. Log 1 always exists. Each further log serves the streams
+//! under one name prefix, its *folder*. *Packing* compresses old segments.
 
 use serde_json::{Value, json};
 
@@ -68,9 +71,9 @@ pub(crate) struct Problem {
     pub(crate) kind: Kind,
     /// One line for the operator.
     pub(crate) text: String,
-    /// Another problem has the same reason. Metrics count this one, and lists for people omit it.
+    /// Whether another problem has the same cause. Metrics count duplicates, but reports omit them.
     pub(super) is_duplicate: bool,
-    /// The connected node whose certificate expires.
+    /// The id of the peer whose certificate is expiring, if that is the problem.
     pub(super) certificate_of: Option<u64>,
 }
 
@@ -97,16 +100,16 @@ impl NodeHealth {
     pub(crate) fn of(node: &Value) -> NodeHealth {
         let mut problems = Vec::new();
         for replica in replicas_of(node) {
-            let mut check = Check { replica, problems: &mut problems };
-            check.service();
-            check.storage();
-            check.streams();
-            check.followers();
+            let mut checker = Checker { replica, problems: &mut problems };
+            checker.check_availability();
+            checker.check_storage();
+            checker.check_streams();
+            checker.check_followers();
             if replica.log == 1 {
                 // All logs of a node use the same certificates.
-                check.certificates();
+                checker.check_certificates();
             } else {
-                check.setup(node);
+                checker.check_setup(node);
             }
         }
         NodeHealth { problems }
@@ -121,7 +124,7 @@ impl NodeHealth {
         self.problems.iter().any(|problem| problem.log == log && problem.kind == kind)
     }
 
-    /// The status of a node, with its report in the fields `all_logs_ready` and `problems`.
+    /// Returns a copy of a node's status with the fields `all_logs_ready` and `problems` added.
     pub(crate) fn added_to(node: &Value) -> Value {
         let health = NodeHealth::of(node);
         let mut node = node.clone();
@@ -136,17 +139,17 @@ impl NodeHealth {
 }
 
 /// Collects the problems of one replica.
-struct Check<'a> {
+struct Checker<'a> {
     replica: Replica<'a>,
     problems: &'a mut Vec<Problem>,
 }
 
-impl Check<'_> {
+impl Checker<'_> {
     fn add(&mut self, kind: Kind, text: &str) {
         self.problems.push(Problem::new(self.replica.log, kind, text));
     }
 
-    fn service(&mut self) {
+    fn check_availability(&mut self) {
         let status = self.replica.status;
         let not_ready = status["not_ready_because"].as_str().unwrap_or("no reason given");
         if status["ready"] != true {
@@ -162,7 +165,7 @@ impl Check<'_> {
         }
     }
 
-    fn storage(&mut self) {
+    fn check_storage(&mut self) {
         let status = self.replica.status;
         if let Some(lsn) = status["missing_lsn"].as_u64() {
             let text = format!("some records below LSN {lsn} are damaged or lost on this node");
@@ -184,9 +187,9 @@ impl Check<'_> {
         }
     }
 
-    fn streams(&mut self) {
+    fn check_streams(&mut self) {
         let streams = &self.replica.status["streams"];
-        // All replicas know of the pause, and one report is enough.
+        // Every replica knows about the pause, so only the leader's report is used.
         if self.replica.is_leader()
             && let Some(reason) = streams["expiry_paused_because"].as_str()
         {
@@ -202,7 +205,7 @@ impl Check<'_> {
         }
     }
 
-    fn followers(&mut self) {
+    fn check_followers(&mut self) {
         for follower in items(self.replica.status, "followers") {
             let problem = if follower["connected"] == false {
                 "is not connected"
@@ -217,8 +220,8 @@ impl Check<'_> {
         }
     }
 
-    /// Finds a `log add` or a `member` that has stopped halfway. `log_1` is the status of log 1.
-    fn setup(&mut self, log_1: &Value) {
+    /// Detects an interrupted `log add` or `member` command. `log_1` is the status of log 1.
+    fn check_setup(&mut self, log_1: &Value) {
         let status = self.replica.status;
         if !self.replica.is_leader() {
             return;
@@ -236,7 +239,7 @@ impl Check<'_> {
         }
     }
 
-    fn certificates(&mut self) {
+    fn check_certificates(&mut self) {
         for certificate in items(self.replica.status, "certificates") {
             let Some(warning) = certificate["warning"].as_str() else { continue };
             let name = certificate["certificate"].as_str().unwrap_or_default();

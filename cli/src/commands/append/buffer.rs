@@ -1,8 +1,10 @@
-//! `append --buffer`: a log in a directory keeps the lines until the servers have them.
+//! `append --buffer`: spools lines in a local log, the *buffer*, until the servers have stored
+//! them.
 //!
-//! The input thread adds lines to the log (`writer`). The main thread sends them in passes, each
-//! with one connection and one producer (`reader`). `mark` chooses the producers, `saved` is what
-//! the next start needs to know, `directory` opens the log, and `damage` finds destroyed lines.
+//! The input thread adds lines to the buffer (`writer`). The main thread sends them in *passes*
+//! (`reader`): a pass uses one connection and one idempotent producer. The *mark* (`mark`) records
+//! that producer and how many lines were sent, and `saved` persists the mark across restarts.
+//! `directory` opens the log, and `damage` finds lines that corruption has destroyed.
 //!
 //! Invariants
 //!  LINEBUFFER-1. The servers store every line once, also if the command was killed: they know how
@@ -51,7 +53,7 @@ use writer::BufferWriter;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between two attempts to send the lines.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// Time between two changes of the mark on the disk.
+/// The minimum time between two periodic saves of the mark.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Stores the lines in a buffer, and sends them from there.
@@ -62,7 +64,8 @@ pub(super) fn append(
 ) -> Result<(), Failure> {
     let Transfer { args, input, terminal, outage, .. } = transfer;
     let source = input.source.clone();
-    // Each side owns a token while it works. The other side watches it through a `Weak`.
+    // The writer and the sender each hold a token while they run. Each side detects that the other
+    // has finished when its `Weak` reference to the other's token is dead.
     let writer_token = Arc::new(());
     let sender_token = Arc::new(());
     let config = directory::config(directory)?;
@@ -103,9 +106,9 @@ pub(super) fn append(
             }
             Err(failure) => {
                 let reason = failure.message.as_deref().unwrap_or_default();
-                if failure.is_temporary && outage.waits_after(reason) {
+                if failure.is_temporary && outage.retry_after_failure(reason) {
                     std::thread::sleep(RETRY_INTERVAL);
-                } else if !buffer.learn_limit(&failure) {
+                } else if !buffer.lower_limit_from_error(&failure) {
                     break Err(failure);
                 }
             }
@@ -127,7 +130,7 @@ pub(super) struct Buffer {
     sending: Arc<Mutex<Sending>>,
     /// The number of the line after one that the current pass has skipped; 0 if there is none.
     line_after_skipped: Arc<AtomicU64>,
-    /// The longest line that the servers accept, as far as their refusals have revealed it.
+    /// The longest line that the servers accept, as learned from their error messages.
     line_bytes_max: Arc<AtomicUsize>,
     /// Alive until the last line of the input is in the log.
     writer_token: Weak<()>,
@@ -199,8 +202,8 @@ impl Buffer {
         }
     }
 
-    /// Checks that the lines are for the log with this id, and saves the id if it is the first one.
-    /// Servers without an open log report no id.
+    /// Checks that the buffered lines are destined for the log with this id. Saves the id if none
+    /// is saved yet. `log_id` is `None` if the servers have not opened their log.
     pub(super) fn check_log(&self, log_id: Option<&str>) -> Result<(), Failure> {
         let Some(log_id) = log_id else { return Ok(()) };
         let unsent = self.unsent_lines();
@@ -222,8 +225,10 @@ impl Buffer {
     /// Lowers the limit for lines if the servers have refused a line as too long: older servers
     /// reveal their limit only in that way. Returns whether the limit has changed. The next pass
     /// then skips the line.
-    fn learn_limit(&self, failure: &Failure) -> bool {
-        let Some(limit) = failure.message.as_deref().and_then(limit_in) else { return false };
+    fn lower_limit_from_error(&self, failure: &Failure) -> bool {
+        let Some(limit) = failure.message.as_deref().and_then(parse_size_limit) else {
+            return false;
+        };
         let previous = self.line_bytes_max.fetch_min(limit, Ordering::Relaxed);
         limit < previous
     }
@@ -243,9 +248,9 @@ impl Buffer {
         self.sending.lock().is_drained.load(Ordering::Relaxed)
     }
 
-    /// Starts a pass: lets `input` read from the first intact line that the servers do not have.
-    /// `fetch_number` requests the number that the servers have for the producer of a mark, see
-    /// [`Mark::number_at`]. Returns the mark of the pass.
+    /// Starts a pass: points `input` at the first intact line that the servers have not stored.
+    /// `fetch_number` asks the servers for the sequence or epoch of a mark's producer (see
+    /// [`Mark::number_at`]). Returns the mark of the pass.
     pub(super) fn resume(
         &self,
         input: &mut Input,
@@ -255,7 +260,7 @@ impl Buffer {
         let mut mark = sending.saved.mark;
         let is_used = sending.is_mark_used;
         drop(sending);
-        // An unused producer is not requested, because servers may search their whole log for it.
+        // Do not query an unused producer: the servers might scan their whole log for it.
         if is_used {
             mark = mark.confirmed(fetch_number(&mark)?, self.end_line());
         }
@@ -270,7 +275,7 @@ impl Buffer {
                 mark.sent() + 1
             ));
         }
-        // A log accepts no gap in the numbers of a producer.
+        // A producer's sequence numbers must have no gaps, so lost lines require a new producer.
         if lost > 0 || mark.is_finished() {
             mark = Mark::new(first_intact);
         }
@@ -293,7 +298,7 @@ impl Buffer {
         Ok(mark)
     }
 
-    /// The first line from this one on that damage has not destroyed.
+    /// The first line at or after `line` that is not corrupt.
     fn first_intact_line(&self, line: u64) -> Result<u64, Failure> {
         let mut next = Lsn::FIRST.plus(line);
         loop {
@@ -305,9 +310,9 @@ impl Buffer {
         }
     }
 
-    /// Records that the line before `next_line` was skipped on its way to a log. The pass must end,
-    /// because the lines after the gap need another producer.
-    pub(super) fn note_skipped(&self, next_line: u64) {
+    /// Records that the line before `next_line` was skipped, when the destination is a plain log.
+    /// The pass must end, because the lines after the gap need a new producer.
+    pub(super) fn record_skipped(&self, next_line: u64) {
         self.line_after_skipped.store(next_line, Ordering::Relaxed);
     }
 
@@ -326,7 +331,7 @@ impl Buffer {
     }
 
     /// Records that every line before `next_line` is stored on the servers, or was skipped.
-    pub(super) fn note_sent(&self, next_line: u64) {
+    pub(super) fn record_sent(&self, next_line: u64) {
         let mut sending = self.sending.lock();
         sending.saved.mark.set_sent(next_line);
         if sending.saved_at.elapsed() > SAVE_INTERVAL {
@@ -349,7 +354,7 @@ impl Buffer {
 }
 
 /// The limit in a message such as `... is over the limit of 9000 bytes`.
-fn limit_in(message: &str) -> Option<usize> {
+fn parse_size_limit(message: &str) -> Option<usize> {
     let (_, rest) = message.split_once(" is over the limit of ")?;
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
@@ -394,8 +399,11 @@ mod tests {
             let error = AppendError::RecordTooLarge { bytes: 1 << 20, bytes_max };
             Failure::from(error).with_note("lines stored: 7")
         };
-        assert!(buffer.learn_limit(&refusal(9000)) && !buffer.learn_limit(&refusal(9000)));
-        assert!(!buffer.learn_limit(&"the disk is full".into()));
+        assert!(
+            buffer.lower_limit_from_error(&refusal(9000))
+                && !buffer.lower_limit_from_error(&refusal(9000))
+        );
+        assert!(!buffer.lower_limit_from_error(&"the disk is full".into()));
         assert_eq!(buffer.line_bytes_max(), 9000);
     }
 }

@@ -32,7 +32,7 @@ pub(super) enum Submitted {
     Stopped,
 }
 
-/// The error of a reader that has no more lines now, although the input has not ended.
+/// The error that a reader returns to stop the loop although the user's input has not ended.
 #[derive(Debug)]
 pub(super) struct Pause;
 
@@ -50,14 +50,14 @@ fn is_pause(error: &io::Error) -> bool {
 
 pub(super) struct Input {
     pub(super) source: Source,
-    /// With `--producer`. An incomplete last line is then refused: the next run skips stored lines
-    /// by their number, and would skip the complete line.
+    /// Set with `--producer`. An incomplete last line is then rejected: a rerun skips stored lines
+    /// by count, so it would skip the completed line.
     pub(super) producer: Option<Producer>,
     /// Reads the file of `source`, or the buffer that this file has filled.
     reader: Box<dyn Read + Send>,
     /// The number of the next line, counted from 0.
     next_line: u64,
-    /// Set when the stream has first refused a line as not JSON. Lines are checked from then on.
+    /// Set once the stream has rejected a line as invalid JSON. Later lines are validated locally.
     requires_json: bool,
 }
 
@@ -180,11 +180,11 @@ impl Input {
         let mut rejected = self.source.rejected();
         batch.retain_mut(|line| {
             number += 1;
-            // Each of several joined files can begin with a mark.
+            // Concatenated files can each begin with a byte order mark.
             *line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
             let Err(error) = serde_json::from_slice::<IgnoredAny>(line) else { return true };
 
-            // The error ends with a position, which always has line 1 and would mislead.
+            // Strip the position from the error: it always says line 1, which would mislead.
             let error = error.to_string();
             let reason = error.split(" at line ").next().unwrap_or_default();
             rejected.report(number, line, Failure::no(format!("it is no JSON ({reason})")));
@@ -193,7 +193,7 @@ impl Input {
         });
     }
 
-    /// Skips the next line, which is too long, and reads on until its end.
+    /// Skips the next line, which is too long, and consumes the input up to the end of that line.
     fn reject_long_line(&mut self, lines: &mut Lines) -> Result<(), Failure> {
         self.next_line += 1;
         let number = self.next_line;

@@ -4,7 +4,7 @@
 //!  LINES-1. A line over the limit is reported as soon as the limit is reached, not at its end.
 //!           `next_batch` returns no part of it. Test: `a_long_line_is_skipped`.
 //!
-//! Bounds: the buffer holds the longest line and two times [`CHUNK_BYTES`].
+//! Bounds: the buffer holds the longest line plus twice [`CHUNK_BYTES`].
 
 use std::io::{self, BufRead, Read};
 
@@ -32,7 +32,7 @@ pub(super) struct Lines {
     buffer: Vec<u8>,
     /// Start of the first line that was not returned yet.
     start: usize,
-    /// There is no newline between `start` and here.
+    /// The bytes from `start` up to this offset are known to contain no newline.
     searched: usize,
     /// End of the bytes that were read.
     end: usize,

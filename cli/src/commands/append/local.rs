@@ -18,9 +18,9 @@ use crate::args::ack_of_directory;
 use crate::commands::open;
 use crate::exit::Failure;
 
-/// Submitted batches that are not durable yet.
+/// The maximum number of batches that are submitted but not yet durable.
 const TICKETS_MAX: usize = 1024;
-/// On one node, a durable record has reached every level.
+/// On a single node, a durable record satisfies every acknowledgement level.
 const DURABLE_ACK: Ack = Ack::All;
 
 pub(super) fn append_to_log(mut transfer: Transfer<'_>, directory: &Path) -> Result<(), Failure> {

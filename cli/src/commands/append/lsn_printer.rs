@@ -1,14 +1,14 @@
 //! Prints the LSNs of acknowledged records, for `--print-lsn`.
 //!
 //! A separate thread prints, so a slow reader of standard output delays neither the input nor the
-//! log. Waiting LSNs are kept as ranges: one range with `--dir`, and with `--server` a new one
-//! wherever the records of another client are in between.
+//! log. Other threads *publish* LSNs, which queues them for printing. The queue holds ranges: a
+//! single one with `--dir`, and with `--server` a new one after each gap left by another client.
 //!
 //! Invariants
 //!  LSNPRINTER-1. Only published LSNs are printed, each once, in order.
 //!                Test: `ranges_are_printed_once_in_order`.
 //!
-//! Crash: printed LSNs are on standard output at once, not in a buffer.
+//! Crash: the output is not buffered, so an LSN that was printed is not lost with the process.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -94,8 +94,9 @@ impl Publisher {
         let mut state = self.state.lock();
         let start = lsns.start.get();
         let end = lsns.end.get();
-        // With `--ack buffered`, a full disk may refuse published records, and their LSNs are
-        // assigned again. The command is about to fail then. Do not print these LSNs twice.
+        // With `--ack buffered`, LSNs are published before they are durable. A full disk can roll
+        // these records back, and their LSNs are then reassigned. The command is about to fail in
+        // that case; do not print the LSNs twice.
         if start < state.published_end || start == end {
             return;
         }

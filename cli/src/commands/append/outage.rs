@@ -1,4 +1,5 @@
-//! Decides whether `append` waits for servers that accept no lines, and reports the wait.
+//! Decides whether `append` keeps retrying while the servers are unavailable, and reports the
+//! outage.
 //!
 //! Invariants
 //!  OUTAGE-1. While the input is open, the command waits for servers. After that, the client's own
@@ -26,7 +27,7 @@ impl Outage {
     }
 
     /// Records an attempt that has failed for `reason`. Returns whether to keep waiting.
-    pub(super) fn waits_after(&self, reason: &str) -> bool {
+    pub(super) fn retry_after_failure(&self, reason: &str) -> bool {
         let is_open = self.source.is_open();
         if is_open {
             self.reporter.record_failure(reason);
@@ -35,7 +36,7 @@ impl Outage {
     }
 
     /// Records an attempt of the client that has failed. Returns whether to keep waiting.
-    pub(super) fn waits_after_error(&self, error: &ClientError) -> bool {
+    pub(super) fn retry_after_error(&self, error: &ClientError) -> bool {
         let is_open = self.source.is_open();
         if is_open {
             self.reporter.record_error(error);

@@ -1,4 +1,8 @@
-//! `--producer`: skips the lines of a named input that the log already holds, and finds their LSNs.
+//! `append --producer NAME`: makes a rerun with the same input idempotent.
+//!
+//! The name identifies an idempotent producer, whose sequence numbers are the line numbers. This
+//! file skips the lines that the log already holds, and finds their LSNs. To *publish* an LSN is to
+//! queue it for `--print-lsn`.
 //!
 //! Invariants
 //!  NAMEDINPUT-1. An input with fewer lines than the log holds under its name is refused.
@@ -16,7 +20,7 @@ use super::lsn_printer::Publisher;
 use crate::exit::Failure;
 use crate::output::print_message;
 
-/// The number of records that the first step of the search for a producer covers.
+/// The number of records in the first window of the backward search in [`last_record_of`].
 const SEARCHED_RECORDS_MIN: u64 = 1024;
 
 /// Fetches the last record that the log holds under the name of the input. Its argument is the
@@ -193,7 +197,7 @@ impl Producer {
 /// The newest record of a producer, if the log has it.
 pub(super) fn last_record_of(log: &Log, id: u128) -> Option<Vec<u8>> {
     let mut end = log.durable_lsn();
-    // Searches backward in parts that double, so that a recent record is found quickly.
+    // Search backward in windows of doubling size, so that a recent record is found quickly.
     let mut span = SEARCHED_RECORDS_MIN;
     while end > log.first_lsn() {
         let start = Lsn::new(end.get().saturating_sub(span)).max(log.first_lsn());

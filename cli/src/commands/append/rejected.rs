@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::exit::{Context, Exit, Failure};
 use crate::output::print_message;
 
-/// This many rejected lines are all reported. After them, one in [`REPORT_INTERVAL_LINES`] is.
+/// The first rejected lines are all reported. After that, one in [`REPORT_INTERVAL_LINES`] is.
 const FIRST_REPORTED_LINES: u64 = 10;
 const REPORT_INTERVAL_LINES: u64 = 1000;
 /// The bytes of a line that a report shows.

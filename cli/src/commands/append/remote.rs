@@ -1,4 +1,7 @@
 //! Appends lines to a log or a stream on servers.
+//!
+//! The lines come from the user's input or, with `--buffer`, from a local log that spools them. A
+//! buffer's *mark* records its idempotent producer and how many lines the servers have stored.
 
 use cairnlog_engine::RECORD_BYTES_MAX;
 use cairnlog_replication::{
@@ -19,8 +22,7 @@ use crate::exit::Failure;
 
 /// Approximate size of a batch of lines for a log. It fits into the smallest segment.
 const LOG_BATCH_BYTES_MAX: usize = 32 << 10;
-/// If short segments limit the size of records, a batch for a stream leaves this much of the limit
-/// for what the log stores with the records.
+/// Bytes reserved for a stream's metadata when small segments lower the record size limit.
 const STREAM_OVERHEAD_BYTES: usize = 512;
 
 pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Failure> {
@@ -31,7 +33,7 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
         None => Builder::new_current_thread(),
     };
     connecting::run_with(builder.worker_threads(1), |runtime| {
-        // Nothing is read before there is a connection, so that no line is consumed in vain.
+        // Connect before reading, so that a failure to connect consumes no input.
         let client = runtime.block_on(connecting::connect_with(config))?;
         let status = connecting::parse_json(&runtime.block_on(client.status())?)?;
         if let Some(buffer) = &transfer.buffer {
@@ -40,7 +42,7 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
 
         let mut line_bytes_max =
             transfer.buffer.as_ref().map_or(RECORD_BYTES_MAX, Buffer::line_bytes_max);
-        // Older servers and a witness do not report their limit.
+        // Older servers do not report their limit, nor does a witness, which stores no records.
         if let Ok(reported) = serde_json::from_value(status["record_bytes_max"].clone()) {
             line_bytes_max = line_bytes_max.min(reported);
         }
@@ -56,7 +58,7 @@ fn client_config(transfer: &Transfer<'_>, cluster: &Cluster) -> ClientConfig {
     let outage = transfer.outage.clone();
     let source = transfer.input.source.clone();
     let mut config = connecting::config(cluster)
-        .on_failed_attempt(move |error| outage.waits_after_error(error))
+        .on_failed_attempt(move |error| outage.retry_after_error(error))
         .on_slow_connect(move |slow| {
             // While the input is open, `Outage` reports that the command waits.
             if !source.is_open() {
@@ -103,13 +105,13 @@ fn append_to_log(
     let responses = std::iter::from_fn(|| {
         let appended = match runtime.block_on(receiver.next())? {
             Ok(appended) => appended,
-            Err(error) => return Some(Err(failed(error, policy))),
+            Err(error) => return Some(Err(classify_failure(error, policy))),
         };
         outage.end();
         let stored = Stored::in_log(appended.lsns, appended.ack);
         next_line += stored.records;
         if let Some(buffer) = &buffer {
-            buffer.note_sent(next_line);
+            buffer.record_sent(next_line);
         }
         Some(Ok(stored))
     });
@@ -134,17 +136,22 @@ fn resume_producer(
     let last_options = options.with_sequence(id, stored_lines.saturating_sub(1));
     let handle = runtime.handle().clone();
     let client = client.clone();
-    let fetch_last =
-        Box::new(move |line: &[u8]| handle.block_on(stored_record(&client, line, last_options)));
+    let fetch_last = Box::new(move |line: &[u8]| {
+        handle.block_on(fetch_stored_record(&client, line, last_options))
+    });
     transfer.input.producer = Some(Producer::new(id, stored_lines, policy, fetch_last));
 
     let first_sequence = if needs_lsns { 0 } else { stored_lines };
     Ok(options.with_sequence(id, first_sequence))
 }
 
-/// The record that the servers hold under the sequence in `options`. They respond to a duplicate
-/// with the LSN of the original, and store nothing.
-async fn stored_record(client: &Client, line: &[u8], options: AppendOptions) -> Option<Vec<u8>> {
+/// Fetches the record that the servers hold under the sequence in `options`, by appending a
+/// duplicate: the servers store nothing, and respond with the LSN of the original.
+async fn fetch_stored_record(
+    client: &Client,
+    line: &[u8],
+    options: AppendOptions,
+) -> Option<Vec<u8>> {
     let lsns = client.append(&[line], options).await.ok()?.lsns;
     let range = ReadOptions::default().with_from(lsns.start).with_to(lsns.end);
     let mut reader = client.read(range.with_min_lsn(lsns.end)).await.ok()?;
@@ -152,7 +159,7 @@ async fn stored_record(client: &Client, line: &[u8], options: AppendOptions) -> 
     (record.lsn == lsns.start).then(|| record.bytes().to_vec())
 }
 
-fn failed(error: ClientError, policy: StoredLines) -> Failed {
+fn classify_failure(error: ClientError, policy: StoredLines) -> Failed {
     let may_be_stored = error.outcome() == Outcome::Unknown;
     let is_forgotten =
         policy == StoredLines::Resubmit && error.kind() == ErrorKind::UnknownProducer;

@@ -17,7 +17,7 @@ use crate::exit::{Context, Failure};
 use crate::output::has_event;
 use crate::progress::Progress;
 
-/// The capacity that an input pipe gets. More needs a privilege.
+/// The capacity requested for an input pipe: the most that an unprivileged process may set.
 #[cfg(target_os = "linux")]
 const PIPE_BYTES: usize = 1 << 20;
 
@@ -45,14 +45,14 @@ impl Source {
             None => File::from(io::stdin().as_fd().try_clone_to_owned().context(&name)?),
             Some(path) => File::open(path).context(&name)?,
         };
-        // Opening a directory succeeds, only reading it fails.
+        // An empty read detects a directory, which can be opened but not read.
         let _ = file.read(&mut []).context(&name)?;
 
         let metadata = file.metadata().context(&name)?;
         let is_pipe = metadata.file_type().is_fifo() || metadata.file_type().is_socket();
         #[cfg(target_os = "linux")]
         if is_pipe {
-            // A larger pipe lets its writer continue during an outage. The command works without.
+            // A larger pipe lets its writer continue for longer during an outage. Best effort.
             let _ = rustix::pipe::fcntl_setpipe_size(&file, PIPE_BYTES);
         }
 

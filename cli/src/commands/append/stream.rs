@@ -1,4 +1,7 @@
 //! Appends lines to a stream, one batch at a time, in a directory or on servers.
+//!
+//! With `--buffer`, the lines come from a local log that spools them. Its *mark* records the
+//! idempotent producer and how many lines were stored; a *pass* is one attempt to send the rest.
 
 use std::sync::mpsc::channel;
 
@@ -13,8 +16,8 @@ use super::tally::Stored;
 use super::transfer::Transfer;
 use crate::exit::Failure;
 
-/// Appends the lines to the stream `name`. The three functions are the operations of the log that
-/// has the stream. `append` returns the level that the batch has reached.
+/// Appends the lines to the stream `name`. `append`, `info` and `close` abstract over a local or
+/// remote log. `append` returns the acknowledgement level that the batch has reached.
 pub(super) fn append(
     mut transfer: Transfer<'_>,
     name: &str,
@@ -23,7 +26,7 @@ pub(super) fn append(
     info: impl FnOnce() -> Result<StreamInfo, ClientError>,
     close: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    // The stream is checked before anything is read, so that no line is consumed in vain.
+    // Check the stream before reading, so that a missing or closed stream consumes no input.
     if transfer.args.create {
         append(StreamAppend::to(name).creating(StreamSettings::default()))?;
     } else if let StreamInfo { name, sequences, is_closed: true, .. } = info()? {
@@ -33,7 +36,8 @@ pub(super) fn append(
     let buffer = transfer.buffer.clone();
     let mut producer = None;
     if let Some(buffer) = &buffer {
-        let mark = buffer.resume(&mut transfer.input, |mark| stored_epoch(&append, name, mark))?;
+        let mark =
+            buffer.resume(&mut transfer.input, |mark| fetch_stored_epoch(&append, name, mark))?;
         producer = Some(BufferProducer { name: mark.producer(), mark });
     }
 
@@ -43,6 +47,7 @@ pub(super) fn append(
     let submit = move |lines: &[&[u8]], next_line: u64| {
         let mut batch = StreamAppend::to(&name).records(lines);
         if let Some(producer) = &producer {
+            // The epoch counts the lines. Each batch starts a new epoch, so its sequence is 0.
             batch = batch.by_producer(&producer.name, producer.mark.number_at(next_line), 0);
         }
         let ack = match append(batch) {
@@ -61,7 +66,7 @@ pub(super) fn append(
         let _ = response_sender.send(Ok(Stored { records: lines.len() as u64, lsns: None, ack }));
         outage.end();
         if let Some(buffer) = &buffer {
-            buffer.note_sent(next_line);
+            buffer.record_sent(next_line);
         }
         Ok(Submitted::Accepted)
     };
@@ -76,7 +81,7 @@ struct BufferProducer {
 
 /// Returns the epoch that the stream has for the producer of `mark`. The probe is an empty append
 /// with epoch 0: a stream with a higher epoch refuses it, and reports that epoch.
-fn stored_epoch(
+fn fetch_stored_epoch(
     append: impl Fn(StreamAppend<'_>) -> Result<Ack, ClientError>,
     stream: &str,
     mark: &Mark,

@@ -55,7 +55,7 @@ impl Tally {
         Tally { requested_ack, publisher, ..Tally::default() }
     }
 
-    /// Counts the records, and publishes their LSNs if they count as acknowledged.
+    /// Counts the records. If they count as acknowledged, also queues their LSNs for `--print-lsn`.
     pub(super) fn add_stored(&mut self, stored: &Stored) {
         let Stored { records, lsns, ack } = stored;
         if self.has_failed() {

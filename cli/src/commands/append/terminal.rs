@@ -134,14 +134,14 @@ impl Terminal {
         let terminal = self.clone();
         std::thread::Builder::new()
             .name("signals".to_owned())
-            .spawn(move || terminal.end_at_signal(signals, grace_period, stop_input))
+            .spawn(move || terminal.run_signal_thread(signals, grace_period, stop_input))
             .context("start a thread")?;
         Ok(())
     }
 
-    /// The body of the signal thread. If the command ends in time, the process exits while this
-    /// function waits. `grace_period` is the time that the writer of a pipe gets to end.
-    fn end_at_signal(
+    /// The body of the signal thread. If the command finishes in time, the process exits while this
+    /// function is still waiting. `grace_period` is how long the writer of a pipe may keep writing.
+    fn run_signal_thread(
         &self,
         mut signals: Signals,
         grace_period: Option<Duration>,
@@ -151,16 +151,17 @@ impl Terminal {
         self.state.lock().signal = Some(signal);
 
         let has_second_signal = match grace_period {
-            Some(period) => receives_within(&mut signals, period),
+            Some(period) => wait_for_signal(&mut signals, period),
             None => false,
         };
         if !has_second_signal {
             self.state.lock().is_stopped = true;
             // `stop_input` may wait for a disk that does not respond.
             std::thread::spawn(stop_input);
-            receives_within(&mut signals, RESPONSES_TIMEOUT);
+            // The timeout and a second signal both lead to the exit below.
+            wait_for_signal(&mut signals, RESPONSES_TIMEOUT);
         }
-        self.end_by(signal, &self.state.lock(), "; the last lines have no answer yet");
+        self.exit_with_signal(signal, &self.state.lock(), "; the last lines have no answer yet");
     }
 
     pub(super) fn is_stopped(&self) -> bool {
@@ -179,14 +180,15 @@ impl Terminal {
         if let Some(signal) = state.signal
             && (state.is_stopped || signal == SIGINT)
         {
-            self.end_by(signal, &state, "");
+            self.exit_with_signal(signal, &state, "");
         }
         self.clear();
         self.print(&*state);
     }
 
-    /// Ends the process by the signal, so that a script in a shell ends as well.
-    fn end_by(&self, signal: i32, state: &State, suffix: &str) {
+    /// Prints the summary and terminates the process with `signal`, so that a calling shell script
+    /// is interrupted too.
+    fn exit_with_signal(&self, signal: i32, state: &State, suffix: &str) {
         self.clear();
         if self.is_terminal {
             // The terminal has written `^C` on this line.
@@ -199,7 +201,7 @@ impl Terminal {
 }
 
 /// Waits for a signal. Returns `false` if none arrives within `timeout`.
-fn receives_within(signals: &mut Signals, timeout: Duration) -> bool {
+fn wait_for_signal(signals: &mut Signals, timeout: Duration) -> bool {
     let start = Instant::now();
     while start.elapsed() < timeout {
         if signals.pending().next().is_some() {

@@ -1,5 +1,8 @@
 //! The loop that moves lines from the input to a log or a stream, and its input thread.
 //!
+//! With `--buffer`, the input is a local log that spools the user's lines, and the loop runs once
+//! per *pass*: one attempt to send them as one idempotent producer.
+//!
 //! Threads: the input thread calls the submit function, and the main thread receives the responses.
 
 use std::sync::Arc;
@@ -60,12 +63,12 @@ impl Transfer<'_> {
             match &buffer {
                 None => Ok(Submitted::Accepted),
                 Some(buffer) if is_stream => {
-                    buffer.note_sent(next_line);
+                    buffer.record_sent(next_line);
                     Ok(Submitted::Accepted)
                 }
                 // A log accepts no gap in the numbers of a producer, so this pass ends.
                 Some(buffer) => {
-                    buffer.note_skipped(next_line);
+                    buffer.record_skipped(next_line);
                     Ok(Submitted::Stopped)
                 }
             }
@@ -85,7 +88,8 @@ impl Transfer<'_> {
                 }
                 Err(failed) => {
                     tally.add_failed(failed);
-                    // Closing waits for a submit in progress, which needs this thread to go on.
+                    // Close on another thread: closing waits for a submit in progress, which may in
+                    // turn wait for this thread to receive responses.
                     thread::spawn(gate.closer());
                 }
             }

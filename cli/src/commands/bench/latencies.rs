@@ -8,9 +8,9 @@ use std::time::Duration;
 
 /// Covers up to 2^41 ns (37 minutes). Longer latencies count in the last bucket.
 const BUCKETS: usize = 41 * 64;
-/// The last 17 of the 23 bits of the mantissa do not count.
+/// The number of low mantissa bits (of 23) that do not affect the bucket.
 const IGNORED_BITS: u32 = 17;
-/// The bits of 1 ns, where the first bucket begins.
+/// The bit pattern of 1.0 ns, where the first bucket begins.
 const ONE_NS_BITS: u32 = 1_f32.to_bits();
 
 #[derive(Clone, Debug)]
@@ -25,6 +25,7 @@ impl Latencies {
     }
 
     pub(super) fn record(&mut self, latency: Duration) {
+        // At least 1 ns, so that the subtraction below cannot underflow.
         let ns = (latency.as_secs_f32() * 1e9).max(1.0);
         let bucket = (ns.to_bits() - ONE_NS_BITS) >> IGNORED_BITS;
         self.counts[(bucket as usize).min(BUCKETS - 1)] += 1;
@@ -42,7 +43,7 @@ impl Latencies {
         self.counts.iter().sum()
     }
 
-    /// The microseconds that `per_mille` of 1000 latencies do not exceed; 0 without any.
+    /// The latency in microseconds at the quantile `per_mille / 1000`. Returns 0 without samples.
     pub(super) fn percentile_us(&self, per_mille: u64) -> f64 {
         let rank = (self.count() * per_mille).div_ceil(1000).max(1);
         let mut cumulative = 0;

@@ -16,7 +16,7 @@ use cairnlog_replication::Ack;
 
 use super::latencies::Latencies;
 use super::phase::Phase;
-use super::{Measurement, random_bytes, record_bytes, show};
+use super::{Measurement, print_results, random_bytes, record_bytes};
 use crate::args::{BenchArgs, ack_of_directory, config_for};
 use crate::commands::open;
 use crate::exit::{Context, Failure};
@@ -28,9 +28,9 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 const FILL_RECORD_BYTES: usize = 256 << 10;
 const FILL_IN_FLIGHT: usize = 16;
 const STACK_BYTES: usize = 256 << 10;
-/// Marks a log that holds only records of this command. Stored in the log's durable cell, with the
-/// end of the log.
-const MARK: &str = "cairnlog bench up to";
+/// Marks a log that holds only benchmark records, which are safe to delete. The marker and the
+/// log's end LSN are stored in the *cell*, a small value that a log persists for its application.
+const MARKER_PREFIX: &str = "cairnlog bench up to";
 
 pub(super) fn run(args: &BenchArgs, directory: &Path) -> Result<(), Failure> {
     let ack = ack_of_directory(args.ack);
@@ -55,33 +55,33 @@ pub(super) fn run(args: &BenchArgs, directory: &Path) -> Result<(), Failure> {
     let filled = if may_delete { fill(&log, fill_bytes) } else { Ok(()) };
     let measured = filled.and_then(|()| measure(&log, args, ack, record_bytes));
     if is_bench_log {
-        // Records that another program appends later are after this LSN.
+        // The marker contains the end LSN, so any later append by another program invalidates it.
         log.sync()?;
-        log.set_cell(&mark(log.end_lsn()))?;
+        log.set_cell(&marker_for(log.end_lsn()))?;
     }
-    // An error of the measurement is reported first, because it may have caused the other one.
+    // Report a measurement error first, because it may be the reason why closing failed.
     let closed = log.close();
     let measured = measured?;
     closed?;
-    show(args, &measured, ack, backend)
+    print_results(args, &measured, ack, backend)
 }
 
-fn mark(end_lsn: Lsn) -> Vec<u8> {
-    format!("{MARK} {end_lsn}").into_bytes()
+fn marker_for(end_lsn: Lsn) -> Vec<u8> {
+    format!("{MARKER_PREFIX} {end_lsn}").into_bytes()
 }
 
 /// Whether the directory has no log, an empty log, or one with only records of this command (see
-/// [`MARK`]).
+/// [`MARKER_PREFIX`]).
 fn holds_only_bench_records(directory: &Path, config: &Config) -> Result<bool, Failure> {
     match LogReader::open(directory) {
         Err(OpenError::NotFound(_)) => return Ok(true),
         Ok(reader) if reader.range().end == Lsn::FIRST => return Ok(true),
-        // After an error, the next open reports it.
+        // If opening has failed, `Log::open` below reports the error.
         _ => {}
     }
     let opened = Log::open(directory, config.clone());
     let (log, _) = opened.map_err(|error| Failure::open(directory, &error))?;
-    let has_mark = log.cell() == mark(log.end_lsn());
+    let has_mark = log.cell() == marker_for(log.end_lsn());
     log.close()?;
     Ok(has_mark)
 }

@@ -1,5 +1,4 @@
-//! The phase of a measurement, which all writers share: first they warm up, then their latencies
-//! count, and then they stop.
+//! The phase of a benchmark, shared by all writers: warm-up, measurement, and stop.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -18,8 +17,8 @@ pub(super) struct Phase {
 }
 
 impl Phase {
-    /// Goes through all phases, and returns for how long latencies counted. Ends early if
-    /// `has_writer_ended`, because only a writer that fails ends by itself.
+    /// Runs through all phases, and returns the duration of the measurement. Stops early if
+    /// `has_writer_ended` returns `true`, which means that a writer has failed.
     pub(super) fn drive(&self, seconds: f64, has_writer_ended: impl Fn() -> bool) -> Duration {
         thread::sleep(WARM_UP);
 
@@ -45,7 +44,7 @@ impl Phase {
         self.is_over.load(Ordering::Relaxed)
     }
 
-    /// Records the latency of an append that began at `start`, if latencies count now.
+    /// Records the latency of an append that began at `start`, but only during the measurement.
     pub(super) fn record(&self, latencies: &mut Latencies, start: Instant) {
         if self.is_measuring.load(Ordering::Relaxed) {
             latencies.record(start.elapsed());

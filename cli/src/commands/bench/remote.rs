@@ -14,13 +14,13 @@ use tokio::task::{AbortHandle, JoinHandle, spawn_blocking};
 
 use super::latencies::Latencies;
 use super::phase::Phase;
-use super::{Measurement, random_bytes, record_bytes, show};
+use super::{Measurement, print_results, random_bytes, record_bytes};
 use crate::args::{BenchArgs, Cluster};
 use crate::commands::connecting;
 use crate::exit::Failure;
 use crate::output::print_message;
 
-/// Bytes in flight to servers for each record, besides the record itself.
+/// The allowance for per-record overhead in the client's limit on bytes in flight.
 const OVERHEAD_BYTES: usize = 64;
 /// Maximum number of connections that are opened in parallel.
 const CONNECTING_MAX: usize = 64;
@@ -48,7 +48,7 @@ pub(super) fn run(args: &BenchArgs, cluster: &Cluster) -> Result<(), Failure> {
 
     let load = Load { ack: args.ack.unwrap_or_default(), record_bytes, in_flight };
     let measurement = connecting::run(measure(args, &config, load))?;
-    show(args, &measurement, load.ack, "server")
+    print_results(args, &measurement, load.ack, "server")
 }
 
 async fn measure(

@@ -1,4 +1,5 @@
-//! Reports on standard error that a command waits for servers, and when they are back.
+//! Reports on standard error that a command is waiting for unavailable servers, and reports again
+//! when they recover.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +9,8 @@ use parking_lot::Mutex;
 
 use crate::output::print_message;
 
-/// An outage is reported after a tenth of the time limit. A change of leader takes less time.
+/// An outage is reported only after a tenth of the request timeout, so that an ordinary leader
+/// election goes unreported.
 const QUIET_DIVISOR: u32 = 10;
 const REMIND_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -21,7 +23,7 @@ pub(in crate::commands) struct Wording {
     pub(in crate::commands) ended: &'static str,
 }
 
-/// Tracks failed attempts, and reports those that last. Clones share their state.
+/// Tracks failed attempts, and reports an outage if they persist. Clones share their state.
 #[derive(Clone)]
 pub(in crate::commands) struct OutageReporter {
     wording: Wording,
@@ -60,7 +62,7 @@ impl OutageReporter {
     /// Records an attempt of the client that has failed with `error`.
     pub(in crate::commands) fn record_error(&self, error: &ClientError) {
         match error {
-            // The client follows a new leader at once.
+            // A redirect to a known leader is not an outage.
             error if matches!(error.kind(), ErrorKind::NotLeader(Some(_))) => {}
             // Only the reason is printed, without advice, because the client retries by itself.
             ClientError::Retryable(reason) | ClientError::Unknown(reason) => {
@@ -70,7 +72,8 @@ impl OutageReporter {
         }
     }
 
-    /// Ends the outage after a request has succeeded, and reports that if its start was reported.
+    /// Ends the outage after a successful request. Prints a message only if the outage was
+    /// reported.
     pub(in crate::commands) fn end(&self) {
         let State { began_at, reported_at } = std::mem::take(&mut *self.state.lock());
         if let Some(began_at) = began_at

@@ -87,6 +87,7 @@ impl Nodes {
     fn spawn(&self, node: usize) -> io::Result<Child> {
         let directory = self.directory.path();
         let mut command = Command::new(std::env::current_exe()?);
+        // The user's settings must not affect the demo's servers.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("CAIRNLOG_") {
                 command.env_remove(name);
@@ -163,7 +164,7 @@ impl Nodes {
         let mut count = first.len();
         for node in 2..=NODES {
             let segments = sealed_segments(&self.log_directory(node))?;
-            // At its end, a node may have sealed more segments than another one.
+            // Nodes may have sealed different numbers of segments, so compare the common prefix.
             count = count.min(segments.len());
             if !segments.iter().zip(&first).all(|(segment, expected)| segment == expected) {
                 let text = "differ from those of node 1";

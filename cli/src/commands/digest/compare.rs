@@ -1,4 +1,7 @@
 //! `verify --against`: compares the records of logs with digest files.
+//!
+//! Each *line* of a digest file holds the hash of a range of records. The file's *subject* is what
+//! it covers: one stream, or all records outside of streams.
 
 use std::ops::Range;
 
@@ -17,7 +20,7 @@ use crate::exit::{Exit, Failure};
 #[derive(Default)]
 pub(in crate::commands) struct Comparison {
     pub(in crate::commands) has_changed: bool,
-    /// The result for people, one line each.
+    /// The human-readable result, as lines of text.
     pub(in crate::commands) texts: Vec<String>,
     /// One object for each file.
     pub(in crate::commands) json: Vec<Value>,
@@ -83,7 +86,7 @@ impl Comparison {
         let mut lines = Vec::new();
         for (line, &state) in file.lines().iter().zip(&check.states) {
             let Range { start, end } = line.numbers;
-            if let Some(problem) = problem_of(line, state, &check.lost, since) {
+            if let Some(problem) = describe_problem(line, state, &check.lost, since) {
                 self.has_changed = true;
                 self.texts.push(format!("{subject}: records {start} to {} {problem}", end - 1));
             }
@@ -145,7 +148,7 @@ impl FileCheck {
     }
 }
 
-/// Computes the digests of all lines again, in one read.
+/// Recomputes the digests of all lines, in a single pass over the records.
 fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Failure> {
     let subject = Subject::open(streams, file.stream())?;
     subject.check_log_id(file).map_err(Failure::no)?;
@@ -182,24 +185,24 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
 
 /// What is wrong with the records of a line, as the end of a sentence. Removed records are a
 /// problem only if their line was written at or after `since`.
-fn problem_of(
+fn describe_problem(
     line: &Line,
     state: LineState,
     lost: &[Range<u64>],
     since: Option<Moment>,
 ) -> Option<String> {
-    let day = line.time.format("%Y-%m-%d %H:%M UTC");
+    let written_at = line.time.format("%Y-%m-%d %H:%M UTC");
     match state {
         LineState::Intact => None,
         LineState::Changed => {
             let mut lost = lost.to_vec();
             lost.retain(|lost| lost.start < line.numbers.end && line.numbers.start < lost.end);
             let label = if lost.is_empty() { "" } else { ". Lost: " };
-            Some(format!("are not those of {day}{label}{}", format_ranges(&lost)))
+            Some(format!("are not those of {written_at}{label}{}", format_ranges(&lost)))
         }
         LineState::PartlyRemoved | LineState::Removed => {
             let must_be_kept = line.time.timestamp_millis() >= since?.ms().cast_signed();
-            must_be_kept.then(|| format!("of {day} are {}", state.name()))
+            must_be_kept.then(|| format!("of {written_at} are {}", state.name()))
         }
     }
 }

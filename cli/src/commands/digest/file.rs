@@ -1,4 +1,7 @@
-//! The format of a digest file, and the hash of a line, as cli/DIGESTS.md defines them.
+//! Parses and writes digest files, which `cairnlog digest` creates to make tampering detectable.
+//!
+//! After a header, each line holds the SHA-256 hash of a range of records. cli/DIGESTS.md specifies
+//! the format.
 
 use std::fs;
 use std::ops::Range;
@@ -27,6 +30,7 @@ pub(in crate::commands) struct DigestFile {
 
 /// A line of the form `START END TIME DIGEST`.
 pub(super) struct Line {
+    /// The records covered: sequence numbers in a stream, and otherwise LSNs.
     pub(super) numbers: Range<u64>,
     pub(super) time: DateTime<Utc>,
     pub(super) digest: String,

@@ -1,4 +1,5 @@
-//! Reads the records that a digest file covers: those of one stream, or those without a stream.
+//! Reads the *subject* of a digest file, that is, the records whose hashes the file holds: those of
+//! one stream, or all records outside of streams.
 //!
 //! Units: the *number* of a record is its sequence number in the stream, or without a stream its
 //! LSN.
@@ -19,7 +20,7 @@ use crate::exit::Failure;
 /// How long to wait for a committed record that a lagging server does not have yet.
 const LAG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The records that a file covers, as the log has them now.
+/// The records that a digest file covers, as of the time when the log was opened.
 pub(super) struct Subject<'a> {
     streams: &'a Streams<'a>,
     stream: Option<&'a str>,
@@ -111,8 +112,8 @@ impl<'a> Subject<'a> {
         Ok(())
     }
 
-    /// Passes the records with these numbers to `visit`. Returns the numbers of the records that
-    /// are lost, for example because a repair has marked them so.
+    /// Passes the records with these numbers to `visit`. Returns the ranges of records that are
+    /// lost, for example because a repair has marked them as lost.
     pub(super) fn for_each_record(
         &self,
         mut numbers: Range<u64>,

@@ -27,7 +27,7 @@ pub(super) struct WriteTimes {
 
 pub(super) fn measure(directory: &Path) -> io::Result<WriteTimes> {
     let file = tempfile::tempfile_in(directory)?;
-    // The flag stays off where a log would not use it: it could make these writes fail.
+    // Use O_DIRECT only where a log would: elsewhere it could make these writes fail.
     let is_direct =
         direct_block_bytes(&file).is_some() && fcntl_setfl(&file, OFlags::DIRECT).is_ok();
     let block = Aligned::zeroed(ALIGNMENT);
@@ -40,6 +40,7 @@ pub(super) fn measure(directory: &Path) -> io::Result<WriteTimes> {
     let mut dsync_times = Some(Vec::new());
     let mut write_sync_times = Vec::new();
     let begun = Instant::now();
+    // Each round overwrites two blocks, one with each method.
     for round in 0..BLOCKS / 2 {
         if round >= ROUNDS_MIN && begun.elapsed() > TIME_LIMIT {
             break;

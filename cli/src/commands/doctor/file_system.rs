@@ -27,7 +27,7 @@ pub(super) fn type_of(directory: &Path) -> io::Result<String> {
 fn parse_mount(line: &str) -> Option<(PathBuf, &str)> {
     let (front, back) = line.split_once(" - ")?;
     let point = front.split(' ').nth(4)?;
-    // The kernel escapes these four characters.
+    // The kernel escapes space, tab, newline and backslash in octal.
     let point = point.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n");
     Some((PathBuf::from(point.replace("\\134", "\\")), back.split(' ').next()?))
 }

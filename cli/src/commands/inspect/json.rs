@@ -1,4 +1,8 @@
 //! The JSON form of the items that `inspect` prints.
+//!
+//! The items are the on-disk structures of a log: segments, batches, checkpoints, the *superblock*
+//! (metadata), the *watermark* (the durable LSN), *parity* (error correction for a segment) and
+//! *forks* (records saved from a truncation).
 
 use cairnlog_engine::answers::ConsumerPosition;
 use cairnlog_engine::format::batch::{BatchHeader, Kind};
@@ -55,7 +59,7 @@ pub(super) fn as_json(item: &Inspected) -> Value {
     value
 }
 
-/// The JSON of the content, or an object with the `fault` that keeps it from being decoded.
+/// Converts the content to JSON, or returns an object with the `fault` if decoding has failed.
 fn or_fault<T>(content: &Result<T, Fault>, json: impl Fn(&T) -> Value) -> Value {
     content.as_ref().map_or_else(|fault| json!({ "fault": fault.to_string() }), json)
 }

@@ -1,5 +1,8 @@
-//! Prints the records of a log in a directory, which may be damaged, and which another process may
-//! write, trim or repair meanwhile.
+//! Prints the records of a log in a directory. The log may be damaged, and another process may
+//! append to, trim or repair it during the read.
+//!
+//! The reader's *verdict* says how the log ends: cleanly, with a torn write, or at corruption.
+//! `--salvage` skips damaged records instead of stopping at them.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
@@ -38,17 +41,17 @@ pub(super) fn print(
     if printer.since_ms() > 0 {
         match reader.lsn_at_time(printer.since_ms()) {
             Ok(lsn) => from = from.max(lsn),
-            // Damage hides the first record of the period, so the printer looks at all records.
+            // Corruption prevents the search by time, so let the printer filter all records.
             Err(_) if args.salvage => {}
             Err(error) => return Err(error.into()),
         }
     }
-    // The library would start at LSN 1, and hide that no record has the LSN which the user gave.
+    // The engine would silently start at LSN 1. Report instead that LSN 0 does not exist.
     if from == Lsn::NONE {
         return Err(ReadError::OutOfRange { lsn: from, range }.into());
     }
-    // After damage at the end of the log there may be more records. To find them, the read starts
-    // at the damage.
+    // If the readable log ends at corruption, `from` may refer to an intact record beyond it. Such
+    // records are found by starting at the corruption.
     let start = if from > range.end && is_damage(reader.verdict()) { range.end } else { from };
     let records = reader.iter(start..to)?;
 
@@ -77,7 +80,7 @@ struct DirectoryRead<'a> {
     printer: &'a mut Printer,
     from: Lsn,
     to: Lsn,
-    /// The last range of skipped records. It is reported when it is complete.
+    /// The latest range of skipped records. It is reported once it can no longer grow.
     skipped: Option<LsnRange>,
 }
 
@@ -97,7 +100,7 @@ impl DirectoryRead<'_> {
             if is_damage(self.reader.verdict()) {
                 // The writer may have repaired the damage since the log was opened.
                 if self.reader.refresh().is_err() || is_damage(self.reader.verdict()) {
-                    return self.end_at_damage();
+                    return self.handle_damaged_tail();
                 }
                 self.continue_at(self.records.next_lsn().max(self.from))?;
                 continue;
@@ -114,7 +117,7 @@ impl DirectoryRead<'_> {
         }
     }
 
-    /// Prints records up to the end of the log, as the reader knows it now.
+    /// Prints records up to the end of the log as of the reader's last refresh.
     fn print_known_records(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         let end = self.reader.range().end.min(self.to);
         let total = end.since(self.records.next_lsn()).min(self.printer.remaining_records());
@@ -158,13 +161,13 @@ impl DirectoryRead<'_> {
             ReadError::Missing { .. } | ReadError::Io(_) if next < end => next.next(),
             _ => return self.resume_after_change(error),
         };
-        self.note_skipped(next..after, &error);
+        self.record_skipped(next..after, &error);
         self.continue_at(after.min(end))
     }
 
     /// Adds records to the skipped range. If they start a new range, reports the previous range,
     /// and the reason for the new one.
-    fn note_skipped(&mut self, lsns: LsnRange, reason: &dyn Display) {
+    fn record_skipped(&mut self, lsns: LsnRange, reason: &dyn Display) {
         if let Some(skipped) = &mut self.skipped
             && skipped.end == lsns.start
         {
@@ -177,8 +180,8 @@ impl DirectoryRead<'_> {
         print_message(reason);
     }
 
-    /// Continues if the error comes from a change by the writer, and no record was missed.
-    /// Otherwise explains the error.
+    /// Resumes the read if the error was caused by a concurrent writer and no record was missed.
+    /// Otherwise returns the error with advice.
     fn resume_after_change(&mut self, error: ReadError) -> Result<(), Failure> {
         let next = self.records.next_lsn();
         // While a writer opens the log, the newest records are not known to be durable.
@@ -212,7 +215,7 @@ impl DirectoryRead<'_> {
 
     /// Reports the damage at which recovery would end the log. With `--salvage`, prints the intact
     /// records after it, unless another process writes to the log.
-    fn end_at_damage(&mut self) -> Result<(), Failure> {
+    fn handle_damaged_tail(&mut self) -> Result<(), Failure> {
         let verdict = self.reader.verdict().to_string();
         if !self.args.salvage || self.reader.writer_lives() {
             return Err(Failure::no(verdict).with_note(SALVAGE_HINT));
@@ -229,7 +232,7 @@ impl DirectoryRead<'_> {
                     self.printer.print(&record.borrowed().into())?;
                 }
                 Some(Salvaged::Lost(lsns)) if lsns.start < self.to => {
-                    self.note_skipped(lsns.start..lsns.end.min(self.to), &verdict);
+                    self.record_skipped(lsns.start..lsns.end.min(self.to), &verdict);
                 }
                 _ => break,
             }
@@ -242,7 +245,7 @@ impl DirectoryRead<'_> {
 #[derive(Default)]
 struct StreamNames {
     reader: Option<StreamReader>,
-    /// The end of the log when `reader` was opened. It does not know the streams from there on.
+    /// The end of the log when `reader` was opened. Streams created later require reopening it.
     known_end: Lsn,
 }
 

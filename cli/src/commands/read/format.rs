@@ -15,7 +15,7 @@ use crate::exit::Failure;
 
 /// A record from a directory or from a server, with all fields that the output can have.
 pub(in crate::commands) struct OutputRecord<'a> {
-    /// Its number in its stream.
+    /// The record's sequence number, if it was read from a stream.
     pub(in crate::commands) sequence: Option<u64>,
     /// The name of its stream, if the whole log is read. Empty if the name is no longer known.
     pub(super) stream: Option<&'a str>,

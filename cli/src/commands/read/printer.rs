@@ -14,7 +14,7 @@ pub(super) struct Printer {
     writer: RecordWriter,
     /// The start of the period to print, in milliseconds since 1970. 0 without `--since`.
     since_ms: u64,
-    /// The first time that is not printed.
+    /// The exclusive end of the period. `u64::MAX` without `--until`.
     until_ms: u64,
     has_follow_flag: bool,
     remaining_records: u64,
@@ -33,7 +33,8 @@ impl Printer {
         })
     }
 
-    /// Ends the read when no further record is wanted, or when nobody reads standard output.
+    /// Prints a record, or flushes when idle. Returns `Break` if no more records are wanted, or if
+    /// standard output was closed.
     pub(super) fn handle(&mut self, event: ReadEvent<'_>) -> HandlerResult {
         let stops = match event {
             ReadEvent::Record(record) => {

@@ -1,7 +1,7 @@
 //! `restore --stream`: copies streams of a restored log to servers, under new names.
 //!
-//! The records get new LSNs and times. Those of a trimmed stream begin with number 0 again. The
-//! positions of consumers are not copied.
+//! The records get new LSNs and timestamps. The copy of a trimmed stream is renumbered from 0.
+//! Consumer positions are not copied.
 
 use std::path::Path;
 
@@ -19,10 +19,10 @@ use crate::commands::streams::PAGE_STREAMS;
 use crate::commands::{connecting, facts, open};
 use crate::exit::Failure;
 
-/// Records and bytes that are appended at once.
+/// The most records, and the most bytes, in one append.
 const RECORDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 1 << 20;
-/// A batch stores the length of each record.
+/// The size of the length prefix that a batch stores for each record.
 const LENGTH_BYTES: usize = 4;
 
 /// The end of the message about a stream that was deleted.
@@ -41,7 +41,7 @@ pub(super) fn copy(
     for (_, path) in directories(directory) {
         readers.push(open::stream_reader(&path)?);
     }
-    // If several logs have had the stream, the newest log counts.
+    // If the stream exists in several logs, use the one with the highest number.
     let reader_with_stream = readers.iter().rfind(|reader| reader.info(name).is_ok());
     if reader_with_stream.is_none() && was_deleted(directory, &readers, name)? {
         return Err(Failure::no(format!("the stream {name:?} was deleted {DELETED_ADVICE}")));
@@ -131,7 +131,8 @@ fn was_deleted(directory: &Path, readers: &[StreamReader], name: &str) -> Result
     Ok(is_in_table || was_deleted_earlier(directory, name)?)
 }
 
-/// Whether a restored log has the deletion of a stream. Its table has only the newest deletions.
+/// Scans the restored logs for the deletion of a stream. The stream table is not enough, because it
+/// remembers only recent deletions.
 fn was_deleted_earlier(directory: &Path, name: &str) -> Result<bool, Failure> {
     for (_, path) in directories(directory) {
         let log = open::log_reader(&path)?;
@@ -150,7 +151,7 @@ async fn copy_one(
     name: &str,
 ) -> Result<u64, Failure> {
     let mut settings = info.settings.clone();
-    // Otherwise the stream would be deleted again at once.
+    // Drop an expiry time that has passed, or the copy would be deleted immediately.
     settings.expire_at_ms = settings.expire_at_ms.filter(|time_ms| *time_ms > now_ms());
     client.create_stream(name, settings).await.map_err(|error| match &error {
         ClientError::Stream(StreamError::Exists(_)) => {
@@ -164,8 +165,8 @@ async fn copy_one(
     })?;
     let mut copy = NewStream { client, name, records: 0, batch_bytes_max: BYTES_MAX };
     let Err(failure) = copy.fill(reader, info).await else { return Ok(copy.records) };
-    // An incomplete copy would pass for the stream, and would keep the command from being run
-    // again. The condition protects records that others have appended meanwhile.
+    // Delete the incomplete copy: it could be mistaken for the full stream, and would block a
+    // rerun. The delete is conditional, in case another client has appended in the meantime.
     let delete = StreamAppend::to(name).expecting(copy.records).deleting();
     let state = match client.append_to_streams(&[delete], AppendOptions::default()).await {
         Ok(_) => format!("{:?} was not copied", info.name),
@@ -174,7 +175,7 @@ async fn copy_one(
     Err(failure.with_note(&state))
 }
 
-/// A stream that gets the records of a restored one.
+/// The destination stream, which receives the records of a restored stream.
 struct NewStream<'a> {
     client: &'a Client,
     name: &'a str,

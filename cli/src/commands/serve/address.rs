@@ -1,9 +1,9 @@
 //! Chooses the address on which a node listens for other nodes and clients.
 //!
-//! An IP address is used as it is. A node may also have a name, which other nodes and clients
-//! resolve themselves. So the node does not need a name server to start: it listens on all
-//! addresses if the name resolves to no address of this machine. Such a name may appear only when
-//! the node is ready, or may belong to a router or to an earlier start.
+//! An IP address is used as given. A host name is resolved by other nodes and clients themselves,
+//! so the node can start without DNS: if the name resolves to no local address, the node listens on
+//! all addresses. This happens if the DNS record appears only once the node is ready, points to a
+//! router, or is stale.
 //!
 //! Invariants
 //!  ADDRESS-1. A node starts, whatever its own name resolves to.
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::exit::{Context, Failure};
 
-/// A name server that does not respond delays the start by this time.
+/// The longest that an unresponsive name server can delay startup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Resolves the address of a server without certificates, which accepts only clients on this
@@ -73,14 +73,14 @@ async fn resolve_local(address: &str) -> Result<SocketAddr, String> {
     best_local(&candidates, is_local).ok_or_else(|| "it leads to other machines".to_owned())
 }
 
-/// The first address of this machine: not a loopback address if possible, and IPv4 before IPv6.
+/// Picks a local address, preferring non-loopback addresses, and then IPv4.
 fn best_local(candidates: &[SocketAddr], is_local: impl Fn(IpAddr) -> bool) -> Option<SocketAddr> {
     let local = candidates.iter().copied().filter(|address| is_local(address.ip()));
     // `false` sorts before `true`.
     local.min_by_key(|address| (address.ip().is_loopback(), address.is_ipv6()))
 }
 
-/// Whether this machine has the address: only then can a socket be bound to it.
+/// Whether the address belongs to this machine, which is tested by binding a socket to it.
 fn is_local(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }

@@ -14,7 +14,8 @@ use crate::args::{self, ServeArgs, Switch, name_variables};
 use crate::exit::Context;
 use crate::exit::Failure;
 
-/// Returns the configuration, if a server accepts it. Changes nothing on disk.
+/// Builds and validates the configuration. Changes nothing on disk. An error also lists the
+/// settings that came from environment variables.
 pub(in crate::commands) fn from_args(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     let config = build(args).map_err(|failure| name_variables(failure, args))?;
     config.check().map_err(|error| name_variables(error.to_string().into(), args))?;

@@ -32,8 +32,7 @@ use serde_json::json;
 
 use crate::args::Format;
 
-/// Enough for any burst of events: a terminal is faster than a server that changes state all the
-/// time.
+/// Large enough for any burst of events, because a terminal is faster than even a flapping server.
 const QUEUED_EVENTS_MAX: usize = 1024;
 /// The number of events that the web UI shows.
 const RECENT_EVENTS_MAX: usize = 100;
@@ -48,7 +47,7 @@ pub(super) struct EventLog {
     node: NodeId,
     sender: EventSender,
     recent_events: RecentEvents,
-    /// Receives no message, and is disconnected when the thread ends.
+    /// Never receives a message. It disconnects when the thread exits, which allows a timed join.
     thread_ended: Receiver<()>,
 }
 
@@ -93,7 +92,7 @@ impl EventLog {
     /// Writes the remaining events, and stops the thread.
     pub(super) fn end(self) {
         self.sender.close();
-        // An error means that the thread has ended, or that the time is up.
+        // The result does not matter: either the thread has exited or the timeout has expired.
         let _ = self.thread_ended.recv_timeout(DRAIN_TIMEOUT);
     }
 }
@@ -123,7 +122,7 @@ impl RecentEvents {
     }
 }
 
-/// Writes why `serve` ends, if it fails before it has an [`EventLog`].
+/// Logs a failure of `serve` that occurs before the [`EventLog`] exists.
 pub(crate) fn print_failure(reason: &str) {
     print_directly(Event::new(EventKind::Failed).text("reason", reason));
 }

@@ -1,7 +1,5 @@
-//! Reports the logs that a command leaves out, if servers have several and the user has chosen
-//! none.
-//!
-//! `server_logs` does the same for directories.
+//! Tells the user that a command covered only log 1, if the servers run several logs and `--log`
+//! was not given. `server_logs` does the same for directories.
 
 use cairnlog_replication::Client;
 use serde_json::Value;
@@ -13,7 +11,7 @@ use crate::commands::server_logs::print_left_out;
 use crate::health::ClusterHealth;
 
 /// Reports the logs besides log 1 in the statuses of these nodes.
-pub(in crate::commands) fn note_in(nodes: &[Value]) {
+pub(in crate::commands) fn report_from_statuses(nodes: &[Value]) {
     let mut logs = ClusterHealth::of(nodes).logs();
     logs.retain(|log| *log > 1);
     if let Some(first) = logs.first() {
@@ -21,26 +19,26 @@ pub(in crate::commands) fn note_in(nodes: &[Value]) {
     }
 }
 
-/// Requests the logs of a server, and reports those besides log 1. This note is not worth a longer
-/// wait than [`OTHERS_TIMEOUT`].
-pub(in crate::commands) async fn note_with(cluster: &Cluster, client: &Client) {
+/// Requests a server's status, and reports its logs other than log 1. The message is only a hint,
+/// so the request is abandoned after [`OTHERS_TIMEOUT`].
+pub(in crate::commands) async fn report_using_client(cluster: &Cluster, client: &Client) {
     if cluster.log.is_none()
         && let Ok(Ok(status)) = timeout(OTHERS_TIMEOUT, client.status()).await
     {
-        note_in(&[connecting::parse_json(&status).unwrap_or_default()]);
+        report_from_statuses(&[connecting::parse_json(&status).unwrap_or_default()]);
     }
 }
 
-/// Connects again to call [`note_with`], for a command that has closed its connection.
-pub(in crate::commands) fn note(cluster: &Cluster) {
+/// Connects again to call [`report_using_client`], for a command that has closed its connection.
+pub(in crate::commands) fn connect_and_report(cluster: &Cluster) {
     if cluster.log.is_some() {
         return;
     }
-    // The command itself has succeeded, so an error here is not its result.
+    // The command itself has succeeded, so errors are ignored.
     let _ = connecting::run(async {
         let mut config = connecting::config(cluster).on_slow_connect(|_| ());
         config.deadline = OTHERS_TIMEOUT;
-        note_with(cluster, &connecting::connect_with(config).await?).await;
+        report_using_client(cluster, &connecting::connect_with(config).await?).await;
         Ok(())
     });
 }

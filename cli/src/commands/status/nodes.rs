@@ -59,7 +59,8 @@ pub(super) fn to_text(responses: &[Response]) -> String {
             Err(reason) => rows.push(row_of_unresponsive(&health, &response.server, reason)),
         }
     }
-    // A server that does not respond may be any of the members.
+    // List members without a known address, unless an unidentified server failed to respond: that
+    // server could be any of them.
     if rows.iter().all(|row| row.node_id.is_some()) {
         for node_id in health.missing_members() {
             if !rows.iter().any(|row| row.node_id == Some(node_id)) {
@@ -121,7 +122,7 @@ fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &Value) -> Vec<R
 fn row_of_unresponsive(health: &ClusterHealth<'_>, server: &str, reason: &str) -> Row {
     let known = health.addresses().into_iter().find(|known| known.address == server);
     let node_id = known.map(|known| known.node_id);
-    // With several logs, one line cannot have the progress of each.
+    // The node gets a single row, which cannot show the progress of several logs.
     let has_one_log = health.logs().len() == 1;
     let progress = match node_id {
         Some(node_id) if has_one_log => health.progress(node_id, 1),

@@ -37,8 +37,7 @@ fn check_readyz(http: &str) -> Result<(), Failure> {
     Err(Failure::no(format!("not ready: {}", response.text.trim_end())))
 }
 
-/// Derives the readiness from the status in this process, so that the check also works with servers
-/// of older versions.
+/// Computes readiness locally from `/status`, so that the check also works with older servers.
 fn check_all_logs(http: &str) -> Result<(), Failure> {
     let response = get(http, "/status")?;
     let status: Value = serde_json::from_str(&response.text).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! `status --watch`: the table of `status` each second, below the throughput of all logs.
+//! `status --watch`: redraws the table of `status` every second, below charts of throughput and
+//! latency.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::IsTerminal;
@@ -17,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Seconds in a chart.
 const CHART_SECONDS: usize = 60;
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// Goes to the first line of the terminal. `LINE_END` and `PAGE_END` remove what was there before.
+/// ANSI escape: moves the cursor to the top left. `LINE_END` and `PAGE_END` erase the old content.
 const CURSOR_HOME: &str = "\x1b[H";
 const LINE_END: &str = "\x1b[K\n";
 const PAGE_END: &str = "\x1b[J";
@@ -108,7 +109,7 @@ fn push(values: &mut VecDeque<f64>, value: f64) {
     }
 }
 
-/// Values as bars, from 0 to the greatest one.
+/// Draws the values as a sparkline, scaled from 0 to the largest value.
 fn chart(values: &VecDeque<f64>) -> String {
     let maximum = values.iter().copied().fold(0.0, f64::max);
     let bar = |value: &f64| {

@@ -29,7 +29,7 @@ pub(super) async fn list(
     };
     let has_several = logs.len() > 1;
     if has_several {
-        // The streams of the other logs do not wait 30 s for one that is down.
+        // Use a short deadline, so that one unavailable log does not delay the others for 30 s.
         let mut config = connecting::config(cluster);
         config.deadline = connecting::deadline_for(&config, REQUEST_TIMEOUT);
         client = connecting::connect_with(config).await?;
@@ -53,7 +53,7 @@ pub(super) async fn list(
             }
         }
         logs.retain(|log| !failed.contains(log));
-        // If two logs have a stream with the same name, the newer one counts.
+        // If two logs have a stream with the same name, keep the one in the higher-numbered log.
         page.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
         page.dedup_by(|next, first| next.name == first.name);
         page.truncate(PAGE_STREAMS);
@@ -80,7 +80,7 @@ async fn find_logs(client: &Client, prefix: &str) -> Result<Vec<u32>, Failure> {
     let status = connecting::parse_json(&client.status().await?)?;
     let logs: Vec<u32> = replicas_of(&status).iter().map(|replica| replica.log).collect();
     if logs.len() == 1 {
-        // There is nothing else to list meanwhile, and this server may not know all logs.
+        // This server knows only log 1 and may be out of date, so wait for the leader after all.
         return Ok(client.logs_for_prefix(prefix).await?);
     }
     print_message("log 1 has no leader: logs that this server does not know are left out");

@@ -1,6 +1,8 @@
-//! Finds the processes of a command that have left its process group, as GNU `timeout` does.
+//! Finds the descendants of the user's command that have left its process group, as GNU `timeout`
+//! does. A signal to the group misses these processes, so they are signalled one by one.
 //!
-//! The source is `/proc`. Without it, none are found, and only the group is ended.
+//! Processes are listed from `/proc`. Without `/proc` none are found, and only the group is
+//! signalled.
 
 use std::fs;
 
@@ -19,22 +21,28 @@ impl Process {
     fn read(pid: Pid) -> Option<Process> {
         let stat = fs::read(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
         let stat = String::from_utf8_lossy(&stat);
-        // The name before the fields may contain any character.
+        // The fields follow the program name, which is in parentheses and may itself contain `) `.
         let mut fields = stat.rsplit_once(") ")?.1.split(' ');
         let is_zombie = fields.next()? == "Z";
-        let mut number = || fields.next()?.parse().ok();
-        Some(Process { pid, is_zombie, parent: number()?, group: number()?, session: number()? })
+        let mut next_number = || fields.next()?.parse().ok();
+        Some(Process {
+            pid,
+            is_zombie,
+            parent: next_number()?,
+            group: next_number()?,
+            session: next_number()?,
+        })
     }
 }
 
-/// Whether `/proc` uses the process ids of this process. That of another PID namespace does not.
-fn has_own_proc() -> bool {
+/// Whether `/proc` belongs to the PID namespace of this process. If not, its ids are unusable.
+fn proc_matches_pid_namespace() -> bool {
     let own = getpid().as_raw_pid().to_string();
     fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str())
 }
 
 fn all_processes() -> Vec<Process> {
-    if !has_own_proc() {
+    if !proc_matches_pid_namespace() {
         return Vec::new();
     }
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -45,14 +53,14 @@ fn all_processes() -> Vec<Process> {
 /// The running descendants of `supervisor` outside of `group`. A daemon, which has a session of
 /// its own, is not among them.
 pub(super) fn outside_of_group(supervisor: Pid, group: Pid) -> Vec<Pid> {
-    let mut rest = all_processes();
-    let root = rest.iter().find(|process| process.pid == supervisor);
+    let mut unvisited = all_processes();
+    let root = unvisited.iter().find(|process| process.pid == supervisor);
     let Some(session) = root.map(|root| root.session) else { return Vec::new() };
-    rest.retain(|process| process.session == session);
+    unvisited.retain(|process| process.session == session);
     let mut parents = vec![supervisor];
     let mut found = Vec::new();
     while let Some(parent) = parents.pop() {
-        for child in rest.extract_if(.., |process| process.parent == parent.as_raw_pid()) {
+        for child in unvisited.extract_if(.., |process| process.parent == parent.as_raw_pid()) {
             parents.push(child.pid);
             if child.group != group.as_raw_pid() && !child.is_zombie {
                 found.push(child.pid);
@@ -70,8 +78,9 @@ pub(super) fn signal_outside_of_group(supervisor: Pid, group: Pid, signal: Signa
     }
 }
 
-/// Whether a process is in a group. `getpgid` of rustix panics for a group outside of this PID
-/// namespace.
+/// Whether a process is in a group. This reads `/proc`, because rustix's `getpgid` panics for a
+/// group outside of this PID namespace.
 pub(super) fn is_in_group(pid: Pid, group: Pid) -> bool {
-    has_own_proc() && Process::read(pid).is_some_and(|process| process.group == group.as_raw_pid())
+    proc_matches_pid_namespace()
+        && Process::read(pid).is_some_and(|process| process.group == group.as_raw_pid())
 }

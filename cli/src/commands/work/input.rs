@@ -1,9 +1,10 @@
-//! The standard input of a run, and which records belong to one run.
+//! Prepares the standard input for a *run* (one execution of the user's command), and decides which
+//! records go into one run.
 //!
-//! The input is complete before the command starts, so the command never sees a part of a record.
-//! It is a pipe, because scripts test for one (`[ -p /dev/stdin ]`) or open `/dev/stdin` again.
-//! Input that no pipe can hold is a file without a name. Both show afterwards how far the command
-//! has read.
+//! The input is written completely before the command starts, so the command never sees a partial
+//! record. It is a pipe, because scripts test for a pipe (`[ -p /dev/stdin ]`) or reopen
+//! `/dev/stdin`. Input that is too large for a pipe goes into an anonymous file. In both cases the
+//! worker can find out afterwards how much the command has read.
 
 use std::fs::{File, FileTimes};
 use std::io::{self, BufWriter, PipeReader, Seek, Write};
@@ -21,7 +22,7 @@ const CONTEXT: &str = "the input of the command";
 
 /// What a pipe of an unprivileged process can hold on Linux.
 const PIPE_BYTES_MAX: usize = 1 << 20;
-/// More than the fields around a record in JSON.
+/// An upper bound on the size of the JSON fields that surround a record's data.
 const JSON_FIELDS_BYTES: usize = 256;
 
 enum Source {
@@ -51,13 +52,14 @@ impl Input {
             return Ok(Input { source: Source::Pipe { reader, bytes }, starts });
         }
         file.rewind().context(CONTEXT)?;
-        // If this fails, `records_read` cannot detect that nothing was read.
+        // Reset the access time, so that `bytes_read` can detect that the file was never read. If
+        // this fails, all records count as read.
         let _ = file.set_times(FileTimes::new().set_accessed(UNIX_EPOCH));
         Ok(Input { source: Source::File(file), starts })
     }
 
-    /// The number of records that the command has read, in whole or in part. If that is not known,
-    /// all of them. A command may have read records into a buffer that it never looks at.
+    /// The number of records that the command has read, fully or partly. Returns the total number
+    /// if this is unknown. A record that was read may have been buffered but never processed.
     pub(super) fn records_read(&self) -> usize {
         match self.source.bytes_read() {
             Some(bytes) => self.starts.partition_point(|start| *start < bytes),
@@ -92,7 +94,8 @@ impl AsFd for Input {
     }
 }
 
-/// A pipe with the first `bytes` of a file, whose other end is closed. Fails if they do not fit.
+/// Returns a pipe that contains the first `bytes` bytes of `file`, with its write end closed. Fails
+/// if the bytes do not fit into a pipe.
 fn filled_pipe(file: &File, bytes: u64) -> io::Result<PipeReader> {
     let mut content = match usize::try_from(bytes) {
         Ok(bytes) if bytes <= PIPE_BYTES_MAX => vec![0; bytes],
@@ -108,7 +111,7 @@ fn filled_pipe(file: &File, bytes: u64) -> io::Result<PipeReader> {
     Ok(reader)
 }
 
-/// In memory, so that the worker needs no directory to write to.
+/// Creates an anonymous file in memory, so that the worker needs no writable directory.
 #[cfg(target_os = "linux")]
 fn unnamed_file() -> io::Result<File> {
     use rustix::fs::{MemfdFlags, memfd_create};
@@ -125,19 +128,21 @@ pub(super) fn has_several_lines(record: &StreamRecord, format: RecordFormat) -> 
     matches!(format, RecordFormat::Raw) && record.record.data.contains(&b'\n')
 }
 
-/// The records at the start of `records` that get one run: those that fit into a pipe, and at
-/// least one. A record with several lines is alone, because the command could not tell its lines
-/// from other records.
+/// Returns the leading records that go into the next run: as many as fit into a pipe, and at least
+/// one. A multi-line record runs alone, because the command could not distinguish its lines from
+/// other records.
 pub(super) fn first_run(records: &[StreamRecord], format: RecordFormat) -> &[StreamRecord] {
     let mut bytes = 0;
     for (index, record) in records.iter().enumerate() {
         let length = record.record.data.len();
         bytes += match format {
+            // One more byte for the newline.
             RecordFormat::Raw => length + 1,
             // Enough for Base64, and for text with few control characters.
             RecordFormat::Json => 2 * length + JSON_FIELDS_BYTES,
         };
         if bytes > PIPE_BYTES_MAX || has_several_lines(record, format) {
+            // Stop before this record, unless it is the first: then it runs alone.
             return &records[..index.max(1)];
         }
     }

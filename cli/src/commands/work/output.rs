@@ -1,6 +1,6 @@
-//! Collects what a run prints for `--results`.
+//! Collects the standard output of the user's command, whose lines `--results` stores as records.
 //!
-//! Bounds: [`BYTES_MAX`] and [`RECORDS_MAX`] lines. One append cannot store more.
+//! Bounds: [`BYTES_MAX`] bytes and [`RECORDS_MAX`] lines, which is the most that one append stores.
 
 use std::future::pending;
 use std::io;
@@ -16,12 +16,12 @@ use crate::output::print_message;
 
 const BYTES_MAX: usize = FRAME_BYTES_MAX;
 const READ_BYTES: usize = 64 << 10;
-/// After the end of the command, its children get this time for their output.
+/// How long to wait for output from the command's children after the command has exited.
 const LATE_OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Output {
-    /// `None` after its end, and without `--results`.
+    /// `None` after end of file, and without `--results`.
     pipe: Option<Receiver>,
     bytes: Vec<u8>,
     newlines: usize,
@@ -35,7 +35,7 @@ impl Output {
         Ok((Output { pipe: Some(pipe), ..Output::default() }, writer.into()))
     }
 
-    /// The command prints to the standard output of the worker.
+    /// Collects nothing. Also returns the worker's own standard output, for the command to inherit.
     pub(super) fn inherited() -> io::Result<(Output, OwnedFd)> {
         Ok((Output::default(), io::stdout().as_fd().try_clone_to_owned()?))
     }
@@ -48,11 +48,13 @@ impl Output {
         }
     }
 
-    /// Discards output for ever, so that a command that is being ended does not block on it.
+    /// Discards output and never returns, so that a terminating command cannot block on a full
+    /// pipe.
     pub(super) async fn discard(&mut self) {
         while self.pipe.is_some() {
             self.bytes.clear();
             self.newlines = 0;
+            // Exceeding a limit only restarts the loop, and a read error closes the pipe.
             let _ = self.read_to_end().await;
         }
         pending().await
@@ -61,17 +63,17 @@ impl Output {
     /// Returns all output of a command that has ended, or the reason why it cannot be stored.
     pub(super) async fn finish(mut self) -> Result<Vec<u8>, String> {
         self.read_available()?;
-        let bytes_at_end = self.bytes.len();
+        let bytes_at_exit = self.bytes.len();
         if let Ok(read) = timeout(LATE_OUTPUT_TIMEOUT, self.read_to_end()).await {
             return read.map(|()| self.bytes);
         }
-        // On a busy machine, the time may have passed with output in the pipe.
+        // On a busy machine, the timeout may have expired while output was still in the pipe.
         self.read_available()?;
         if self.pipe.is_none() {
             return Ok(self.bytes);
         }
-        if self.bytes.len() > bytes_at_end {
-            // The child still prints, and may be in the middle of a line.
+        if self.bytes.len() > bytes_at_exit {
+            // A child is still printing, so drop the last line, which may be incomplete.
             let last_newline = self.bytes.iter().rposition(|byte| *byte == b'\n');
             self.bytes.truncate(last_newline.map_or(0, |at| at + 1));
         }
@@ -83,13 +85,13 @@ impl Output {
         Ok(self.bytes)
     }
 
-    /// Reads what the pipe has, without waiting.
+    /// Reads the bytes that are already in the pipe, without waiting.
     fn read_available(&mut self) -> Result<(), String> {
         let mut buffer = vec![0; READ_BYTES];
         while let Some(pipe) = &self.pipe {
             match rustix::io::read(pipe, &mut buffer[..]) {
                 Err(Errno::AGAIN) => break,
-                read => self.add(read.map_err(io::Error::from), &buffer)?,
+                read => self.handle_read(read.map_err(io::Error::from), &buffer)?,
             }
         }
         Ok(())
@@ -100,7 +102,7 @@ impl Output {
         let mut buffer = vec![0; READ_BYTES];
         while let Some(pipe) = &self.pipe {
             let read = pipe.readable().await.and_then(|()| pipe.try_read(&mut buffer));
-            self.add(read, &buffer)?;
+            self.handle_read(read, &buffer)?;
             // A command that prints without a pause must not hold up signals and time limits.
             tokio::task::yield_now().await;
         }
@@ -108,7 +110,7 @@ impl Output {
     }
 
     /// Handles the result of a read into `buffer`.
-    fn add(&mut self, read: io::Result<usize>, buffer: &[u8]) -> Result<(), String> {
+    fn handle_read(&mut self, read: io::Result<usize>, buffer: &[u8]) -> Result<(), String> {
         use io::ErrorKind::{Interrupted, WouldBlock};
         let bytes = match read {
             Ok(count) => &buffer[..count],

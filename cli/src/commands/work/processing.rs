@@ -1,6 +1,9 @@
-//! Takes one claim from its records to its commit, and renews it meanwhile.
+//! Processes one claim: runs the user's command on its records, and commits them or releases them.
 //!
-//! A claim is usually one run. `input` decides when it takes several.
+//! A *claim* is a lease on a range of records of a stream; it is renewed in the background. A *run*
+//! is one execution of the command. A claim usually needs one run. If its records do not fit into
+//! one input (see [`first_run`]), it is split into *parts*, each with its own run and commit. A
+//! record that keeps failing goes to the dead-letter stream, `--failed`.
 
 use std::time::Duration;
 
@@ -18,12 +21,13 @@ use crate::args::WorkArgs;
 use crate::exit::Failure;
 use crate::output::print_message;
 
-/// Other workers get the records of a dead one after this time.
+/// The duration of the lease. The records of a dead worker are redelivered after this time.
 pub(super) const CLAIM_SECONDS: u64 = 30;
 /// Longest pause before failed records are tried again.
 const PAUSE_SECONDS_MAX: u64 = 60;
-/// From this attempt on, a record has had a run of its own: only a first attempt has several.
-const ATTEMPT_AFTER_RUN_ALONE: u32 = 3;
+/// Attempt 1 may batch several records, and attempt 2 runs one record alone. So from attempt 3 on,
+/// the record is known to have failed alone.
+const FIRST_ATTEMPT_AFTER_FAILING_ALONE: u32 = 3;
 
 pub(super) struct Worker<'a> {
     pub(super) args: &'a WorkArgs,
@@ -33,13 +37,13 @@ pub(super) struct Worker<'a> {
 
 /// Why the rest of a claim is not processed.
 enum Halt {
-    /// The records come back after a pause, and this was a failed attempt.
+    /// The attempt failed, for this reason. The records are redelivered after a backoff.
     Failed(String),
-    /// The worker stops. The records come back at once.
+    /// The worker is stopping. The records are released immediately.
     Stopped,
-    /// The records are no longer those of this worker. The reason has been reported.
+    /// The claim was lost, or the outcome of its commit is unknown. The reason has been printed.
     Abandoned,
-    /// The worker cannot continue. The records come back at once.
+    /// The worker cannot continue. The records are released immediately.
     Fatal(Failure),
     /// The worker cannot continue, because no server responds.
     Unreachable(Failure),
@@ -51,11 +55,12 @@ impl Worker<'_> {
         claim: &Claim,
         records: &[StreamRecord],
     ) -> Result<(), Failure> {
-        let Claim { stream, from, first, .. } = claim;
-        if first > from {
-            let last = first - 1;
+        let Claim { stream, from: consumer_position, first: first_available, .. } = claim;
+        if first_available > consumer_position {
+            // These records were removed from the stream before the consumer reached them.
+            let last = first_available - 1;
             print_message(format_args!(
-                "records {from} to {last} of {stream:?} were removed before"
+                "records {consumer_position} to {last} of {stream:?} were removed before"
             ));
         }
         let renewal = Renewal::start(self.client, claim);
@@ -67,7 +72,7 @@ impl Worker<'_> {
             part.to = part.first + records.len() as u64;
             if let Err(halt) = self.process_part(&part, records, &renewal).await {
                 drop(renewal);
-                return self.give_back(claim, &part, halt).await;
+                return self.release_unprocessed(claim, &part, halt).await;
             }
 
             // The next part begins after the committed one, and has not failed yet.
@@ -79,7 +84,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Commits `part`, which has exactly these records.
+    /// Runs the command on `records`, which are the records of `part`, or dead-letters the record.
     async fn process_part(
         &self,
         part: &Claim,
@@ -87,25 +92,32 @@ impl Worker<'_> {
         renewal: &Renewal,
     ) -> Result<(), Halt> {
         // Older servers do not report whether a record has failed alone.
-        let has_failed_alone = part.has_failed_alone || part.attempt >= ATTEMPT_AFTER_RUN_ALONE;
+        let has_failed_alone =
+            part.has_failed_alone || part.attempt >= FIRST_ATTEMPT_AFTER_FAILING_ALONE;
         let dead_letter = match (&self.args.failed, records) {
             (Some(failed), [record]) => {
                 Some(DeadLetter { claim: part, record, failed, reason: None })
             }
             _ => None,
         };
+        // The attempts may already be exhausted: the last one ended with an expired claim, for
+        // example because its worker died. Then the command is not run again.
         if let Some(letter) = &dead_letter
             && has_failed_alone
             && part.attempt > self.args.attempts
         {
             return self.store_dead_letter(letter).await;
         }
-        match (self.attempt(part, records, renewal).await, dead_letter) {
-            (Err(Halt::Failed(reason)), Some(letter)) if part.attempt >= self.args.attempts => {
-                self.store_dead_letter(&DeadLetter { reason: Some(&reason), ..letter }).await
-            }
-            (attempted, _) => attempted,
+        let result = self.attempt(part, records, renewal).await;
+        let is_last_attempt = part.attempt >= self.args.attempts;
+        if is_last_attempt
+            && let Err(Halt::Failed(reason)) = &result
+            && let Some(letter) = dead_letter
+        {
+            let letter = DeadLetter { reason: Some(reason.as_str()), ..letter };
+            return self.store_dead_letter(&letter).await;
         }
+        result
     }
 
     /// Runs the command, and commits its result.
@@ -119,8 +131,9 @@ impl Worker<'_> {
         if let Some(results) = &self.args.results {
             tokio::select! {
                 checked = results::check_same_log(self.client, part, results) => {
-                    checked.map_err(refused_result)?;
+                    checked.map_err(halt_for_rejected_result)?;
                 }
+                // A stop request cancels the check, and is handled below.
                 () = self.stopping.reached(Stop::AfterRun) => {}
             }
         }
@@ -138,7 +151,11 @@ impl Worker<'_> {
             Verdict::Succeeded(printed) => {
                 let name = self.args.results.as_deref().unwrap_or_default();
                 let lines = lines(&printed);
-                self.store(results::commit(self.client, part, name, &lines), refused_result).await
+                self.store(
+                    results::commit(self.client, part, name, &lines),
+                    halt_for_rejected_result,
+                )
+                .await
             }
             Verdict::Failed(reason) => Err(Halt::Failed(reason)),
             Verdict::Interrupted => Err(Halt::Stopped),
@@ -153,19 +170,22 @@ impl Worker<'_> {
 
     async fn store_dead_letter(&self, letter: &DeadLetter<'_>) -> Result<(), Halt> {
         let refused = |error| match error {
-            ClientError::Stream(StreamError::SeveralLogs(_)) => in_another_log("--failed", &error),
+            ClientError::Stream(StreamError::SeveralLogs(_)) => wrong_log_halt("--failed", &error),
             _ => Halt::Failed(format!("--failed cannot store the record: {error}")),
         };
         self.store(letter.store(self.client, self.args), refused).await
     }
 
-    /// Waits for an append with a commit. Only a second signal discards a result.
+    /// Waits for an append that contains a commit. `refused` converts a permanent error.
+    ///
+    /// The wait continues after the first Ctrl-C or SIGTERM, so that finished work is not lost. It
+    /// is abandoned shortly after the second signal.
     async fn store(
         &self,
         append: impl Future<Output = Result<(), ClientError>>,
         refused: impl FnOnce(ClientError) -> Halt,
     ) -> Result<(), Halt> {
-        let Some(appended) = self.stopping.unless_late(Stop::Now, append).await else {
+        let Some(appended) = self.stopping.await_with_grace(Stop::Now, append).await else {
             print_message("the servers have not confirmed the last run: it may be repeated");
             return Err(Halt::Abandoned);
         };
@@ -186,29 +206,34 @@ impl Worker<'_> {
         }
     }
 
-    /// Gives the rest of a claim back, from `part` on.
-    async fn give_back(&self, claim: &Claim, part: &Claim, halt: Halt) -> Result<(), Failure> {
+    /// Releases the unprocessed records of a claim, which start at `part`, as `halt` requires.
+    async fn release_unprocessed(
+        &self,
+        claim: &Claim,
+        part: &Claim,
+        halt: Halt,
+    ) -> Result<(), Failure> {
         let (pause, reason) = match halt {
             Halt::Failed(reason) => (backoff_seconds(part.attempt), reason),
             Halt::Stopped => (0, "the worker stops".to_owned()),
             Halt::Abandoned => return Ok(()),
             Halt::Unreachable(failure) => return Err(failure),
             Halt::Fatal(failure) => {
-                self.keep_for(claim, 0).await;
+                self.release_after(claim, 0).await;
                 return Err(failure);
             }
         };
-        self.keep_for(claim, pause).await;
+        self.release_after(claim, pause).await;
         let records = format!("records {} to {} of {:?}", part.first, claim.to - 1, claim.stream);
         print_message(format_args!("{records} come back in {pause} s: {reason}"));
         Ok(())
     }
 
-    /// Changes the time left of a claim, so that other runs get its records after `seconds`.
-    async fn keep_for(&self, claim: &Claim, seconds: u64) {
+    /// Sets the remaining time of the lease, so that its records are redelivered after `seconds`.
+    async fn release_after(&self, claim: &Claim, seconds: u64) {
         // If the request is lost, the claim expires by itself.
-        let kept = self.client.keep_claim(claim, seconds);
-        let _ = self.stopping.unless_late(Stop::AfterRun, kept).await;
+        let request = self.client.keep_claim(claim, seconds);
+        let _ = self.stopping.await_with_grace(Stop::AfterRun, request).await;
     }
 }
 
@@ -217,16 +242,17 @@ fn backoff_seconds(attempt: u32) -> u64 {
     2_u64.saturating_pow(attempt).min(PAUSE_SECONDS_MAX)
 }
 
-/// What follows if the log refuses a result.
-fn refused_result(error: ClientError) -> Halt {
+/// Converts the error with which the servers rejected the append to `--results`.
+fn halt_for_rejected_result(error: ClientError) -> Halt {
     match error {
-        ClientError::Stream(StreamError::SeveralLogs(_)) => in_another_log("--results", &error),
+        ClientError::Stream(StreamError::SeveralLogs(_)) => wrong_log_halt("--results", &error),
         _ => Halt::Failed(error.to_string()),
     }
 }
 
-/// No retry helps if the stream of this flag is in another log than the claimed one.
-fn in_another_log(flag: &str, error: &ClientError) -> Halt {
+/// A fatal error: the stream given by `flag` is in a different log than the claimed stream. An
+/// atomic append cannot span logs, so retrying is pointless.
+fn wrong_log_halt(flag: &str, error: &ClientError) -> Halt {
     let failure = Failure::from(format!("the worker stops, because {flag} cannot store: {error}"));
     let advice = format!("choose {flag} in the log of the claimed streams (`cairnlog log list`)");
     Halt::Fatal(failure.with_note(&advice))
@@ -247,8 +273,8 @@ impl Renewal {
         task.spawn(async move {
             loop {
                 sleep(Duration::from_secs(CLAIM_SECONDS / 3)).await;
-                // After an error the run continues: the claim may still hold, and the commit
-                // decides.
+                // Errors are ignored: the lease may still be valid, and the commit fails if it is
+                // not.
                 if client.keep_claim(&claim, CLAIM_SECONDS).await == Ok(false) {
                     sender.send_replace(true);
                     return;
@@ -260,7 +286,7 @@ impl Renewal {
 
     /// Returns when the leader has refused a renewal.
     async fn lost(&self) {
-        // The sender ends only after it has sent `true`.
+        // The sender is dropped only after it has sent `true`, so the wait cannot fail.
         let _ = self.is_lost.clone().wait_for(|is_lost| *is_lost).await;
     }
 }

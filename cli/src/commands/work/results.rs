@@ -1,5 +1,9 @@
-//! Commits records together with their outcome: lines for `--results`, or a dead letter for
-//! `--failed`.
+//! Commits processed records atomically with their outcome: the command's output lines for
+//! `--results`, or a dead letter for `--failed`.
+//!
+//! A *claim* is a lease on a range of records, and committing it advances the consumer's position.
+//! A dead letter is an unchanged copy of the record. Its *origin* (stream, sequence, consumer and
+//! reason) is stored as JSON in a companion stream.
 
 use std::fmt::Display;
 
@@ -12,30 +16,30 @@ use serde_json::json;
 use crate::args::WorkArgs;
 use crate::output::print_message;
 
-/// This prefix and the name of `--failed` form the stream with the origin of each dead letter.
-/// A suffix would put that stream below the prefixes from which programs read dead letters.
+/// The stream of origins is named by this prefix followed by the name of `--failed`. With a suffix
+/// instead, programs that read dead letters by prefix would also receive the origins.
 const ORIGINS_PREFIX: &str = "origins/";
-/// The most retries of a dead letter after another worker has appended one first.
-const RACES_MAX: usize = 100;
+/// How often a dead letter is retried when it loses the race against another worker's append.
+const CONFLICT_RETRIES_MAX: usize = 100;
 
 /// Whether the worker would claim the records of this stream.
-pub(super) fn is_claimed(args: &WorkArgs, name: &str) -> bool {
+pub(super) fn is_input_stream(args: &WorkArgs, name: &str) -> bool {
     match &args.stream {
         Some(stream) => name == stream,
         None => name.starts_with(args.prefix.as_deref().unwrap_or_default()),
     }
 }
 
-/// Checks with an append that changes nothing that one append can reach both streams. Other errors
-/// are left to the commit.
+/// Checks that the claimed stream and `results` are in the same log, by sending an empty append to
+/// both. Other errors are ignored here, because the commit will report them.
 pub(super) async fn check_same_log(
     client: &Client,
     claim: &Claim,
     results: &str,
 ) -> Result<(), ClientError> {
     let probe = [StreamAppend::to(&claim.stream), StreamAppend::to(results)];
-    // The server does not count an append that writes nothing, so the producer must not either:
-    // the commit would look as if it came after a lost append.
+    // The probe is not idempotent. The server consumes no sequence number for an empty append, so
+    // if the client did, the following commit would appear to leave a gap.
     match client.append_to_streams(&probe, AppendOptions::default().without_idempotence()).await {
         Err(error @ ClientError::Stream(StreamError::SeveralLogs(_))) => Err(error),
         _ => Ok(()),
@@ -56,14 +60,14 @@ pub(super) async fn commit(
     append(client, &appends).await
 }
 
-/// A record that is not tried again.
+/// A record that has exhausted its attempts.
 pub(super) struct DeadLetter<'a> {
-    /// The part of a claim that has only this record.
+    /// The part of the claim that covers only this record.
     pub(super) claim: &'a Claim,
     pub(super) record: &'a StreamRecord,
     /// The stream of `--failed`.
     pub(super) failed: &'a str,
-    /// Why the last run has failed, if that was a run of this worker.
+    /// Why the last attempt failed. `None` if this worker did not just run that attempt.
     pub(super) reason: Option<&'a str>,
 }
 
@@ -71,9 +75,9 @@ impl DeadLetter<'_> {
     /// Commits the record, and atomically appends it unchanged to `--failed`.
     pub(super) async fn store(&self, client: &Client, args: &WorkArgs) -> Result<(), ClientError> {
         let origins = format!("{ORIGINS_PREFIX}{}", self.failed);
-        let stored = if is_claimed(args, &origins) {
-            // The origins would come back as work.
-            self.store_alone(client).await
+        let stored = if is_input_stream(args, &origins) {
+            // The worker would consume the origins as new work, so they are not stored.
+            self.store_without_origin(client).await
         } else {
             self.store_with_origin(client, &origins).await
         };
@@ -81,7 +85,7 @@ impl DeadLetter<'_> {
             // If the origin is refused, the dead letter is stored alone, so that the work
             // continues.
             Err(ClientError::Stream(error)) => {
-                self.store_alone(client).await?;
+                self.store_without_origin(client).await?;
                 warn_of_missing_origin(&origins, &error);
             }
             stored => stored?,
@@ -96,24 +100,26 @@ impl DeadLetter<'_> {
         Ok(())
     }
 
-    async fn store_alone(&self, client: &Client) -> Result<(), ClientError> {
+    async fn store_without_origin(&self, client: &Client) -> Result<(), ClientError> {
         commit(client, self.claim, self.failed, &[&self.record.record.data]).await
     }
 
     async fn store_with_origin(&self, client: &Client, origins: &str) -> Result<(), ClientError> {
         let mut settings = StreamSettings::default();
-        let mut next = 0;
+        let mut expected_sequence = 0;
         if let Ok(info) = client.stream_info(self.failed).await {
-            // Otherwise the origins would keep segments on the disk after the dead letters are
-            // gone.
+            // The origins inherit the retention of the dead letters. Otherwise they would keep
+            // segments on disk after the dead letters have expired.
             settings.retain_seconds = info.settings.retain_seconds;
             settings.retain_bytes = info.settings.retain_bytes;
-            next = info.sequences.end;
+            expected_sequence = info.sequences.end;
         }
-        let mut races = 0;
+        // The origin contains the sequence of the dead letter, so the append is conditional on that
+        // sequence, and is retried if another worker appends first.
+        let mut conflicts = 0;
         loop {
             let origin = json!({
-                "failed_sequence": next,
+                "failed_sequence": expected_sequence,
                 "stream": self.claim.stream,
                 "sequence": self.record.sequence,
                 "consumer": self.claim.consumer,
@@ -123,15 +129,15 @@ impl DeadLetter<'_> {
             let letter = StreamAppend::to(self.failed).creating(StreamSettings::default());
             let appends = [
                 self.claim.commit(),
-                letter.expecting(next).record(&self.record.record.data),
+                letter.expecting(expected_sequence).record(&self.record.record.data),
                 StreamAppend::to(origins).creating(settings.clone()).record(&origin),
             ];
             match append_with_origin(client, &appends, origins).await {
                 Err(ClientError::Stream(StreamError::Unexpected { next_sequence, .. }))
-                    if races < RACES_MAX =>
+                    if conflicts < CONFLICT_RETRIES_MAX =>
                 {
-                    next = next_sequence;
-                    races += 1;
+                    expected_sequence = next_sequence;
+                    conflicts += 1;
                 }
                 appended => return appended,
             }

@@ -1,4 +1,8 @@
-//! Runs the command once, and judges the run by all that is known about it.
+//! Executes the user's command once (a *run*), and decides whether the run succeeded.
+//!
+//! The exit code is not enough: signals, the timeout and unread input also count. The records come
+//! from a *claim*, a lease that the worker can lose during the run. The command is started by a
+//! *supervisor* process, which reports its exit status and the signals that it received.
 
 use std::os::fd::AsFd;
 use std::time::Duration;
@@ -18,7 +22,7 @@ use crate::output::print_message;
 
 /// How a run has ended.
 pub(super) enum Verdict {
-    /// The records are processed. This is what the command has printed for `--results`.
+    /// The records were processed. Contains the output that was collected for `--results`.
     Succeeded(Vec<u8>),
     /// The run is a failed attempt, for this reason.
     Failed(String),
@@ -32,7 +36,7 @@ pub(super) enum Verdict {
 pub(super) struct Run<'a> {
     pub(super) args: &'a WorkArgs,
     pub(super) stopping: &'a Stopping,
-    /// The part of a claim that has exactly these records.
+    /// The part of the claim that covers exactly `records`.
     pub(super) claim: &'a Claim,
     pub(super) records: &'a [StreamRecord],
 }
@@ -57,27 +61,28 @@ impl Run<'_> {
         let command =
             Supervised::start(&self.args.command, &variables, [input.as_fd(), stdout.as_fd()]);
         let mut command = command.context("cannot start a process")?;
+        // Close this process's copy of the write end, or the pipe would never reach end of file.
         drop(stdout);
         match command.next_report().await {
             Some(Report::Started { .. }) => {}
             Some(Report::NotStarted { error }) => return Err(error).context(&self.args.command[0]),
-            _ => return Ok(self.signalled("its supervisor was killed")),
+            _ => return Ok(self.verdict_after_signal("its supervisor was killed")),
         }
 
         let verdict = tokio::select! {
             biased;
             report = command.next_report() => match report {
-                Some(Report::Ended(ended)) => match self.check(&ended, &input) {
+                Some(Report::Ended(ended)) => match self.detect_failure(&ended, &input) {
                     Some(verdict) => verdict,
-                    None => return Ok(self.succeed(output, &input).await),
+                    None => return Ok(self.finish_successful_run(output, &input).await),
                 },
                 Some(Report::NeedsTerminal) => failed(
                     "it has tried to use the terminal, which a run cannot. Give it passwords and \
                      answers in files or variables",
                 ),
-                _ => self.signalled("its supervisor was killed"),
+                _ => self.verdict_after_signal("its supervisor was killed"),
             },
-            () = self.second_signal() => Verdict::Interrupted,
+            () = self.wait_for_second_signal() => Verdict::Interrupted,
             () = claim_lost => Verdict::ClaimLost,
             () = sleep(Duration::from_secs(self.args.timeout)) => {
                 print_message(format_args!("the command takes more than {} s", self.args.timeout));
@@ -85,7 +90,7 @@ impl Run<'_> {
             }
             reason = output.collect() => failed(&reason),
         };
-        // The records come back, so nothing may still be working on them.
+        // The records will be redelivered, so no process may still be working on them.
         tokio::select! {
             () = command.end_group() => {}
             () = output.discard() => {}
@@ -93,41 +98,48 @@ impl Run<'_> {
         Ok(verdict)
     }
 
-    async fn second_signal(&self) {
+    async fn wait_for_second_signal(&self) {
         self.stopping.reached(Stop::AfterRun).await;
         print_message("ends after this run: another signal ends the command");
         self.stopping.reached(Stop::Now).await;
     }
 
-    /// The verdict on a command that has ended by itself, unless it has succeeded.
-    fn check(&self, ended: &Ended, input: &Input) -> Option<Verdict> {
-        // Many programs exit with 0 at SIGTERM, wherever they are in their input.
+    /// Returns the verdict for a command that has exited, or `None` if the command succeeded.
+    fn detect_failure(&self, ended: &Ended, input: &Input) -> Option<Verdict> {
+        // Many programs exit with 0 on SIGTERM, even if they have not finished their input.
         if let Some(signal) = ended.signal_from_outside {
-            return Some(self.signalled(&format!("it has received {}", name_of(signal))));
+            return Some(
+                self.verdict_after_signal(&format!("it has received {}", describe_signal(signal))),
+            );
         }
         if let Some(signal) = ended.killed_by {
-            return Some(self.signalled(&format!("{} has killed it", name_of(signal))));
+            return Some(
+                self.verdict_after_signal(&format!("{} has killed it", describe_signal(signal))),
+            );
         }
         if let Some(code) = ended.code.filter(|code| *code != 0) {
             return Some(failed(&format!("exit code {code}")));
         }
-        // A signal to the process of the command alone is invisible to the supervisor. Its only
-        // trace is that the command has not read all its input.
+        // The supervisor cannot see a signal that is sent to the command's process rather than to
+        // its group. The only evidence is that the command has not read all of its input.
         let may_be_signalled = self.stopping.is_requested() || ended.signal_from_inside.is_some();
         let has_read_partly = (1..self.records.len()).contains(&input.records_read());
         if may_be_signalled && has_read_partly {
-            return Some(self.signalled("it has stopped reading its input after a signal"));
+            return Some(
+                self.verdict_after_signal("it has stopped reading its input after a signal"),
+            );
         }
         None
     }
 
     /// The verdict on a command that got a signal. A service manager may signal worker and command
     /// together, which is not a failed attempt.
-    fn signalled(&self, reason: &str) -> Verdict {
+    fn verdict_after_signal(&self, reason: &str) -> Verdict {
         if self.stopping.is_requested() { Verdict::Interrupted } else { failed(reason) }
     }
 
-    async fn succeed(&self, output: Output, input: &Input) -> Verdict {
+    /// Collects the remaining output of a successful command, and warns if it left records unread.
+    async fn finish_successful_run(&self, output: Output, input: &Input) -> Verdict {
         let printed = match output.finish().await {
             Ok(printed) => printed,
             Err(reason) => return failed(&reason),
@@ -152,6 +164,6 @@ fn failed(reason: &str) -> Verdict {
     Verdict::Failed(format!("the command failed: {reason}"))
 }
 
-fn name_of(signal: i32) -> String {
+fn describe_signal(signal: i32) -> String {
     signal_name(signal).map_or_else(|| format!("signal {signal}"), str::to_owned)
 }

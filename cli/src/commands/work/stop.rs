@@ -1,4 +1,5 @@
-//! Counts the signals to the worker: the first one ends it after its run, the second one at once.
+//! Tracks the stop signals that the worker receives. After the first signal the worker lets the
+//! user's command finish; after the second it stops immediately.
 
 use std::time::Duration;
 
@@ -41,25 +42,25 @@ impl Stopping {
 
     /// Returns when signals have requested `stop`, or a more urgent one.
     pub(super) async fn reached(&self, stop: Stop) {
-        // The sender ends only after `Stop::Now`.
+        // The sender is dropped only after it has sent `Stop::Now`, so the wait cannot fail.
         let _ = self.0.clone().wait_for(|requested| *requested >= stop).await;
     }
 
-    /// The result of a request, or `None` if it takes [`RESPONSE_TIMEOUT`] after `stop` was
-    /// reached.
-    pub(super) async fn unless_late<T>(
+    /// Awaits `request`. Once `stop` has been requested, the request has a grace period of
+    /// [`RESPONSE_TIMEOUT`]. Returns `None` if the grace period expires.
+    pub(super) async fn await_with_grace<T>(
         &self,
         stop: Stop,
         request: impl Future<Output = T>,
     ) -> Option<T> {
-        let late = async {
+        let grace_expired = async {
             self.reached(stop).await;
             sleep(RESPONSE_TIMEOUT).await;
         };
         tokio::select! {
             biased;
-            done = request => Some(done),
-            () = late => None,
+            response = request => Some(response),
+            () = grace_expired => None,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The worker's handle to a command that runs below a `supervisor`.
+//! The worker's handle to the user's command. The command's parent is a *supervisor*, a helper
+//! process that reports over a socket and kills the command if the worker dies.
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
@@ -20,7 +21,8 @@ use super::supervisor::{ARGUMENT, Report};
 const TERMINATE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Dropping this ends the supervisor, and leaves the processes of the command alone.
+/// A running command. Dropping the handle kills the supervisor. It also kills the command's
+/// processes, unless the command has already exited.
 pub(super) struct Supervised {
     supervisor: Child,
     socket: tokio::net::UnixStream,
@@ -43,14 +45,15 @@ impl Supervised {
         let mut attached = SendAncillaryBuffer::new(&mut space);
         let has_space = attached.push(SendAncillaryMessage::ScmRights(&files));
         assert!(has_space, "the space is made for two files");
+        // File descriptors can only be sent along with data, so send one dummy byte.
         sendmsg(&socket, &[IoSlice::new(&[0])], &mut attached, SendFlags::empty())?;
         socket.set_nonblocking(true)?;
         let socket = tokio::net::UnixStream::from_std(socket)?;
 
-        let mut supervisor = Command::new(own_program());
+        let mut supervisor = Command::new(current_executable());
         supervisor.arg0("cairnlog").arg(ARGUMENT).args(command).envs(variables.iter().copied());
         supervisor.stdin(OwnedFd::from(other_end)).stdout(Stdio::null());
-        // Ctrl-C does not reach another process group.
+        // In its own process group, the supervisor does not receive the terminal's Ctrl-C.
         let supervisor = supervisor.process_group(0).spawn()?;
         Ok(Supervised { supervisor, socket, received: Vec::new(), group: None, has_ended: false })
     }
@@ -89,6 +92,7 @@ impl Supervised {
         let Some(group) = self.group else { return };
         let supervisor = Pid::from_child(&self.supervisor);
         self.signal(group, Signal::TERM);
+        // A stopped process handles SIGTERM only after it has been continued.
         self.signal(group, Signal::CONT);
         let ended = async {
             while !self.has_ended {
@@ -124,8 +128,9 @@ impl Drop for Supervised {
     }
 }
 
-/// The link in `/proc` leads to this very program, also after an upgrade has replaced its file.
-fn own_program() -> PathBuf {
+/// The path of this executable. `/proc/self/exe` is preferred, because it refers to the running
+/// binary even after an upgrade has replaced the file.
+fn current_executable() -> PathBuf {
     let link = PathBuf::from("/proc/self/exe");
     if link.exists() {
         return link;

@@ -1,4 +1,5 @@
-//! A process between the worker and its command: this program again, with [`ARGUMENT`].
+//! The supervisor: a helper process between the worker (`cairnlog work`) and the user's command. It
+//! is this same executable, started with [`ARGUMENT`].
 //!
 //! The supervisor starts the command in a process group of its own, and joins that group. So it
 //! receives every signal to the group, which an exit code does not show. Its standard input is a
@@ -6,7 +7,8 @@
 //! supervisor kills the group and its other descendants. It adopts orphans, so that none escapes.
 //!
 //! The worker sends one byte, with the standard input and output for the command attached. The
-//! supervisor sends a [`Report`] in each line. The worker kills it after the run.
+//! supervisor sends one [`Report`] per line, as JSON. The worker kills the supervisor when it is
+//! done with the command.
 
 use std::ffi::OsString;
 use std::io::{self, IoSliceMut, Read, Write};
@@ -35,9 +37,9 @@ use crate::signals::is_ignored;
 /// The first argument of a supervisor. The command follows.
 pub(crate) const ARGUMENT: &str = "__supervise";
 /// Signals that end a process unless it handles them.
-const ENDING: [i32; 7] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM];
-/// Signals that stop a group in the background when it uses the terminal.
-const TERMINAL: [i32; 2] = [SIGTTIN, SIGTTOU];
+const TERMINATING_SIGNALS: [i32; 7] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM];
+/// Signals that suspend a background process group when it uses the terminal.
+const TERMINAL_SIGNALS: [i32; 2] = [SIGTTIN, SIGTTOU];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Report {
@@ -53,7 +55,7 @@ pub(super) enum Report {
     Ended(Ended),
 }
 
-/// How a command has ended, and what happened to its group before.
+/// How the command exited, and which signals its process group received before that.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Ended {
     /// `None` if a signal has killed it.
@@ -61,7 +63,8 @@ pub(super) struct Ended {
     pub(super) killed_by: Option<i32>,
     /// A signal that another process has sent to the group.
     pub(super) signal_from_outside: Option<i32>,
-    /// A signal of the group to itself. Scripts end their background jobs with `kill 0`.
+    /// A signal that a member of the group sent, as scripts do with `kill 0` to end background
+    /// jobs.
     pub(super) signal_from_inside: Option<i32>,
 }
 
@@ -73,10 +76,14 @@ pub(crate) fn run() -> Result<(), Failure> {
 
 fn supervise(command: &[OsString]) -> io::Result<()> {
     let worker = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    // A handler would keep the command from inheriting an ignored signal, as under `nohup`.
-    let watched = ENDING.into_iter().chain(TERMINAL).filter(|signal| !is_ignored(*signal));
+    // Ignored signals get no handler, so that the command inherits them as ignored (`nohup`).
+    let watched = TERMINATING_SIGNALS
+        .into_iter()
+        .chain(TERMINAL_SIGNALS)
+        .filter(|signal| !is_ignored(*signal));
     let mut signals = SignalsInfo::<WithOrigin>::new(watched.chain([SIGCHLD]))?;
     let [input, output] = receive_files(&worker)?;
+    // Adopt orphaned descendants, so that they can still be found and killed. Best effort.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(getpid()));
     let group = match start(command, input, output) {
@@ -86,7 +93,8 @@ fn supervise(command: &[OsString]) -> io::Result<()> {
     // This fails only if the group is gone.
     let _ = setpgid(None, Some(group));
     let result = watch(&worker, group, &mut signals);
-    // Only an error leads here: otherwise the worker kills this process, or dies itself.
+    // Reached only after an error. Normally the worker kills this process, or the worker dies and
+    // the thread in `watch` kills the group.
     kill_command(group);
     result
 }
@@ -114,7 +122,7 @@ fn receive_files(worker: &UnixStream) -> io::Result<[OwnedFd; 2]> {
     files.try_into().map_err(|_| io::Error::other("the worker has sent no input"))
 }
 
-/// Starts the command. This process keeps neither of the files.
+/// Starts the command in a new process group, and closes this process's copies of both files.
 fn start(command: &[OsString], input: OwnedFd, output: OwnedFd) -> io::Result<Pid> {
     let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
@@ -132,7 +140,7 @@ fn watch(worker: &UnixStream, group: Pid, signals: &mut SignalsInfo<WithOrigin>)
     })?;
     send(worker, &Report::Started { pid: group.as_raw_pid() })?;
     let ended = wait_for_end(worker, group, signals)?;
-    // From now on, the group exists only as long as the command has left processes behind.
+    // Leave the command's group, so that the group exists only while leftover processes remain.
     setpgid(None, None)?;
     send(worker, &Report::Ended(ended))?;
     // An adopted process that is not reaped would keep the group alive.
@@ -157,13 +165,16 @@ fn wait_for_end(
         // command.
         received.extend(signals.pending());
         let stopped_by = status.and_then(|status| status.stopping_signal());
-        let mut needs_terminal = stopped_by.is_some_and(|signal| TERMINAL.contains(&signal));
+        let mut needs_terminal =
+            stopped_by.is_some_and(|signal| TERMINAL_SIGNALS.contains(&signal));
         let mut has_child_changed = false;
         for origin in received.drain(..) {
             match origin.signal {
                 SIGCHLD => has_child_changed = true,
-                signal if TERMINAL.contains(&signal) => needs_terminal = true,
-                signal if is_from(group, &origin) => ended.signal_from_inside = Some(signal),
+                signal if TERMINAL_SIGNALS.contains(&signal) => needs_terminal = true,
+                signal if is_sent_by_group(group, &origin) => {
+                    ended.signal_from_inside = Some(signal)
+                }
                 signal => ended.signal_from_outside = Some(signal),
             }
         }
@@ -176,7 +187,8 @@ fn wait_for_end(
                 ended.killed_by = status.terminating_signal();
                 return Ok(ended);
             }
-            // The signal may be about a change after the wait above.
+            // The SIGCHLD may refer to a change after the `wait` above, so poll again without
+            // blocking.
             _ if has_child_changed => {}
             _ => received.extend(signals.wait()),
         }
@@ -184,7 +196,7 @@ fn wait_for_end(
 }
 
 /// Whether a member of the group has sent a signal.
-fn is_from(group: Pid, origin: &Origin) -> bool {
+fn is_sent_by_group(group: Pid, origin: &Origin) -> bool {
     let sender = origin.process.and_then(|process| Pid::from_raw(process.pid));
     sender.is_some_and(|sender| sender == group || is_in_group(sender, group))
 }

@@ -1,4 +1,5 @@
-//! Finds out which lines of a buffer damage has destroyed.
+//! Finds the extent of corruption in the local log of `append --buffer`, so that sending can resume
+//! at the next readable line. Each line is one record.
 
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::{Log, Lsn};
@@ -6,8 +7,9 @@ use cairnlog_engine::{Log, Lsn};
 /// What a read of one line finds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Probe {
-    /// The line, or the end of the buffer.
+    /// The line is readable, or lies at the end of the buffer.
     NoDamage,
+    /// The lines before this LSN are unreadable.
     DamageUpTo(Lsn),
     /// Nothing can be read in the rest of the segment with this number.
     DamagedRest(u64),
@@ -27,7 +29,7 @@ fn probe(log: &Log, line: Lsn) -> Result<Probe, ReadError> {
     }
 }
 
-/// If this line is destroyed: returns the first line after the damage.
+/// Returns the LSN at which the damage that covers `line` ends, or `None` if `line` is intact.
 pub(super) fn end_of_damage(log: &Log, line: Lsn) -> Result<Option<Lsn>, ReadError> {
     let first_probe = probe(log, line)?;
     match first_probe {
@@ -35,7 +37,7 @@ pub(super) fn end_of_damage(log: &Log, line: Lsn) -> Result<Option<Lsn>, ReadErr
         Probe::DamageUpTo(end) => return Ok(Some(end)),
         Probe::DamagedRest(_) => {}
     }
-    // A binary search for the end of the segment: each probe may read all of it.
+    // Find the end of the segment by binary search, because each probe may read the whole segment.
     let mut damaged = line;
     let mut end = log.durable_lsn();
     while end.since(damaged) > 1 {

@@ -1,4 +1,5 @@
-//! Opens the directory of a buffer: chooses segments that fit the disk, and repairs damage.
+//! Opens the directory of a buffer, the local log in which `append --buffer` spools unsent lines.
+//! Chooses a segment size that fits the disk, and repairs corruption.
 //!
 //! Invariants
 //!  BUFFERDIR-1. A log of another program is never repaired.
@@ -20,7 +21,7 @@ use crate::commands::open;
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
-/// Space for the longest line. Each start reads about as much.
+/// Large enough for the longest line. Opening the log reads about this many bytes.
 const SEGMENT_BYTES: u64 = 17 << 20;
 /// Space for the longest batch of short lines.
 const SEGMENT_BYTES_MIN: u64 = 512 << 10;
@@ -34,7 +35,7 @@ const SPACE_BYTES_MIN: u64 = SEGMENTS_ON_SMALL_DISK * SEGMENT_BYTES_MIN;
 #[derive(Clone, Copy, Debug, Default)]
 struct Space {
     free_bytes: u64,
-    /// The segment files that it has already.
+    /// The total size of the buffer's existing segment files.
     own_bytes: u64,
     /// The length of the longest of these files.
     longest_bytes: u64,
@@ -48,11 +49,16 @@ impl Space {
         if disk.f_blocks == 0 {
             return None;
         }
+        // Root may also use the blocks that the file system reserves.
         let free_blocks = if geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
         let free_bytes = free_blocks.saturating_mul(disk.f_frsize);
         let mut space = Space { free_bytes, ..Space::default() };
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            if entry.path().extension().is_some_and(|ending| ending == "seg" || ending == "spare") {
+            if entry
+                .path()
+                .extension()
+                .is_some_and(|extension| extension == "seg" || extension == "spare")
+            {
                 let bytes = entry.metadata().map_or(0, |metadata| metadata.len());
                 space.own_bytes = space.own_bytes.saturating_add(bytes);
                 space.longest_bytes = space.longest_bytes.max(bytes);
@@ -65,8 +71,8 @@ impl Space {
         self.free_bytes.saturating_add(self.own_bytes)
     }
 
-    /// The length of new segments. `None` if there is no space for a new buffer. One that exists
-    /// always opens, because its lines must be sent.
+    /// The size of new segments. `None` if there is no space for a new buffer. An existing buffer
+    /// always gets a size, because its lines must still be sent.
     fn segment_bytes(self) -> Option<u64> {
         if self.bytes() >= 2 * SEGMENT_BYTES + OTHER_BYTES {
             return Some(SEGMENT_BYTES);
@@ -106,6 +112,7 @@ pub(super) fn config(directory: &Path) -> Result<Config, Failure> {
             ));
         }
     }
+    // Spend no disk space on error-correction data, or on saving records that a replica truncates.
     config.parity = false;
     config.fork_reserve_bytes = 0;
     // Most starts need little space, and should not wait for a whole segment.
@@ -141,24 +148,24 @@ fn is_damaged(directory: &Path) -> bool {
     matches!(plan.verdict, None | Some(Verdict::Damaged(_) | Verdict::LostDurable { .. }))
 }
 
-/// An empty file that identifies a buffer even if its superblock is lost.
-fn label(directory: &Path) -> PathBuf {
+/// The path of the label: an empty file that identifies a buffer even if its superblock is lost.
+fn label_path(directory: &Path) -> PathBuf {
     directory.join(CONTROL_DIRECTORY).join("buffer")
 }
 
 pub(super) fn has_label(directory: &Path) -> bool {
-    label(directory).exists()
+    label_path(directory).exists()
 }
 
 /// Best effort: a buffer works without its label, and the next start tries again.
 pub(super) fn add_label(directory: &Path) {
     if !has_label(directory) {
         let _ = fs::create_dir(directory.join(CONTROL_DIRECTORY));
-        let _ = File::create(label(directory));
+        let _ = File::create(label_path(directory));
     }
 }
 
-/// Whether a log that does not open is a buffer.
+/// Whether a log that fails to open is a buffer: it has saved buffer state, or a label.
 fn is_buffer(directory: &Path) -> bool {
     let mut has_mark = false;
     // A directory that cannot be read does not count as a buffer.

@@ -1,19 +1,20 @@
-//! The mark of a buffer: the producer under which the servers know its lines, and how many of the
-//! lines they have.
+//! The *mark* of a buffer (the local log in which `append --buffer` spools lines): the idempotent
+//! producer that sends the lines, and how many lines the servers have stored.
 //!
-//! The servers compare numbers, not lines. A buffer may be a copy, for example from a machine
-//! image, and nothing in its directory shows that. So each start of the command gives the lines
-//! that it adds numbers which no other start uses:
+//! The servers deduplicate by number, not by content. In a plain log that number is the producer's
+//! sequence; in a stream it is the producer's epoch, used as a line counter. A buffer may be an
+//! undetectable copy, for example from a machine image. So each start of the command numbers its
+//! new lines in a way that no other start does:
 //!
-//! | the start finds | its own lines get |
+//! | found at startup | new lines get |
 //! | --- | --- |
 //! | unsent lines | a new producer. The unsent lines keep theirs, which all copies share |
 //! | none, for a log | a new producer |
 //! | none, for a stream | the same producer, from a random higher epoch on |
 //!
-//! A stream accepts only 1,000 producers in a week, which a command that starts each minute would
-//! use up. If two copies continue with one producer, the stream fences the lower epoch, and that
-//! copy changes to a new producer.
+//! A stream accepts only 1,000 producers per week, which a command that starts every minute would
+//! exhaust. If two copies continue with the same producer, the stream fences the lower epoch, and
+//! that copy switches to a new producer.
 //!
 //! Invariants
 //!  MARK-1. A line counts as stored only if the servers got that line.
@@ -23,15 +24,16 @@ use std::hash::{BuildHasher, RandomState};
 
 use serde::{Deserialize, Serialize};
 
-/// The epochs of a start begin up to this far after those of the start before.
+/// The largest random jump of the epoch at a restart.
 const EPOCH_JUMP_MAX: u64 = 1 << 48;
 /// Beyond this epoch, which takes about 32,000 starts, a stream gets a new producer.
 const FIRST_EPOCH_MAX: u64 = 1 << 62;
-/// If the servers are at most this many lines beyond the end of a mark, the original of this
-/// buffer has continued it. A random jump lands there once in 16 million times.
+/// If the servers are at most this many lines past the end of a mark, assume that the buffer from
+/// which this one was copied kept sending. A random epoch jump lands in this range with a
+/// probability of 1 in 16 million.
 const CONTINUED_LINES_MAX: u64 = 1 << 24;
 
-/// Lines count from the first one of the buffer, from 0.
+/// The sending position of a buffer. Lines are numbered from 0, from the buffer's first line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::commands::append) struct Mark {
     /// The producer under which the servers know the lines from `base` on.
@@ -40,8 +42,8 @@ pub(in crate::commands::append) struct Mark {
     base: u64,
     /// The servers have all lines before this one.
     sent: u64,
-    /// Replaces `id` in a stream. Versions without this field use `id`, which the stream does not
-    /// know, and so never mistake the epoch of an earlier start for a number of lines.
+    /// Overrides `id` when sending to a stream. Older versions ignore this field and use `id`,
+    /// which is new to the stream, so they never mistake an earlier epoch for a line count.
     #[serde(default)]
     continued: Option<Continued>,
     /// The lines from this one on came from a later start, and need another producer.
@@ -100,14 +102,14 @@ impl Mark {
         self.continued.map_or(0, |continued| continued.epoch)
     }
 
-    /// The number that the servers report when they have all lines before this one: the next
+    /// The number that the servers report once they have stored all lines before `line`: the next
     /// sequence in a log, or the producer's epoch in a stream.
     pub(in crate::commands::append) fn number_at(&self, line: u64) -> u64 {
         self.first_number().saturating_add(line.saturating_sub(self.base))
     }
 
-    /// The mark for a new start, which finds this mark and lines up to `end` in the buffer.
-    /// `stream` is where the lines of that start go.
+    /// Returns the mark to use after a restart. `end` is the number of the line after the last
+    /// buffered one, and `stream` is the destination of new lines.
     pub(super) fn restarted(self, end: u64, stream: Option<&str>) -> Mark {
         if self.sent < end {
             return Mark { end: Some(self.end.unwrap_or(end).min(end)), ..self };
@@ -119,8 +121,8 @@ impl Mark {
         Mark { continued: Some(Continued { id: self.id_in_stream(), epoch }), ..Mark::new(end) }
     }
 
-    /// The mark after the servers have reported `number` for its producer. The buffer has lines
-    /// up to `end`.
+    /// Returns the mark reconciled with `number`, which the servers have reported for its producer.
+    /// `end` is the number of the line after the last buffered one.
     pub(super) fn confirmed(self, number: u64, end: u64) -> Mark {
         let stored = self.base.saturating_add(number.saturating_sub(self.first_number()));
         if (self.sent..=self.end.unwrap_or(end)).contains(&stored) {
@@ -135,7 +137,7 @@ impl Mark {
         }
     }
 
-    /// Whether all lines of this producer are sent, and the next ones need another one.
+    /// Whether all lines of this producer were sent, so that later lines need a new producer.
     pub(super) fn is_finished(&self) -> bool {
         self.end.is_some_and(|end| self.sent >= end)
     }

@@ -1,6 +1,6 @@
-//! Reads the lines of a buffer for one pass.
+//! Reads the lines that `append --buffer` has spooled in its local log, for one pass.
 //!
-//! A pass sends lines under one producer. It ends before a line that needs another producer.
+//! A *pass* sends lines as one idempotent producer, and ends before a line that needs another.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -14,8 +14,8 @@ use cairnlog_engine::{Log, LsnRange, Tail};
 use super::POLL_INTERVAL;
 use crate::commands::append::input::Pause;
 
-/// Yields the lines of a pass as text. Returns the end of the file when the user's input has ended
-/// and all lines are read, and the error [`Pause`] if the pass ends before that.
+/// Yields the lines of a pass as text. Reports end of file when the user's input has ended and all
+/// lines have been read. If the pass ends earlier, `read` fails with [`Pause`].
 pub(super) struct PassReader {
     tail: Tail,
     /// The lines of this pass. A line that cannot be read ends the pass early.
@@ -50,6 +50,8 @@ impl Read for PassReader {
                 Ok(Some(line)) => {
                     self.text.extend(line.bytes());
                     self.text.push_back(b'\n');
+                    // There is text to return now, so take only the lines that are already
+                    // available.
                     wait = Duration::ZERO;
                 }
                 Ok(None) if !self.text.is_empty() => break,

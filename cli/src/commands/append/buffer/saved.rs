@@ -1,4 +1,6 @@
-//! What a buffer saves for its next start, in the user cell of its log.
+//! The state that `append --buffer` persists across restarts: the [`Mark`] (how far the spooled
+//! lines were sent) and their destination. It is stored in the *cell* of the local log, a small
+//! value that the log keeps for its application.
 
 use std::path::Path;
 
@@ -28,7 +30,8 @@ impl Destination {
         Destination { log_id: None, stream: stream.map(saved_name) }
     }
 
-    /// The failure of a command with another destination, while the buffer has lines for this one.
+    /// The error for a command that specifies a different destination while lines for this
+    /// destination are still unsent.
     pub(super) fn mismatch(&self, unsent_lines: u64) -> Failure {
         let destination = match &self.stream {
             Some(name) => format!("the stream {name:?}"),

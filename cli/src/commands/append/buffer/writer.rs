@@ -1,4 +1,5 @@
-//! Adds the lines of the input to a buffer, and waits while the buffer is full.
+//! Adds input lines to the buffer, the local log in which `append --buffer` spools them. Blocks
+//! while the buffer is full.
 //!
 //! Bounds: [`BYTES_MAX`] on the disk. Then the command stops reading, and the pipe fills.
 
@@ -17,7 +18,7 @@ use crate::output::print_message;
 const BYTES_MAX: u64 = if cfg!(test) { 1 } else { 1 << 30 };
 /// A shorter wait is not reported: a small buffer is full whenever the input is faster than the
 /// servers.
-const QUIET_WAIT: Duration = Duration::from_secs(1);
+const REPORT_WAIT_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) struct BufferWriter {
     pub(super) buffer: Buffer,
@@ -61,13 +62,13 @@ impl BufferWriter {
                 print_message("the buffer is full: the rest of the input is not kept");
                 return Ok(Submitted::Stopped);
             }
-            let is_late = wait.since.elapsed() > self.timeout && !self.source.is_open();
-            if reason == WaitFor::FreeSpace && is_late {
+            let has_timed_out = wait.since.elapsed() > self.timeout && !self.source.is_open();
+            if reason == WaitFor::FreeSpace && has_timed_out {
                 let text = "the disk is full, and the rest of the input is not stored";
                 let advice = "free some space, or use another --buffer";
                 return Err(format!("{}: {text}: {advice}", self.buffer.directory.display()).into());
             }
-            if !wait.is_reported && wait.since.elapsed() > QUIET_WAIT {
+            if !wait.is_reported && wait.since.elapsed() > REPORT_WAIT_AFTER {
                 wait.is_reported = true;
                 self.report_wait(reason);
             }
