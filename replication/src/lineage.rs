@@ -1,8 +1,13 @@
-//! Recovery of a cluster that has lost most of its nodes for good, and rollback to an earlier
-//! record (`rollback`). One node starts a new cluster in a new lineage. Old nodes that come back
-//! can join it (`adoption`), after their directory was set aside (`directories`).
+//! Disaster recovery for a cluster that has permanently lost most of its nodes, and rollback to an
+//! earlier record (`rollback`).
 //!
-//! Replicas of different lineages never exchange records by themselves (`protocol::node`).
+//! A *lineage* is one history of a log, identified by a random id. Both operations make one node
+//! the start of a new cluster in a new lineage, and mark the old lineage as *given up*. Replicas of
+//! different lineages never exchange records (`protocol::node`). An old node that returns can join
+//! the new lineage (`adoption`) after its directory has been moved aside (`directories`).
+//!
+//! An *incarnation* identifies one directory of a node. The *cell* is a small value in the log's
+//! superblock, in which a server stores the membership. A *fork* is a file of truncated records.
 //!
 //! Crash: the directory belongs to the old cluster or to the new one, never to both. Run the
 //! command again.
@@ -74,8 +79,8 @@ pub enum LineageError {
         /// The epoch of the fork.
         epoch: Epoch,
     },
-    /// The records were not removed by a rollback: after a change of leader, the other nodes had
-    /// other ones in their place.
+    /// The records were removed by a leader change, not by a rollback. The other nodes have
+    /// different records at these LSNs.
     #[error(
         "no rollback has removed the records from LSN {lsn} on: the other nodes have other records \
          in their place. Append them behind those with `cairnlog fork --lsn {lsn} | cairnlog \
@@ -129,7 +134,7 @@ pub fn go_on_alone(
     let replica = open(directory, OtherCopies::Gone)?;
     let survivor = describe_survivor(&replica, node)?;
     if !dry_run {
-        if let Some(bytes) = producers_ahead(&replica, survivor.end_lsn) {
+        if let Some(bytes) = rewound_producer_table(&replica, survivor.end_lsn) {
             // Write this checkpoint before the change. Otherwise producers whose records are
             // trimmed would be forgotten.
             replica.log().checkpoint(survivor.end_lsn, |out| out.write_all(&bytes))?;
@@ -142,9 +147,10 @@ pub fn go_on_alone(
     Ok(survivor)
 }
 
-/// After operators continued a log in two clusters: lets the cluster of this directory go on with
-/// all its members, and gives up the other one. The other members learn it from the server of this
-/// directory. Arguments as for [`go_on_alone`].
+/// Resolves a split brain, after operators have continued one log in two clusters. The cluster of
+/// this directory continues with all its members, and the other cluster is given up. The other
+/// members learn this from the server of this directory. The arguments are those of
+/// [`go_on_alone`].
 ///
 /// # Errors
 /// [`LineageError`].
@@ -194,10 +200,10 @@ fn start_lineage<T>(
 
     let state = ClusterState { members, ..ClusterState::default() };
     let changed = change(new, &cluster_state::encode(&state))?;
-    // Remove the register of the old cluster. Do it after the change: the directory has a new
-    // identity now, and no vote there.
+    // Remove the old cluster's election state. This is safe only after the change, when the
+    // directory has a new identity that cannot vote in the old cluster.
     remove_content(&directory.join(CONTROL_DIRECTORY))?;
-    // This is the last step: a retry of `rollback` sees from the file that nothing is left to do.
+    // Save this file last: its content tells a retried `rollback` that nothing is left to do.
     lineage_file::save(directory, &lineages)?;
     Ok(changed)
 }
@@ -220,8 +226,8 @@ fn remove_content(directory: &Path) -> io::Result<()> {
     std::fs::File::open(directory)?.sync_all()
 }
 
-/// The number of other voting members, as far as the directory knows. Works also for a log that
-/// does not open.
+/// The number of other voting members, according to the directory's newest superblock. Works even
+/// if the log cannot be opened.
 #[must_use]
 pub fn others_of(directory: &Path) -> usize {
     let mut newest_sequence = 0;
@@ -253,7 +259,7 @@ enum OtherCopies {
 }
 
 fn open(directory: &Path, other_copies: OtherCopies) -> Result<Replica, OpenError> {
-    // Opening a log prepares a segment. It is not used here, so it is small.
+    // Opening a log preallocates a segment. Nothing is appended here, so keep it small.
     let mut config = Config::with_segment_bytes(1 << 20);
     config.create = false;
     config.trim_needs_checkpoint = true;
@@ -261,13 +267,12 @@ fn open(directory: &Path, other_copies: OtherCopies) -> Result<Replica, OpenErro
     Ok(Replica::open(directory, config)?.0)
 }
 
-/// The producer table of a checkpoint that is ahead of the log, cut back to the end of the log. The
-/// checkpoint itself is discarded with the old cluster. `None` if there is none, or if it cannot be
-/// read, because the records matter more.
-fn producers_ahead(replica: &Replica, end_lsn: Lsn) -> Option<Vec<u8>> {
+/// If the newest checkpoint is ahead of the log, returns its producer table, rewound to `end_lsn`
+/// and encoded. The checkpoint itself is discarded with the old cluster. An unreadable table yields
+/// `None` rather than an error, because recovering the records matters more.
+fn rewound_producer_table(replica: &Replica, end_lsn: Lsn) -> Option<Vec<u8>> {
     if ReplicaStreams::are_on(replica) {
-        // A table of streams cannot be cut back, and a checkpoint without it would say that there
-        // are none.
+        // The stream table cannot be rewound, and a checkpoint without it would erase all streams.
         return None;
     }
     if replica.state_lsn() <= end_lsn {

@@ -1,5 +1,8 @@
-//! The addresses at which a log has had a backup: `backups.json` beside the log, a list of lineages
-//! with URLs. Without this file, a disk that is not mounted would look like a new address.
+//! Remembers the URLs to which a log has been backed up, in `backups.json` next to the log. Without
+//! this file, an unmounted backup disk would look like a new, empty destination.
+//!
+//! Each entry pairs a URL with a *lineage*: one history of the log. A restore, a rollback or a
+//! forced promotion starts a new lineage, which needs a backup of its own.
 //!
 //! Invariants
 //!  BACKUPADDRESS-1. A backup begins only at a new address, or in a new lineage.
@@ -44,7 +47,7 @@ impl BackupPlace {
         load(directory).map(|known| known.contains(&self.0))
     }
 
-    /// Stores beside the log in a directory that there is a backup.
+    /// Records in the log's directory that this backup exists.
     ///
     /// # Errors
     /// The directory cannot be read or written.

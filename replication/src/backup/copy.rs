@@ -1,8 +1,12 @@
-//! Copies what a backup lacks of a log.
+//! Incrementally copies a log to a backup store.
 //!
-//! Only committed batches are copied, so no change of leader makes a copy wrong. Objects are
+//! A backup consists of immutable objects and a *manifest* that lists them, grouped into *spans*
+//! (gap-free ranges of the log). It belongs to one *lineage*: one history of the log, which ends
+//! with a restore, a rollback or a forced promotion.
+//!
+//! Only committed batches are copied, so a leader change cannot invalidate a backup. Objects are
 //! written before the manifest lists them. So a copy that stops at any point leaves an intact
-//! backup, and the next copy, from any node, continues it.
+//! backup, which the next copy continues, from any node.
 //!
 //! This file loads and saves the manifest. `batches` copies the batches of the log, and
 //! `checkpoints` its checkpoints.
@@ -39,13 +43,13 @@ pub(super) const OBJECT_BYTES: usize = 8 << 20;
 const PAUSE_PER_SAVE_TIME: u32 = 10;
 /// An unchanged manifest is saved this often, so that its time shows that the backup is alive.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The copy of the manifest is written this often.
+/// How often the spare copy of the manifest is refreshed.
 const MANIFEST_COPY_INTERVAL: Duration = Duration::from_secs(60);
 /// Objects are kept for this long after the manifest stopped listing them.
 pub(super) const REMOVED_MS: u64 = 600_000;
 /// If the store refuses to delete such an object for this long, the copier stops trying.
 const ABANDONED_MS: u64 = 1_200_000;
-/// Attempts of one copy, if other copiers replace the manifest or retention deletes records.
+/// How often a copy is attempted, if it races with other copiers or with retention.
 const ATTEMPTS_MAX: usize = 5;
 
 /// The progress of a copy.
@@ -101,7 +105,8 @@ pub struct Copier {
     saved_at: Option<Instant>,
     save_time: Duration,
     manifest_copy_saved_at: Option<Instant>,
-    /// Whether there is or was a backup at this address. If so, the copier never begins a new one.
+    /// Whether a backup exists or has existed at this address. If so, a missing manifest is an
+    /// error, and the copier never starts a new backup.
     has_backup: bool,
     /// Whether the last deletion has failed, so that the failure is reported only once.
     is_deletion_refused: bool,
@@ -135,7 +140,7 @@ impl Compression {
     }
 }
 
-/// When a copy includes the newest checkpoint, and writes the copy of the manifest.
+/// When to copy the newest checkpoint and to refresh the spare copy of the manifest.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Extras {
     Always,
@@ -173,7 +178,7 @@ impl Copier {
         self.has_backup
     }
 
-    /// Returns the messages for an operator since the last call. They are not about failures.
+    /// Returns and clears the informational messages for the operator.
     pub fn take_notes(&mut self) -> Vec<String> {
         std::mem::take(&mut self.notes)
     }
@@ -195,8 +200,8 @@ impl Copier {
         }
     }
 
-    /// Copies everything that is committed and missing in the backup. With `with_checkpoint` also
-    /// the newest checkpoint, however old the last copied one is.
+    /// Copies everything that is committed and not yet in the backup. If `with_checkpoint` is set,
+    /// also copies the newest checkpoint, even if none is due.
     ///
     /// # Errors
     /// [`BackupError`]. What was copied before the error is not copied again.
@@ -214,7 +219,7 @@ impl Copier {
                 Ok(copied) => return Ok(copied),
                 Err(error) => error,
             };
-            // Another copier may have moved on, and the error may come from an outdated manifest.
+            // Reload the manifest next time: another copier may have replaced it.
             self.cached = None;
 
             // A read fails if retention deletes the records. The next attempt skips them.
@@ -236,7 +241,7 @@ impl Copier {
         interval.max(PAUSE_PER_SAVE_TIME * self.save_time)
     }
 
-    /// Reads what the backup has of this log, without copying.
+    /// Reports how far the backup of this log extends, without copying anything.
     ///
     /// # Errors
     /// [`BackupError::Missing`] if there is no backup yet, and others if it is of another log.
@@ -265,7 +270,7 @@ impl Copier {
         let mut checkpoint = None;
         if extras == Extras::Always || self.is_checkpoint_due() {
             checkpoint = source.checkpoint()?;
-            // The new state has the records of the checkpoint as committed, so they are copied too.
+            // Refresh the state, so that the records that the checkpoint covers are copied too.
             state = source.state()?;
         }
 
@@ -304,7 +309,7 @@ impl Copier {
     fn save_manifest_copy(&mut self) {
         let format = self.format;
         let bytes = self.manifest().encode_as(format);
-        // The copy only helps if the manifest is damaged one day, so an error does not matter now.
+        // Errors are ignored: the spare copy is needed only if the manifest is ever damaged.
         let _ = self.store.put(MANIFEST_COPY, bytes);
         self.manifest_copy_saved_at = Some(Instant::now());
     }
@@ -313,7 +318,8 @@ impl Copier {
         &mut self.cached.as_mut().expect("`load` has set it").manifest
     }
 
-    /// Reads the manifest, or begins one if there never was any. Refuses that of another log.
+    /// Loads the manifest, or starts an empty one for a new backup. Fails if the manifest belongs
+    /// to a different log or lineage.
     fn load(&mut self, state: &SourceState) -> Result<&Manifest, BackupError> {
         let cached = match self.cached.take() {
             Some(cached) => cached,
@@ -346,8 +352,8 @@ impl Copier {
         })
     }
 
-    /// Makes sure that the log continues the backup, or begins a new span. Returns false if this
-    /// log ends before the backup.
+    /// Checks that the log continues where the backup ends, or starts a new span after a gap.
+    /// Returns `false` if there is nothing to copy, because this replica lags behind the backup.
     fn find_start(
         &mut self,
         source: &mut dyn Source,
@@ -360,11 +366,13 @@ impl Copier {
         };
         let manifest = self.manifest();
         if let Some(end) = manifest.end_place() {
+            // A minimal read tests whether the log contains this position.
             let log_contains_end = source.read(end, 1)?.is_some();
             if log_contains_end {
                 return Ok(true);
             }
-            // Only a replica that may lag, such as a follower, is allowed to end before the backup.
+            // Only a replica that may lag is allowed to end before the backup. A server's log has
+            // no `cell`, and a follower reports no `complete_ms`.
             let may_lag = state.cell.is_none() && state.complete_ms.is_none();
             if end.lsn > state.end_lsn && may_lag {
                 return Ok(false);
@@ -424,7 +432,7 @@ impl Copier {
     }
 }
 
-/// Whether something has happened, and less than `interval` ago.
+/// Whether `time` is set, and is less than `interval` ago.
 fn is_within(time: Option<Instant>, interval: Duration) -> bool {
     time.is_some_and(|time| time.elapsed() < interval)
 }

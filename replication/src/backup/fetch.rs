@@ -1,4 +1,5 @@
-//! Reads the manifest and the objects of a backup, and checks them.
+//! Reads the objects of a backup and its *manifest*, the index that lists them, and verifies their
+//! checksums.
 
 use cairnlog_engine::format::packed::unpack_object;
 
@@ -50,6 +51,7 @@ pub(super) fn fetch_object(
     if digest(&bytes) == object.digest {
         return Ok(Fetched::Intact(bytes));
     }
+    // The digest is that of the uncompressed content, so the object may just be compressed.
     if object.bytes <= OBJECT_BYTES_MAX
         && let Ok(content) = unpack_object(&bytes, object.bytes)
         && digest(&content) == object.digest

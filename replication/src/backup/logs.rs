@@ -1,5 +1,5 @@
-//! The backups of the logs of a server. The backup of log 2 is in the folder `logs/2` of the backup
-//! of log 1, and is complete by itself.
+//! Locates the backups and directories of a server's numbered logs. The backup of log 2 is a
+//! self-contained backup in the folder `logs/2` inside the backup of log 1.
 
 use std::fmt;
 use std::ops::Deref;
@@ -11,10 +11,10 @@ use super::manifest::{MANIFEST, MANIFEST_COPY};
 use super::store::{Replaced, Store, StoreError, Version};
 use crate::transport::LOG_MAX;
 
-/// A name that no object has.
+/// A name that no object has, for probing how the store responds to a missing object.
 const NO_OBJECT: &str = "none";
 
-/// The part of a store that one log has.
+/// A view of a store that is restricted to the objects of one log.
 #[derive(Clone, Debug)]
 pub struct LogStore<S> {
     store: S,
@@ -73,7 +73,8 @@ pub fn logs_in(store: &dyn Store) -> Result<LogStores<'_>, StoreError> {
     for log in 2..=LOG_MAX {
         let log_store = LogStore::new(store, log);
         let has_object = |name| match log_store.head(name) {
-            // Without the permission to list, S3 denies access to every object that does not exist.
+            // Without permission to list, S3 reports a missing object as "access denied". Detect
+            // this case: the manifest is accessible, but a nonexistent name fails too.
             Err(_) if store.head(MANIFEST).is_ok() && store.head(NO_OBJECT).is_err() => Ok(false),
             found => found.map(|found| found.is_some()),
         };

@@ -24,7 +24,7 @@ pub(super) use encoding::StoredStart;
 
 /// The name of the manifest.
 pub(super) const MANIFEST: &str = "manifest.json";
-/// An older copy, for the case that the manifest is damaged.
+/// The name of an older spare copy, which is used if the manifest is damaged.
 pub(super) const MANIFEST_COPY: &str = "manifest-copy.json";
 /// The newest version of the format that this build reads: objects may be compressed.
 pub(super) const FORMAT: u32 = 2;
@@ -38,17 +38,17 @@ const DIGEST_DIGITS: usize = 32;
 pub struct Manifest {
     /// The id of the log.
     pub log_id: u128,
-    /// The lineage of the log.
+    /// The lineage of the log: the id of its history. A restore or a rollback starts a new one.
     pub lineage_id: u128,
-    /// The durable cell of an embedder's log. `None` for the log of a server.
+    /// The cell (application metadata) of a log embedded in a program. `None` for a server's log.
     pub cell: Option<Vec<u8>>,
     /// The backup has every record that is dated before this time, in milliseconds since 1970; 0
     /// without records.
     pub complete_ms: u64,
     /// The copied parts of the log, oldest first.
     pub spans: Vec<Span>,
-    /// Objects that are not needed any more, and since when. They are deleted later, because a
-    /// restore may be reading them.
+    /// The names of objects that are no longer needed, each with the time of its removal in
+    /// milliseconds since 1970. Deletion is delayed, because a restore may still be reading them.
     pub removed: Vec<(String, u64)>,
 }
 
@@ -80,7 +80,7 @@ pub struct Object {
     pub digest: String,
 }
 
-/// A state of the log's embedder: for a server, the table of its producers.
+/// A snapshot of the application's state. For a server, this is its table of producers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     /// The state contains every record below this LSN.
@@ -112,7 +112,7 @@ pub enum ManifestError {
 }
 
 impl Object {
-    /// The offset in its segment at which it starts: 0 with the header of the segment.
+    /// The object's offset in its segment. 0 if the object begins with the segment header.
     fn start_offset(&self) -> u64 {
         if self.start.segment == self.end.segment { self.start.offset } else { 0 }
     }

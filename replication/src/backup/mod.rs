@@ -1,8 +1,7 @@
-//! Copies of a log in a directory or a bucket, from which it can be restored as it was at any
-//! moment.
+//! Backups of a log in a directory or a bucket, with point-in-time restore.
 //!
-//! - [`Copier`] adds to a backup what it lacks. A server with `ServerConfig::backup` does so all
-//!   the time.
+//! - [`Copier`] updates a backup incrementally. A server with `ServerConfig::backup` does so
+//!   continuously.
 //! - [`restore`] builds a log from a backup, up to its end, an LSN or a time.
 //! - [`verify`] reads a backup and finds damaged objects, [`prune`] deletes old ones, [`Manifest`]
 //!   lists its content.
@@ -61,14 +60,14 @@ pub enum BackupError {
     /// There is no backup at this address.
     #[error("there is no backup")]
     Missing,
-    /// There was a backup at this address, and its manifest is not there any more.
+    /// There was a backup at this address, but its manifest has disappeared.
     #[error(
         "the backup that was at this address is gone, or its `manifest.json` is. Mount its disk, \
          or put the file back (`manifest-copy.json` beside it is an older copy): the backup then \
          continues. All nodes need the same place. To begin a new one, use another address"
     )]
     Gone,
-    /// The backup is one of another log, with this id.
+    /// The backup belongs to a different log, which has this id.
     #[error(
         "the backup there is of another log, with the id {0:032x}: use another address for this one"
     )]
@@ -79,7 +78,7 @@ pub enum BackupError {
          `promote --force`: keep it, and use another address from now on"
     )]
     AnotherLineage,
-    /// The log has other records than the backup before this LSN.
+    /// The log and the backup have diverged before this LSN.
     #[error(
         "the log does not contain the last record of the backup, before LSN {0}: use another \
          address"
@@ -94,7 +93,7 @@ pub enum BackupError {
     /// Other processes have replaced the manifest during every attempt.
     #[error("other processes change this backup all the time: let only one write to it")]
     Busy,
-    /// Bytes that the log returned are not a part of it.
+    /// The log returned bytes that are not valid batches for their position.
     #[error("the log returned an invalid batch: {0}")]
     Batch(Fault),
     /// A checkpoint of the log cannot be read.

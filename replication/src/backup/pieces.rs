@@ -1,5 +1,5 @@
-//! Walks through raw bytes of a log: a sequence of *pieces*, each a batch or the header of a
-//! segment. Pure: no I/O.
+//! Parses the raw bytes of a log as a sequence of *pieces*, each a batch or a segment header. A
+//! position's `link` is the checksum that chains a piece to its predecessor. Pure: no I/O.
 //!
 //! Invariants
 //!  PIECES-1. A step is returned only if it continues the position before it.
@@ -13,7 +13,7 @@ use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::replica::LogPosition;
 
-/// A walk through pieces.
+/// A cursor over pieces, which checks that each piece continues the previous one.
 #[derive(Debug)]
 pub(super) struct Walk<'a> {
     bytes: &'a [u8],
@@ -37,8 +37,8 @@ pub(super) struct Step {
 }
 
 impl Step {
-    /// Whether it holds records, or the mark of lost ones. If its last record is committed, every
-    /// piece before it is committed too.
+    /// Whether the piece contains records, or marks records as lost. If its last record is
+    /// committed, all earlier pieces are committed too.
     pub(super) fn has_records(&self) -> bool {
         self.batch.as_ref().is_some_and(|batch| batch.end_lsn() > batch.base_lsn)
     }
@@ -131,9 +131,9 @@ pub(super) struct Committed {
     pub(super) has_lost: bool,
 }
 
-/// Finds the prefix of some pieces that no change of leader can remove, if records below `end_lsn`
-/// are committed; `None` if there is none. A batch without records is certain only when a record
-/// after it is committed.
+/// Returns the longest prefix of the pieces that a leader change cannot truncate, given that the
+/// records below `end_lsn` are committed. `None` if that prefix is empty. A batch without records
+/// is safe only once a later record is committed.
 pub(super) fn committed(
     bytes: &[u8],
     at: LogPosition,
@@ -172,7 +172,7 @@ pub(super) fn intact_batches(bytes: &[u8], at: LogPosition) -> (usize, LogPositi
     let mut end = at;
     while let Ok(Some(step)) = walk.next() {
         let Some(batch) = &step.batch else { break };
-        // In a file, a gap follows the mark of lost records.
+        // In a segment file, a gap follows a marker of lost records, so parsing cannot continue.
         if batch.lost.is_some() || !batch.body_is_whole(&bytes[step.range.clone()]) {
             break;
         }

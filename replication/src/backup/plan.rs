@@ -1,4 +1,8 @@
-//! Decides which objects a restore reads, and which ones a backup may lose. Pure: no I/O.
+//! Decides which objects a restore reads, and which objects pruning may delete. Pure: no I/O.
+//!
+//! A backup's *manifest* lists *spans*, which are gap-free ranges of the log. A span consists of
+//! *objects* (consecutive batches of one segment) and checkpoints. An *embedder* is a program that
+//! uses the log as a library; only its backup has a `cell` (application metadata).
 //!
 //! Invariants
 //!  RESTOREPLAN-1. A plan has all records from its start to its end, and a checkpoint of the log's
@@ -14,13 +18,13 @@ use cairnlog_engine::replica::LogStart;
 
 use super::manifest::{Checkpoint, Manifest, Object, Span};
 
-/// The ends that a restored log can have: each LSN from `start` up to and including `end`.
+/// The possible end LSNs of a restored log: from `start` up to and *including* `end`.
 pub type Restorable = Range<Lsn>;
 
 /// What a restore reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan<'a> {
-    /// Where the restored log starts; `None` with its first record.
+    /// Where the restored log starts. `None` if it starts with the very first record.
     pub(super) start: Option<LogStart>,
     /// The objects to read.
     pub(super) objects: &'a [Object],
@@ -38,7 +42,7 @@ struct CheckpointEntry<'a> {
 }
 
 impl Span {
-    /// The entry of an epoch that has a batch in this span, or the batch before it.
+    /// Finds the entry of an epoch that starts in this span, or that was current at its start.
     fn epoch_entry(&self, epoch: Epoch) -> Option<EpochEntry> {
         let before = self.start.iter().map(|start| &start.started);
         before.chain(&self.epochs).find(|entry| entry.epoch == epoch).copied()
@@ -57,8 +61,8 @@ impl Span {
         Some(LogStart { at: object.start, time_ms: self.objects[index - 1].last_ms, started })
     }
 
-    /// The index of the last object with which a log that has the record `lsn` can start. A log can
-    /// always start with the first object.
+    /// The index of the last object at which a log can start and still contain `lsn`. Falls back to
+    /// 0, because a log can always start at the first object.
     fn start_before(&self, lsn: Lsn) -> usize {
         let end = self.objects.partition_point(|object| object.start.lsn <= lsn);
         (1..end).rev().find(|index| self.start_at(*index).is_some()).unwrap_or(0)
@@ -84,8 +88,8 @@ impl Span {
 }
 
 impl Manifest {
-    /// The ends that a log can have that is restored from a span. `None` if a server's log needs a
-    /// checkpoint, and the span has none.
+    /// The end LSNs to which a log can be restored from this span. `None` if the span needs a
+    /// checkpoint and has none.
     #[must_use]
     pub fn restorable(&self, span: &Span) -> Option<Restorable> {
         let is_server = self.cell.is_none();
@@ -108,8 +112,8 @@ impl Manifest {
         let usable = span.checkpoints.partition_point(|checkpoint| checkpoint.lsn <= end_lsn.get());
         let checkpoints = &span.checkpoints[..usable];
 
-        // The restored log has as many records as the log had when the newest checkpoint was
-        // copied.
+        // Start the restored log where the original log started when the newest usable checkpoint
+        // was copied.
         let first = match checkpoints.last() {
             Some(newest) => span.start_before(Lsn::new(newest.first_lsn)),
             None => 0,
@@ -137,9 +141,8 @@ impl Manifest {
         objects.find(|object| object.last_ms >= time_ms)
     }
 
-    /// Removes what is needed neither for the newest `count` checkpoints and the records after
-    /// them, nor to restore the log as it was at `kept_ms` or later. Returns the names and lengths
-    /// of the removed objects.
+    /// Removes objects from the manifest, and returns their names and lengths. Keeps what is needed
+    /// to restore to the newest `count` checkpoints or later, and to any time from `kept_ms` on.
     pub(super) fn prune(&mut self, kept_ms: Option<u64>, count: usize) -> Vec<(String, u64)> {
         let mut removed: Vec<_> =
             self.object_refs().map(|object| (object.name, object.bytes)).collect();
@@ -156,8 +159,8 @@ impl Manifest {
             oldest_kept = oldest_kept.min(by_time.unwrap_or(0));
         }
 
-        // If the first checkpoint stays, so does everything before it: the log may have been copied
-        // from its start.
+        // If the first checkpoint is kept, keep everything before it too: the backup may reach back
+        // to the start of the log.
         if oldest_kept > 0 {
             let CheckpointEntry { span_index, index, checkpoint } = entries[oldest_kept];
             // A restore to a time needs all records that the log had then.

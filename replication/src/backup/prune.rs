@@ -1,4 +1,5 @@
-//! Deletes what a backup does not need any more. `plan` decides what that is.
+//! Deletes the objects that a backup no longer needs, and removes them from its *manifest* (the
+//! index of objects). `plan` decides which objects those are.
 
 use std::time::Duration;
 
@@ -12,13 +13,13 @@ use crate::events::now_ms;
 /// Attempts of one prune, if other processes replace the manifest meanwhile.
 const ATTEMPTS_MAX: usize = 20;
 
-/// What stays in a backup.
+/// The retention policy of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
     /// The newest checkpoints, at least one. The log can be restored to each of them, and to every
     /// later moment.
     pub checkpoints: usize,
-    /// Every moment of this time before now.
+    /// How far back from now a point-in-time restore must remain possible.
     pub time: Option<Duration>,
 }
 
@@ -32,8 +33,8 @@ pub struct Pruned {
     pub manifest: Option<Manifest>,
 }
 
-/// Finds what is needed neither for the kept checkpoints nor for the kept time, and deletes it if
-/// `is_confirmed`. Does so for each log of a server; the manifest is that of log 1.
+/// Finds the objects that `kept` does not require, and deletes them if `is_confirmed`. Covers every
+/// log of a server. The returned manifest is that of log 1.
 ///
 /// # Errors
 /// [`BackupError`]. The next prune or copy deletes what is left.
@@ -91,6 +92,7 @@ fn prune_log(
         manifest.removed.extend(objects.iter().map(|(name, _)| (name.clone(), due_ms)));
         let encoded = manifest.encode_as(format);
         if store.replace(MANIFEST, encoded.clone(), Some(&version))?.is_none() {
+            // Another process has replaced the manifest, so start over.
             continue;
         }
         // The copy of the manifest must not list deleted objects. An error is ignored, because the

@@ -1,5 +1,7 @@
-//! Reads the log of a server over the network, piece by piece. Any replica can serve any request,
-//! because all hold the same bytes.
+//! Both sides of a backup over the network: [`part_of`] serves requests, and [`RemoteSource`] sends
+//! them. Any replica can serve any request, because all replicas hold the same bytes.
+//!
+//! The log is transferred as *pieces*: raw batches and segment headers.
 
 use std::io::{self, Cursor, Read};
 
@@ -16,9 +18,9 @@ use super::source::{
 use crate::driver::storage::{SentCheckpoint, Storage};
 use crate::wire::request::CopyPart;
 
-/// Bytes of one response, and at most one batch more.
+/// The size of one response. A response with pieces may exceed it by one batch.
 const PIECE_BYTES: usize = 1 << 20;
-/// Checkpoints that are sent at the same time.
+/// The maximum number of checkpoint transfers that a server keeps open.
 const SENT_MAX: usize = 4;
 /// A checkpoint is sent with a header: its LSN and its time, each as a little-endian `u64`.
 const HEADER_BYTES: usize = 16;
@@ -28,7 +30,7 @@ const HEADER_BYTES: usize = 16;
 struct StoredState {
     log_id: String,
     lineage_id: String,
-    /// Missing for a log with its first record.
+    /// `None` if the log still has its very first record, or if `is_unknown` is set.
     start: Option<StoredStart>,
     /// Whether the log starts at an unknown position.
     is_unknown: bool,
@@ -36,7 +38,7 @@ struct StoredState {
     commit_lsn: u64,
     end_lsn: u64,
     complete_ms: Option<u64>,
-    /// Whether the server sends parts of a checkpoint: a long one does not fit into a frame.
+    /// Whether the server can send a checkpoint in parts. A large one does not fit into one frame.
     #[serde(default)]
     has_parts: bool,
 }
@@ -78,8 +80,8 @@ impl StoredState {
     }
 }
 
-/// A part of a server's log; `None` if the log does not have it. `now_ms` is the time of the clock
-/// that dates records.
+/// Serves a request for a part of this server's log. Returns `None` if the log does not contain
+/// that part. `now_ms` comes from the clock that timestamps records.
 pub(crate) fn part_of(
     storage: &Storage,
     part: CopyPart,
@@ -117,7 +119,8 @@ fn checkpoint_bytes(
     };
     let (lsn, mut rest) = match transfer {
         Some(open) => (open.lsn, open.rest),
-        // Another checkpoint may have replaced the one at this LSN. The client starts again.
+        // The transfer is no longer open, and the checkpoint may have been replaced since. The
+        // client starts over.
         None if from > 0 => return Ok(None),
         None => {
             let newest = storage.replica().log().newest_checkpoint()?;
@@ -148,7 +151,7 @@ pub(crate) struct RemoteSource<A> {
 }
 
 impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> RemoteSource<A> {
-    /// `request` gets from a server a part of its log.
+    /// `request` fetches one part of the log from a server.
     pub(crate) fn new(request: A) -> RemoteSource<A> {
         RemoteSource { request, has_parts: false }
     }
@@ -175,6 +178,7 @@ impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for Remote
         let mut at = from;
         loop {
             let Some(piece) = (self.request)(CopyPart::Pieces(at))? else {
+                // The server does not have this position. Return what was read so far, if anything.
                 return Ok((at != from).then_some(bytes));
             };
             let end = super::pieces::end_of(&piece, at).map_err(|_| invalid_response())?;

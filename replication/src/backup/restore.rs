@@ -1,8 +1,11 @@
 //! Builds the logs of a server or an embedder from a backup.
 //!
-//! `select` decides where each log ends. `build` makes the log in the folder [`UNFINISHED`] of the
-//! directory. Then its files move up, the superblock last. Until that, no server and no program can
-//! open it.
+//! `select` decides where each log ends. `build` creates the log in the subdirectory
+//! [`UNFINISHED`]. Its files are then moved into the target directory, the superblock (the log's
+//! metadata file) last, so that nothing can open a partly restored log.
+//!
+//! An *embedder* is a program that uses the log as a library. A server may have several numbered
+//! logs; each of them stores a *list* of all logs other than log 1.
 //!
 //! Invariants
 //!  RESTORE-1. The log ends exactly before the requested record. A batch that the end splits is
@@ -12,10 +15,10 @@
 //!             Test: `an_interrupted_restore_continues` in tests/backup.rs.
 //!  RESTORE-3. A server gets all its logs or none, as they were at one time.
 //!             Test: `all_logs_are_restored` in tests/backup_server.rs.
-//!  RESTORE-4. No log lists another one that is missing. A log that the backup lacks begins again,
-//!             empty, because a server never begins a log that has a prefix.
+//!  RESTORE-4. Every listed log exists after a restore. One that the backup lacks is created
+//!             empty, because a server never recreates a log that already serves a prefix.
 //!             Test: `all_logs_are_restored` in tests/backup_server.rs.
-//!  RESTORE-5. The backup of log 2 alone gives log 2 alone.
+//!  RESTORE-5. Restoring only the backup of log 2 yields only log 2.
 //!             Test: `a_lost_log_is_restored_alone` in cli/tests/backup/several_logs.rs.
 
 mod build;
@@ -92,7 +95,7 @@ impl RestoreOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restored {
-    /// Its number among the logs of its server. Above 1 also for the backup of such a log alone.
+    /// The log's number on its server. Also above 1 if such a log was restored on its own.
     pub log: u32,
     /// Its oldest record.
     pub first_lsn: Lsn,
@@ -164,13 +167,14 @@ pub fn restore(
     let Manifest { log_id, cell, .. } = manifest_of(store, options)?;
     let is_server = cell.is_none();
     let finished = directory.join(FINISHED);
-    // An earlier run may have built all logs, and was interrupted while it moved them.
+    // If `finished` exists, an earlier run built all logs and was interrupted while moving them.
     let mut selected = Vec::new();
     if !finished.exists() {
         check_empty(directory)?;
         let unfinished = directory.join(UNFINISHED);
         selected = build_all(store, log_id, &unfinished, options, progress)?;
         if is_server {
+            // In each log, make this node the only member of a new cluster.
             for SelectedLog { log, .. } in &selected {
                 let folder = directory_of(&unfinished, *log);
                 go_on_alone(&folder, Some(options.node), false).map_err(log_failed)?;
@@ -179,7 +183,7 @@ pub fn restore(
         std::fs::rename(&unfinished, &finished)?;
         File::open(directory)?.sync_all()?;
     }
-    move_up(&finished, directory)?;
+    move_into_place(&finished, directory)?;
 
     let mut logs = Vec::new();
     for (log, directory) in directories(directory) {
@@ -188,7 +192,7 @@ pub fn restore(
         restored.complete_ms = selection.and_then(|selection| selection.complete_ms);
         if options.salvages {
             let end_lsn = selection.map_or(Lsn::NONE, |selection| selection.end_lsn);
-            restored.lost = lost_in(&directory, end_lsn)?;
+            restored.lost = find_lost_ranges(&directory, end_lsn)?;
         }
         logs.push((log, restored));
     }
@@ -223,12 +227,12 @@ fn build_all(
     Ok(selected)
 }
 
-/// The number of the log with this id. The list has all logs but log 1.
+/// Looks up the number of the log with this id. Log 1 is the only log that is not listed.
 fn number_in(list: &LogList, log_id: u128) -> u32 {
     list.logs.iter().find(|entry| entry.log_id == log_id).map_or(1, |entry| entry.number)
 }
 
-/// Builds the logs that the restored logs list, and of which the backup has no record (RESTORE-4).
+/// Creates, as empty logs, the listed logs for which the backup has no records (RESTORE-4).
 fn build_empty_logs(
     store: &dyn Store,
     log_id: u128,
@@ -242,7 +246,7 @@ fn build_empty_logs(
         .max_by_key(|list| list.version)
         .unwrap_or_default();
     if number_in(&newest_list, log_id) > 1 {
-        // Every log has the list, but only the directory of log 1 has the other logs.
+        // An additional log is being restored on its own. Only log 1 has other logs below it.
         return Ok(Vec::new());
     }
 
@@ -279,7 +283,8 @@ fn build_log(
     loop {
         let manifest = manifest_of(store, options)?;
         match Builder::new(store, &manifest, end_lsn, options)?.build(folder, progress) {
-            // A server that backs up all the time may have replaced the object by a longer one.
+            // The object is no longer listed: a running backup may have merged it into a larger
+            // one. Retry with the new manifest.
             Err(RestoreError::Damaged { name, .. })
                 if attempts < ATTEMPTS_MAX
                     && read_manifest(store).is_ok_and(|current| !current.lists(&name)) =>
@@ -291,7 +296,7 @@ fn build_log(
     }
 }
 
-/// Refuses a directory with other files than those of an unfinished restore.
+/// Fails if the directory contains anything other than an unfinished restore.
 fn check_empty(directory: &Path) -> Result<(), RestoreError> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -306,9 +311,9 @@ fn check_empty(directory: &Path) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// Moves the files of a finished log to its directory. Only the last one, the superblock, makes
-/// them a log.
-fn move_up(finished: &Path, directory: &Path) -> io::Result<()> {
+/// Moves the files of a finished log into its directory. The superblock moves last, after an fsync
+/// of the directory, because its presence makes the directory a log.
+fn move_into_place(finished: &Path, directory: &Path) -> io::Result<()> {
     let mut names: Vec<_> = std::fs::read_dir(finished)?
         .map(|entry| Ok(entry?.file_name()))
         .collect::<io::Result<_>>()?;
@@ -325,7 +330,7 @@ fn move_up(finished: &Path, directory: &Path) -> io::Result<()> {
 }
 
 /// The records that are marked as lost, and those that are missing before `end_lsn`.
-fn lost_in(directory: &Path, end_lsn: Lsn) -> Result<Vec<LsnRange>, RestoreError> {
+fn find_lost_ranges(directory: &Path, end_lsn: Lsn) -> Result<Vec<LsnRange>, RestoreError> {
     let mut report =
         cairnlog_engine::offline::verify(directory, &mut |_, _| ()).map_err(log_failed)?;
     report.lost.push(report.end_lsn..end_lsn);

@@ -1,5 +1,8 @@
-//! The logs that a backup reads: one in this process, or a directory that another process may have
+//! The [`Source`] of a backup: a log in this process, or a directory that another process may have
 //! open.
+//!
+//! A *lineage* is one history of a log; a restore or a rollback starts a new one. An *embedder* is
+//! a program that uses the log as a library, and the *cell* is its metadata in the log.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -35,8 +38,8 @@ pub struct SourceState {
     pub commit_lsn: Lsn,
     /// The LSN of the next record.
     pub end_lsn: Lsn,
-    /// Every record that is dated before this time is committed, in milliseconds since 1970. `None`
-    /// if that is known only for the time of the last committed record.
+    /// Every record with an earlier timestamp is committed. In milliseconds since 1970. `None` if
+    /// this is known only up to the last committed record.
     pub complete_ms: Option<u64>,
 }
 
@@ -47,7 +50,7 @@ pub enum SourceStart {
     First,
     /// After records that were deleted.
     Trimmed(LogStart),
-    /// After records that version 0.1.0 deleted, which did not store where.
+    /// After records that version 0.1.0 deleted. That version did not store the new start position.
     Unknown,
 }
 
@@ -91,15 +94,15 @@ impl From<CheckpointReader> for SourceCheckpoint {
 
 /// A log that can be copied. All calls may wait for the disk or the network.
 pub trait Source {
-    /// The state of the log now. [`Source::read`] knows no later records.
+    /// Returns the current state of the log. [`Source::read`] does not see later records.
     ///
     /// # Errors
     /// [`SourceError`]
     fn state(&mut self) -> Result<SourceState, SourceError>;
 
-    /// The batches after a position, all of one segment: at least one, and no more after
-    /// `bytes_max` bytes are reached. Empty at the end of the log. `None` if the log does not
-    /// contain the position. Batches at the end may be uncommitted.
+    /// Reads the batches after `from`, all from one segment. Returns at least one batch, and stops
+    /// once `bytes_max` bytes are reached. The result is empty at the end of the log, and `None` if
+    /// the log does not contain `from`. The last batches may be uncommitted.
     ///
     /// # Errors
     /// [`SourceError`]
@@ -113,7 +116,7 @@ pub trait Source {
     fn checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError>;
 }
 
-/// The reader of the last call, which the next one usually continues.
+/// Caches a reader between calls, because a read usually continues where the previous one ended.
 #[derive(Debug, Default)]
 pub(crate) struct Reading {
     reader: Option<RawReader>,
@@ -205,8 +208,8 @@ impl DirectorySource {
         Ok(DirectorySource { directory, reader, has_members, reading, end: LogPosition::START })
     }
 
-    /// Advises the kernel to read twice `bytes` ahead, so that the next read is ready when this one
-    /// has been written. Errors do not matter.
+    /// Asks the kernel to prefetch twice `bytes`, in this segment and the next, so that reading
+    /// overlaps with uploading. This is only a hint, so errors are ignored.
     fn read_ahead(&self, from: LogPosition, bytes: usize) {
         let length = NonZeroU64::new(2 * bytes as u64);
         for (segment, offset) in [(from.segment, from.offset), (from.segment + 1, 0)] {

@@ -1,7 +1,7 @@
 //! Where backups are kept: a directory, or a bucket of an S3-compatible store.
 //!
-//! Objects are written whole and never changed, except for the manifest, whose replacement is
-//! conditional. All calls block.
+//! Objects are written atomically and are immutable. The exception is the *manifest*, the index of
+//! a backup, which is replaced by compare-and-swap. All calls block.
 //!
 //! Invariants
 //!  STORE-1. An object that was written survives a power cut.
@@ -42,7 +42,7 @@ fn parse_path(text: &str) -> Result<BackupUrl, String> {
     let (scheme, rest) = text.split_once(':').unwrap_or_default();
     let path = rest.trim_start_matches('/');
     match scheme {
-        // A text with `@` may contain keys, so it is not repeated.
+        // A value with `@` may contain credentials, so it is not echoed in the error.
         "s3" if !rest.contains('@') => Err(format!("write s3://{path}")),
         "file" => Err(format!("write file:///{path}")),
         _ if text.is_empty() || scheme == "s3" => Err(URL_FORMS.to_owned()),
@@ -118,10 +118,10 @@ impl Version {
     }
 }
 
-/// The new version of an object; `None` if another writer was first.
+/// The new version of an object, or `None` if another writer replaced the object first.
 pub type Replaced = Result<Option<Version>, StoreError>;
 
-/// Keeps objects by name. Names have `/` between their parts.
+/// An object store. Names are paths with `/` as the separator.
 pub trait Store: Send + Sync + fmt::Debug {
     /// Reads an object; `None` if there is none.
     ///
@@ -136,7 +136,7 @@ pub trait Store: Send + Sync + fmt::Debug {
     fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError>;
 
     /// Checks that an object could be read now, without reading all of it. An object in cold
-    /// storage has a length and a version, but cannot be read. A missing object is no error.
+    /// storage has a length and a version, but cannot be read. A missing object is not an error.
     ///
     /// # Errors
     /// [`StoreError`]
@@ -150,8 +150,8 @@ pub trait Store: Send + Sync + fmt::Debug {
     /// [`StoreError`]
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError>;
 
-    /// Writes an object if it still has this version, or if there is none yet. Returns `None` if it
-    /// has changed.
+    /// Compare-and-swap: writes the object only if its current version is `version`, where `None`
+    /// means that it must not exist. Returns the new version, or `None` if the condition fails.
     ///
     /// # Errors
     /// [`StoreError`]: the object may or may not have been replaced.

@@ -67,7 +67,7 @@ enum Scope {
 /// before.
 ///
 /// # Errors
-/// The manifest or the store cannot be read. Damaged objects are no error.
+/// The manifest or the store cannot be read. Damaged objects are reported in the result instead.
 pub fn verify(
     store: &dyn Store,
     reads_all: bool,
@@ -77,8 +77,8 @@ pub fn verify(
     let mut total = Verified::default();
     for (log, store) in logs_in(store)? {
         let verified = match verify_log(&store, scope, progress) {
-            // The manifest of a further log counts as one damaged object, so that the later logs
-            // are verified nevertheless.
+            // A bad manifest of an additional log is reported as one damaged object, so that the
+            // remaining logs are still verified.
             Err(BackupError::Manifest(error @ ManifestError::Damaged(_))) if log > 1 => {
                 without_manifest(error.to_string())
             }
@@ -111,6 +111,7 @@ fn verify_log(
     let manifest = read_manifest(store)?;
     let previous = match store.get(VERIFIED)? {
         Some((bytes, _)) if scope != Scope::All => {
+            // An unreadable list only means that all objects are read again.
             serde_json::from_slice(&bytes).unwrap_or_default()
         }
         _ => Verifications::new(),
@@ -179,7 +180,7 @@ impl Run<'_> {
             && verified_version == version.as_str()
             && *verified_ms >= oldest_valid_ms
         {
-            // A move to cold storage does not change the version.
+            // Moving an object to cold storage keeps its version, so check that it is readable.
             if stored_bytes > 0 {
                 self.store.check_readable(&object.name)?;
             }
@@ -203,8 +204,8 @@ impl Run<'_> {
     }
 }
 
-/// Saves the list. Errors are ignored, because the keys may only allow reading. The next run then
-/// reads more.
+/// Saves the list. Errors are ignored, because the credentials may be read-only. The next run then
+/// rereads more objects.
 fn save(store: &dyn Store, verifications: &Verifications) {
     if let Ok(bytes) = serde_json::to_vec(verifications) {
         let _ = store.put(VERIFIED, bytes);

@@ -1,6 +1,7 @@
 //! Decides which lineage a node with `serve --adopt` joins. No I/O.
 //!
-//! A lineage is *given up* when an operator has continued the log in another one, and otherwise
+//! A *lineage* is one history of a log; a forced promotion or a rollback starts a new one. A
+//! lineage is *given up* once an operator has continued the log in another one, and is otherwise
 //! *open*.
 
 use std::collections::BTreeMap;
@@ -24,8 +25,8 @@ pub(crate) struct Adoption {
 pub(crate) enum Choice {
     /// Join this lineage.
     Join(u128),
-    /// This node's lineage and another one exclude each other. Send these lineages, in which this
-    /// node's is given up, to the nodes of the other one. They confirm it.
+    /// This node's lineage and another one are both open, and this node yields. Send these
+    /// lineages, in which its own is given up, to the nodes of the other lineage for confirmation.
     GiveWay(Lineages),
     /// No node has continued without this one.
     Stay,
@@ -42,8 +43,9 @@ impl Adoption {
         let last_lineage =
             own_log.epochs.last().map_or(own_lineage, |begun| begun.start.lineage_id);
         if last_lineage != own_lineage && !stored.known.contains_key(&own_lineage) {
-            // A repair created the superblock again, with another lineage. The node belongs to that
-            // of its last epoch.
+            // A repair has rebuilt the superblock with a new lineage id. The node really belongs to
+            // the lineage of its last epoch, so mark the new id as given up and that lineage as
+            // open.
             lineages.note(own_lineage, true);
             lineages.note(last_lineage, false);
         }
@@ -56,8 +58,8 @@ impl Adoption {
 
     /// Handles the lineages that a node of the lineage `lineage_id` has reported.
     pub(crate) fn handle_lineages(&mut self, node: NodeId, lineage_id: u128, reported: &Lineages) {
-        // A node that gives up its own lineage cannot be joined, and may be looking for another one
-        // too.
+        // Ignore a node that has given up its own lineage: it cannot be joined, and may itself be
+        // looking for a lineage.
         if !reported.is_given_up(lineage_id) {
             self.lineages.merge(self.own_lineage, reported);
             self.nodes.insert(node, lineage_id);
@@ -71,6 +73,7 @@ impl Adoption {
 
     /// What to do. `others` are the other nodes of the configuration.
     pub(crate) fn choose(&self, mut others: impl Iterator<Item = NodeId>) -> Choice {
+        // `known` maps each lineage to whether it is given up.
         let is_open = |lineage_id: &&u128| {
             **lineage_id != self.own_lineage && self.lineages.known.get(lineage_id) == Some(&false)
         };

@@ -1,7 +1,8 @@
-//! Sets the directory of log 1 aside when its node joins another lineage. The directories of the
-//! further logs, which are inside of it, stay in use.
+//! Moves the directory of log 1 aside when its node joins another *lineage* (a different history of
+//! the log, begun by a forced promotion or a rollback). The server's additional logs live inside
+//! that directory and must stay in use, so they are moved out first and back afterwards.
 //!
-//! Crash: the further logs may be left beside the directory. [`restore_logs`] moves them back.
+//! Crash: the additional logs may be left outside. [`restore_logs`] moves them back.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::replica::Identity;
 
-/// Where the directories of further logs are while [`set_aside`] replaces that of log 1.
+/// The temporary location of the additional logs while [`set_aside`] replaces the directory.
 fn logs_beside(directory: &Path) -> PathBuf {
     let mut beside = directory.as_os_str().to_owned();
     beside.push(".cairnlog-logs");
@@ -35,7 +36,7 @@ pub(crate) fn restore_logs(directory: &Path) -> io::Result<()> {
 /// # Errors
 /// The error of the rename. Nothing is changed then.
 pub(crate) fn set_aside(directory: &Path, identity: &Identity) -> io::Result<PathBuf> {
-    // `components` removes a trailing slash, which would follow a link.
+    // `components` removes a trailing slash, which would make `is_symlink` follow the link.
     let mut directory = directory.components().as_path().to_owned();
     if directory.is_symlink() || directory.file_name().is_none() {
         directory = directory.canonicalize()?;

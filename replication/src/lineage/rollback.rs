@@ -1,7 +1,9 @@
-//! Rollback of a stopped log to an earlier record. The later records are kept in a fork.
+//! Rolls a stopped log back to an earlier record. The removed records are saved in a file, a
+//! *fork*, so that the rollback can be undone.
 //!
-//! The log of a server becomes the first node of a new lineage: other nodes and clients may have
-//! the later records, and must notice that this log continues without them.
+//! A server's log also starts a new *lineage* (a new history, with this node as the only member).
+//! Other nodes and clients may have seen the removed records, and the new lineage id lets them
+//! detect that the log has diverged.
 //!
 //! Invariants
 //!  ROLLBACK-1. The log is shortened and gets its new lineage in one change. Running the same
@@ -39,7 +41,7 @@ pub struct RolledBack {
     pub others: Option<Vec<NodeId>>,
     /// The removed records; empty if the log already ended there.
     pub removed: LsnRange,
-    /// The file in the directory that has them; `None` if there are none.
+    /// The name of the fork file that holds the removed records; `None` if nothing was removed.
     pub fork: Option<String>,
 }
 
@@ -71,10 +73,9 @@ fn config_for(directory: &Path) -> Config {
     config
 }
 
-/// Appends what a rollback has removed again: at its old LSNs, with its streams, producers and
-/// times.
-/// Nothing may have been appended since. Other nodes that have joined a server's log meanwhile are
-/// given up.
+/// Undoes a rollback: restores the removed records at their old LSNs, with their streams, producers
+/// and timestamps. Fails if anything has been appended since. If other nodes have joined a server's
+/// log in the meantime, it starts another lineage without them.
 ///
 /// # Errors
 /// [`LineageError`]. After a crash, roll back to the same LSN, and call it again for the same fork.
@@ -101,7 +102,7 @@ pub fn undo(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<LsnRange, Lineag
         Err(OpenError::Replica(_)) => {
             let (replica, _) = Replica::open(directory, config)?;
             let first = ForkReader::open(directory, lsn, epoch)?.next_record()?;
-            // No record can be older than the start of its epoch.
+            // A record cannot be older than its epoch, so backdate the epoch to the first record.
             lead_new_epoch(&replica, first.map_or(0, |record| record.time_ms))?;
             fork.append_to(replica.log())?;
             replica.close()?;
@@ -136,7 +137,7 @@ fn segment_bytes(directory: &Path) -> Option<u64> {
         .max()
 }
 
-/// The length of a segment file, or for a packed one, the length that it had before.
+/// The uncompressed length of a segment file, which may be packed (compressed).
 fn plain_bytes(path: &Path) -> Option<u64> {
     let mut file = File::open(path).ok()?;
     let mut block = [0; HEADER_BYTES];
@@ -190,20 +191,20 @@ fn truncate(
         result => return result,
     };
     if ReplicaStreams::are_on(replica) {
-        // Only a checkpoint has the streams of the trimmed records, and their table cannot be cut
-        // back.
+        // The streams of trimmed records exist only in a checkpoint, and a stream table cannot be
+        // rewound.
         return Err(refusal);
     }
-    // All checkpoints have later records, and older records were trimmed: only a checkpoint has
-    // their producers.
+    // Every checkpoint is after `lsn`, and the producers of trimmed records exist only in
+    // checkpoints. So derive a checkpoint at `lsn` from a later one, and retry.
     let table = table_at(replica, lsn).map_err(ChangeError::Unreadable)?.ok_or(refusal)?;
     let bytes = encode(&table);
     replica.checkpoint_earlier(lsn, |out| out.write_all(&bytes))?;
     replica.roll_back(lsn, new, cell)
 }
 
-/// If an earlier rollback to `lsn`, the end of the log, was interrupted after the change of the
-/// superblock, returns the header of its fork, which has the lineage before the change.
+/// Detects an earlier rollback to `lsn` (now the end of the log) that was interrupted after it had
+/// updated the superblock. Returns the header of its fork, which records the old lineage.
 fn fork_of_interrupted_rollback(
     replica: &Replica,
     directory: &Path,

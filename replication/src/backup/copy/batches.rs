@@ -1,8 +1,10 @@
 //! Copies the committed batches of a log into objects.
 //!
-//! The newest objects of a segment are small, because the end of the log is copied every few
-//! seconds. A new object replaces those before it that are not longer ([`merge`]), so each byte is
-//! copied a few times, and a segment has few objects.
+//! The end of the log is copied every few seconds, which creates small objects. A new object
+//! absorbs the preceding objects that are no larger than itself (see [`count_objects_to_merge`]). So each byte is
+//! uploaded a few times, but a segment ends up with few objects.
+//!
+//! The *manifest* lists the objects of a backup, grouped into *spans*: gap-free ranges of the log.
 //!
 //! Bounds: the objects that are being written and two more, each at most [`OBJECT_BYTES`] and one
 //! batch.
@@ -70,10 +72,11 @@ impl Copier {
             let mut copied_bytes = 0;
             let mut uploads = VecDeque::new();
             while let Some(Batches { new, content }) = next {
+                // Leave one slot for the upload that starts below.
                 self.finish_uploads(&mut uploads, self.writes_max - 1)?;
                 let end = new.object.end;
                 copied_bytes += new.object.bytes;
-                progress(estimate(copied_bytes, start.lsn, end.lsn, state.commit_lsn));
+                progress(estimate_progress(copied_bytes, start.lsn, end.lsn, state.commit_lsn));
 
                 let name = new.object.name();
                 let store = &store;
@@ -111,7 +114,7 @@ impl Copier {
     }
 
     /// Reads the first object after `end`, the end of the backup. If it replaces earlier objects
-    /// (see [`merge`]), it begins where the first of those does.
+    /// (see [`count_objects_to_merge`]), it begins where the first of those does.
     fn read_first_object(
         &mut self,
         source: &mut dyn Source,
@@ -121,7 +124,7 @@ impl Copier {
         let Some(batches) = read_object(source, end, commit_lsn)? else { return Ok(None) };
         let span = self.manifest().spans.last().expect("`find_start` has added one");
         let object = &batches.new.object;
-        let replaces = merge(&span.objects, object.end.segment, object.bytes);
+        let replaces = count_objects_to_merge(&span.objects, object.end.segment, object.bytes);
         if replaces > 0 {
             let start = span.objects[span.objects.len() - replaces].start;
             // The log may have deleted or lost some of these records since. Then the backup must
@@ -179,10 +182,10 @@ fn read_object(
     Ok(Some(Batches { new, content }))
 }
 
-/// The number of objects at the end of a span that a new object replaces. The new object has their
-/// content, followed by `bytes` of new batches in the same segment. So within a segment, the
-/// lengths of the objects decrease.
-fn merge(objects: &[Object], segment: u64, mut bytes: u64) -> usize {
+/// Returns how many trailing objects a new object absorbs. The new object contains their content,
+/// followed by `bytes` bytes of new batches from the same segment. As a result, object sizes
+/// decrease within a segment.
+fn count_objects_to_merge(objects: &[Object], segment: u64, mut bytes: u64) -> usize {
     let mut count = 0;
     for object in objects.iter().rev() {
         if object.end.segment != segment
@@ -197,8 +200,8 @@ fn merge(objects: &[Object], segment: u64, mut bytes: u64) -> usize {
     count
 }
 
-/// Estimates the bytes of all records from those of the first ones.
-fn estimate(done_bytes: u64, start: Lsn, current: Lsn, end: Lsn) -> Progress {
+/// Estimates the total size of the copy by extrapolating from the records copied so far.
+fn estimate_progress(done_bytes: u64, start: Lsn, current: Lsn, end: Lsn) -> Progress {
     let done_records = current.since(start).max(1);
     let total_records = end.since(start).max(1);
     let total = u128::from(done_bytes) * u128::from(total_records) / u128::from(done_records);
@@ -219,7 +222,7 @@ mod tests {
         let step = 4096;
         for round in 1..=10_000 {
             let end = manifest(&[(1, round * step, round)]).spans[0].objects[0].end;
-            let count = merge(&span.objects, 1, step);
+            let count = count_objects_to_merge(&span.objects, 1, step);
             let old = span.objects.split_off(span.objects.len() - count);
             let bytes = step + old.iter().map(|object| object.bytes).sum::<u64>();
             written += bytes;
@@ -232,6 +235,10 @@ mod tests {
             "each byte was written {} times",
             written / 10_000 / step
         );
-        assert_eq!(merge(&span.objects, 2, 1 << 20), 0, "an object is of one segment");
+        assert_eq!(
+            count_objects_to_merge(&span.objects, 2, 1 << 20),
+            0,
+            "an object is of one segment"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The bytes of a manifest: one line of JSON, and a line with the first half of its BLAKE3 hash.
+//! Serializes the manifest, the index of a backup's objects: one line of JSON, followed by a line
+//! with the first half of that line's BLAKE3 hash.
 //!
 //! The `Stored*` types mirror the JSON. Those that occur once for each object are tuple structs,
 //! because they are stored as arrays, which keeps a long manifest short.
@@ -59,7 +60,7 @@ impl Manifest {
         }
 
         let stored: StoredManifest = serde_json::from_slice(json).map_err(not_a_manifest)?;
-        // A copier deletes these objects.
+        // A copier deletes these objects, so a forged name must not reach any other file.
         if !stored.removed.iter().all(|(name, _)| is_object_name(name)) {
             return Err(ManifestError::Damaged("it names objects outside of the backup"));
         }

@@ -1,5 +1,8 @@
-//! Builds a log from the objects of a backup, like that of a follower: every batch is checked, and
-//! put at its old position.
+//! Builds a log from the objects of a backup in the way a follower replicates: every batch is
+//! validated, and written at its original position.
+//!
+//! The backup's *manifest* lists the objects, and the *plan* selects those to read. *Salvaging*
+//! marks the records of damaged objects as lost instead of failing.
 //!
 //! Bounds: two objects in memory, and the buffers of a log.
 
@@ -43,7 +46,8 @@ pub(super) struct Builder<'a> {
 struct Writes<'a> {
     /// Runs of whole batches, each of about [`WRITE_BYTES`].
     runs: Vec<&'a [u8]>,
-    /// The shortened batch that the end of the log splits. Empty if there is none.
+    /// The leading records of the batch in which the restored log ends. Empty if the log ends at a
+    /// batch boundary.
     shortened_batch: Vec<u8>,
 }
 
@@ -85,7 +89,8 @@ impl<'a> Builder<'a> {
                 Err(error) => return Err(error),
             }
         }
-        // The log of an embedder becomes a log of its own again, with its cell.
+        // The backup is of a log embedded in a program. Turn the replica back into a standalone
+        // log, and restore its cell (the program's metadata).
         if let Some(cell) = &self.manifest.cell {
             let new = NewLineage { lineage_id: random()?, incarnation: random()? };
             replica.leave_replicas(new, cell).map_err(log_failed)?;
@@ -97,9 +102,9 @@ impl<'a> Builder<'a> {
         read_object(self.store, object.to_ref())
     }
 
-    /// Whether to continue without this damaged object. A copier may have replaced it meanwhile;
-    /// then the restore starts again.
-    fn is_lost(&self, object: &Object) -> bool {
+    /// Whether to mark this damaged object as lost and continue. If the manifest no longer lists
+    /// the object, a copier has replaced it, and the restore is retried instead.
+    fn should_mark_lost(&self, object: &Object) -> bool {
         if !self.salvages {
             return false;
         }
@@ -116,7 +121,7 @@ impl<'a> Builder<'a> {
     ) -> Result<(), RestoreError> {
         let lsn = Lsn::new(checkpoint.lsn);
         if lsn > replica.log().durable_lsn() {
-            // The records before it are lost.
+            // Records that the checkpoint covers are lost, so it cannot be used.
             return Ok(());
         }
         let saved = replica.log().checkpoint(lsn, |out| {
@@ -128,8 +133,8 @@ impl<'a> Builder<'a> {
         saved.map_err(log_failed)
     }
 
-    /// The lengths of blocks and segments, as the first header of a segment has them.
-    fn lengths(&self) -> Result<(u32, u64), RestoreError> {
+    /// Returns the block size and the segment size, from the first segment header in the backup.
+    fn read_block_and_segment_bytes(&self) -> Result<(u32, u64), RestoreError> {
         for object in self.plan.objects {
             let content = match self.get(object) {
                 Err(RestoreError::Damaged { .. }) if self.salvages => continue,
@@ -150,16 +155,17 @@ impl<'a> Builder<'a> {
 
     /// Opens the log as a follower's replica, at the start of the plan.
     fn open(&self, folder: &Path) -> Result<OpenLog, RestoreError> {
-        let (block_bytes, segment_bytes) = self.lengths()?;
+        let (block_bytes, segment_bytes) = self.read_block_and_segment_bytes()?;
         let mut config = Config::default();
         config.segment_bytes = segment_bytes;
         config.block_bytes = block_bytes;
-        // These must fit into a segment. They limit only appends of records, of which there are
-        // none here.
+        // These limits must fit into a segment of any size. They do not apply to raw batches, so
+        // tiny values are fine.
         config.record_bytes_max = 1;
         config.batch_bytes_max = 8;
         config.log_id = Some(self.manifest.log_id);
-        // The next program that opens the log writes parity, and reserves what it wants.
+        // Skip error-correction files, scrubbing, preallocation and caching. The next program that
+        // opens the log applies its own settings.
         config.parity = false;
         config.scrub_bytes_per_second = 0;
         config.fork_reserve_bytes = 0;
@@ -182,16 +188,21 @@ impl<'a> Builder<'a> {
         Ok(OpenLog { replica, block_bytes, segment_bytes })
     }
 
-    /// Appends the objects from the end of the log on. Reads the next one while one is written.
+    /// Appends the objects that the log does not have yet. A second thread fetches the next object
+    /// while the current one is written.
     fn append_objects(
         &self,
         log: &OpenLog,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(), RestoreError> {
-        // An interrupted restore has left this end, which may be after records marked as lost.
+        // Resume where an interrupted restore stopped, which may be after records marked as lost.
         let log_end = log.replica.end_place();
         if log_end.lsn >= self.end_lsn {
-            return if log_end.lsn == self.end_lsn { Ok(()) } else { Err(another_restore()) };
+            return if log_end.lsn == self.end_lsn {
+                Ok(())
+            } else {
+                Err(conflicting_restore_error())
+            };
         }
         let objects = self.plan.objects;
         let first = objects.partition_point(|object| disk_order(object.end) <= disk_order(log_end));
@@ -216,10 +227,10 @@ impl<'a> Builder<'a> {
                         // The log may already have the start of the first object.
                         let resume_at = (index == 0).then_some(log_end);
                         let writes =
-                            self.writes_of(&content, object, resume_at, log.block_bytes)?;
+                            self.split_into_writes(&content, object, resume_at, log.block_bytes)?;
                         submit(&log.replica, &writes, &mut tickets)?;
                     }
-                    Err(RestoreError::Damaged { .. }) if self.is_lost(object) => {
+                    Err(RestoreError::Damaged { .. }) if self.should_mark_lost(object) => {
                         if object.end.lsn >= self.end_lsn {
                             break;
                         }
@@ -241,8 +252,9 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// The part of an object between `resume_at` and the end of the restored log.
-    fn writes_of<'b>(
+    /// Splits an object into writes, leaving out what precedes `resume_at` or follows the end of
+    /// the restored log.
+    fn split_into_writes<'b>(
         &self,
         content: &'b [u8],
         object: &Object,
@@ -253,7 +265,7 @@ impl<'a> Builder<'a> {
         let mut run_start = match resume_at {
             Some(position) => offset_of(content, object.start, position)
                 .map_err(invalid)?
-                .ok_or_else(another_restore)?,
+                .ok_or_else(conflicting_restore_error)?,
             None => 0,
         };
         let kept = committed(content, object.start, self.end_lsn).map_err(invalid)?;
@@ -315,7 +327,7 @@ fn unavailable(manifest: &Manifest, end_lsn: Lsn) -> RestoreError {
     ))
 }
 
-fn another_restore() -> RestoreError {
+fn conflicting_restore_error() -> RestoreError {
     let text = format!("the folder `{UNFINISHED}` holds another restore: delete it first");
     RestoreError::Unavailable(text)
 }

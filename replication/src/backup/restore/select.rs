@@ -1,4 +1,7 @@
 //! Decides which logs of a backup are restored, and before which LSN each of them ends.
+//!
+//! A server's backup has one *manifest* (index of objects) for each of its numbered logs. A
+//! manifest's `complete_ms` is the time up to which the backup has all records of that log.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;
@@ -19,7 +22,7 @@ pub(super) struct SelectedLog {
     pub(super) complete_ms: Option<u64>,
 }
 
-/// The logs that a backup has of the wanted moment.
+/// Selects the logs to restore, and resolves the target to an end LSN for each.
 pub(super) fn select_logs(
     store: &dyn Store,
     options: RestoreOptions,
@@ -35,7 +38,7 @@ pub(super) fn select_logs(
 
     let mut selected = Vec::new();
     for ((log, store), manifest) in logs.into_iter().zip(&manifests) {
-        // A quiet log, or one that failed, must not keep the others from their newest records.
+        // A log whose backup lags is restored to its end, so that it does not hold back the others.
         let (target, complete_ms) = match options.target {
             Target::Time(time_ms) if time_ms > newest_ms => {
                 return Err(RestoreError::TooEarly { complete_ms: newest_ms });
@@ -45,7 +48,7 @@ pub(super) fn select_logs(
             }
             target => (target, None),
         };
-        let end_lsn = end_of(&store, manifest, target)?;
+        let end_lsn = resolve_end_lsn(&store, manifest, target)?;
         // A further log without records is built later, and only if another log lists it.
         if log == 1 || end_lsn > Lsn::FIRST {
             selected.push(SelectedLog { log, end_lsn, complete_ms });
@@ -55,7 +58,11 @@ pub(super) fn select_logs(
 }
 
 /// The LSN before which the restored log ends.
-fn end_of(store: &dyn Store, manifest: &Manifest, target: Target) -> Result<Lsn, RestoreError> {
+fn resolve_end_lsn(
+    store: &dyn Store,
+    manifest: &Manifest,
+    target: Target,
+) -> Result<Lsn, RestoreError> {
     let end_lsn = manifest.end_place().map_or(Lsn::FIRST, |end| end.lsn);
     let time_ms = match target {
         Target::End => return Ok(end_lsn),

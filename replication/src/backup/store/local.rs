@@ -1,7 +1,7 @@
 //! A backup in a directory.
 //!
-//! An object appears under its name when it is durable. A replacement holds a lock, so it works for
-//! several processes, and on network file systems that have locks.
+//! An object is written to a temporary file, fsynced and renamed. A replacement holds a file lock,
+//! so it is safe across processes, and on network file systems that support locks.
 //!
 //! Crash: a temporary file (`.tmp`) may be left. Nothing reads it.
 
@@ -39,7 +39,7 @@ impl LocalStore {
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let path = self.root.join(name);
         let folder = path.parent().unwrap_or(&self.root);
-        create_all(folder)?;
+        create_dir_all_durably(folder)?;
         let mut temporary = path.clone().into_os_string();
         // The name has 32 random bits, because the process id is the same in several containers.
         temporary.push(format!(".{:08x}.tmp", random()? >> 96));
@@ -59,13 +59,13 @@ impl LocalStore {
         expected: Option<&Version>,
     ) -> io::Result<Option<Version>> {
         if expected.is_some() && !self.root.join(name).exists() {
-            // The disk may not be mounted. Nothing must be written to the disk below the mount
-            // point.
+            // The object has vanished, perhaps because the disk is not mounted. Return before
+            // creating anything under the bare mount point.
             return Ok(None);
         }
-        create_all(&self.root)?;
+        create_dir_all_durably(&self.root)?;
         let lock = File::create(self.root.join(LOCK))?;
-        lock_in_time(&lock)?;
+        lock_with_timeout(&lock)?;
 
         let current = self.read(name)?.map(|bytes| Version(digest(&bytes)));
         if current.as_ref() != expected {
@@ -81,7 +81,7 @@ impl LocalStore {
             file => file?,
         };
         let length = file.metadata()?.len().min(OBJECT_BYTES_MAX);
-        // One byte more, so that the end is found without a longer buffer.
+        // One spare byte lets `read_to_end` detect the end of the file without reallocating.
         let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default() + 1);
         file.take(OBJECT_BYTES_MAX).read_to_end(&mut bytes)?;
         Ok(Some(bytes))
@@ -96,8 +96,8 @@ fn write_and_rename(temporary: &Path, path: &Path, bytes: &[u8]) -> io::Result<(
     std::fs::rename(temporary, path)
 }
 
-/// Takes the lock of the backup. A process that was paused may hold it.
-fn lock_in_time(lock: &File) -> io::Result<()> {
+/// Acquires the backup's lock. The wait is limited, because a suspended process may hold the lock.
+fn lock_with_timeout(lock: &File) -> io::Result<()> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match lock.try_lock() {
@@ -114,13 +114,13 @@ fn lock_in_time(lock: &File) -> io::Result<()> {
     }
 }
 
-/// Creates a directory with its parents, so that their names survive a power cut.
-fn create_all(folder: &Path) -> io::Result<()> {
+/// Creates a directory and its parents, and fsyncs each new directory entry.
+fn create_dir_all_durably(folder: &Path) -> io::Result<()> {
     if folder.is_dir() || folder.as_os_str().is_empty() {
         return Ok(());
     }
     let parent = folder.parent().unwrap_or(folder);
-    create_all(parent)?;
+    create_dir_all_durably(parent)?;
     match std::fs::create_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         created => created?,

@@ -22,7 +22,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use super::{LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
 
-/// Longest time for a request, without `AWS_TIMEOUT`. An object of 8 MiB then needs 0.6 Mbit/s.
+/// The request timeout, unless `AWS_TIMEOUT` is set. Enough for an 8 MiB object at 0.6 Mbit/s.
 const REQUEST_TIMEOUT: &str = "120s";
 /// The most retries of a request, which come at growing intervals.
 const RETRIES_MAX: usize = 1000;
@@ -41,8 +41,8 @@ impl S3Store {
         prefix: &str,
         retry_time: Duration,
     ) -> Result<S3Store, StoreError> {
-        // reqwest takes its TLS from the default provider of the process. A provider that the
-        // program has installed stays.
+        // reqwest uses the process's default crypto provider. Installing fails if the program
+        // already has one, which is fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let url = format!("s3://{bucket}/{prefix}");
         let failed = |error: &dyn std::fmt::Display| StoreError::new("open", &url, error);
@@ -85,7 +85,7 @@ impl S3Store {
         operation: &'static str,
         name: &'a str,
     ) -> impl Fn(Error) -> StoreError + 'a {
-        move |error| StoreError::new(operation, self.path(name).as_ref(), reason_of(&error))
+        move |error| StoreError::new(operation, self.path(name).as_ref(), describe_error(&error))
     }
 
     /// Writes an object under a condition. Returns `None` if it is not met.
@@ -100,8 +100,8 @@ impl S3Store {
         }
     }
 
-    /// Tests both kinds of conditional writes on the lock object, before a manifest depends on
-    /// them.
+    /// Checks that the store enforces both kinds of conditional write, by sending writes to the
+    /// lock object that must fail. Called before the first manifest is created.
     fn check_conditions(&self) -> Result<(), StoreError> {
         self.put(LOCK, Vec::new())?;
         let wrong_version = UpdateVersion { e_tag: Some(NO_VERSION.to_owned()), version: None };
@@ -123,8 +123,8 @@ impl S3Store {
 /// Builds the client, also on a machine without CA certificates.
 fn build(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
     builder.clone().build().or_else(|error| {
-        // The HTTP client refuses to start if the system has no CA certificates, although
-        // `http://` needs none. Without them, it trusts no server over `https://`.
+        // The HTTP client fails to start if the system has no CA certificates, although `http://`
+        // needs none. Retry without them; no `https://` server is trusted then.
         let key = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
         builder.with_config(key, "true").build().map_err(|_| error)
     })
@@ -133,8 +133,8 @@ fn build(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
 /// A version that no object has.
 const NO_VERSION: &str = "\"00000000000000000000000000000000\"";
 
-/// The reason of an error on one line: the message of the store, or the last cause.
-fn reason_of(error: &Error) -> String {
+/// Describes an error on one line, using the store's message or else the innermost cause.
+fn describe_error(error: &Error) -> String {
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(error);
     while let Some(error) = cause {
@@ -215,7 +215,8 @@ impl Store for S3Store {
             self.check_conditions()?;
         }
         let Some(written) = self.put_if(name, &bytes, mode)? else {
-            // A retried request fails if the first one succeeded and its response was lost.
+            // The condition also fails if an earlier try succeeded but its response was lost. So if
+            // the object has exactly these bytes, the write counts as successful.
             let found = self.get(name)?.filter(|(found, _)| *found == bytes);
             return Ok(found.map(|(_, version)| version));
         };

@@ -1,4 +1,4 @@
-//! The keys for a bucket from the file of shared credentials, which `aws configure` writes.
+//! Loads S3 credentials from the shared credentials file, which `aws configure` writes.
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -34,8 +34,8 @@ pub(super) fn configure(builder: AmazonS3Builder) -> Result<AmazonS3Builder, &'s
     Ok(builder)
 }
 
-/// The keys in the file that `aws configure` writes, read for each request: other programs replace
-/// them there. While the file has none, the last ones count.
+/// Provides the credentials from the file. The file is reread for each request, because other
+/// programs rotate the keys. If it contains none, the last known keys are used.
 #[derive(Debug)]
 struct KeysInFile(Mutex<Arc<AwsCredential>>);
 
