@@ -177,8 +177,8 @@ fn to_flag_values(arg: &Arg, key: &str, value: Value) -> Result<Vec<OsStr>, Stri
 fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
     let start = error.span().map_or(0, |span| span.start.min(text.len()));
     let line = text.as_bytes()[..start].iter().filter(|byte| **byte == b'\n').count() + 1;
-    if let Some(with_quotes) = text.lines().nth(line - 1).and_then(with_quotes) {
-        return format!("line {line}: text needs quotes: {with_quotes}");
+    if let Some(corrected) = text.lines().nth(line - 1).and_then(with_quotes) {
+        return format!("line {line}: text needs quotes: {corrected}");
     }
     let message = error.message().replace('\n', ", ");
     format!("line {line}: {message}")

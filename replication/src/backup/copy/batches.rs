@@ -1,8 +1,8 @@
 //! Copies the committed batches of a log into objects.
 //!
 //! The end of the log is copied every few seconds, which creates small objects. A new object
-//! absorbs the preceding objects that are no larger than itself (see [`count_objects_to_merge`]). So each byte is
-//! uploaded a few times, but a segment ends up with few objects.
+//! absorbs the preceding objects that are no larger than itself (see [`count_objects_to_merge`]).
+//! So each byte is uploaded a few times, but a segment ends up with few objects.
 //!
 //! The *manifest* lists the objects of a backup, grouped into *spans*: gap-free ranges of the log.
 //!
