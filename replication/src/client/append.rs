@@ -212,7 +212,7 @@ pub(super) async fn send_to_leader<T>(
 
         let error = match response.and_then(decode) {
             Ok(Acknowledged { appended, epoch }) => {
-                cluster.note_leader(&target, epoch);
+                cluster.record_leader(&target, epoch);
                 return Ok(appended);
             }
             Err(error) => error,
@@ -227,7 +227,7 @@ pub(super) async fn send_to_leader<T>(
         }
 
         is_in_doubt |= error.outcome() == Outcome::Unknown;
-        let paused = cluster.pause(&mut route, error, &mut deadline).await;
+        let paused = cluster.back_off(&mut route, error, &mut deadline).await;
         cluster.handle_leader_failure(&target, &route);
         if let Err(error) = paused {
             return Err(if is_in_doubt { error.with_outcome(Outcome::Unknown) } else { error });

@@ -127,7 +127,7 @@ impl Cluster {
     }
 
     /// Records that this address leads or has led in an epoch.
-    pub(super) fn note_leader(&self, address: &str, epoch: Epoch) {
+    pub(super) fn record_leader(&self, address: &str, epoch: Epoch) {
         let mut state = self.state.lock();
         if epoch < state.epoch {
             return;
@@ -225,7 +225,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns `error` if the pause would end after the deadline.
-    pub(super) async fn pause(
+    pub(super) async fn back_off(
         &self,
         route: &mut Route,
         error: ClientError,

@@ -86,7 +86,7 @@ impl Cursor {
 
     /// Handles a received record. Returns `None` if the caller already has it, or needs no more
     /// records.
-    pub(super) fn take(
+    pub(super) fn handle_record(
         &mut self,
         record: WireRecord,
     ) -> Result<Option<WireRecord>, RecordMismatch> {
@@ -120,7 +120,7 @@ impl Cursor {
     /// Handles a server's report that the records end before `lsn`. Returns false, and changes
     /// nothing, if the read cannot end there.
     #[must_use]
-    pub(super) fn end(&mut self, lsn: Lsn) -> bool {
+    pub(super) fn handle_end(&mut self, lsn: Lsn) -> bool {
         // A reader that follows ends only at `to`.
         if self.remaining.follows && self.remaining.to.is_none_or(|to| lsn < to) {
             return false;
@@ -191,19 +191,23 @@ mod tests {
     #[test]
     fn duplicates_are_left_out() {
         let mut cursor = Cursor::new(ReadOptions::default());
-        assert_eq!(cursor.take(record(5)), Ok(Some(record(5))), "the oldest is whatever it is");
-        assert_eq!(cursor.take(record(4)), Ok(None));
-        assert_eq!(cursor.take(record(5)), Ok(None));
-        assert_eq!(cursor.take(record(6)), Ok(Some(record(6))));
+        assert_eq!(
+            cursor.handle_record(record(5)),
+            Ok(Some(record(5))),
+            "the oldest is whatever it is"
+        );
+        assert_eq!(cursor.handle_record(record(4)), Ok(None));
+        assert_eq!(cursor.handle_record(record(5)), Ok(None));
+        assert_eq!(cursor.handle_record(record(6)), Ok(Some(record(6))));
     }
 
     #[test]
     fn a_gap_is_seen() {
         let options = ReadOptions { from: Some(Lsn::new(3)), ..ReadOptions::default() };
         let mut cursor = Cursor::new(options);
-        assert_eq!(cursor.take(record(4)), Err(RecordMismatch::Gap));
-        assert_eq!(cursor.take(record(3)), Ok(Some(record(3))));
-        assert_eq!(cursor.take(record(5)), Err(RecordMismatch::Gap));
+        assert_eq!(cursor.handle_record(record(4)), Err(RecordMismatch::Gap));
+        assert_eq!(cursor.handle_record(record(3)), Ok(Some(record(3))));
+        assert_eq!(cursor.handle_record(record(5)), Err(RecordMismatch::Gap));
     }
 
     #[test]
@@ -211,8 +215,8 @@ mod tests {
         let to = Some(Lsn::new(50));
         let follows = ReadOptions { to, follows: true, ..ReadOptions::default() };
         let mut cursor = Cursor::new(follows);
-        assert!(!cursor.end(Lsn::new(49)) && !cursor.is_done());
-        assert!(cursor.end(Lsn::new(100)) && cursor.is_done(), "the log begins behind it");
+        assert!(!cursor.handle_end(Lsn::new(49)) && !cursor.is_done());
+        assert!(cursor.handle_end(Lsn::new(100)) && cursor.is_done(), "the log begins behind it");
     }
 
     #[test]
@@ -221,7 +225,7 @@ mod tests {
         let mut cursor = Cursor::new(options);
         let fresh = cursor.request();
         assert!(matches!(fresh, Request::Read { from: None, min_lsn: None, .. }));
-        cursor.take(record(7)).expect("the first");
+        cursor.handle_record(record(7)).expect("the first");
         let request = cursor.request();
         let Request::Read { from, count, min_lsn, .. } = request else { panic!("{request:?}") };
         assert_eq!((from, count, min_lsn), (Some(Lsn::new(7)), Some(5), Some(Lsn::new(8))));
@@ -229,8 +233,11 @@ mod tests {
         let trimmed = Reason::OutOfRange(Lsn::new(9)..Lsn::new(20));
         assert!(!cursor.is_node_lagging(Some(&trimmed)) && cursor.is_trimmed(Some(&trimmed)));
         assert!(!cursor.is_trimmed(Some(&Reason::OutOfRange(Lsn::new(8)..Lsn::new(20)))));
-        assert!(!cursor.end(Lsn::new(7)), "a node that has less than was given is not at the end");
-        assert!(cursor.end(Lsn::new(8)) && cursor.is_done());
+        assert!(
+            !cursor.handle_end(Lsn::new(7)),
+            "a node that has less than was given is not at the end"
+        );
+        assert!(cursor.handle_end(Lsn::new(8)) && cursor.is_done());
     }
 
     #[test]
@@ -240,11 +247,11 @@ mod tests {
             (Visibility::Durable, Ok(None)),
         ] {
             let mut cursor = Cursor::new(ReadOptions { visibility, ..ReadOptions::default() });
-            cursor.take(record(7)).expect("the first");
-            assert_eq!(cursor.take(record(7)), Ok(None), "it comes again");
-            assert_eq!(cursor.take(WireRecord { time_ms: 1, ..record(7) }), expected);
+            cursor.handle_record(record(7)).expect("the first");
+            assert_eq!(cursor.handle_record(record(7)), Ok(None), "it comes again");
+            assert_eq!(cursor.handle_record(WireRecord { time_ms: 1, ..record(7) }), expected);
             let other = WireRecord { epoch: Epoch::new(2), ..record(7) };
-            assert_eq!(cursor.take(other), expected);
+            assert_eq!(cursor.handle_record(other), expected);
             let shorter = Reason::OutOfRange(Lsn::new(1)..Lsn::new(6));
             assert_eq!(cursor.is_node_lagging(Some(&shorter)), expected.is_ok());
         }
@@ -257,7 +264,7 @@ mod tests {
         let trimmed = Reason::OutOfRange(Lsn::new(8)..Lsn::new(20));
         for reason in [trimmed, Reason::Storage] {
             let mut cursor = Cursor::new(ReadOptions::default());
-            cursor.take(record(7)).expect("the first");
+            cursor.handle_record(record(7)).expect("the first");
             assert!(!cursor.try_omit_last_record(Some(&Reason::Busy)));
             assert!(cursor.try_omit_last_record(Some(&reason)));
             assert!(!cursor.try_omit_last_record(Some(&reason)), "now it is the next one");
@@ -270,16 +277,16 @@ mod tests {
     fn it_ends_where_it_should() {
         let to = ReadOptions { to: Some(Lsn::new(2)), ..ReadOptions::default() };
         let mut cursor = Cursor::new(to);
-        cursor.take(record(1)).expect("the first");
+        cursor.handle_record(record(1)).expect("the first");
         assert!(cursor.is_done());
-        assert_eq!(cursor.take(record(2)), Ok(None));
+        assert_eq!(cursor.handle_record(record(2)), Ok(None));
         let two = ReadOptions { count: Some(2), ..ReadOptions::default() };
         let mut cursor = Cursor::new(two);
-        cursor.take(record(1)).expect("the first");
+        cursor.handle_record(record(1)).expect("the first");
         assert!(!cursor.is_done());
-        cursor.take(record(2)).expect("the second");
+        cursor.handle_record(record(2)).expect("the second");
         assert!(cursor.is_done());
         let mut follower = Cursor::new(ReadOptions { follows: true, ..ReadOptions::default() });
-        assert!(!follower.end(Lsn::new(1)) && !follower.is_done());
+        assert!(!follower.handle_end(Lsn::new(1)) && !follower.is_done());
     }
 }

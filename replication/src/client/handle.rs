@@ -68,7 +68,7 @@ impl Client {
     }
 
     /// A client that uses the endpoint of a server, and connects when it is first used. With
-    /// [`LeaderSource::OwnNode`], the server must call [`Client::note_leader`] for each leader.
+    /// [`LeaderSource::OwnNode`], the server must call [`Client::record_leader`] for each leader.
     pub(crate) fn of_endpoint(
         config: ClientConfig,
         endpoint: Endpoint,
@@ -83,8 +83,8 @@ impl Client {
     }
 
     /// Records the new leader, and redirects requests that are waiting for an earlier leader.
-    pub(crate) fn note_leader(&self, leader: LeaderChange) {
-        self.cluster.note_leader(&leader.address, leader.epoch);
+    pub(crate) fn record_leader(&self, leader: LeaderChange) {
+        self.cluster.record_leader(&leader.address, leader.epoch);
         self.cluster.handle_leader_change(leader);
     }
 

@@ -236,7 +236,7 @@ impl Dial for Quic {
     }
 
     fn has_several_servers(&self, address: &str) -> bool {
-        self.endpoint.has_several(address)
+        self.endpoint.has_several_addresses(address)
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {

@@ -124,7 +124,7 @@ impl ReadLane {
             *deadline = self.cluster.deadline();
             self.route.reset_backoff();
         }
-        self.cluster.pause(&mut self.route, error, deadline).await
+        self.cluster.back_off(&mut self.route, error, deadline).await
     }
 
     pub(super) fn close(&mut self) {

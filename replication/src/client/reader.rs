@@ -299,7 +299,7 @@ impl Fetcher {
     /// `None`; the caller then calls again, unless the cursor is done.
     async fn step(&mut self, deadline: Instant) -> Result<Option<WireRecord>, ClientError> {
         while let Some(record) = self.received.pop_front() {
-            if let Some(record) = self.cursor.take(record).map_err(mismatch_error)? {
+            if let Some(record) = self.cursor.handle_record(record).map_err(mismatch_error)? {
                 self.lane.reset_backoff();
                 self.nodes_without_record = 0;
                 return Ok(Some(record));
@@ -318,7 +318,7 @@ impl Fetcher {
         let deadline = if self.cursor.follows() { None } else { Some(deadline) };
         match self.lane.response(deadline).await {
             Ok(Response::Records(records)) => self.received = records.into(),
-            Ok(Response::End(lsn)) if self.cursor.end(lsn) => {}
+            Ok(Response::End(lsn)) if self.cursor.handle_end(lsn) => {}
             Ok(Response::End(_)) => {
                 return Err(ClientError::retryable("the server ended the records too early"));
             }

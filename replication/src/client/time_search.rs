@@ -47,7 +47,7 @@ pub(super) async fn lsn_at_time(cluster: &Cluster, time_ms: u64) -> Result<Lsn, 
         // may have an intact copy.
         search.skips_unreadable = failed_reads >= cluster.config.servers.len();
         let error = error.with_outcome(Outcome::Retryable);
-        cluster.pause(&mut search.route, error, &mut search.deadline).await?;
+        cluster.back_off(&mut search.route, error, &mut search.deadline).await?;
     }
 }
 

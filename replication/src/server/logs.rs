@@ -167,6 +167,7 @@ impl Process {
         // The lock keeps two connections from both starting the register.
         let _slots = self.logs.slots.lock();
         if log > 1 && node.site.config.is_witness() && node.site.quorum_store().is_none() {
+            // The receiver is dropped: no task supervises a witness's register for this log.
             let failing = FailureReporter { sender: mpsc::channel(1).0, event_sink: None };
             let task = NodeTask::default();
             let opening = Opening { node: Arc::clone(&node), failing, task, may_begin: true };

@@ -10,9 +10,9 @@
 //! flow-control limit of a connection, and a *budget* is memory reserved for a request or a
 //! response.
 //!
-//! The limit is divided into [`PARTS`] parts. A slow client can hold memory of the first four
-//! shares for a long time. The last share is held only during a disk read, which never waits for a
-//! client.
+//! The table gives the size of each share, in units of 1/[`PARTS`] of the limit. A slow client can
+//! hold memory of the first four shares for a long time. The last share is held only during a disk
+//! read, which never waits for a client.
 //!
 //! | parts | for |
 //! | --- | --- |

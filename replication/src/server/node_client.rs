@@ -138,7 +138,7 @@ impl LocalNode {
             self.site.address_of(leader)
         };
         if let Some(address) = address {
-            client.note_leader(LeaderChange { epoch, node: leader, address });
+            client.record_leader(LeaderChange { epoch, node: leader, address });
         }
     }
 

@@ -278,7 +278,8 @@ async fn serve_json_request(
         return Ok(located.map_or_else(Response::from, |located| Response::Json(json(&located))));
     }
 
-    let error = match serde_json::from_str(request) {
+    // If the JSON matches no type, the error of this most common type is reported.
+    let error = match serde_json::from_str::<StreamRequest>(request) {
         Ok(request) => return serve_stream_request(process, log, client, request, sender).await,
         Err(error) => error,
     };

@@ -299,6 +299,7 @@ impl Endpoint {
     ) -> Result<PeerConnection, TransportError> {
         let mut failure = connect_error(format!("node {peer}"), "it has no address");
         for address in addresses {
+            // A failed lookup is treated like one address that cannot be reached.
             let targets = self.resolve(address).await.unwrap_or_else(|error| vec![Err(error)]);
             for target in targets {
                 let result = match target {
@@ -370,8 +371,8 @@ impl Endpoint {
     }
 
     /// Whether `host:port` had several addresses at the last connection.
-    pub(crate) fn has_several(&self, address: &str) -> bool {
-        self.inner.names.has_several(address)
+    pub(crate) fn has_several_addresses(&self, address: &str) -> bool {
+        self.inner.names.has_several_addresses(address)
     }
 
     /// Resolves `host:port`. An address that [`Endpoint::check_target`] rejects is returned as an

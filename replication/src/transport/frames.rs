@@ -55,7 +55,7 @@ pub(super) fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
 }
 
 /// Awaits an optional future. `None` never completes, which disables a branch of `select!`.
-pub(crate) async fn result_of<T>(future: Option<impl Future<Output = T>>) -> T {
+pub(crate) async fn await_optional<T>(future: Option<impl Future<Output = T>>) -> T {
     match future {
         Some(future) => future.await,
         None => pending().await,

@@ -36,7 +36,7 @@ pub use certificates::{
 pub use client::{ClientConnection, Lane, LaneReceiver, LaneSender};
 pub use endpoint::{Accepted, Endpoint};
 pub use error::TransportError;
-pub(crate) use frames::result_of;
+pub(crate) use frames::await_optional;
 pub(crate) use limits::CLIENT_WINDOW_BYTES_MIN;
 pub use limits::Limits;
 #[cfg(feature = "etcd")]

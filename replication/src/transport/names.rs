@@ -130,7 +130,7 @@ impl Names {
     }
 
     /// Whether `host:port` is known to have several addresses.
-    pub(crate) fn has_several(&self, address: &str) -> bool {
+    pub(crate) fn has_several_addresses(&self, address: &str) -> bool {
         self.name(address).found.borrow().addresses.len() > 1
     }
 
@@ -249,7 +249,7 @@ mod tests {
         let names = Names::default();
         let all: [SocketAddr; 3] =
             ["10.0.0.1:7", "10.0.0.2:7", "10.0.0.3:7"].map(|a| a.parse().expect("an address"));
-        assert!(!names.has_several("nodes:7"));
+        assert!(!names.has_several_addresses("nodes:7"));
         for first in [0, 1, 2, 0] {
             let found =
                 names.find_with_lookup("nodes:7", WAIT, async move { Ok(all.to_vec()) }).await;
@@ -260,6 +260,6 @@ mod tests {
         names.mark_unresponsive("nodes:7", all[1]);
         let found = names.find_with_lookup("nodes:7", WAIT, async move { Ok(all.to_vec()) }).await;
         assert_eq!(found, Ok(vec![all[2], all[0], all[1]]), "one was called in vain");
-        assert!(names.has_several("nodes:7"));
+        assert!(names.has_several_addresses("nodes:7"));
     }
 }

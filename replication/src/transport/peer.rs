@@ -25,7 +25,7 @@ use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStre
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
 
 use super::error::TransportError;
-use super::frames::{Frame, FrameReader, Step, result_of};
+use super::frames::{Frame, FrameReader, Step, await_optional};
 use super::greeting;
 use super::security::node_of;
 use super::validity::CertificateStatus;
@@ -257,7 +257,7 @@ impl Receiving {
                     let opened = opened.map_err(TransportError::of_connection)?;
                     self.data = Some(FrameReader::new(opened, BATCHES_HEAD_BYTES));
                 }
-                step = result_of(self.data.as_mut().map(FrameReader::read_some)) => match step {
+                step = await_optional(self.data.as_mut().map(FrameReader::read_some)) => match step {
                     Ok(Step::More) => {}
                     Ok(Step::Frame(frame)) => return decode_data(frame),
                     Ok(Step::End) => self.data = None,

@@ -57,7 +57,7 @@ pub fn append_frame_bytes<R: AsRef<[u8]>>(records: &[R]) -> usize {
 
 /// The name of the feature that a request needs, if the oldest servers lack that feature.
 /// `frame` includes its length prefix.
-pub(crate) fn newer_feature(frame: &[u8]) -> Option<&'static str> {
+pub(crate) fn required_feature(frame: &[u8]) -> Option<&'static str> {
     match *frame.get(LENGTH_BYTES)? {
         KIND_APPEND_TO_STREAMS | KIND_STREAMS => Some("streams"),
         KIND_COPY => Some("backups"),

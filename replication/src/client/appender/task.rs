@@ -20,7 +20,7 @@ use crate::client::options::Ack;
 use crate::client::producers::{AppenderProducer, Producers};
 use crate::client::retry::{Idempotence, Route};
 use crate::client::window::{AppendResult, Window};
-use crate::transport::result_of;
+use crate::transport::await_optional;
 use crate::wire::request::{Outcome, Reason};
 
 pub(super) struct AppenderTask {
@@ -193,8 +193,9 @@ impl AppenderTask {
 
         let is_idempotent = self.producer.is_some();
         let is_submitter_dropped = self.submissions.is_none();
-        let submission = result_of(self.submissions.as_mut().map(mpsc::UnboundedReceiver::recv));
-        let response = result_of(self.lane.as_mut().map(Lane::receive));
+        let submission =
+            await_optional(self.submissions.as_mut().map(mpsc::UnboundedReceiver::recv));
+        let response = await_optional(self.lane.as_mut().map(Lane::receive));
         // Watch for leader changes even while idle: its next append must not go to the old leader.
         let leader_change = self.cluster.wait_for_other_leader(self.route.target(), self.epoch);
         let expiry = self.window.deadline().map(|deadline| self.cluster.wait_for_expiry(deadline));
@@ -204,13 +205,13 @@ impl AppenderTask {
                 Some(submission) => Event::Submitted(submission),
                 None => Event::SubmitterDropped,
             },
-            lane = result_of(self.opening_lane.as_mut()) => Event::LaneOpened(lane),
+            lane = await_optional(self.opening_lane.as_mut()) => Event::LaneOpened(lane),
             response = response => match response {
                 Ok(frame) => Event::Response(frame),
                 Err(reason) => Event::LaneBroken { reason },
             },
             change = leader_change, if is_idempotent => Event::LeaderChanged(change),
-            () = result_of(expiry) => Event::DeadlinePassed,
+            () = await_optional(expiry) => Event::DeadlinePassed,
             () = self.results.closed(), if is_submitter_dropped => Event::BothHalvesDropped,
         }
     }
@@ -249,7 +250,7 @@ impl AppenderTask {
         }
         self.window.renew_deadline(self.cluster.deadline());
         self.route.reset_backoff();
-        self.cluster.note_leader(self.route.target(), epoch);
+        self.cluster.record_leader(self.route.target(), epoch);
         self.last_error = None;
     }
 

@@ -102,7 +102,7 @@ impl Cluster {
             let have_all_failed = permanent_failures >= servers.len();
             let mut error = unreachable(&target, failure);
             if !have_all_failed {
-                match self.pause(route, error, &mut deadline).await {
+                match self.back_off(route, error, &mut deadline).await {
                     Ok(()) => continue,
                     Err(last_error) => error = last_error,
                 }

@@ -15,7 +15,7 @@ use crate::client::retry::{Idempotence, Route};
 use crate::transport::STREAMS_VERSION;
 use crate::wire::frame::LENGTH_BYTES;
 use crate::wire::request::{Outcome, Request, Response};
-use crate::wire::request_codec::{decode_response, encode_request, newer_feature};
+use crate::wire::request_codec::{decode_response, encode_request, required_feature};
 use crate::wire::streams::StreamRefusal;
 use crate::wire::timed::{TIMED_VERSION, convert_to_plain, is_timed};
 
@@ -109,7 +109,7 @@ impl Cluster {
                 result => return result,
             };
 
-            let paused = self.pause(&mut route, error, &mut deadline).await;
+            let paused = self.back_off(&mut route, error, &mut deadline).await;
             self.handle_leader_failure(&target, &route);
             paused?;
         }
@@ -130,7 +130,7 @@ impl Cluster {
                 Err(error) if Idempotence::Idempotent.allows_retry(&error) => error.into_not_done(),
                 result => return result,
             };
-            self.pause(route, error, &mut deadline).await?;
+            self.back_off(route, error, &mut deadline).await?;
         }
     }
 
@@ -143,7 +143,7 @@ impl Cluster {
         address: &str,
         frame: &[u8],
     ) -> Result<(), ClientError> {
-        let Some(feature) = newer_feature(frame) else { return Ok(()) };
+        let Some(feature) = required_feature(frame) else { return Ok(()) };
         let state = self.state.lock();
         if state.links.get(address).is_none_or(|link| link.version() >= STREAMS_VERSION) {
             return Ok(());

@@ -97,7 +97,7 @@ async fn a_question_goes_to_the_new_leader() {
             let epoch = Epoch::new(2);
             let address = "c".to_owned();
             if is_told {
-                client.note_leader(LeaderChange { epoch, node: NodeId::FIRST, address });
+                client.record_leader(LeaderChange { epoch, node: NodeId::FIRST, address });
             } else {
                 fake.with(|world| world.told = Some(leader_change(epoch, address)));
             }

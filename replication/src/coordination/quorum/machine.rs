@@ -95,7 +95,7 @@ impl Machine {
     }
 
     /// The content of the register, as far as this node has applied the log.
-    pub(super) fn held(&self) -> RegisterValue {
+    pub(super) fn register_value(&self) -> RegisterValue {
         self.state.lock().held.clone()
     }
 
@@ -259,6 +259,9 @@ mod tests {
             save.await.expect("no panic").expect("no other writer takes the temporary file");
         }
         let reopened = Machine::open(folder.path()).expect("a whole snapshot");
-        assert_eq!((reopened.held().version, machine.state.lock().saved.is_some()), (9, true));
+        assert_eq!(
+            (reopened.register_value().version, machine.state.lock().saved.is_some()),
+            (9, true)
+        );
     }
 }

@@ -140,7 +140,7 @@ impl QuorumStore {
     /// register is empty, or this node's voter is not open.
     #[must_use]
     pub fn heard(&self) -> Option<Register> {
-        let held = self.shared.voter.borrow().as_ref()?.machine.held();
+        let held = self.shared.voter.borrow().as_ref()?.machine.register_value();
         Register::from_json(&held.register).ok()
     }
 
@@ -218,13 +218,13 @@ impl Shared {
         self.voter_config.with_delay(delay)
     }
 
-    fn request_max(&self) -> Duration {
-        self.measured_config().request_max()
+    fn request_timeout(&self) -> Duration {
+        self.measured_config().request_timeout()
     }
 
     /// Time limit of a request for which the leader of the voters may have to reach a majority.
     fn quorum_request_timeout(&self) -> Duration {
-        5 * self.request_max()
+        5 * self.request_timeout()
     }
 
     /// Sends a request to the leader of the voters, until it responds or the caller drops the
@@ -253,7 +253,7 @@ impl Shared {
                     self.handle_as_leader(&voter, node, request).await
                 }
                 Some(node) => tokio::select! {
-                    response = self.exchange.request(node, request, self.request_max()) => {
+                    response = self.exchange.request(node, request, self.request_timeout()) => {
                         response.unwrap_or(VoterResponse::NotNow)
                     }
                     // Don't wait for the old leader if it no longer leads.

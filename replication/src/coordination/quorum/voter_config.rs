@@ -46,16 +46,16 @@ impl VoterConfig {
         VoterConfig { round_trip: self.round_trip.max(delay), ..self.clone() }
     }
 
-    pub(super) fn request_max(&self) -> Duration {
+    pub(super) fn request_timeout(&self) -> Duration {
         REQUEST_MIN.max(4 * self.round_trip)
     }
 
     /// Time limit for a chunk of a snapshot.
-    pub(super) fn snapshot_ms(&self) -> u64 {
-        u64::try_from(5 * self.request_max().as_millis()).unwrap_or(u64::MAX)
+    pub(super) fn snapshot_timeout_ms(&self) -> u64 {
+        u64::try_from(5 * self.request_timeout().as_millis()).unwrap_or(u64::MAX)
     }
 
-    pub(super) fn handover_max(&self) -> Duration {
+    pub(super) fn handover_timeout(&self) -> Duration {
         HANDOVER_MIN.max(25 * self.round_trip)
     }
 

@@ -89,7 +89,8 @@ impl Shared {
                 votes += 1;
                 continue;
             }
-            match self.exchange.request(*elector, &VoterRequest::Read, self.request_max()).await {
+            match self.exchange.request(*elector, &VoterRequest::Read, self.request_timeout()).await
+            {
                 // A voter that follows a leader votes for no other.
                 Ok(VoterResponse::Led) | Err(RequestError::Disconnected | RequestError::Late) => {}
                 _ => votes += 1,

@@ -187,7 +187,7 @@ impl Shared {
             let leads_both = self.leads_log.load(Ordering::Relaxed) && voter.leads();
             // While the voters are slow, the election after a handover would take too long.
             if leads_both && !intervals.is_backed_off() && Instant::now() >= next_handover_at {
-                let handover = voter.hand_over(self.voter_config.handover_max()).await;
+                let handover = voter.hand_over(self.voter_config.handover_timeout()).await;
                 if handover == Handover::TimedOut {
                     next_handover_at = Instant::now() + HANDOVER_PAUSE;
                 }
@@ -247,7 +247,7 @@ impl Shared {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_KEPT),
             max_in_snapshot_log_to_keep: ENTRIES_KEPT,
             // Long enough for distant nodes and slow connections.
-            install_snapshot_timeout: measured.snapshot_ms(),
+            install_snapshot_timeout: measured.snapshot_timeout_ms(),
             max_payload_entries: PAYLOAD_ENTRIES,
             ..openraft::Config::default()
         };

@@ -259,7 +259,17 @@ async fn a_voter_with_an_abandoned_history_is_replaced() {
             let voter = store.shared.voter.borrow();
             voter.as_ref().map_or(0, |voter| voter.raft.metrics().borrow().current_term)
         };
-        while stores[&third].shared.voter.borrow().as_ref().unwrap().machine.held().version < 9 {
+        while stores[&third]
+            .shared
+            .voter
+            .borrow()
+            .as_ref()
+            .unwrap()
+            .machine
+            .register_value()
+            .version
+            < 9
+        {
             sleep(RETRY_INTERVAL).await;
         }
         let last_term = term(&stores[&third]);

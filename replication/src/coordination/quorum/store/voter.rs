@@ -95,7 +95,8 @@ impl Voter {
     /// `None` if its log is empty.
     pub(super) fn lineage(&self) -> Option<String> {
         let is_new = self.raft.metrics().borrow().last_log_index.is_none();
-        let register = Register::from_json(&self.machine.held().register).unwrap_or_default();
+        let register =
+            Register::from_json(&self.machine.register_value().register).unwrap_or_default();
         (!is_new).then(|| format!("{:x}", register.lineage_id))
     }
 
@@ -154,7 +155,7 @@ impl Voter {
         let last_index = self.raft.metrics().borrow().last_log_index;
         let waiting = self.raft.wait(Some(2 * Duration::from_millis(self.heartbeat_ms())));
         match waiting.applied_index_at_least(last_index, "read").await {
-            Ok(_) => VoterResponse::Held(self.machine.held()),
+            Ok(_) => VoterResponse::Held(self.machine.register_value()),
             Err(_) => VoterResponse::NotNow,
         }
     }
