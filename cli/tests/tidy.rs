@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 /// The most lines of a source file without tests.
 const FILE_LINES_MAX: usize = 600;
 const TEST_LINES_MAX: usize = 900;
+/// The `max_width` of rustfmt.
+const COLUMNS_MAX: usize = 100;
 
 /// Modules of each crate, lowest first: a module imports only from those before it. A reader who
 /// follows a record from `Log::append` to the disk goes down the engine's list once.
@@ -84,6 +86,46 @@ fn files_stay_short() {
         };
         assert!(lines <= lines_max, "{name} has {lines} lines, more than {lines_max}");
     }
+}
+
+/// rustfmt does not wrap comments. The doc comments in `cli/src/args` are help texts, whose lines
+/// users see.
+#[test]
+fn comments_are_as_wide_as_the_code() {
+    let mut too_wide = Vec::new();
+    for (name, text) in all() {
+        for (number, line) in (1..).zip(text.lines()) {
+            let is_help = name.starts_with("cli/src/args/") && line.trim_start().starts_with("///");
+            if line.trim_start().starts_with("//") && line.chars().count() > COLUMNS_MAX && !is_help
+            {
+                too_wide.push(format!("{name}:{number}"));
+            }
+        }
+    }
+    assert!(too_wide.is_empty(), "comments of more than {COLUMNS_MAX} columns: {too_wide:#?}");
+}
+
+/// The label that a line of a module comment defines, as in `//!  WRITER-2. The text`.
+fn defined_label(line: &str) -> Option<&str> {
+    let text = line.strip_prefix("//!")?.trim_start_matches([' ', '-']);
+    let (label, _) = text.strip_prefix("Invariant ").unwrap_or(text).split_once(". ")?;
+    let (word, number) = label.rsplit_once('-')?;
+    let is_word = word.chars().all(|c| c.is_ascii_uppercase() || c == '-');
+    (is_word && number.parse::<u32>().is_ok()).then_some(label)
+}
+
+/// A search for the label of a failed assertion must lead to one invariant.
+#[test]
+fn labels_of_invariants_are_unique() {
+    let mut files_by_label: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (name, text) in all() {
+        for label in text.lines().filter_map(defined_label) {
+            files_by_label.entry(label.to_owned()).or_default().push(name.clone());
+        }
+    }
+    assert!(files_by_label.len() > 100, "the labels were found");
+    files_by_label.retain(|_, files| files.len() > 1);
+    assert!(files_by_label.is_empty(), "defined more than once: {files_by_label:#?}");
 }
 
 /// `autotests` is off, so cargo ignores a file that nothing names.
