@@ -243,7 +243,6 @@ fn http_uses_only_the_api_for_front_ends() {
                 "Client" => false,
                 "Server" => path.starts_with("monitoring/"),
                 // HTTPS uses the certificate of the node.
-                "https_settings" => path == "site.rs",
                 _ => documented.contains_key(&name),
             };
             assert!(is_allowed, "http/{path} uses cairnlog_replication::{name}");

@@ -151,7 +151,7 @@ fn batches_are_replicated_before_they_are_durable() {
     );
 }
 
-/// Readers of the replication buffer are notified of new batches. OUTBOUND-2.
+/// Readers of the replication buffer are notified of new batches. REPLICATION-BUFFER-2.
 #[test]
 fn readers_of_the_buffer_are_notified() {
     crate::common::within(60, check_notifications);

@@ -279,7 +279,7 @@ fn a_snapshot_is_not_truncated() {
     assert_identical(&follower, &leader);
 }
 
-/// SNAPSHOT-1.
+/// REPLICA-SNAPSHOT-1.
 #[test]
 fn a_refused_snapshot_changes_nothing() {
     let mut random = Random(3);
@@ -337,7 +337,7 @@ fn a_refused_snapshot_changes_nothing() {
     assert!(matches!(error, ChangeError::NoSuchPlace { .. }), "it goes through it: {error}");
 }
 
-/// SNAPSHOT-2: diverged records are kept in a fork, even if they extend past the start of the
+/// REPLICA-SNAPSHOT-2: diverged records are kept in a fork, even if they extend past the start of the
 /// installed log.
 #[test]
 fn diverged_records_are_kept_in_a_fork() {

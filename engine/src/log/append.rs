@@ -176,7 +176,8 @@ impl LogShared {
     }
 
     /// Releases the lock, and only then notifies the readers of the replication buffer of new
-    /// writes. A woken reader needs this lock at once (OUTBOUND-2 in `replication_buffer`).
+    /// writes. A woken reader needs this lock at once (REPLICATION-BUFFER-2 in
+    /// `replication_buffer`).
     #[inline]
     pub(super) fn unlock_and_announce(&self, state: StateGuard<'_>) {
         drop(state);

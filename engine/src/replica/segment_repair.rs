@@ -95,9 +95,9 @@ pub enum RepairedSegment {
 }
 
 /// The repair of a damaged segment, started by
-/// [`Replica::repair_segment`](crate::replica::Replica::repair_segment). While [`SegmentRepair::wanted`]
-/// returns a range, fetch it and pass it to [`SegmentRepair::supply`]. Then call
-/// [`SegmentRepair::finish`]. Dropping it changes nothing.
+/// [`Replica::repair_segment`](crate::replica::Replica::repair_segment). While
+/// [`SegmentRepair::wanted`] returns a range, fetch it and pass it to [`SegmentRepair::supply`].
+/// Then call [`SegmentRepair::finish`]. Dropping it changes nothing.
 #[derive(Debug)]
 pub struct SegmentRepair {
     shared: Arc<LogShared>,
@@ -187,8 +187,8 @@ impl SegmentRepair {
     }
 
     /// Accepts the header if that is wanted, or else whole batches from the start of the wanted
-    /// range on, as [`Replica::read_range`](crate::replica::Replica::read_range) returns them. They may
-    /// cover only a part of it.
+    /// range on, as [`Replica::read_range`](crate::replica::Replica::read_range) returns them. They
+    /// may cover only a part of it.
     ///
     /// # Errors
     /// [`SegmentRepairError::Refused`]: batches before the fault were accepted, so [`SegmentRepair::wanted`] may

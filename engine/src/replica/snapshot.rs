@@ -14,13 +14,12 @@
 //!   (terms) from then on.
 //!
 //! Invariants, tested by `a_refused_snapshot_changes_nothing` in tests/snapshot_install.rs
-//!  SNAPSHOT-1. A snapshot is refused if the log contains its position, or has committed records
-//!     after that position.
-//!  SNAPSHOT-2. Records that the other log may not have are copied to a fork before any change.
-//!  SNAPSHOT-3. A *transfer*, which is a checkpoint received from another replica, is renamed into
-//!     place only after all its bytes are durable. It is used only after the superblock refers to
-//!     it, because recovery would otherwise conclude from its LSN that this log has lost durable
-//!     records.
+//!  REPLICA-SNAPSHOT-1. A snapshot is refused if the log contains its position, or has committed
+//!  records after that position. REPLICA-SNAPSHOT-2. Records that the other log may not have are
+//!  copied to a fork before any change. REPLICA-SNAPSHOT-3. A *transfer*, which is a checkpoint
+//!  received from another replica, is renamed into place only after all its bytes are durable. It
+//!  is used only after the superblock refers to it, because recovery would otherwise conclude from
+//!  its LSN that this log has lost durable records.
 //!
 //! Threads: as for a truncation.
 //! Crash: a crash leaves the new log, or the old log and perhaps a transfer that the next open
@@ -171,7 +170,7 @@ impl Replica {
         Ok(Truncated { given_up: kept_lsn..end_lsn, fork })
     }
 
-    /// Checks that a snapshot that starts at `beginning` may replace this log (SNAPSHOT-1).
+    /// Checks that a snapshot that starts at `beginning` may replace this log (REPLICA-SNAPSHOT-1).
     fn check_snapshot(
         &self,
         maintenance: &Maintenance,

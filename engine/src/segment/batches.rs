@@ -270,8 +270,8 @@ impl Window {
         Ok(Ok((header, BatchBytes::Piece(Arc::clone(&self.buffer), range))))
     }
 
-    /// Like [`Window::next_shared_batch`], but reads from the disk, because this window and the page
-    /// cache may be older than the batch.
+    /// Like [`Window::next_shared_batch`], but reads from the disk, because this window and the
+    /// page cache may be older than the batch.
     fn reread_from_disk(
         &mut self,
         chain: &Chain,

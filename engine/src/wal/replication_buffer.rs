@@ -7,9 +7,9 @@
 //! A *piece* is the content of one write: a segment header, or consecutive batches.
 //!
 //! Invariants
-//!  OUTBOUND-1. Pieces follow each other without a gap. Asserted in `push`.
-//!  OUTBOUND-2. No event is sent under the lock `LogShared::state`, because the woken thread takes
-//!      that lock first. Test: `readers_of_the_buffer_are_notified`.
+//!  REPLICATION-BUFFER-1. Pieces follow each other without a gap. Asserted in `push`.
+//!  REPLICATION-BUFFER-2. No event is sent under the lock `LogShared::state`, because the woken
+//!  thread takes that lock first. Test: `readers_of_the_buffer_are_notified`.
 //!
 //! Bounds: `bytes_max` bytes of pieces, not counting evicted pieces that readers still hold.
 //!
@@ -115,7 +115,10 @@ impl ReplicationBuffer {
 
         let mut state = self.state.lock();
         let after = std::mem::replace(&mut state.end, end);
-        assert!(Address::of(end) > Address::of(after), "OUTBOUND-1: {end:?} must follow {after:?}");
+        assert!(
+            Address::of(end) > Address::of(after),
+            "REPLICATION-BUFFER-1: {end:?} must follow {after:?}"
+        );
         state.bytes += bytes.len();
         state.pieces.push_back(BufferedPiece { after, end, bytes: bytes.clone() });
 

@@ -6,10 +6,10 @@
 //! detect that the log has diverged.
 //!
 //! Invariants
-//!  ROLLBACK-1. The log is shortened and gets its new lineage in one change. Running the same
+//!  UNDO-1. The log is shortened and gets its new lineage in one change. Running the same
 //!              command again after a crash finishes the rest.
 //!              Test: `an_interrupted_rollback_is_finished`.
-//!  ROLLBACK-2. The log knows exactly the producers of its remaining records.
+//!  UNDO-2. The log knows exactly the producers of its remaining records.
 //!              Test: `a_trimmed_log_goes_back_with_its_producers` in tests/producers.rs.
 
 use std::fs::File;
@@ -256,7 +256,7 @@ mod tests {
         (known.into_iter().collect(), members.len())
     }
 
-    /// ROLLBACK-1.
+    /// UNDO-1.
     #[test]
     fn an_interrupted_rollback_is_finished() {
         let folder = tempfile::tempdir().unwrap();

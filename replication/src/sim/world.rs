@@ -350,8 +350,11 @@ impl World {
             process.inbox.push_back(*event);
             work = Work::RunLoop;
         }
-        if process.paused_until_ms > now_ms {
-            let resume_ms = process.paused_until_ms;
+        // After a pause, the threads of clients run before the event loop. So they see a leader
+        // that has not noticed yet that it is deposed.
+        let head_start_ms = u64::from(matches!(work, Work::OpenLane(_)));
+        let resume_ms = process.paused_until_ms.saturating_sub(head_start_ms);
+        if resume_ms > now_ms {
             self.schedule_work(id, resume_ms, work);
             return Ok(());
         }

@@ -1,8 +1,8 @@
-//! Mutations of admission, acknowledgement and duplicate detection. The simulated clusters must find
-//! each of them.
+//! Mutations of admission, acknowledgement and duplicate detection. The simulated clusters must
+//! find each of them.
 //!
-//! A mutation of an ack level also removes the assertions that would stop the node. So the checks of
-//! the simulator have to notice the wrong response.
+//! A mutation of an ack level also removes the assertions that would stop the node. So the checks
+//! of the simulator have to notice the wrong response.
 
 use super::mutation::Edit;
 use super::{CLUSTERS, Mutation};

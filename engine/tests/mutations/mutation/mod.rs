@@ -11,7 +11,7 @@
 //!
 //! | variable | selects |
 //! | --- | --- |
-//! | `CAIRNLOG_MUTATION=TEXT` | the mutations with this text in their name or in one of their paths |
+//! | `CAIRNLOG_MUTATION=TEXT` | those with this text in their name or in one of their paths |
 //! | `CAIRNLOG_MUTATIONS=1/4` | every fourth one, from the second on; `0/4` starts with the first |
 //!
 //! This module is included by the tests of each package that has mutations.

@@ -354,7 +354,8 @@ fn has_table_of_segments(disk: &SimDisk, lsns: Range<Lsn>) -> bool {
     })
 }
 
-/// Whether an open would detect a flipped bit, and could continue without the records from there on.
+/// Whether an open would detect a flipped bit, and could continue without the records from there
+/// on.
 fn is_detected_as_tail_loss(disk: &SimDisk, name: &str, bit: u64, settings: LogSettings) -> bool {
     let open_damaged_copy = |config| {
         let copy = disk.after(PowerCut::KeepingAll);

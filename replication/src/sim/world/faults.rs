@@ -28,8 +28,8 @@ const REGISTER_FAULTS_PER_MILLE: u64 = 100;
 const BOTH_DIRECTIONS_PER_MILLE: u64 = 600;
 const PAUSE_MS_MAX: u64 = 1500;
 
-/// The share of slow or full disks that are the leader's, if there is one.
-const LEADER_DISK_PER_MILLE: u64 = 700;
+/// The share of pauses, isolations and bad disks that hit the leader, if there is one.
+const LEADER_PER_MILLE: u64 = 700;
 /// A disk is slow or full for at most this time.
 const DISK_TROUBLE_MS_MAX: u64 = 4000;
 /// For this share, the limit is so long that another node must lead.
@@ -61,6 +61,8 @@ enum Fault {
     /// C10: all nodes lose power at the same time.
     CutAllPower,
     CutLink,
+    /// Cuts all links of a node, mostly of the leader.
+    Isolate,
     HealNetwork,
     Pause,
     LoseHeartbeats,
@@ -72,11 +74,12 @@ enum Fault {
 }
 
 /// Each fault with its relative frequency.
-const FAULTS: [(Fault, u64); 12] = [
+const FAULTS: [(Fault, u64); 13] = [
     (Fault::Kill, 2),
     (Fault::CutPower, 4),
     (Fault::CutAllPower, 1),
-    (Fault::CutLink, 6),
+    (Fault::CutLink, 5),
+    (Fault::Isolate, 1),
     (Fault::HealNetwork, 3),
     (Fault::Pause, 3),
     (Fault::LoseHeartbeats, 2),
@@ -139,8 +142,13 @@ impl World {
                     self.network.cut(direction.reversed());
                 }
             }
+            Fault::Isolate => {
+                let id = self.prefer_leader(id);
+                self.separate(id, &ids);
+            }
             Fault::HealNetwork => self.network.heal(),
             Fault::Pause => {
+                let id = self.prefer_leader(id);
                 let until_ms = self.now_ms + self.random.below(PAUSE_MS_MAX);
                 if let Some(process) = self.process_mut(id) {
                     process.paused_until_ms = until_ms;
@@ -168,10 +176,19 @@ impl World {
         }
     }
 
-    /// Mostly the leader instead of this node, because a leader with a bad disk should hand over.
+    /// Cuts the links between a node and others, in both directions.
+    pub(super) fn separate(&mut self, node: NodeId, others: &[NodeId]) {
+        for other in others {
+            let direction = Direction { from: node, to: *other };
+            self.network.cut(direction);
+            self.network.cut(direction.reversed());
+        }
+    }
+
+    /// Mostly the leader instead of this node, so that another node has to take over.
     fn prefer_leader(&mut self, id: NodeId) -> NodeId {
         match self.leader() {
-            Some(leader) if self.random.per_mille(LEADER_DISK_PER_MILLE) => leader,
+            Some(leader) if self.random.per_mille(LEADER_PER_MILLE) => leader,
             _ => id,
         }
     }

@@ -15,7 +15,6 @@ use crate::driver::cluster_state;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
-use crate::sim::network::Direction;
 use crate::sim::{Broken, Report};
 
 /// The length of each phase of the run.
@@ -116,17 +115,8 @@ impl World {
         self.split.as_ref().expect("the log was continued")
     }
 
-    /// Cuts the links between a node and others, in both directions.
-    fn separate(&mut self, node: NodeId, others: &[NodeId]) {
-        for other in others {
-            let direction = Direction { from: node, to: *other };
-            self.network.cut(direction);
-            self.network.cut(direction.reversed());
-        }
-    }
-
-    /// Runs the cluster without faults. At each step the clients append, and a node without a leader
-    /// may be promoted.
+    /// Runs the cluster without faults. At each step the clients append, and a node without a
+    /// leader may be promoted.
     fn run_phase(&mut self, length_ms: u64) -> Result<(), Broken> {
         let ids = self.ids();
         let end_ms = self.now_ms + length_ms;

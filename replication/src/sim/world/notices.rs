@@ -80,8 +80,8 @@ impl World {
     }
 
     /// Whether a node may be unable to bring a peer up to date. If logs are trimmed, that happens
-    /// to a candidate, and to a leader without a checkpoint. After damage or a wipe, the start of an
-    /// epoch may be unknown for a while.
+    /// to a candidate, and to a leader without a checkpoint. After damage or a wipe, the start of
+    /// an epoch may be unknown for a while.
     fn may_be_too_far_behind(&self, node: NodeId, peer: NodeId) -> bool {
         let was_just_repaired =
             self.last_repair_ms.is_some_and(|repair_ms| self.now_ms <= repair_ms + SLOW_JOB_MS_MAX);
