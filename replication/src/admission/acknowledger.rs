@@ -3,6 +3,16 @@
 //! An append with new records first waits for their write, unless its level is `buffered`. Then
 //! every append waits for its ack level.
 //!
+//! An append is *admitted* when the leader has checked it and assigned its LSNs. The *driver* is
+//! the server or simulator that calls this state machine and performs its I/O.
+//!
+//! Terms
+//! - *Ack level*: how safe records must be before the client gets its response: in memory
+//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
+//!   replicas (`all`).
+//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
+//!   failed, for example on a full disk. Their LSNs are assigned again.
+//!
 //! Invariants
 //!  ACKNOWLEDGER-1. Above `buffered`, an append is acknowledged only after its own write has
 //!      succeeded. The progress of the log is not enough: the LSNs of refused records are assigned
@@ -47,7 +57,7 @@ pub(crate) struct Reply<C> {
     pub(crate) result: Result<Acknowledgement, Rejection>,
 }
 
-/// The promise that the log has an append.
+/// The confirmation that an append is stored.
 #[derive(Debug)]
 pub(crate) struct Acknowledgement {
     pub(crate) lsns: LsnRange,
@@ -55,23 +65,25 @@ pub(crate) struct Acknowledgement {
     pub(crate) level: ReachedLevel,
     /// For an append to streams, the position of each part in its stream.
     pub(crate) positions: Option<Vec<StreamPlace>>,
-    /// When the records were appended, in milliseconds since 1970. `None` unless the response has
-    /// waited for their write: for a duplicate, at the level `buffered`, and without records.
+    /// When the records were appended, in milliseconds since 1970. `None` if the response did not
+    /// wait for a write, which is the case for a duplicate, at the level `buffered`, and for an
+    /// append without records.
     pub(crate) time_ms: Option<u64>,
 }
 
 /// The result of the write of one append, for
 /// [`Admitter::handle_ended_write`](super::Admitter::handle_ended_write).
 #[derive(Debug)]
-pub(crate) struct EndedWrite {
+pub(crate) struct FinishedWrite {
     pub(super) epoch: Epoch,
     pub(super) admitted: Option<Admitted>,
     pub(super) is_durable: bool,
     bytes: usize,
 }
 
-impl EndedWrite {
-    /// Whether the append has a producer. The admitter ignores other writes.
+impl FinishedWrite {
+    /// Whether the append carries a producer id and a sequence number. The admitter ignores other
+    /// writes.
     pub(crate) fn is_idempotent(&self) -> bool {
         self.admitted.is_some()
     }
@@ -110,7 +122,8 @@ struct Waiter<C> {
     caller: C,
     target: AckTarget,
     effect: Effect,
-    /// From [`Basis::RecordsInFlight`].
+    /// Set if the response depends on earlier records that are still in flight. This handle fails
+    /// if the log refuses those records. See [`Basis::RecordsInFlight`].
     earlier_records: Option<OrderedAppender>,
     /// Whether the response needs a write that has not succeeded yet.
     awaits_write: bool,
@@ -163,7 +176,10 @@ impl<C: Caller> Acknowledger<C> {
     }
 
     /// Accepts the result of [`Acknowledger::oldest_write`].
-    pub(crate) fn handle_write_result(&mut self, result: Result<Lsn, AppendError>) -> EndedWrite {
+    pub(crate) fn handle_write_result(
+        &mut self,
+        result: Result<Lsn, AppendError>,
+    ) -> FinishedWrite {
         let WriteInFlight { write, epoch, waiter } =
             self.writes.pop_front().expect("the result belongs to the oldest write");
         let is_durable = result.is_ok();
@@ -180,7 +196,7 @@ impl<C: Caller> Acknowledger<C> {
                 }
             }
         }
-        EndedWrite { epoch, admitted: write.admitted, is_durable, bytes: write.bytes }
+        FinishedWrite { epoch, admitted: write.admitted, is_durable, bytes: write.bytes }
     }
 
     /// The next response that may be sent. `progress` must have been read after the admission of
@@ -203,8 +219,9 @@ impl<C: Caller> Acknowledger<C> {
         None
     }
 
-    /// Drops all appends but those whose callers wait for a write, and returns these. For the time
-    /// after the event loop has ended, when no append reaches its level any more.
+    /// Returns the writes in flight whose callers are waiting for them, and drops all other
+    /// appends. Call this after the event loop has ended, when no append can reach its ack level
+    /// any more.
     pub(crate) fn into_awaited_writes(self) -> Vec<(Ticket, C)> {
         let writes = self.writes.into_iter();
         writes.filter_map(|entry| Some((entry.write.ticket, entry.waiter?.caller))).collect()
@@ -221,10 +238,12 @@ impl<C: Caller> Acknowledger<C> {
 
     fn wait_for_level(&mut self, waiter: Waiter<C>) {
         let queue = &mut self.levels[waiter.target.ack as usize];
+        // Before the queue reallocates, drop the appends whose callers have stopped waiting.
         if queue.len() == queue.capacity() {
             queue.retain(|queued| !queued.caller.is_gone());
         }
-        // A duplicate has older LSNs than the appends that arrived before it.
+        // The append does not always belong at the back: a duplicate has the LSNs of its first
+        // attempt, which may be lower than those of appends that arrived earlier.
         let index = queue.partition_point(|queued| queued.order() <= waiter.order());
         let next = queue.get(index);
         assert!(next.is_none_or(|next| waiter.order() < next.order()), "ACKNOWLEDGER-3");
@@ -233,7 +252,7 @@ impl<C: Caller> Acknowledger<C> {
 }
 
 impl<C> Waiter<C> {
-    /// Appends reach their level in this order.
+    /// The sort key of the queues: appends reach their ack level in this order.
     fn order(&self) -> (Epoch, Lsn) {
         (self.target.epoch, self.target.lsns.end)
     }

@@ -3,6 +3,17 @@
 //! The records go into the open batch of the log, which is in memory. The table of producers is in
 //! `producers`, and that of streams in the engine.
 //!
+//! The *driver* is the server or simulator that calls this state machine and performs its I/O.
+//!
+//! Terms
+//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
+//!   are detected.
+//! - *Table of streams*: the in-memory state of all named streams of a log.
+//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
+//!   failed, for example on a full disk. Their LSNs are assigned again.
+//! - *Degraded mode*: an optional mode in which a leader without a quorum acknowledges records that
+//!   are only on its own disk.
+//!
 //! Invariants
 //!  ADMITTER-1. The check for a duplicate, the LSNs and the entry in the table of producers are one
 //!      step, so two attempts cannot both append. [`Admitter::admit`] takes `&mut self` for that.
@@ -24,7 +35,7 @@ use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::{StreamAppend, StreamError};
 use cairnlog_engine::{Log, Lsn, LsnRange, OrderedAppender, Ticket};
 
-use super::acknowledger::EndedWrite;
+use super::acknowledger::FinishedWrite;
 use super::append::{Append, Basis, Content, Effect, PendingAppend, Write};
 use super::level::AckTarget;
 use super::rejection::Rejection;
@@ -40,7 +51,8 @@ pub(crate) struct LeaderLog<'a> {
     pub(crate) replica: &'a Replica,
     /// `None` while the log has no streams, or their table is being read.
     pub(crate) streams: Option<&'a ReplicaStreams>,
-    /// Keeps the order of the appends of one client: it fails once the log has refused records.
+    /// The handle through which one client appends. It fails once the log has refused records, so
+    /// that later appends of the client cannot overtake the refused ones.
     pub(crate) lane: &'a OrderedAppender,
 }
 
@@ -63,14 +75,15 @@ pub(crate) enum Admission {
     WaitForTables,
     /// The decision depends on writes in flight. Retry after [`Admitter::handle_ended_write`].
     WaitForWrites,
-    /// The log has no capacity for more bytes in flight. Retry when it has.
+    /// The log has no capacity for more bytes in flight. Retry when capacity is free.
     WaitForCapacity,
 }
 
 /// Whether a quorum must confirm that this node still leads, before it responds.
 ///
-/// That concerns responses which depend on the content of the log, and add no record to it. A newer
-/// leader may have further records, so that a condition holds there which fails here.
+/// Confirmation is needed for a response that depends on the content of the log, but adds no record
+/// to it. A newer leader may have more records, so a condition that fails on this node could hold
+/// on that leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Confirmation {
     Required,
@@ -89,21 +102,22 @@ impl Confirmation {
     }
 }
 
-/// What the log contains of one producer.
+/// Which records of one producer the log contains.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ProducerState {
-    /// No record.
+    /// The producer has no record in the log.
     New,
     /// The records before `next_sequence`. They are durable.
     Known { next_sequence: u64, last_lsns: LsnRange },
-    /// Perhaps records that are too old for the table of producers.
+    /// The log may contain records of the producer that are too old to be in the table of
+    /// producers.
     MaybeForgotten,
 }
 
 /// The state that a leader needs to admit appends at the end of its log.
 #[derive(Debug, Default)]
 pub(crate) struct Admitter {
-    /// The epoch that this node leads, as far as the admitter was told.
+    /// The epoch that this node leads, as last passed to [`Admitter::handle_epoch`].
     epoch: Option<Epoch>,
     /// `None` until the table of producers has reached the end of the log in that epoch.
     producers: Option<Producers>,
@@ -114,7 +128,7 @@ pub(crate) struct Admitter {
 struct Producers {
     numbering: Numbering,
     /// Fails once the log has refused records. All idempotent appends are submitted through clones
-    /// of it, which gives ADMITTER-3.
+    /// of this handle, which ensures ADMITTER-3.
     appender: OrderedAppender,
 }
 
@@ -127,7 +141,8 @@ enum SequenceCheck {
 }
 
 impl Admitter {
-    /// This node leads another epoch, or none. Idempotent appends wait for the next table.
+    /// Call this when the node begins to lead a new epoch, or stops leading (`None`). Idempotent
+    /// appends then wait for the next table of producers.
     pub(crate) fn handle_epoch(&mut self, epoch: Option<Epoch>) {
         self.epoch = epoch;
         self.producers = None;
@@ -142,8 +157,9 @@ impl Admitter {
     }
 
     /// Records whether the write of an idempotent append became durable or was refused.
-    pub(crate) fn handle_ended_write(&mut self, write: &EndedWrite) {
-        // The table of a later epoch was read from the log, and knows the result from there.
+    pub(crate) fn handle_ended_write(&mut self, write: &FinishedWrite) {
+        // A write of an earlier epoch is ignored. The current table was read from the log after
+        // that write had finished, so the table already reflects its result.
         if let Some(admitted) = write.admitted
             && let Some(producers) = self.producers_of(write.epoch)
         {
@@ -151,8 +167,8 @@ impl Admitter {
         }
     }
 
-    /// What the log contains of a producer. `None` until the table is complete, and while the
-    /// producer has writes in flight.
+    /// Which records of a producer the log contains. `None` until the table is complete, and while
+    /// the producer has writes in flight.
     pub(crate) fn producer_state(
         &mut self,
         epoch: Epoch,
@@ -180,7 +196,7 @@ impl Admitter {
             return Admission::Rejected(rejection, Confirmation::NotRequired);
         }
         if log.is_degraded && append.ack >= Ack::Quorum {
-            rejection = rejection.without_claim_of_loss();
+            rejection = rejection.gap_as_unknown_producer();
         }
         Admission::Rejected(rejection, Confirmation::for_level(append.ack, log))
     }
@@ -226,11 +242,13 @@ impl Admitter {
         }
 
         log.lane.check()?;
-        // An appender that cannot be renewed yet fails below, with the reason of the refusal.
+        // The result is ignored: if the appender cannot be renewed yet, the submission below fails,
+        // and reports why the log refused records.
         producers.renew_appender(log.replica.log());
         check_expected_lsn(log, expected_lsn)?;
 
-        // A clone, because an error such as a record that is too long ends the handle.
+        // Submit through a clone, because any error, such as a record that is too long, permanently
+        // fails the handle that was used.
         let appender = producers.appender.clone();
         let ticket = appender.try_submit_batch_as(sequence.producer_id, sequence.first, records)?;
         let Some(ticket) = ticket else { return Ok(Admission::WaitForCapacity) };
@@ -248,6 +266,7 @@ impl Admitter {
             return Ok(Admission::WaitForTables);
         };
         if let Some(sequence) = append.sequence {
+            // An append to streams consumes one sequence number, however many records it has.
             match producers.check(sequence, 1)? {
                 SequenceCheck::New => {}
                 SequenceCheck::Undecided => return Ok(Admission::WaitForWrites),
@@ -286,13 +305,14 @@ impl Admitter {
         Ok(Admission::Unchanged(pending, Confirmation::for_level(append.ack, log)))
     }
 
+    /// `None` unless this node leads `epoch`, and has received the table of producers for it.
     fn producers_of(&mut self, epoch: Epoch) -> Option<&mut Producers> {
         if self.epoch == Some(epoch) { self.producers.as_mut() } else { None }
     }
 }
 
 impl Producers {
-    /// Checks an append that takes `count` sequence numbers.
+    /// Checks an append that consumes `count` sequence numbers.
     fn check(&self, sequence: Sequence, count: u64) -> Result<SequenceCheck, Rejection> {
         if sequence.first.checked_add(count).is_none() {
             return Err(Rejection::Invalid("the numbers of these records exceed the maximum"));
@@ -382,6 +402,7 @@ fn submit_to_streams(
     Ok(Some(submission.map_err(Rejection::of_stream_table)?))
 }
 
+/// The admission for an append whose records were just submitted to the log.
 fn appended(
     log: &LeaderLog<'_>,
     append: &Append<'_>,

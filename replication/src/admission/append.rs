@@ -1,4 +1,12 @@
 //! An append as a client requests it, and as it waits for its response after admission.
+//!
+//! Terms
+//! - *Ack level*: how safe records must be before the client gets its response: in memory
+//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
+//!   replicas (`all`).
+//! - *Part*: the portion of an atomic append that goes to one stream.
+//! - *Refusal*: an error caused by the state of a stream, such as a deleted stream or a failed
+//!   condition, as opposed to a *failure* of the node.
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamPlace};
@@ -22,13 +30,13 @@ pub(crate) struct Append<'a> {
 /// What an append adds to the log.
 #[derive(Clone, Copy)]
 pub(crate) enum Content<'a> {
-    /// Records that belong to no stream. Each takes one sequence number of the producer.
+    /// Records that belong to no stream. Each consumes one sequence number of the producer.
     Records {
         records: &'a [Vec<u8>],
         /// Append only if the first record gets this LSN.
         expected_lsn: Option<Lsn>,
     },
-    /// One part for each stream. Together they take one sequence number of the producer.
+    /// One part for each stream. Together they consume one sequence number of the producer.
     Streams(&'a [StreamAppend<'a>]),
 }
 
@@ -85,18 +93,19 @@ pub(super) struct Write {
     pub(super) ticket: Ticket,
     /// The entry of an idempotent append in the table of producers.
     pub(super) admitted: Option<Admitted>,
-    /// [`Append::bytes`].
+    /// The memory that the records occupy until they are durable, from [`Append::bytes`].
     pub(super) bytes: usize,
 }
 
 impl PendingAppend {
-    /// The retry of an append to streams that the log has. `target` has the LSNs of the first
-    /// attempt.
+    /// The response to the retry of an append to streams that is already in the log. `target`
+    /// contains the LSNs of the first attempt.
     pub(crate) fn duplicate_in_streams(target: AckTarget, positions: Vec<StreamPlace>) -> Self {
         PendingAppend { target, effect: Effect::Streams(positions), basis: Basis::DurableRecords }
     }
 
-    /// An append that is refused before admission, because another log has one of its streams.
+    /// An append that is refused before admission, because one of its streams belongs to another
+    /// log of the cluster.
     pub(crate) fn for_another_log(epoch: Epoch, committed_lsn: Lsn, error: StreamError) -> Self {
         PendingAppend {
             target: AckTarget::records_before(committed_lsn, Ack::Quorum, epoch),
@@ -123,7 +132,7 @@ impl PendingAppend {
         assert!(self.refusal().is_some(), "only a refused append has a refusal");
         if matches!(error, StreamError::InLog { .. }) {
             // The client will send the append to the other log. That is safe only if no later
-            // leader of this log can have the stream.
+            // leader of this log can have the stream, so the response waits for at least a quorum.
             self.target.ack = self.target.ack.max(Ack::Quorum);
         }
         self.effect = Effect::Refusal(error);

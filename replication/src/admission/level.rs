@@ -1,10 +1,18 @@
 //! Decides when records have reached their ack level.
 //!
+//! Terms
+//! - *Ack level*: how safe records must be before the client gets its response: in memory
+//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
+//!   replicas (`all`).
+//! - *Degraded mode*: an optional mode in which a leader without a quorum acknowledges records that
+//!   are only on its own disk.
+//!
 //! Invariants, asserted in [`AckTarget::check`]
 //!  LEVEL-1. Only the progress of the epoch that admitted an append counts for it. A later leader
 //!      may have other records at the same LSNs.
 //!  LEVEL-2. The level in a response is never higher than the one that the records have reached.
-//!  LEVEL-3. It is lower than the requested level only while the leader runs in degraded mode.
+//!  LEVEL-3. The level in a response is lower than the requested level only while the leader runs
+//!      in degraded mode.
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::{Lsn, LsnRange};
@@ -67,7 +75,8 @@ impl AckTarget {
             Ack::Buffered => true,
             Ack::Local => is_durable,
             Ack::Quorum => progress.is_on_quorum(end_lsn),
-            // `all_lsn` alone proves nothing if no other replica is in service.
+            // `all_lsn` alone covers only the replicas that keep up with the leader. If there are
+            // none, it does not imply a quorum, so check both.
             Ack::All => progress.is_on_quorum(end_lsn) && progress.all_lsn >= end_lsn,
         };
         if is_reached {

@@ -7,10 +7,11 @@
 //!
 //! 1. [`Admitter::admit`] looks for a duplicate, checks the conditions, and assigns LSNs in the
 //!    open batch of the log. Its [`Admission`] says what the driver does next.
-//! 2. A response that no new record backs is valid only if no other node leads. If the
-//!    admission requires a [`Confirmation`], the driver first waits for a quorum of heartbeats.
+//! 2. A response that adds no record, such as a failed condition, is valid only if no other node
+//!    has become the leader. If the admission requires a [`Confirmation`], the driver first waits
+//!    for a quorum of heartbeats.
 //! 3. [`Acknowledger::add`] queues the append. The driver reports the result of each write to the
-//!    acknowledger, and passes the [`EndedWrite`] on to the admitter.
+//!    acknowledger, and passes the [`FinishedWrite`] on to the admitter.
 //! 4. [`Acknowledger::poll_response`] returns the response when the ack level is reached.
 //!
 //! | module | owns |
@@ -23,6 +24,11 @@
 //!
 //! The test `no_promise_is_broken` checks the invariants of these modules in simulated clusters.
 //! `tests/mutations/admission.rs` plants bugs against them, which that test must find.
+//!
+//! Terms
+//! - *Ack level*: how safe records must be before the client gets its response: in memory
+//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
+//!   replicas (`all`).
 
 mod acknowledger;
 mod admitter;
@@ -30,7 +36,7 @@ mod append;
 mod level;
 mod rejection;
 
-pub(crate) use acknowledger::{Acknowledgement, Acknowledger, Caller, EndedWrite, Reply};
+pub(crate) use acknowledger::{Acknowledgement, Acknowledger, Caller, FinishedWrite, Reply};
 pub(crate) use admitter::{Admission, Admitter, Confirmation, LeaderLog, ProducerState};
 pub(crate) use append::{Append, Content, PendingAppend};
 pub(crate) use level::{AckTarget, ReachedLevel};

@@ -1,7 +1,15 @@
-//! Why an append is not acknowledged, and what the client may conclude from that.
+//! Why an append is not acknowledged, and what the client may finish_or_back_off from that.
+//!
+//! Terms
+//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
+//!   failed, for example on a full disk. Their LSNs are assigned again.
+//! - *Degraded mode*: an optional mode in which a leader without a quorum acknowledges records that
+//!   are only on its own disk.
+//! - *Table of streams*: the in-memory state of all named streams of a log.
 //!
 //! Invariant REJECTION-1. A failure with the outcome `Retryable` or `Final` promises that this
-//! attempt has stored nothing. Every doubt gives `Unknown`. Test: `no_promise_is_broken`.
+//! attempt has stored nothing. If there is any doubt, the outcome is `Unknown`. Test:
+//! `no_promise_is_broken`.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::AppendError;
@@ -12,13 +20,13 @@ use crate::wire::request::{Failure, Outcome, Reason};
 /// Why a leader does not acknowledge an append.
 #[derive(Debug)]
 pub(crate) enum Rejection {
-    /// The request is wrong, whatever the log contains.
+    /// The request is invalid, regardless of the content of the log.
     Invalid(&'static str),
     /// This node does not lead the epoch in which the request arrived.
     NotLeading,
-    /// The epoch ended after the admission. The next leader may have the records or not.
+    /// The epoch ended after the admission. The next leader may or may not have the records.
     EpochEnded,
-    /// The first record would not get the expected LSN, but this one.
+    /// The first record would get the given LSN instead of the one that the client expects.
     UnexpectedLsn(Lsn),
     /// The log lacks earlier records of the producer, from this sequence number on.
     SequenceGap(u64),
@@ -63,16 +71,18 @@ impl Rejection {
     }
 
     /// A gap tells a client at `quorum` that acknowledged records were lost. A leader in degraded
-    /// mode cannot know that, because other nodes may have the records. It reports this instead.
-    pub(super) fn without_claim_of_loss(self) -> Rejection {
+    /// mode cannot know that, because other nodes may have the records. So this function turns a
+    /// gap into `UnknownProducer`, and leaves other rejections unchanged.
+    pub(super) fn gap_as_unknown_producer(self) -> Rejection {
         match self {
             Rejection::SequenceGap(next) => Rejection::UnknownProducer(gap_text(next)),
             rejection => rejection,
         }
     }
 
-    /// The failure for the client. A server adds the address of the leader to that of
-    /// [`Rejection::NotLeading`], and sends the error of [`Rejection::Stream`] with all its fields.
+    /// The failure for the client. A server treats two rejections specially: it adds the address of
+    /// the leader to [`Rejection::NotLeading`], and sends the error in [`Rejection::Stream`] with
+    /// all its fields.
     pub(crate) fn to_failure(&self) -> Failure {
         Failure { outcome: self.outcome(), reason: self.reason(), text: self.text() }
     }
@@ -85,7 +95,7 @@ impl Rejection {
                 AppendError::Closed | AppendError::Poisoned(_) | AppendError::InDoubt(_),
             ) => Outcome::Unknown,
             Rejection::Log(error) if is_fault_of_request(error) => Outcome::Final,
-            // A full disk, for example, has stored nothing.
+            // After these errors, such as a full disk, nothing was stored.
             Rejection::Log(_)
             | Rejection::NotLeading
             | Rejection::EarlierRecordsRefused(_)
@@ -114,7 +124,8 @@ impl Rejection {
             }
             Rejection::Log(error) if is_fault_of_request(error) => Reason::Invalid,
             Rejection::Log(AppendError::Closed) => Reason::ShuttingDown,
-            // The log gets the newest list of logs soon.
+            // This log has a stale list of the cluster's logs, and will receive the current one
+            // soon.
             Rejection::StreamTable(StreamError::OldList) => Reason::Busy,
             Rejection::Log(_) | Rejection::EarlierRecordsRefused(_) | Rejection::StreamTable(_) => {
                 Reason::Storage
