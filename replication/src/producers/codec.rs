@@ -1,4 +1,5 @@
-//! The table of producers as bytes in a checkpoint.
+//! Encodes and decodes the table of producers, which a checkpoint stores so that retried appends
+//! are still detected after a restart.
 //!
 //! | field | bytes |
 //! | --- | --- |
@@ -14,9 +15,13 @@
 //!
 //! Numbers are little-endian. The checkpoint has a checksum, so the table has none.
 //!
+//! A *run* or *stretch* is a series of records of one producer whose sequence numbers and LSNs are
+//! both consecutive. A producer is *forgotten* when it is evicted from the table, and is then added
+//! to a Bloom filter.
+//!
 //! Invariants
-//!  PRODUCER-CODEC-1. A table decodes to itself, and encodes to the same bytes. Tests:
-//!      `a_table_decodes_to_itself`, `any_bytes`.
+//!  PRODUCER-CODEC-1. Decoding an encoded table yields an equal table, which encodes to the same
+//!      bytes again. Tests: `a_table_decodes_to_itself`, `any_bytes`.
 //!  PRODUCER-CODEC-2. Decoding never panics, and allocates at most a small multiple of the input.
 //!      Test: `any_bytes`.
 
@@ -28,7 +33,7 @@ use super::table::{Limits, ProducerTable};
 use crate::layout::{Decoder, Layout, Malformed, UpTo, put, put_count};
 
 const MAGIC: [u8; 8] = *b"CLprod\0\x02";
-const MAGIC_1: [u8; 8] = *b"CLprod\0\x01";
+const MAGIC_V1: [u8; 8] = *b"CLprod\0\x01";
 
 /// Encodes a table.
 #[must_use]
@@ -59,13 +64,14 @@ pub fn encode(table: &ProducerTable) -> Vec<u8> {
 pub fn decode(bytes: &[u8], limits: Limits) -> Result<ProducerTable, Malformed> {
     let mut input = Decoder::new(bytes);
     let magic = input.bytes(MAGIC.len())?;
-    if magic != MAGIC && magic != MAGIC_1 {
+    if magic != MAGIC && magic != MAGIC_V1 {
         return Err(Malformed::Field);
     }
     let end_lsn: Lsn = input.take()?;
     let forgotten = match input.take::<u32>()? {
         0 => Forgotten::default(),
-        1 if magic == MAGIC_1 => Forgotten::all(),
+        // Version 1 stored no filter, so any producer may have been forgotten.
+        1 if magic == MAGIC_V1 => Forgotten::all(),
         1 => Forgotten::from_bytes(input.bytes(FILTER_BYTES)?),
         _ => return Err(Malformed::Field),
     };
@@ -74,6 +80,7 @@ pub fn decode(bytes: &[u8], limits: Limits) -> Result<ProducerTable, Malformed> 
     for _ in 0..input.take::<u32>()? {
         let producer_id = input.take()?;
         let mut history = decode_history(&mut input)?;
+        // Producers must be unique, and sorted by their last record.
         if history.end_lsn <= table.end_lsn() || table.contains(producer_id) {
             return Err(Malformed::Field);
         }
@@ -99,7 +106,7 @@ fn decode_history(input: &mut Decoder<'_>) -> Result<History, Malformed> {
         return Err(Malformed::Field);
     };
 
-    // Other records lie between two stretches. Otherwise the two would be one.
+    // Records of other producers must lie between two stretches, or the two would have been merged.
     let are_separate = stretches.windows(2).all(|pair| {
         distance(pair[0], pair[1]).is_some_and(|distance| distance.records < distance.lsns)
     });
@@ -113,11 +120,11 @@ fn decode_history(input: &mut Decoder<'_>) -> Result<History, Malformed> {
     Ok(History { stretches: stretches.into(), next_sequence, end_lsn })
 }
 
-/// How far the starts of two stretches are apart.
+/// The distance between the starts of two stretches.
 struct Distance {
-    /// The records of the producer.
+    /// The difference of the sequence numbers, which counts only records of this producer.
     records: u64,
-    /// All records of the log.
+    /// The difference of the LSNs, which counts all records of the log.
     lsns: u64,
 }
 

@@ -1,4 +1,11 @@
 //! Reads the table of producers of a replica from its checkpoints and its log.
+//!
+//! Terms
+//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
+//!   are detected.
+//! - *Run*: records of one producer whose sequence numbers and LSNs are both consecutive.
+//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
+//!   failed, for example on a full disk. Their LSNs are assigned again.
 
 use std::io::{BufReader, Read};
 use std::sync::Arc;
@@ -14,16 +21,16 @@ use super::codec::decode;
 use super::table::{Limits, ProducerTable, Run};
 use crate::driver::storage::{StorageError, is_final};
 
-/// The longest table that is read from a checkpoint.
+/// The maximum size of a table that is read from a checkpoint.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
-/// The table with which a node starts: that of its newest checkpoint, or an empty one.
+/// The table with which a node starts: the table in its newest checkpoint, or an empty table.
 pub(crate) fn initial_table(replica: &Replica) -> Result<ProducerTable, ReadError> {
     let stored = stored_table(replica)?;
     Ok(stored.unwrap_or_else(|| ProducerTable::new(Limits::default(), Lsn::FIRST)))
 }
 
-/// Applies the records of the log up to an LSN.
+/// Advances `table` to `end_lsn` by applying the records of the log.
 pub(crate) fn follow(
     table: &mut ProducerTable,
     replica: &Replica,
@@ -40,8 +47,8 @@ pub(crate) fn follow(
     apply_records(table, replica, end_lsn)
 }
 
-/// The table of the whole log of a new leader, from the table of its committed records. Waits for
-/// the disk.
+/// Builds the table for a new leader: a copy of `committed`, extended to the end of the log. Blocks
+/// on the disk.
 ///
 /// `None` if the committed table is ahead of the log. A leader has all committed records, so that
 /// table came from a node that reported wrong data, and idempotent appends must stay refused.
@@ -58,7 +65,7 @@ pub(crate) fn table_for_leader(
 /// Waits until the appends of earlier epochs are durable or refused.
 ///
 /// # Errors
-/// The log has failed or is closed. Refused records are no error: they are not in the log.
+/// The log has failed or is closed. Refused records are not an error: they are not in the log.
 pub(crate) fn settle_writes(replica: &Replica) -> Result<(), AppendError> {
     match replica.log().sync() {
         Err(error) if is_final(&error) => Err(error),
@@ -131,7 +138,7 @@ fn apply_records(
 fn apply_batch(table: &mut ProducerTable, header: &BatchHeader, bytes: &[u8]) {
     for run in producer_runs(header, bytes) {
         let first_lsn = header.base_lsn.plus(run.first_record.into());
-        // Empty and overlapping runs are damage: no writer creates them.
+        // Skip empty and overlapping runs. No writer creates them, so they can only be corruption.
         if run.record_count == 0 || first_lsn < table.end_lsn() {
             continue;
         }
@@ -162,7 +169,8 @@ fn table_in(
     // After the installation of a snapshot, the log may still end before its checkpoint.
     let belongs_to_log =
         checkpoint_lsn <= replica.log().durable_lsn() || checkpoint_lsn == replica.state_lsn();
-    // The table may be ahead of the checkpoint, whose LSN is that of the table of streams.
+    // The table may be ahead of the checkpoint, because a checkpoint is labelled with the lower of
+    // the LSNs of this table and of the table of streams.
     let is_complete = table.end_lsn() >= checkpoint_lsn;
     Ok((belongs_to_log && is_complete).then_some(table))
 }

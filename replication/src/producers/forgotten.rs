@@ -1,22 +1,24 @@
-//! The producers that a table has forgotten, as a Bloom filter (Bloom, "Space/time trade-offs in
-//! hash coding with allowable errors", 1970).
+//! The producers that were evicted ("forgotten") from the table of producers, as a Bloom filter
+//! (Bloom, "Space/time trade-offs in hash coding with allowable errors", 1970).
 //!
 //! A producer that is neither in the table nor in the filter is new, so the log need not be
-//! searched for its records. Like the table, the filter is a function of the log.
+//! searched for its records. Like the table, the filter is determined by the content of the log
+//! alone.
 //!
 //! Invariant FORGOTTEN-1. The filter contains every producer that was inserted. Test:
 //! `every_added_producer_is_found`.
 //!
-//! Bounds: the filter takes [`FILTER_BYTES`], and nothing while it is empty. With 100,000 forgotten
-//! producers, one in a hundred new producers is a false positive; with a million, nearly all are.
+//! Bounds: the filter occupies [`FILTER_BYTES`], and nothing while it is empty. With 100,000
+//! forgotten producers, one in a hundred new producers is a false positive; with a million, nearly
+//! all are.
 
 /// The size of a filter that is not empty.
 pub(super) const FILTER_BYTES: usize = 1 << 17;
 /// The number of bits that a producer sets.
 const BITS_PER_PRODUCER: usize = 4;
-/// Each of them is selected by this many bits of the hash.
-const HASH_BITS_PER_BIT: usize = 24;
-/// The fraction of the golden ratio: an odd number without a pattern.
+/// The number of hash bits that select one bit of the filter.
+const HASH_BITS_PER_INDEX: usize = 24;
+/// The multiplier of the hash: the fractional part of the golden ratio as an odd 128-bit number.
 const HASH_FACTOR: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 /// A set of producers that may have false positives.
@@ -47,6 +49,7 @@ impl Forgotten {
     }
 
     pub(super) fn insert(&mut self, producer_id: u128) {
+        // The first insertion allocates the filter.
         self.0.resize(FILTER_BYTES, 0);
         for bit in bits_of(producer_id) {
             self.0[bit.byte] |= bit.mask;
@@ -63,7 +66,9 @@ fn bits_of(producer_id: u128) -> impl Iterator<Item = Bit> {
     let mixed = producer_id.wrapping_mul(HASH_FACTOR);
     let hash = (mixed ^ (mixed >> 64)).wrapping_mul(HASH_FACTOR);
     (1..=BITS_PER_PRODUCER).map(move |number| {
-        let index = (hash >> (128 - HASH_BITS_PER_BIT * number)) as usize;
+        // Take successive slices of the hash, starting at its top. The modulo below discards the
+        // higher bits, which belong to earlier slices.
+        let index = (hash >> (128 - HASH_BITS_PER_INDEX * number)) as usize;
         Bit { byte: index / 8 % FILTER_BYTES, mask: 1 << (index % 8) }
     })
 }

@@ -1,8 +1,9 @@
-//! The newest records of one producer, as stretches.
+//! Remembers the LSNs of the newest records of one producer, so that a retried append can be
+//! recognized and acknowledged with its original LSNs. The records are stored as *stretches*.
 //!
 //! Within a stretch, both sequence numbers and LSNs are consecutive. The sequence numbers continue
-//! from one stretch to the next, while records of others lie between their LSNs. So only the start
-//! of each stretch is stored.
+//! from one stretch to the next, while records of other producers lie between their LSNs. So only
+//! the start of each stretch is stored.
 
 use std::collections::VecDeque;
 
@@ -18,7 +19,8 @@ pub enum Verdict {
     New,
     /// The log contains the records at these LSNs.
     Duplicate(LsnRange),
-    /// The log contains the records, but not at consecutive LSNs: they were split differently.
+    /// The log contains the records, but not at consecutive LSNs: they were first sent in several
+    /// separate appends.
     Scattered,
     /// The log contains only the records before this sequence number.
     Partial(u64),
@@ -51,7 +53,7 @@ layout! {
     }
 }
 
-/// What a truncation of the log leaves of a [`History`].
+/// What remains of a [`History`] after a truncation of the log.
 pub(super) enum Truncated {
     Kept(History),
     /// The producer has no record before the truncation.
@@ -74,6 +76,8 @@ impl History {
             return Verdict::Partial(self.next_sequence);
         }
 
+        // Find the stretch that contains the first record. If the record is older than all
+        // remembered stretches, its LSN is no longer known.
         let next_index =
             self.stretches.partition_point(|stretch| stretch.first_sequence <= first_sequence);
         let Some(index) = next_index.checked_sub(1) else { return Verdict::Forgotten };

@@ -8,6 +8,9 @@
 //! | `codec` | the table as bytes in a checkpoint |
 //! | `numbering` | the table of a leader, with the appends that are not durable yet |
 //! | `follow` | reads the table from a checkpoint and the log; the only module with I/O |
+//!
+//! Each idempotent append carries the id of its producer and a sequence number, as in Kafka. The
+//! *table of producers* remembers the latest sequence numbers of each producer, with their LSNs.
 
 mod codec;
 mod follow;

@@ -4,9 +4,15 @@
 //! if the disk is full, and assign its LSNs to other records. So an append that overlaps it is
 //! neither new nor a duplicate until it is *settled*: known to be durable or refused.
 //!
-//! The caller checks, appends and admits in one step. After a refusal, it must settle all appends
-//! in flight before another one gets LSNs. Then the log contains every sequence number of a
-//! producer exactly once, from the first one on.
+//! The caller must call [`Numbering::check`], append to the log, and call [`Numbering::admit`] as
+//! one atomic step. After a refusal, it must settle all appends in flight before another one gets
+//! LSNs. Then the log contains every sequence number of a producer exactly once, from the first one
+//! on.
+//!
+//! Terms
+//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
+//!   are detected.
+//! - *Run*: records of one producer whose sequence numbers and LSNs are both consecutive.
 //!
 //! Invariants
 //!  NUMBERING-1. The LSNs of admitted appends increase. Asserted in `admit`.
@@ -30,7 +36,8 @@ pub(crate) struct Numbering {
     table: ProducerTable,
     /// The appends in flight, in the order of their LSNs.
     pending: VecDeque<Pending>,
-    /// The number of appends that have left `pending`, which is the [`Admitted`] of its first one.
+    /// The number of appends that were removed from `pending`. This is also the [`Admitted`] number
+    /// of the append at the front of `pending`.
     settled_count: u64,
     /// The producers with appends in flight.
     in_flight: HashMap<u128, InFlight>,
@@ -88,7 +95,8 @@ impl Numbering {
             return Some(Verdict::New);
         }
         match self.table.check(producer_id, first_sequence, count) {
-            // These verdicts are about durable records only.
+            // These verdicts concern durable records only, so the appends in flight cannot change
+            // them.
             verdict @ (Verdict::Duplicate(_) | Verdict::Scattered | Verdict::Forgotten) => {
                 Some(verdict)
             }
@@ -123,14 +131,14 @@ impl Numbering {
         while let Some(is_durable) = self.pending.front().and_then(|first| first.is_durable) {
             let Pending { run, .. } = self.pending.pop_front().expect("it has a first append");
             self.settled_count += 1;
-            self.end_flight(run.producer_id);
+            self.decrement_in_flight(run.producer_id);
             if is_durable {
                 self.table.apply(run);
             }
         }
     }
 
-    fn end_flight(&mut self, producer_id: u128) {
+    fn decrement_in_flight(&mut self, producer_id: u128) {
         let in_flight = self.in_flight.get_mut(&producer_id).expect("the append was admitted");
         in_flight.appends -= 1;
         if in_flight.appends == 0 {

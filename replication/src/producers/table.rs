@@ -1,18 +1,24 @@
 //! Records which producer appended which records, up to an LSN.
 //!
-//! [`ProducerTable`] is a function of the runs in a log: two nodes that applied the same runs have
-//! equal tables. It does not know what is durable or committed. The caller decides up to where it
-//! applies runs.
+//! [`ProducerTable`] detects retried appends. It is determined by the runs in a log alone: two
+//! nodes that applied the same runs have equal tables. It does not know what is durable or
+//! committed. The caller decides up to where it applies runs.
 //!
 //! A log that was written without such a table may have gaps or repetitions in the sequence numbers
 //! of a producer. Then the table forgets everything before the newest run of that producer.
+//!
+//! Terms
+//! - *Run*: records of one producer whose sequence numbers and LSNs are both consecutive.
+//! - *Stretch*: adjacent runs of one producer, merged into one entry. Only its first record is
+//!   stored.
 //!
 //! Invariants
 //!  PRODUCERS-1. Runs are applied once each, in the order of their LSNs. Asserted in `apply`.
 //!  PRODUCERS-2. For remembered records, a check gives the same result as a search through the
 //!      whole log. Test: `it_equals_a_search_of_the_log`.
-//!  PRODUCERS-3. A producer with at most `APPENDS_IN_FLIGHT_MAX` appends in flight finds all of
-//!      them again, because each takes at most one stretch. Test: `a_full_window_is_remembered`.
+//!  PRODUCERS-3. A producer with at most `APPENDS_IN_FLIGHT_MAX` appends in flight can retry any of
+//!      them and is recognized, because each append adds at most one stretch. Test:
+//!      `a_full_window_is_remembered`.
 //!  PRODUCERS-4. A producer is forgotten only if there are too many producers, not if others have
 //!      too many stretches. So a producer with a single append can retry it after a change of
 //!      leader. Test: `a_producer_with_one_append_is_remembered`.
@@ -32,14 +38,16 @@ use crate::wire::request::APPENDS_IN_FLIGHT_MAX;
 pub struct Limits {
     /// The number of producers.
     pub producers: usize,
-    /// The stretches of one producer. A stretch is a series of its records with consecutive LSNs.
+    /// The maximum number of stretches of one producer. A stretch is a series of its records with
+    /// consecutive LSNs.
     pub stretches_each: usize,
-    /// The stretches of all producers, 16 bytes each.
+    /// The maximum number of stretches of all producers together, 16 bytes each.
     pub stretches: usize,
 }
 
 impl Default for Limits {
-    /// 16,384 producers in about 20 MiB. Every short-lived program that appends counts as one.
+    /// 16,384 producers in about 20 MiB. Every short-lived program that appends counts as one
+    /// producer.
     fn default() -> Limits {
         Limits { producers: 1 << 14, stretches_each: APPENDS_IN_FLIGHT_MAX, stretches: 1 << 20 }
     }
@@ -160,7 +168,8 @@ impl ProducerTable {
         }
 
         if history.next_sequence != first_sequence {
-            // A gap or a repetition: the earlier numbers mean nothing any more.
+            // A gap or a repetition: the earlier sequence numbers no longer identify records, so
+            // drop them.
             self.stretches -= history.stretches.len();
             history.stretches.clear();
         }
@@ -182,7 +191,8 @@ impl ProducerTable {
         self.enforce_limits();
     }
 
-    /// The table of the log truncated at an earlier LSN, as far as its records are remembered.
+    /// The table as it would be after truncating the log at `end_lsn`. A producer whose remaining
+    /// records are no longer remembered counts as forgotten.
     pub(crate) fn cut_back(&self, end_lsn: Lsn) -> ProducerTable {
         let mut table = ProducerTable::with_forgotten(self.limits, self.forgotten.clone());
         let mut kept = Vec::new();
@@ -224,7 +234,8 @@ impl ProducerTable {
     }
 
     /// Forgets the least recently used producers while there are too many. While there are too many
-    /// stretches, forgets the older half of those of the least recently used producer.
+    /// stretches, drops the older half of the stretches of the least recently used producer that
+    /// has more than one.
     fn enforce_limits(&mut self) {
         while self.producers.len() > self.limits.producers {
             let (end_lsn, oldest_id) =
