@@ -1,6 +1,7 @@
 //! Decides which clients may use streams, by the same rules for every protocol.
 //!
-//! How a token travels, and which further checks a protocol needs, is up to its front end.
+//! Each front end (the server of one protocol, such as HTTP) decides how a token is transmitted,
+//! and which additional checks it needs.
 //!
 //! Invariants
 //!  ACCESS-1. Without a token file, no client on another machine is accepted.
@@ -102,7 +103,7 @@ impl AccessPolicy {
 
     /// Reads the token file again, if there is one. This blocks on the disk.
     ///
-    /// The [`Permissions`] of tokens that were removed or changed end at once.
+    /// The [`Permissions`] of tokens that were removed or changed are revoked immediately.
     ///
     /// # Errors
     /// The file cannot be read, or is not valid. The previous tokens stay in use.
@@ -154,7 +155,7 @@ pub enum AccessError {
     /// The client has sent no token.
     #[error("a token is needed")]
     TokenMissing,
-    /// The token file does not have the client's token.
+    /// The token file does not list the client's token.
     #[error("the token is unknown")]
     TokenUnknown,
     /// The client's token is past its expiry.

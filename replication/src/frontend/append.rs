@@ -1,11 +1,19 @@
-//! Appends of a front end: on the log of this node while it leads, and else through the leader.
+//! Performs the appends of a front end: directly on the local log if this node leads, and otherwise
+//! by forwarding them to the leader.
+//!
+//! Terms
+//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
+//!   server.
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Part*: the portion of an atomic append that goes to one stream.
 //!
 //! Invariants
-//!  FORWARD-1. An append keeps one producer number for all its attempts, on this node and on any
-//!      later leader, so it is stored once.
-//!      Test: `every_node_has_what_was_acknowledged` in tests/node_streams.rs.
+//!  FORWARD-1. An append keeps the same producer id and sequence number for all its attempts, on
+//!      this node and on any later leader, so it is stored once. Test:
+//!      `every_node_has_what_was_acknowledged` in tests/node_streams.rs.
 //!
-//! Bounds: [`IN_FLIGHT_BYTES_MAX`] for each log, if there are several.
+//! Bounds: if the cluster has several logs, at most [`IN_FLIGHT_BYTES_MAX`] are in flight to each.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,7 +27,7 @@ use tokio::time::timeout;
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
-use super::route::{LocalRetry, Need, OPERATION_MAX, Route, route};
+use super::route::{LocalRetry, Need, OPERATION_TIMEOUT, Route, route};
 use crate::admission::{Append, Content};
 use crate::client::append::AppendAttempt;
 use crate::client::error::ClientError;
@@ -38,8 +46,8 @@ const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 pub(super) struct AppendState {
     /// One permit for each byte in flight.
     in_flight_bytes: Semaphore,
-    /// One task for each runtime that appends, so that one wake-up of its thread completes many
-    /// appends.
+    /// The tasks that deliver the responses: one for each runtime that appends, so that one wake-up
+    /// of its thread completes many appends.
     responders: Mutex<HashMap<runtime::Id, Responder>>,
 }
 
@@ -99,6 +107,7 @@ impl NodeStreams {
         loop {
             let number = search.log;
             let log = self.log(number)?;
+            // The list contains only the logs that were added after log 1.
             let has_several_logs = !process.logs.list().logs.is_empty();
             let _in_flight = if has_several_logs {
                 Some(log.appends.reserve(number, record_bytes(appends))?)
@@ -107,6 +116,7 @@ impl NodeStreams {
             };
 
             let attempt = log.append(appends, ack).await;
+            // `None` means that the search continues, with the log that is now in `search.log`.
             if let Some(result) = search.follow(attempt).await {
                 return result.map(|appended| AppendedToStreams { log: number, ..appended });
             }
@@ -116,7 +126,7 @@ impl NodeStreams {
 
 impl LogHandle {
     /// Appends to this log. This is the only place where an append of a front end gets its producer
-    /// number.
+    /// id and sequence number.
     async fn append(
         &self,
         appends: &[StreamAppend<'_>],
@@ -128,21 +138,22 @@ impl LogHandle {
         let is_single_node = node.site.config.peers.len() <= 1;
         let appended = async {
             if is_single_node {
-                // Only a retry on another leader could store the append twice.
+                // No sequence number is needed: only a retry on another leader could store the
+                // append twice, and there is no other node.
                 return self.append_with_sequence(&node, appends, ack, None).await;
             }
             let append = |sequence| self.append_with_sequence(&node, appends, ack, Some(sequence));
             self.client.with_own_sequence(append).await
         };
-        timeout(OPERATION_MAX, appended).await.unwrap_or_else(|_| {
+        timeout(OPERATION_TIMEOUT, appended).await.unwrap_or_else(|_| {
             Err(ClientError::unknown(format!(
                 "no answer from the disks for {} s: the records may be stored or not",
-                OPERATION_MAX.as_secs()
+                OPERATION_TIMEOUT.as_secs()
             )))
         })
     }
 
-    /// Appends under one producer number, and retries until the append has a result.
+    /// Appends, and retries with the same `sequence` until the append has a final result.
     async fn append_with_sequence(
         &self,
         node: &Arc<LocalNode>,
@@ -170,11 +181,12 @@ impl LogHandle {
             let is_unknown =
                 attempt.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);
             if is_unknown && sequence.is_some() {
-                // The client resolves the doubt with the next leader, whichever node that is.
+                // The append may or may not be stored. The network client resends it with the same
+                // sequence number to the next leader, which detects a duplicate.
                 is_in_doubt = true;
                 break node.client();
             }
-            if let Some(result) = retry.conclude(log, attempt).await {
+            if let Some(result) = retry.finish_or_back_off(log, attempt).await {
                 return result;
             }
         };

@@ -1,9 +1,19 @@
-//! Claims for the workers that use this node. A leader serves them in its own process.
+//! Requests, renews and lists claims for the workers that are connected to this node. If this node
+//! leads, it serves the requests directly. Otherwise it forwards them to the leader.
+//!
+//! Terms
+//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
+//!   one stream.
+//! - *Holder*: a token that is unique to each grant of a claim. It fences off a worker whose claim
+//!   was granted again.
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
 //!
 //! Invariants
 //!  WORKERS-1. Waiting workers with equal options share one request to the leader of each log, and
 //!      at most [`WAITING_REQUESTS_MAX`] such requests wait at a time: a connection between nodes
-//!      has 256 lanes. Test: `many_workers_wait_at_a_follower` in tests/node_streams.rs.
+//!      has only 256 QUIC streams. Test: `many_workers_wait_at_a_follower` in
+//!      tests/node_streams.rs.
 //!
 //! Bounds: for each log, [`COPIED_CLAIMS_MAX`] claims hold copies of their records at a time.
 
@@ -16,7 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::log_handle::{LogHandle, request_permit};
-use super::route::{LocalRetry, Need, OPERATION_MAX, Route, route, with_time_limit};
+use super::route::{LocalRetry, Need, OPERATION_TIMEOUT, Route, route, with_time_limit};
 use super::{NodeStreams, OwnedRecord, ReadCursor};
 use crate::client::claims::ClaimSource;
 use crate::client::error::ClientError;
@@ -28,10 +38,11 @@ use crate::node::work::{CopiedRecords, Grant, RecordCopies};
 use crate::wire::request::{Outcome, Reason};
 use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
 
-/// The most requests that wait for records at the same time. Further workers take turns.
+/// The maximum number of requests that wait for records at the same time. Further workers take
+/// turns.
 const WAITING_REQUESTS_MAX: usize = 64;
-/// The most claims of one log whose records the leader has copied, and has not returned yet. The
-/// records of further claims are read as on a follower.
+/// The maximum number of claims of one log whose records the leader has copied, and has not
+/// returned yet. For additional claims, the records are read from the log again, as on a follower.
 const COPIED_CLAIMS_MAX: usize = 16;
 /// The longest time for which one request waits for records.
 const REQUEST_WAIT: Duration = Duration::from_secs(1);
@@ -90,7 +101,7 @@ impl WaitingWorkers {
 /// The logs that may have records for a worker.
 struct WorkLogs {
     open: Vec<WorkLog>,
-    /// Why a further log is not available.
+    /// The error of a log that is not available, if there is such a log.
     closed: Option<ClientError>,
 }
 
@@ -102,7 +113,7 @@ struct WorkLog {
 
 impl NodeStreams {
     /// Claims records of one stream for a worker, and returns them. No other worker of the consumer
-    /// gets them for [`ClaimOptions::seconds`]. Returns `None` if no log has work for
+    /// gets them for [`ClaimOptions::seconds`]. Returns `None` if no work arrives within
     /// [`ClaimOptions::wait`]. [`Client::claim`] describes how a worker uses a claim.
     ///
     /// # Errors
@@ -120,7 +131,8 @@ impl NodeStreams {
         match self.records_of(&grant.claim, grant.records).await {
             Ok(records) => Ok(Some(ClaimedRecords { claim: grant.claim, records })),
             Err(error) => {
-                // Another worker gets the records at once. If this fails, the claim expires.
+                // Release the claim (a renewal for 0 s), so that another worker gets the records
+                // immediately. If the release fails, the claim expires instead.
                 let _ = self.keep_claim(&grant.claim, 0).await;
                 Err(error)
             }
@@ -157,7 +169,8 @@ impl NodeStreams {
     pub async fn claims_of(&self, info: &StreamInfo) -> Result<Vec<OpenClaim>, ClientError> {
         let claims = with_time_limit(self.log(info.log)?.open_claims(&info.name)).await?;
         let open_claims = claims.into_iter().map(|(claim, left_ms)| {
-            // Only the worker may know its holder. Every node returns what a follower receives.
+            // Only the worker that owns a claim may know its holder token. A follower does not
+            // receive these two fields from the leader, so clear them on the leader too.
             let claim = Claim { holder: None, has_failed_alone: false, ..claim };
             OpenClaim { claim, left_ms }
         });
@@ -172,11 +185,13 @@ impl NodeStreams {
     ) -> Result<Option<Grant>, ClientError> {
         wanted.check_lengths().map_err(ClientError::Stream)?;
         let deadline = Instant::now() + wanted.wait;
-        // Workers that differ only in their wait share a turn.
+        // Workers with equal options take turns to wait for records. Clear the wait time, so that
+        // workers which differ only in that option count as equal.
         let wanted = ClaimOptions { wait: Duration::ZERO, ..wanted.clone() };
         let workers = &self.first_log().workers;
 
-        // The first request does not wait. Later ones do, when it is the turn of this worker.
+        // The first request returns immediately. Later requests wait for records at the leader, but
+        // only while this worker has the turn and a permit.
         let mut turn = None;
         loop {
             let logs = self.logs_with_work(&wanted, copies).await?;
@@ -188,9 +203,12 @@ impl NodeStreams {
             let wait = deadline.saturating_duration_since(Instant::now()).min(wait_max);
 
             let failure = match Client::claim_from(&logs.open, &wanted, wait).await {
-                Ok(Some(claimed)) => return Ok(Some(self.valid_on_all_nodes(claimed.claim))),
+                Ok(Some(claimed)) => {
+                    return Ok(Some(self.strip_holder_if_unsupported(claimed.claim)));
+                }
                 Ok(None) => logs.closed,
                 Err(error @ ClientError::Stream(_)) => return Err(error),
+                // With several logs, another log may still have work, so the loop continues.
                 Err(error) if error.outcome() == Outcome::Final && logs.open.len() == 1 => {
                     return Err(error);
                 }
@@ -220,7 +238,7 @@ impl NodeStreams {
         } else {
             self.logs_of_prefix(&wanted.prefix).await?
         };
-        // The clock chooses the first log, so that a busy log does not starve the others.
+        // Rotate the logs by the current time, so that a busy log does not starve the others.
         let first = now_ms() % numbers.len() as u64;
         numbers.rotate_left(usize::try_from(first).unwrap_or(0));
 
@@ -245,7 +263,7 @@ impl NodeStreams {
 
     /// Removes the holder from a claim unless all nodes support holders. A worker may send its
     /// claim to any node, and older nodes refuse a claim with a holder.
-    fn valid_on_all_nodes(&self, mut grant: Grant) -> Grant {
+    fn strip_holder_if_unsupported(&self, mut grant: Grant) -> Grant {
         let supports_holders = match self.first_log().node() {
             Ok(node) => node.log().is_some_and(|log| log.all_support_holders()),
             Err(_) => false,
@@ -256,8 +274,8 @@ impl NodeStreams {
         grant
     }
 
-    /// Notes that the stream of a claim is read, and returns the claimed records. A leader may
-    /// have their `copies` already, because it has read the records to size the claim.
+    /// Returns the claimed records, and counts that as a read of the stream. A leader may already
+    /// have `copies` of the records, because it read them to determine the size of the claim.
     async fn records_of(
         &self,
         claim: &Claim,
@@ -307,17 +325,19 @@ impl ClaimSource for WorkLog {
     }
 }
 
-/// Ends a request for a claim after [`OPERATION_MAX`]. The leader may still grant the claim.
+/// Times out a request for a claim after [`OPERATION_TIMEOUT`]. The leader may still grant the
+/// claim.
 async fn with_claim_time_limit(
     request: impl Future<Output = Result<Option<Grant>, ClientError>>,
 ) -> Result<Option<Grant>, ClientError> {
-    timeout(OPERATION_MAX, request).await.unwrap_or_else(|_| {
-        let text = format!("the leader did not answer in {} s", OPERATION_MAX.as_secs());
+    timeout(OPERATION_TIMEOUT, request).await.unwrap_or_else(|_| {
+        let text = format!("the leader did not answer in {} s", OPERATION_TIMEOUT.as_secs());
         Err(failure(Outcome::Unknown, Reason::TimedOut, text).into())
     })
 }
 
-/// A request to another node does not hold this node, so it does not delay a shutdown.
+/// Each of these methods drops its reference to the local node before it forwards a request, so
+/// that a pending request does not delay a shutdown.
 impl LogHandle {
     async fn claim(
         &self,
@@ -338,7 +358,7 @@ impl LogHandle {
             };
             let _permit = request_permit(&node)?;
             let attempt = log.claim(wanted.clone(), wait, copy_permits).await;
-            if let Some(result) = retry.conclude(log, attempt).await {
+            if let Some(result) = retry.finish_or_back_off(log, attempt).await {
                 return result;
             }
         };
@@ -357,7 +377,7 @@ impl LogHandle {
             };
             let _permit = request_permit(&node)?;
             let attempt = log.keep_claim(claim.clone(), seconds).await;
-            if let Some(result) = retry.conclude(log, attempt).await {
+            if let Some(result) = retry.finish_or_back_off(log, attempt).await {
                 return result;
             }
         };
@@ -376,7 +396,7 @@ impl LogHandle {
             };
             let _permit = request_permit(&node)?;
             let attempt = log.open_claims(stream.to_owned()).await;
-            if let Some(result) = retry.conclude(log, attempt).await {
+            if let Some(result) = retry.finish_or_back_off(log, attempt).await {
                 return result;
             }
         };

@@ -1,10 +1,19 @@
 //! Describes and lists streams.
 //!
+//! Terms
+//! - *Description*: a `StreamInfo`, which is the metadata of a stream at one moment.
+//! - *Copy*: the replica of a log that is stored on this node.
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Horizon*: for each log, an LSN after all records that were acknowledged before the operation
+//!   began.
+//!
 //! Invariants
 //!  DESCRIBE-1. A description includes every record that was acknowledged at `quorum` before the
 //!      call, on any node. Test: `every_node_has_what_was_acknowledged` in tests/node_streams.rs.
-//!  DESCRIBE-2. An operation that gets a description refers to that stream, never to a later one of
-//!      its name. Test: `a_description_stays_with_its_stream` in tests/node_streams/responses.rs.
+//!  DESCRIBE-2. An operation that gets a description refers to that stream, never to a later stream
+//!      with the same name. Test: `a_description_stays_with_its_stream` in
+//!      tests/node_streams/responses.rs.
 
 use std::sync::Arc;
 
@@ -63,7 +72,7 @@ impl NodeStreams {
     }
 
     /// Describes up to `max` streams whose names begin with `prefix`, ordered by name. To get the
-    /// next ones, pass the last name as `after`. The list includes everything that was acknowledged
+    /// next page, pass the last name as `after`. The list includes everything that was acknowledged
     /// before the call, and nothing that is not committed.
     ///
     /// # Errors
@@ -83,6 +92,7 @@ impl NodeStreams {
             let log = self.log(number)?;
             let listed = with_time_limit(log.list(horizon.lsn_of(number), prefix, after, max));
             for mut info in listed.await? {
+                // For log 1, the field keeps the value with which the stream was listed.
                 if number > 1 {
                     info.log = number;
                 }
@@ -91,7 +101,8 @@ impl NodeStreams {
         }
 
         if has_several_logs {
-            // If two logs have a stream with the same name, that of the newer log counts.
+            // If two logs have a stream with the same name, keep the stream of the newer log: it
+            // sorts first, and `dedup_by` keeps the first entry.
             streams.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
             streams.dedup_by(|next, first| next.name == first.name);
             streams.truncate(max);
@@ -113,7 +124,8 @@ impl LogHandle {
             }
             describe_on_leader(&node, stream, kind).await
         };
-        // Boxed, because a reader that waits would keep the memory of this future.
+        // Boxed, because this large future would otherwise be part of the future of every waiting
+        // reader.
         with_time_limit(Box::pin(described)).await
     }
 
@@ -127,7 +139,7 @@ impl LogHandle {
     ) -> Result<Option<StreamInfo>, ClientError> {
         if let Some(log) = local_log(node, Need::Leadership) {
             match log.describe_stream(stream, kind).await {
-                // This node has stopped leading, and continues as a follower.
+                // This node has just stopped leading. Fall through to the path of a follower.
                 Err(RequestError::Failed(_)) if !log.leads() => {}
                 result => return Ok(Some(result?)),
             }
@@ -139,7 +151,8 @@ impl LogHandle {
         let knows_all_logs = copy.number() == 1 && copy.site.has_newest_logs();
         let name = stream.to_owned();
         match copy.committed_view(move |streams| streams.info(&name).0).await {
-            // Another log may have the stream, which the leader knows.
+            // The stream may be in a log that this node does not know of, so leave the request to
+            // the leader.
             Err(RequestError::Refused(_)) if !knows_all_logs => Ok(None),
             result => Ok(result?),
         }
@@ -176,7 +189,7 @@ impl LogHandle {
                 Route::Remote(client) => break client,
             };
             let attempt = log.list_streams(prefix.clone(), after.clone(), max).await;
-            if let Some(result) = retry.conclude(log, attempt).await {
+            if let Some(result) = retry.finish_or_back_off(log, attempt).await {
                 return result;
             }
         };
@@ -196,7 +209,7 @@ async fn describe_on_leader(
             Route::Remote(client) => break client,
         };
         let attempt = log.describe_stream(stream, kind).await;
-        if let Some(result) = retry.conclude(log, attempt).await {
+        if let Some(result) = retry.finish_or_back_off(log, attempt).await {
             return result;
         }
     };

@@ -1,4 +1,13 @@
-//! The horizon of a list, or of a read of a prefix: what it must include of each log.
+//! Makes lists of streams and reads of a prefix linearizable, like the read index of Raft. Before
+//! such an operation, the node obtains its horizon, and the result then includes all records before
+//! the horizon.
+//!
+//! Terms
+//! - *Horizon*: for each log, an LSN after all records that were acknowledged before the operation
+//!   began.
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Copy*: the replica of a log that is stored on this node.
 //!
 //! Invariants
 //!  HORIZON-1. A node uses its own copy of a log only if the copy has reached the horizon.
@@ -18,8 +27,8 @@ use crate::client::error::ClientError;
 use crate::client::logs::numbers_below;
 use crate::wire::streams::StreamRequest;
 
-/// All that was acknowledged before an operation began, in each log that can have streams of its
-/// prefix.
+/// The end of the records that were acknowledged before an operation began, for each log that can
+/// contain streams with the operation's prefix.
 #[derive(Debug)]
 pub(super) struct Horizon {
     logs: Arc<LogList>,
@@ -28,13 +37,13 @@ pub(super) struct Horizon {
 }
 
 impl Horizon {
-    /// A list that has each log to which an append was acknowledged.
+    /// The list of logs. It includes every log to which an append was acknowledged.
     pub(super) fn logs(&self) -> &LogList {
         &self.logs
     }
 
-    /// The LSN that the copy of a log must have reached. Any copy of a log that was added after the
-    /// horizon will do.
+    /// The LSN that the copy of a log must have reached. For a log that was added after the horizon
+    /// was obtained, this is `Lsn::NONE`, which every copy has reached.
     pub(super) fn lsn_of(&self, log: u32) -> Lsn {
         self.lsns.get(&log).copied().unwrap_or(Lsn::NONE)
     }
@@ -44,9 +53,10 @@ impl NodeStreams {
     /// Requests the horizon of the streams whose names begin with `prefix` from the leaders.
     pub(super) async fn horizon(&self, prefix: &str) -> Result<Horizon, ClientError> {
         let first_lsn = with_time_limit(self.first_log().horizon_lsn()).await?;
-        let logs = with_time_limit(self.first_log().logs_at(first_lsn)).await?;
+        let logs = with_time_limit(self.first_log().log_list_at(first_lsn)).await?;
 
         let mut lsns = BTreeMap::from([(1, first_lsn)]);
+        // `numbers_below` returns the logs of the prefix. Skip log 1, which was handled above.
         for number in numbers_below(&logs, prefix).into_iter().skip(1) {
             let lsn = with_time_limit(self.log(number)?.horizon_lsn()).await?;
             lsns.insert(number, lsn);
@@ -56,17 +66,18 @@ impl NodeStreams {
 }
 
 impl LogHandle {
-    /// Returns an LSN after all acknowledged records of this log, and gives the copy of this node
-    /// 1 s to reach it.
+    /// Returns an LSN after all acknowledged records of this log, and waits up to 1 s for the local
+    /// copy to reach that LSN.
     async fn horizon_lsn(&self) -> Result<Lsn, ClientError> {
         let node = self.node()?;
         let Some(copy) = local_log(&node, Need::Copy) else {
-            // A copy that opens meanwhile must not be used: it may lack any number of records.
+            // There is no local copy. If one opens in the meantime, it may lack any number of
+            // records, so return an LSN that it can never reach.
             return Ok(Lsn::MAX);
         };
         if let Some(log) = local_log(&node, Need::Leadership) {
-            match log.commit_point().await {
-                // This node has stopped leading, and continues as a follower.
+            match log.wait_for_commit_of_all().await {
+                // This node has just stopped leading. Fall through to the path of a follower.
                 Err(_) if !log.leads() => {}
                 result => return Ok(result?),
             }
@@ -74,8 +85,8 @@ impl LogHandle {
         Ok(self.catch_up(&node, copy, None).await?.committed.lsn)
     }
 
-    /// The list of logs, with all records of log 1 before `horizon`.
-    async fn logs_at(&self, horizon: Lsn) -> Result<Arc<LogList>, ClientError> {
+    /// The list of logs, including all changes that log 1 recorded before `horizon`.
+    async fn log_list_at(&self, horizon: Lsn) -> Result<Arc<LogList>, ClientError> {
         let node = self.node()?;
         if let Some(copy) = local_log(&node, Need::RecordsBefore(horizon))
             && let Some(logs) = copy.committed_view(|streams| Ok(streams.logs())).await?
@@ -90,13 +101,13 @@ impl LogHandle {
                 Route::Remote(client) => break client,
             };
             let attempt = log.committed_logs().await;
-            if let Some(result) = retry.conclude(log, attempt).await {
+            if let Some(result) = retry.finish_or_back_off(log, attempt).await {
                 return result.map(|logs| logs.list);
             }
         };
         match client.request_about_streams::<(LogList, bool)>(&StreamRequest::Logs).await {
             Ok((logs, _)) => Ok(Arc::new(logs)),
-            // A leader of an older version has one log.
+            // A leader of an older version rejects the request. Such a cluster has only one log.
             Err(ClientError::Final(_)) => Ok(Arc::default()),
             Err(error) => Err(error),
         }

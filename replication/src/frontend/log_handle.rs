@@ -1,14 +1,23 @@
-//! What the operations of a front end share for one log: its node, their limits, and the commit LSN
-//! of the leader.
+//! [`LogHandle`]: the state that all operations of a front end share for one log: the local node,
+//! the concurrency limits, and the latest commit LSN received from the leader.
+//!
+//! Terms
+//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
+//!   server.
+//! - *Copy*: the replica of a log that is stored on this node.
+//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
+//!   lineage, which may have other records at the same LSNs.
+//! - *Use of a stream*: a read or other access, which postpones the expiry of an idle stream.
+//! - *Witness*: a node that votes in elections, but stores no log.
 //!
 //! Invariants
-//!  HANDLE-1. A node that stops finishes the operations that hold a request permit, and begins no
-//!      others. Test: `a_stopping_node_finishes_appends` in tests/node_streams.rs.
+//!  HANDLE-1. A node that stops finishes the operations that hold a request permit, and starts no
+//!      new operations. Test: `a_stopping_node_finishes_appends` in tests/node_streams.rs.
 //!  HANDLE-2. A read uses a commit LSN only if the request for it was sent after the read began.
 //!      Test: `every_node_has_what_was_acknowledged` in tests/node_streams.rs.
 //!
 //! Bounds: one request for the commit LSN at a time, which serves all reads that wait for it.
-//! [`READS_MAX`] reads of the log, each with one batch in memory.
+//! At most [`READS_MAX`] concurrent reads of the log, each with one batch in memory.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -31,7 +40,7 @@ use crate::protocol::node_id::NodeId;
 use crate::wire::request::Visibility;
 use crate::wire::streams::{Committed, StreamRequest};
 
-/// The most reads of one log at a time.
+/// The maximum number of concurrent reads of one log.
 const READS_MAX: usize = 16;
 /// The pause before a follower subscribes to the commits of its leader again.
 const SUBSCRIBE_PAUSE: Duration = Duration::from_millis(200);
@@ -51,7 +60,7 @@ pub(super) struct LogHandle {
     /// Locked while a request for the commit LSN is in flight.
     last_response: tokio::sync::Mutex<Option<CommitResponse>>,
     watches: Arc<StreamWatches>,
-    /// A log keeps its lineage while it is open.
+    /// Caches the digest of the lineage, which cannot change while the log is open.
     lineage: OnceLock<u32>,
     /// Runs [`follow_commits`] until the handle is dropped.
     _commit_task: JoinSet<()>,
@@ -62,7 +71,7 @@ pub(super) struct LogHandle {
 struct PendingReads {
     /// The uses of streams that the next request reports to the leader.
     uses: Vec<(String, StreamUse)>,
-    /// The number of the newest read. The first one has number 1.
+    /// Reads are numbered from 1 in the order of their arrival. This is the highest number so far.
     newest_read: u64,
 }
 
@@ -113,7 +122,7 @@ impl LogHandle {
     /// # Errors
     /// The node is shutting down.
     pub(super) fn node(&self) -> Result<Arc<LocalNode>, ClientError> {
-        running(&self.node).ok_or_else(shutting_down)
+        upgrade_if_running(&self.node).ok_or_else(shutting_down)
     }
 
     /// The node, for the rest of an operation that has begun.
@@ -135,8 +144,8 @@ impl LogHandle {
         *self.lineage.get_or_init(|| log.lineage())
     }
 
-    /// Requests the commit LSN from the leader, and gives the copy of this follower 1 s to reach
-    /// it. The leader also learns of `stream_use`, because it decides which streams expire.
+    /// Requests the commit LSN from the leader, and waits up to 1 s for the local copy to reach
+    /// that LSN. The leader also learns of `stream_use`, because it decides which streams expire.
     pub(super) async fn catch_up(
         &self,
         node: &Arc<LocalNode>,
@@ -144,11 +153,13 @@ impl LogHandle {
         stream_use: Option<(&str, StreamUse)>,
     ) -> Result<CatchUp, ClientError> {
         let committed = self.request_commit_lsn(node, stream_use).await?;
-        note_committed(copy, committed);
+        report_leader_commit(copy, committed);
         let is_complete = copy.wait_until_visible(committed.lsn, Visibility::Committed).await;
         Ok(CatchUp { committed, is_complete })
     }
 
+    /// Returns a commit LSN that the leader reported after this call began. Concurrent calls share
+    /// one request.
     async fn request_commit_lsn(
         &self,
         node: &Arc<LocalNode>,
@@ -164,6 +175,8 @@ impl LogHandle {
         };
 
         let mut last_response = self.last_response.lock().await;
+        // While this read waited for the lock, another read may have sent a request. Its response
+        // is valid here if the request was sent after this read began (HANDLE-2).
         if let Some(response) = &*last_response
             && response.newest_read >= this_read
         {
@@ -176,7 +189,8 @@ impl LogHandle {
         };
         let use_count = uses.len();
         let result = node.client().request_about_streams(&StreamRequest::CommitLsn { uses }).await;
-        // Removed only now: if this read is cancelled, the next request reports the uses.
+        // Remove the uses only after the response, so that the next request reports them if this
+        // read is cancelled.
         self.pending_reads.lock().uses.drain(..use_count);
         *last_response = Some(CommitResponse { newest_read, result: result.clone() });
         result
@@ -192,13 +206,14 @@ pub(super) fn shutting_down() -> ClientError {
     ClientError::retryable("this node is shutting down")
 }
 
-fn running(node: &Weak<LocalNode>) -> Option<Arc<LocalNode>> {
+/// The node, unless it was dropped or is shutting down.
+fn upgrade_if_running(node: &Weak<LocalNode>) -> Option<Arc<LocalNode>> {
     node.upgrade().filter(|node| !node.site.is_ending())
 }
 
-fn note_committed(copy: &Log, committed: Committed) {
+fn report_leader_commit(copy: &Log, committed: Committed) {
     if let Some(leader) = NodeId::new(committed.node) {
-        copy.note_committed(leader, Epoch::new(committed.epoch), committed.lsn);
+        copy.report_leader_commit(leader, Epoch::new(committed.epoch), committed.lsn);
     }
 }
 
@@ -206,9 +221,9 @@ fn note_committed(copy: &Log, committed: Committed) {
 /// heartbeats of the leader would report a commit up to 40 ms later.
 async fn follow_commits(node: Weak<LocalNode>, mut has_readers: watch::Receiver<bool>) {
     while has_readers.wait_for(|has_readers| *has_readers).await.is_ok() {
-        // The subscription lasts long, so it must not hold the node.
+        // The subscription is long-lived, so it must not keep a strong reference to the node.
         let leader = {
-            let Some(node) = running(&node) else { return };
+            let Some(node) = upgrade_if_running(&node) else { return };
             match route(&node, Need::Leadership) {
                 Route::Remote(client) if node.log().is_some() => Some(client.clone()),
                 _ => None,
@@ -219,7 +234,7 @@ async fn follow_commits(node: Weak<LocalNode>, mut has_readers: watch::Receiver<
                 if let Some(node) = node.upgrade()
                     && let Some(copy) = node.log()
                 {
-                    note_committed(copy, committed);
+                    report_leader_commit(copy, committed);
                 }
             });
             tokio::select! {

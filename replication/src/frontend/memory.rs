@@ -21,10 +21,10 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// A limit on the bytes that many connections hold at once. Clones share the limit.
 ///
 /// The budget only counts: it allocates nothing. Reserve before you allocate, and keep the
-/// [`Reservation`] as long as the memory. The default capacity is 128 MiB.
+/// [`Reservation`] for as long as the memory is allocated. The default capacity is 128 MiB.
 #[derive(Clone, Debug)]
 pub struct MemoryBudget {
-    /// Has one permit for each free byte.
+    /// Holds one permit for each free byte.
     free: Arc<Semaphore>,
     capacity_bytes: usize,
 }
@@ -43,7 +43,7 @@ impl MemoryBudget {
         MemoryBudget { free: Arc::new(Semaphore::new(capacity_bytes)), capacity_bytes }
     }
 
-    /// Reserves `bytes`. If they are not free, waits behind earlier callers.
+    /// Reserves `bytes`. If they are not free, waits in a first-in, first-out queue.
     ///
     /// # Errors
     /// The memory did not become free within 10 s.
@@ -118,7 +118,7 @@ impl AsRef<[u8]> for ReservedBuffer {
     }
 }
 
-/// Other clients hold the memory of a [`MemoryBudget`]. The client may retry.
+/// Other clients have exhausted a [`MemoryBudget`]. The client may retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("long requests or answers already take {} MiB: try again", .capacity_bytes >> 20)]
 #[non_exhaustive]

@@ -3,17 +3,20 @@
 //!
 //! Start a node with [`Server::start`](crate::Server::start), and get its [`NodeStreams`] with
 //! [`Server::streams`](crate::Server::streams). A front end can run on every node, and on any Tokio
-//! runtime of the process. It need not know which node leads, or which log has a stream.
+//! runtime of the process. It need not know which node leads, or which log contains a stream (a
+//! cluster can shard its streams over several logs).
 //!
 //! # Guarantees
 //!
 //! - **Every node serves every operation.** A node uses its own copy of the log if it can: for
 //!   appends and claims if it leads, and for reads if it has the records. Otherwise it forwards the
 //!   operation to another node. An operation is retried for 10 s while the leader changes.
-//! - **An append is atomic and is stored once,** also if the leader changes meanwhile. If it fails,
-//!   [`ClientError::outcome`](crate::ClientError::outcome) reports whether it may have been stored.
-//! - **Reads are linearizable.** A description, a list or a read of a prefix includes every record
-//!   that was acknowledged at `quorum` before it began, on any node. Without a leader it fails.
+//! - **An append is atomic and is stored once,** even if the leader changes in the meantime. If it
+//!   fails, [`ClientError::outcome`](crate::ClientError::outcome) reports whether it may have been
+//!   stored.
+//! - **Reads are linearizable.** The description (metadata) of a stream, a list of streams, or a
+//!   read of all streams with a prefix includes every record that was acknowledged at `quorum`
+//!   before it began, on any node. Without a leader it fails.
 //! - **A description stays with its stream.** An operation that gets a
 //!   [`StreamInfo`](crate::StreamInfo) never refers to a later stream of the same name. Only a
 //!   committed deletion or trim makes it fail.

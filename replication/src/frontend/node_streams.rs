@@ -1,12 +1,23 @@
-//! [`NodeStreams`], the entry of the API, and its way from the name of a stream to a log.
+//! [`NodeStreams`], the entry point of the API for front ends, and how it finds the log that
+//! contains a stream.
 //!
 //! The name of a stream decides in which log it is created. Without a list of logs, every operation
-//! goes to log 1 at once. The operations themselves are in the other files of this folder.
+//! goes directly to log 1. The operations themselves are in the other files of this folder.
+//!
+//! Terms
+//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
+//!   server.
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
+//!   lineage, which may have other records at the same LSNs.
+//! - *Copy*: the replica of a log that is stored on this node.
 //!
 //! Invariants
-//!  NAMES-1. A stream is missing only if each log that can have it reports so.
-//!  NAMES-2. An append stays with its log until that log has refused it finally.
-//!      Test: `one_append_reaches_one_log` in tests/logs.rs.
+//!  NAMES-1. A stream is reported as missing only if it is missing from every log that could
+//!      contain it.
+//!  NAMES-2. An append is sent to another log only after the current log has definitively refused
+//!      it. Test: `one_append_reaches_one_log` in tests/logs.rs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -95,7 +106,8 @@ impl NodeStreams {
         self.log(log).map_or(0, |log| log.lineage())
     }
 
-    /// Whether a log still has the record that had this LSN in `lineage`. True if that is unknown.
+    /// Whether the record that was at `lsn` in `lineage` is still at that LSN, that is, whether it
+    /// survived all restores and rollbacks since. Returns true if this node cannot tell.
     #[must_use]
     pub fn has_kept(&self, log: u32, lineage: u32, lsn: Lsn) -> bool {
         let Ok(handle) = self.log(log) else { return true };
@@ -166,7 +178,7 @@ impl NodeStreams {
 }
 
 /// Starts the search for the log of a stream. It begins with the log that has the stream as far as
-/// this node knows, or else with the newest log that can have it.
+/// this node knows, or else with the newest log that could contain the stream.
 pub(super) fn search_log_of<'a>(stream: &'a str, process: &Process) -> LogSearch<'a> {
     let candidates = process.logs.list().logs_with(stream);
     let mut first = candidates[0];

@@ -1,8 +1,8 @@
 //! What a client may do to which streams.
 //!
 //! Invariants
-//!  PERMISSIONS-1. Permissions end as soon as their token expires, changes or leaves the token
-//!      file, also during a request. Test: `permissions_end_with_their_token`.
+//!  PERMISSIONS-1. Permissions are revoked as soon as their token expires, changes or is removed
+//!      from the token file, even during a request. Test: `permissions_end_with_their_token`.
 
 use std::sync::{Arc, Weak};
 
@@ -43,7 +43,7 @@ pub struct Permissions(Grant);
 #[derive(Clone, Debug)]
 enum Grant {
     Everything,
-    /// Weak, so that the permissions end when the token file drops the token.
+    /// Weak, so that the permissions are revoked when the token file drops the token.
     Token(Weak<Token>),
 }
 

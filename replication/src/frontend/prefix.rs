@@ -3,10 +3,20 @@
 //! A node reads its own copy of a log if the copy has reached the horizon. A witness, and a node
 //! that lags, read through the leader.
 //!
+//! Terms
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Copy*: the replica of a log that is stored on this node.
+//! - *Horizon*: for each log, an LSN after all records that were acknowledged before the operation
+//!   began.
+//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
+//!   lineage, which may have other records at the same LSNs.
+//! - *Witness*: a node that votes in elections, but stores no log.
+//!
 //! Invariants
 //!  PREFIX-1. A position is never ahead of what is committed. See `Log::scan`.
-//!  PREFIX-2. A reader reports that there are no more records only after it has passed all that
-//!      were acknowledged before the call. Test:
+//!  PREFIX-2. A reader reports that there are no more records only after it has scanned all records
+//!      that were acknowledged before the call. Test:
 //!      `a_lagging_node_reads_a_prefix_through_the_leader` in tests/node_streams/responses.rs.
 //!
 //! Bounds: [`REMOTE_READS_MAX`] reads on other nodes for one batch of one log.
@@ -32,15 +42,17 @@ use crate::node::Log;
 use crate::wire::prefix::{Located, Scan, Scanned};
 use crate::wire::request::Visibility;
 
-/// The pause after a round without records, so that a busy log does not keep each reader busy.
+/// The pause after a round without records, so that appends to unrelated streams do not make every
+/// reader spin.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// A waiting reader polls a log this often if this node does not see the commits of that log.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// After its wait, a reader searches the logs for at most this long.
-const SEARCH_MAX: Duration = Duration::from_secs(10);
+/// Once its wait time is over, a reader that has not reached the end of the logs keeps scanning for
+/// at most this long.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// One read on another node covers wanted records whose LSNs are at most this far apart.
 const GAP_MAX_RECORDS: u64 = 64;
-/// The most reads on other nodes for one scan.
+/// The maximum number of reads on other nodes for one scan.
 const REMOTE_READS_MAX: usize = 32;
 
 /// The position of a reader of a prefix in each log. The default is before the oldest records.
@@ -49,11 +61,12 @@ const REMOTE_READS_MAX: usize = 32;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrefixPosition(BTreeMap<u32, PositionInLog>);
 
-/// It is serialized as a pair, which clients have stored.
+/// The position of a reader in one log. It must stay serialized as a pair, because clients have
+/// stored positions in that format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u32, Lsn)", into = "(u32, Lsn)")]
 struct PositionInLog {
-    /// A digest of the lineage in which `next_lsn` counts. 0 if it is unknown.
+    /// A digest of the lineage to which `next_lsn` refers. 0 if it is unknown.
     lineage: u32,
     next_lsn: Lsn,
 }
@@ -105,7 +118,8 @@ pub struct PrefixReader {
     prefix: String,
     position: PrefixPosition,
     horizon: Horizon,
-    /// True until the first batch, which therefore needs no horizon of its own.
+    /// True from the creation of the reader until its first batch, which can reuse the horizon that
+    /// was just obtained.
     is_horizon_fresh: bool,
 }
 
@@ -134,7 +148,7 @@ impl NodeStreams {
             if !existing_logs.contains(number) {
                 return Ok(None);
             }
-            // A scan for no records only checks the position.
+            // With both limits at 0, the scan only checks that the position is still in the log.
             if !reader.scan(*number, 0, 0).await?.is_kept {
                 return Ok(None);
             }
@@ -159,7 +173,7 @@ impl PrefixReader {
         })
     }
 
-    /// The position after all records that the reader has returned or passed.
+    /// The position after all records that the reader has returned or skipped.
     #[must_use]
     pub fn position(&self) -> &PrefixPosition {
         &self.position
@@ -185,7 +199,7 @@ impl PrefixReader {
             }
 
             if !is_at_end {
-                if now >= wait_until + SEARCH_MAX {
+                if now >= wait_until + SEARCH_TIMEOUT {
                     return Ok(PrefixBatch { records, may_have_more: true });
                 }
             } else if now < wait_until {
@@ -193,8 +207,8 @@ impl PrefixReader {
             } else if is_horizon_fresh {
                 return Ok(PrefixBatch { records, may_have_more: false });
             } else {
-                // The copies of a node that is cut off end early. Only the leaders can confirm the
-                // end.
+                // If this node is partitioned, its copies lack the latest records. So obtain a new
+                // horizon from the leaders, and scan once more before reporting the end.
                 self.horizon = self.streams.horizon(&self.prefix).await?;
                 is_horizon_fresh = true;
             }
@@ -202,7 +216,8 @@ impl PrefixReader {
         }
     }
 
-    /// The logs that can have streams of the prefix, also those that are newer than the horizon.
+    /// The logs that can have streams of the prefix, including logs that are newer than the
+    /// horizon.
     fn logs(&self) -> Result<Vec<u32>, ClientError> {
         let current = self.streams.process()?.logs.list();
         let of_horizon = self.horizon.logs();
@@ -217,7 +232,8 @@ impl PrefixReader {
         bytes_max: usize,
     ) -> Result<Round, ClientError> {
         let logs = self.logs()?;
-        // Each log has its share, so that a busy log does not starve the others.
+        // Divide the limits among the logs, so that a busy log does not starve the others. Request
+        // at least one record, because a limit of 0 would read nothing.
         let records_max = records_max.div_ceil(logs.len()).max(1);
         let bytes_max = bytes_max / logs.len();
 
@@ -302,7 +318,8 @@ impl PrefixReader {
     }
 }
 
-/// Has the leader of log `number` locate the records, and reads them on other nodes.
+/// Asks the leader of log `number` for the LSNs of the matching records, and then reads those
+/// records from other nodes.
 async fn scan_remotely(
     client: &Client,
     number: u32,
@@ -350,6 +367,7 @@ async fn fetch_group(
     for wanted in group {
         let record = loop {
             match reader.next_record().await {
+                // Skip the unrelated records between the wanted ones.
                 Ok(Some(record)) if record.lsn < wanted.lsn => {}
                 Ok(Some(record)) if record.lsn == wanted.lsn => break record,
                 // The next scan of the leader skips the removed records, or reports their loss.

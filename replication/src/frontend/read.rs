@@ -1,5 +1,11 @@
 //! Reads the records of one stream, and finds positions in it.
 //!
+//! Terms
+//! - *Description*: a `StreamInfo`, which is the metadata of a stream at one moment.
+//! - *Copy*: the replica of a log that is stored on this node.
+//! - *Refusal*: an error caused by the state of a stream, such as a deleted stream or a failed
+//!   condition, as opposed to a *failure* of the node.
+//!
 //! Invariants
 //!  STREAMREAD-1. A read is refused only because of a deletion or a trim that is committed.
 //!      Test: `a_description_stays_with_its_stream` in tests/node_streams/responses.rs.
@@ -56,14 +62,15 @@ impl ReadCursor {
         self.next_sequence
     }
 
-    /// Frees the buffers of the open segment, which have up to 2 MiB. Call this before a long wait.
+    /// Frees the buffers of the open segment, which occupy up to 2 MiB. Call this before a long
+    /// wait.
     /// The cursor keeps its position.
     pub fn close(&mut self) {
         self.open = None;
     }
 }
 
-/// How far a read of a stream has come.
+/// How far a read of a stream has progressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadProgress {
     /// The sequence number of the next record.
@@ -81,7 +88,7 @@ impl ReadProgress {
         ReadProgress { next_sequence: sequence, ..ReadProgress::default() }
     }
 
-    fn pass(&mut self, record: &RecordView<'_>) {
+    fn advance_past(&mut self, record: &RecordView<'_>) {
         self.next_sequence = record.sequence + 1;
         self.last_lsn = Some(record.lsn);
     }
@@ -167,7 +174,8 @@ impl NodeStreams {
                 first.map_or(info.sequences.end, |record| record.sequence)
             }
         };
-        // The stream may have grown, on a leader even by records that are not committed.
+        // Clamp the result to the end in `info`. The stream may have grown since, on a leader even
+        // by uncommitted records.
         Ok(sequence.min(info.sequences.end))
     }
 }
@@ -187,11 +195,11 @@ impl LogHandle {
             .open
             .take()
             .unwrap_or_else(|| RecordCursor::of_stream(&info.name, info.id, from));
-        let visit = move |both: &mut (T, ReadProgress), sequence, record: RecordRef<'_>| {
-            let (state, progress) = both;
+        let visit = move |read_state: &mut (T, ReadProgress), sequence, record: RecordRef<'_>| {
+            let (state, progress) = read_state;
             let bytes = record.bytes();
             let record = RecordView { sequence, lsn: record.lsn, time_ms: record.time_ms, bytes };
-            progress.pass(&record);
+            progress.advance_past(&record);
             match visit(state, record) {
                 ControlFlow::Continue(()) => Visit::Continue,
                 ControlFlow::Break(()) => Visit::Stop,
@@ -201,7 +209,8 @@ impl LogHandle {
         let read_permit = self.read_permits.acquire().await;
         let read = async {
             let read = copy.read(open, (state, ReadProgress::before(from)), visit).await;
-            // A refusal may wait for a commit, which needs no permit.
+            // Release the permit now: if the read was refused, `with_committed_refusal` may wait
+            // for a commit, and that wait must not block other reads.
             drop(read_permit);
             read
         };
@@ -244,7 +253,7 @@ async fn read_remotely(
                 time_ms: next.record.time_ms,
                 bytes: &next,
             };
-            progress.pass(&record);
+            progress.advance_past(&record);
             if visit(record).is_break() {
                 return Ok(progress);
             }
@@ -260,8 +269,9 @@ fn options_for(info: &StreamInfo) -> StreamReadOptions {
     StreamReadOptions::default().identified(info.id).after(info.last_lsn)
 }
 
-/// Runs a read of a stream on the copy of this node. A leader knows deletions and trims that are
-/// not committed yet, so its refusal waits for their commit.
+/// Runs a read of a stream on the copy of this node. A leader also sees uncommitted deletions and
+/// trims, so if the read is refused on a leader, this function waits for their commit before it
+/// returns the error.
 async fn with_committed_refusal<T>(
     copy: &Arc<Log>,
     read: impl Future<Output = Result<T, RequestError>>,
@@ -277,7 +287,8 @@ async fn with_committed_refusal<T>(
     Err(missing_as_deleted(error.into()))
 }
 
-/// Calls `find` with the name of a stream, and checks that the described stream still has the name.
+/// Calls `find` with the name of the stream, and then checks that the name still refers to the
+/// stream in `info`, and not to a newer one.
 async fn look_up<T: Send + 'static>(
     copy: &Arc<Log>,
     info: &StreamInfo,

@@ -1,15 +1,22 @@
-//! The receipt of an append: its numbers, its time, and the tail of each stream.
+//! The receipt of an append: its sequence numbers, its timestamp, and the tail (current end) of
+//! each stream.
 //!
-//! The leader reports the time of new records in its response. All other times are read from the
-//! log, by LSN: that of a duplicate, of an append through an older leader, of an older tail, and of
-//! the creation of a stream. A committed record never changes, so it does not matter what has
-//! happened to its stream since.
+//! The leader reports the time of new records in its response. In all other cases the timestamp is
+//! read from the log by LSN: for a duplicate, for a leader of an older version, for the tail of a
+//! stream to which the append added no records, and for the creation of a stream. A committed
+//! record never changes, so it does not matter what has happened to its stream since.
+//!
+//! Terms
+//! - *Part*: the portion of an atomic append that goes to one stream.
+//! - *Copy*: the replica of a log that is stored on this node.
+//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
+//!   server.
 //!
 //! Invariants
 //!  RECEIPT-1. No lookup turns a stored append into an error. Test:
 //!      `an_append_keeps_its_time_when_its_stream_is_gone` in tests/node_streams/responses.rs.
 //!
-//! Bounds: all lookups for one receipt take [`LOOKUPS_MAX`].
+//! Bounds: all lookups for one receipt together time out after [`LOOKUP_TIMEOUT`].
 
 use std::ops::Range;
 use std::time::Duration;
@@ -30,9 +37,9 @@ use crate::wire::request::Visibility;
 /// A follower waits this long for its own copy of an acknowledged append. Then it reads the append
 /// on another node.
 const COPY_WAIT: Duration = Duration::from_millis(250);
-/// A receipt waits no longer for its times, because the client of the front end would retry the
-/// stored append.
-const LOOKUPS_MAX: Duration = Duration::from_secs(2);
+/// The maximum wait for the timestamps of a receipt. After a longer wait, the client of the front
+/// end could time out and retry an append that is already stored.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What an append has stored. Times are in milliseconds since 1970.
 ///
@@ -43,11 +50,11 @@ const LOOKUPS_MAX: Duration = Duration::from_secs(2);
 pub struct Receipt {
     /// For each part of the append, what it did in its stream.
     pub parts: Vec<PartReceipt>,
-    /// The time of all records of the append. For a retry, it is that of the first attempt. `None`
-    /// if the append has changed nothing, and possibly at [`Ack::Buffered`].
+    /// The time of all records of the append. For a retry, it is the time of the first attempt.
+    /// `None` if the append has changed nothing, and possibly at [`Ack::Buffered`].
     pub time_ms: Option<u64>,
-    /// When the stream of the append was created, if the append has one part, which has created
-    /// the stream and has no records.
+    /// When the stream was created. Set only if the append consists of a single part that created
+    /// the stream and contains no records.
     pub created_ms: Option<u64>,
     /// The number of the log that has the streams.
     pub log: u32,
@@ -56,7 +63,7 @@ pub struct Receipt {
     /// The epoch of the leader that has stored the append.
     pub epoch: Epoch,
     /// The level that the append has reached. It is lower than the requested level if the leader
-    /// runs degraded.
+    /// runs in degraded mode, without a quorum.
     pub ack: Ack,
 }
 
@@ -115,17 +122,18 @@ impl NodeStreams {
         ack: Ack,
     ) -> Result<Receipt, ClientError> {
         let appended = self.append(appends, ack).await?;
-        let deadline = Instant::now() + LOOKUPS_MAX;
+        let deadline = Instant::now() + LOOKUP_TIMEOUT;
         let lookup = TimeLookup { streams: self, appended: &appended, deadline };
 
         // The lookups are boxed, because most appends need none.
         let time_ms = match appended.time_ms {
             Some(time_ms) => Some(time_ms),
-            None => Box::pin(lookup.of_append()).await,
+            None => Box::pin(lookup.time_of_append()).await,
         };
-        // The lookup of the time has waited for the copy already, unless it was not needed.
+        // The tails of parts without records are read from the log below, so give the local copy
+        // time to catch up. If `time_of_append` ran above, it has already waited.
         if appended.time_ms.is_some()
-            && let Some(lsn) = newest_older_tail(&appended)
+            && let Some(lsn) = newest_tail_to_look_up(&appended)
         {
             Box::pin(lookup.wait_for_copy_of(lsn)).await;
         }
@@ -133,7 +141,7 @@ impl NodeStreams {
         let mut parts = Vec::with_capacity(appended.places.len());
         for part in &appended.places {
             let tail_ms = if part.sequences.is_empty() {
-                Box::pin(lookup.of_last_record(part)).await
+                Box::pin(lookup.time_of_last_record(part)).await
             } else {
                 time_ms
             };
@@ -145,10 +153,11 @@ impl NodeStreams {
             parts.push(PartReceipt { sequences: part.sequences.clone(), tail });
         }
 
-        // This is last, so that it takes no time from the lookups that every caller needs.
+        // This is last, so that it does not use up the deadline before the lookups that every
+        // caller needs.
         let created_ms = match appends {
             [part] if part.may_begin_streams() && part.record_bytes().is_empty() => {
-                Box::pin(lookup.in_first_record(TimeOf::Creation)).await
+                Box::pin(lookup.time_in_first_record(TimeOf::Creation)).await
             }
             _ => None,
         };
@@ -168,7 +177,7 @@ impl NodeStreams {
 }
 
 /// The newest LSN among the tails of the parts without records, whose times must be looked up.
-fn newest_older_tail(appended: &AppendedToStreams) -> Option<Lsn> {
+fn newest_tail_to_look_up(appended: &AppendedToStreams) -> Option<Lsn> {
     let without_records = appended.places.iter().filter(|part| part.sequences.is_empty());
     without_records.map(|part| part.last_lsn).filter(|lsn| *lsn != Lsn::NONE).max()
 }
@@ -181,16 +190,17 @@ struct TimeLookup<'a> {
 }
 
 impl TimeLookup<'_> {
-    async fn of_append(&self) -> Option<u64> {
+    async fn time_of_append(&self) -> Option<u64> {
         if !self.appended.lsns.is_empty() {
-            return self.in_first_record(TimeOf::Append).await;
+            return self.time_in_first_record(TimeOf::Append).await;
         }
-        // The retry of a producer of a stream has no LSNs, but it has the original numbers.
+        // If the stream itself recognized the append as a retry, the response has no LSNs, but it
+        // has the original sequence numbers. Use the last of those records.
         let part = self.appended.places.iter().find(|part| !part.sequences.is_empty())?;
-        self.of_last_record(part).await
+        self.time_of_last_record(part).await
     }
 
-    async fn in_first_record(&self, time_of: TimeOf) -> Option<u64> {
+    async fn time_in_first_record(&self, time_of: TimeOf) -> Option<u64> {
         if self.appended.lsns.is_empty() {
             return None;
         }
@@ -204,8 +214,8 @@ impl TimeLookup<'_> {
         timeout_at(self.deadline, lookup).await.ok()?
     }
 
-    /// If a follower cannot read this record from before the append yet, lets its copy catch up
-    /// with the append. That is cheaper than a read on another node.
+    /// Waits for the local copy to catch up with the append, if the copy does not contain the
+    /// earlier record at `lsn` yet. Waiting is cheaper than a read on another node.
     async fn wait_for_copy_of(&self, lsn: Lsn) {
         let Ok(log) = self.streams.log(self.appended.log) else { return };
         let Ok(node) = log.node_even_if_stopping() else { return };
@@ -214,7 +224,7 @@ impl TimeLookup<'_> {
         }
     }
 
-    async fn of_last_record(&self, part: &StreamPlace) -> Option<u64> {
+    async fn time_of_last_record(&self, part: &StreamPlace) -> Option<u64> {
         if part.last_lsn == Lsn::NONE || Instant::now() >= self.deadline {
             return None;
         }
@@ -227,8 +237,8 @@ impl TimeLookup<'_> {
 }
 
 impl LogHandle {
-    /// Gives the copy of a follower some time to get an acknowledged append. Returns false if this
-    /// node cannot read the append, because only the leader may have it.
+    /// Waits up to [`COPY_WAIT`] for the copy of a follower to receive an acknowledged append.
+    /// Returns false if this node cannot read the append, because only the leader may have it.
     async fn wait_until_readable(&self, appended: &AppendedToStreams) -> bool {
         let Ok(node) = self.node_even_if_stopping() else { return false };
         if local_log(&node, Need::Leadership).is_some() {
@@ -244,7 +254,7 @@ impl LogHandle {
         if let Some((epoch, leader)) = copy.known_leader()
             && epoch == appended.epoch
         {
-            copy.note_committed(leader, epoch, end_lsn);
+            copy.report_leader_commit(leader, epoch, end_lsn);
         }
         let _ = timeout(COPY_WAIT, copy.wait_until_visible(end_lsn, Visibility::Committed)).await;
         true

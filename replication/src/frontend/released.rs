@@ -1,5 +1,5 @@
-//! The methods of [`NodeStreams`] that version 0.1.0 has with tuples. They keep working, and are
-//! hidden from the documentation. Each one calls its successor.
+//! The methods of [`NodeStreams`] from version 0.1.0, which use tuples where their successors use
+//! structs. They keep working, and are hidden from the documentation. Each one calls its successor.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl NodeStreams {
         Ok((state, progress, cursor.open))
     }
 
-    /// Use [`open_prefix`](Self::open_prefix). Returns whether it can continue at this position.
+    /// Use [`open_prefix`](Self::open_prefix). Returns whether a read can resume at `position`.
     ///
     /// # Errors
     /// As for [`open_prefix`](Self::open_prefix).
@@ -70,7 +70,7 @@ impl NodeStreams {
         Ok(self.open_prefix(prefix, position.clone()).await?.is_some())
     }
 
-    /// Use [`PrefixReader::next_batch`]. `limits` has the most records and the most bytes.
+    /// Use [`PrefixReader::next_batch`]. `limits` is the maximum number of records and of bytes.
     ///
     /// # Errors
     /// As for [`PrefixReader::next_batch`].

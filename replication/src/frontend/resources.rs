@@ -1,4 +1,8 @@
 //! The budgets and shared reads that all front ends of a process have in common.
+//!
+//! Terms
+//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
+//!   server.
 
 use super::chunks::SharedReads;
 use super::memory::MemoryBudget;
@@ -7,7 +11,7 @@ use super::memory::MemoryBudget;
 /// front end a clone: the limits then hold for all protocols together.
 ///
 /// Requests and responses have separate budgets, so that slow readers cannot block appends. By
-/// default, each budget has 128 MiB.
+/// default, each budget is 128 MiB.
 #[derive(Clone, Debug, Default)]
 pub struct Resources {
     request_memory: MemoryBudget,
@@ -16,7 +20,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Resources with other budgets than the default ones.
+    /// Resources with custom budgets.
     #[must_use]
     pub fn new(request_memory: MemoryBudget, response_memory: MemoryBudget) -> Resources {
         Resources { request_memory, response_memory, shared_reads: SharedReads::default() }

@@ -1,12 +1,18 @@
 //! Decides whether this node serves an operation from its own copy of a log, or forwards it.
 //!
+//! Terms
+//! - *Copy*: the replica of a log that is stored on this node.
+//! - *Description*: a `StreamInfo`, which is the metadata of a stream at one moment.
+//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
+//!   one stream.
+//!
 //! Invariants
 //!  ROUTE-1. [`local_log`] decides for every operation of the API whether it runs on this node.
 //!      [`route`] also returns the client for an operation that does not.
 //!  ROUTE-2. A leader serves its own claims, descriptions and lists without a connection.
 //!      Test: `a_claim_on_the_leader_opens_no_connection` in tests/node_streams/receipts.rs.
 //!
-//! Bounds: an operation is retried for [`DEADLINE`], and ends after [`OPERATION_MAX`].
+//! Bounds: an operation is retried for [`DEADLINE`], and times out after [`OPERATION_TIMEOUT`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +28,15 @@ use crate::node::{LocalNode, Log};
 use crate::server::node_client::DEADLINE;
 use crate::wire::request::Outcome;
 
-/// The longest time of an operation. It is longer than [`DEADLINE`], so it ends only operations
-/// that wait for the disk of this node or for a quorum.
-pub(super) const OPERATION_MAX: Duration = Duration::from_secs(12);
+/// The timeout of an operation. It is longer than [`DEADLINE`], at which retries stop, so it only
+/// affects operations that are stuck waiting for the local disk or for a quorum.
+pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(12);
 /// The pause before a leader retries an operation that its own log has refused.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The first pause of [`LocalRetry::with_backoff`]. A client begins with the same one.
+/// The first pause of [`LocalRetry::with_backoff`]. The network client starts with the same pause.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 
-/// What an operation needs of this node to run here.
+/// The condition under which an operation can run on this node.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Need<'a> {
     /// This node leads the log.
@@ -43,7 +49,7 @@ pub(super) enum Need<'a> {
     RecordsBefore(Lsn),
     /// The copy has the acknowledged record with this LSN.
     Record(Lsn),
-    /// The copy has all records of this description, which another node may have made.
+    /// The copy has all records of this description, which may come from another node.
     Stream(&'a StreamInfo),
 }
 
@@ -79,7 +85,8 @@ impl Need<'_> {
             Need::RecordsBefore(lsn) => log.committed_lsn() >= lsn,
             Need::Record(lsn) => log.leads() || log.committed_lsn() > lsn,
             Need::Stream(info) => {
-                // The id is the LSN at which the stream was created. It may have no records.
+                // The id is the LSN at which the stream was created. It covers the case of a stream
+                // without records, which has no last LSN.
                 let newest_lsn = info.last_lsn.max(info.id);
                 log.has_streams() && log.committed_lsn() > newest_lsn
             }
@@ -94,13 +101,13 @@ pub(super) struct LocalRetry {
 }
 
 impl LocalRetry {
-    /// Every pause takes [`RETRY_PAUSE`].
+    /// Every pause lasts [`RETRY_PAUSE`].
     pub(super) fn start() -> LocalRetry {
         LocalRetry { deadline: Instant::now() + DEADLINE, next_pause: RETRY_PAUSE }
     }
 
     /// The pauses double from [`BACKOFF_MIN`] to [`RETRY_PAUSE`]. This suits claims, which a new
-    /// leader refuses only until it has those of the previous one.
+    /// leader refuses only until it has fetched the claims of the previous leader.
     pub(super) fn with_backoff() -> LocalRetry {
         LocalRetry { next_pause: BACKOFF_MIN, ..LocalRetry::start() }
     }
@@ -111,9 +118,10 @@ impl LocalRetry {
         pause
     }
 
-    /// Returns the result of an attempt if that ends the operation. `None`: the caller must route
-    /// the operation again.
-    pub(super) async fn conclude<T>(
+    /// Returns the result of `attempt` if it is a success or a non-retryable error, or if the
+    /// deadline is reached. Otherwise returns `None`, and the caller must route the operation
+    /// again. If this node still leads, sleeps before it returns `None`.
+    pub(super) async fn finish_or_back_off<T>(
         &mut self,
         log: &Log,
         attempt: Result<T, impl Into<ClientError>>,
@@ -133,12 +141,13 @@ impl LocalRetry {
     }
 }
 
-/// Ends an operation that stores nothing after [`OPERATION_MAX`].
+/// Times out an operation that stores nothing, and is thus safe to retry, after
+/// [`OPERATION_TIMEOUT`].
 pub(super) async fn with_time_limit<T>(
     operation: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
-    timeout(OPERATION_MAX, operation).await.unwrap_or_else(|_| {
-        let text = format!("no quorum answers for {} s", OPERATION_MAX.as_secs());
+    timeout(OPERATION_TIMEOUT, operation).await.unwrap_or_else(|_| {
+        let text = format!("no quorum answers for {} s", OPERATION_TIMEOUT.as_secs());
         Err(ClientError::retryable(text))
     })
 }

@@ -1,4 +1,7 @@
 //! Fills one chunk with records, and decides where it ends. Performs no I/O.
+//!
+//! Terms
+//! - *Chunk*: consecutive records of a stream, encoded for one response or event.
 
 use std::ops::ControlFlow;
 
@@ -21,10 +24,10 @@ pub(super) struct ChunkPlan {
     pub(super) may_split: bool,
 }
 
-/// What has become of the last record that was offered to a [`ChunkBuilder`].
+/// What happened to the last record that was offered to a [`ChunkBuilder`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// The chunk has all records that were offered, each up to its end.
+    /// The chunk contains every offered record in full.
     Complete,
     /// The record is beyond the reader's limits.
     Limited,
@@ -59,7 +62,8 @@ impl<E: Encoder> ChunkBuilder<E> {
         ChunkBuilder { encoder, plan, chunk, ending: Ending::Complete }
     }
 
-    /// Offers the next record of the stream. Breaks when the chunk accepts no further one.
+    /// Offers the next record of the stream. Returns `Break` when the chunk accepts no more
+    /// records.
     pub(super) fn add(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
         let metered_bytes = self.chunk.metered_bytes + self.encoder.metered_bytes(record);
         let limits = self.plan.limits;
@@ -101,9 +105,11 @@ impl<E: Encoder> ChunkBuilder<E> {
         (self.chunk, self.ending)
     }
 
-    /// A record that is too small for the budget to count always fits.
+    /// Whether `content` fits into the reserved memory. Content that is too small to be counted
+    /// against the memory budget always fits.
     fn has_capacity_for(&self, content: &[u8]) -> bool {
-        // The header does not count against the first record, for which the capacity is chosen.
+        // The capacity was chosen to fit the first record alone, so the header of the chunk is not
+        // counted for that record.
         let used_bytes = if self.chunk.records == 0 { 0 } else { self.chunk.bytes.len() };
         content.len() <= MemoryBudget::UNCOUNTED_BYTES_MAX
             || used_bytes + content.len() <= self.plan.capacity_bytes

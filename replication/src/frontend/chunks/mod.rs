@@ -3,6 +3,12 @@
 //! `reader` is what a front end calls, `builder` fills one chunk, and `shared` lets the readers
 //! that wait at the end of a stream share one read. The format is up to the front end's
 //! [`Encoder`].
+//!
+//! Terms
+//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
+//!   server.
+//! - *Chunk*: consecutive records of a stream, encoded for one response or event.
+//! - *Response budget*: the limit on the memory that all unsent responses hold together.
 
 mod builder;
 mod reader;
@@ -66,7 +72,8 @@ pub trait Encoder: Clone + Eq + Hash + Send + Sync + 'static {
 pub struct ReadLimits {
     /// Stop at the first record from this time or later, in milliseconds since 1970.
     pub until_ms: Option<u64>,
-    /// The most that the records of one chunk may add up to, by [`Encoder::metered_bytes`].
+    /// The maximum total size of the records of one chunk, as measured by
+    /// [`Encoder::metered_bytes`].
     pub metered_bytes: Option<u64>,
     /// The longest record for which a chunk grows beyond [`ChunkRequest::target_bytes`].
     pub record_bytes: Option<usize>,
@@ -80,7 +87,8 @@ pub struct ChunkRequest {
     pub target_bytes: usize,
     /// The chunk begins with these bytes.
     pub header: &'static [u8],
-    /// The chunk ends before the record with this number, which must be above the reader's next.
+    /// The chunk ends before the record with this sequence number, which must be greater than that
+    /// of the reader's next record.
     pub end_sequence: u64,
 }
 
@@ -121,7 +129,7 @@ pub struct Chunk {
     pub is_at_end: bool,
     /// Whether the stream will never have a further record.
     pub is_closed: bool,
-    /// Why the reader cannot deliver more, although the stream has more.
+    /// Set if the stream has more records, but the reader cannot deliver them.
     pub cutoff: Option<Cutoff>,
     reservation: Reservation,
 }

@@ -1,8 +1,15 @@
 //! The position of one client in a stream, and the reads that advance it.
 //!
+//! Terms
+//! - *Chunk*: consecutive records of a stream, encoded for one response or event.
+//! - *Response budget*: the limit on the memory that all unsent responses hold together.
+//!
+//! A *shared read* is one read of the log whose chunk goes to all readers that wait at the same
+//! position at the end of a stream.
+//!
 //! Bounds: a chunk has about as many bytes as requested, or one longer record. It holds that much
 //! of the response budget until it is sent. While the budget is scarce, a reader that splits long
-//! records holds at most [`PART_BYTES`] of one.
+//! records holds at most [`PART_BYTES`] of such a record.
 
 use std::mem;
 use std::sync::Arc;
@@ -21,7 +28,7 @@ use crate::frontend::{NodeStreams, ReadCursor, Resources, StreamWatch};
 /// The length of one part of a split record. Each part costs another read of the whole record, but
 /// a slow client holds only this much.
 const PART_BYTES: usize = 1 << 20;
-/// The longest record in a shared read. Each reader reads a longer one itself.
+/// The longest record in a shared read. If a record is longer, each reader reads it separately.
 const SHARED_RECORD_BYTES_MAX: usize = 1 << 20;
 /// A shared read checks a stream this often, even if no change is reported.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -48,7 +55,7 @@ pub struct ChunkReader<E> {
     /// The bytes of that record that earlier chunks have delivered.
     delivered_bytes: usize,
     /// The longest record that was left out of a chunk since the reader was last at the end of the
-    /// stream. Later chunks reserve this much, because long records tend to come in series.
+    /// stream. Later chunks reserve this much, because long records tend to come in bursts.
     longest_record_bytes: usize,
     /// Whether more than a small chunk is likely to be waiting in the stream.
     has_backlog: bool,
@@ -68,10 +75,18 @@ impl<E: Encoder> ChunkReader<E> {
         encoder: E,
     ) -> ChunkReader<E> {
         let memory = resources.response_memory();
-        Self::with_parts(streams, memory, resources.shared_reads(), info, from, encoder)
+        Self::with_memory_and_shared_reads(
+            streams,
+            memory,
+            resources.shared_reads(),
+            info,
+            from,
+            encoder,
+        )
     }
 
-    fn with_parts(
+    /// Like [`ChunkReader::new`], with the members of [`Resources`] passed separately.
+    fn with_memory_and_shared_reads(
         streams: &NodeStreams,
         memory: &MemoryBudget,
         shared_reads: &SharedReads,
@@ -154,7 +169,8 @@ impl<E: Encoder> ChunkReader<E> {
         self.is_caught_up
     }
 
-    /// Makes the next [`follow`](Self::follow) wait for records, or return at once.
+    /// If `true`, the next [`follow`](Self::follow) waits for records. If `false`, it returns
+    /// immediately.
     pub fn set_caught_up(&mut self, is_caught_up: bool) {
         self.is_caught_up = is_caught_up;
     }
@@ -198,8 +214,9 @@ impl<E: Encoder> ChunkReader<E> {
                 self.has_backlog = !chunk.is_at_end;
                 return Ok(Some(chunk));
             }
-            // The shared read has met a closed stream, a cutoff or an error, which each reader
-            // finds again by reading itself.
+            // The shared read ended at a closed stream, a cutoff or an error, and does not report
+            // which. Fall through to a read of our own, which runs into the same condition and
+            // returns it.
         }
         Ok(Some(Arc::new(self.read(request).await?)))
     }
@@ -265,6 +282,8 @@ impl<E: Encoder> ChunkReader<E> {
             first_sequence: self.next_sequence(),
             delivered_bytes: self.delivered_bytes,
             capacity_bytes,
+            // Split only if the capacity has reached its cap. Below the cap, a record that does not
+            // fit is retried with a larger reservation.
             may_split: capacity_bytes >= record_bytes_max,
         };
         let builder = ChunkBuilder::new(self.encoder.clone(), plan, reservation);
@@ -309,7 +328,7 @@ impl<E: Encoder> ChunkReader<E> {
     /// A second reader at the same position, which takes over this reader's open segment.
     fn reader_for_sharing(&mut self) -> ChunkReader<E> {
         let from = self.next_sequence();
-        let mut reader = Self::with_parts(
+        let mut reader = Self::with_memory_and_shared_reads(
             &self.streams,
             &self.memory,
             &self.shared_reads,
@@ -344,6 +363,7 @@ impl<E: Encoder> ChunkReader<E> {
 
             // The empty chunk may hold memory that others need.
             drop(chunk);
+            // Read again after a change or after the timeout, whichever comes first.
             let _ = timeout(RECHECK_INTERVAL, changed).await;
         }
     }

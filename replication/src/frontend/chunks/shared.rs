@@ -1,10 +1,13 @@
 //! The reads that readers at the end of a stream wait for. Readers that want the same chunk share
 //! one read, and the chunk.
 //!
+//! Terms
+//! - *Chunk*: consecutive records of a stream, encoded for one response or event.
+//!
 //! Invariants
-//!  SHARED-1. A reader that leaves, or whose client is slow, delays no other reader: the read is a
-//!      task of its own. The task ends with its last reader.
-//!      Test: `a_read_ends_with_its_last_reader`.
+//!  SHARED-1. A reader that leaves, or whose client is slow, delays no other reader: the read runs
+//!      as a separate task, which is aborted when its last reader leaves. Test:
+//!      `a_read_ends_with_its_last_reader`.
 //!  SHARED-2. A chunk holds memory only until the last of its readers has it: the registry keeps
 //!      weak references.
 //!  SHARED-3. Each reader gets each record once: a read is shared only by readers that are at its
@@ -77,8 +80,9 @@ impl SharedReads {
 
         let read = spawn(start());
         if registry.len() == registry.capacity() {
-            // Remove ended reads instead of growing. Space for as many entries again keeps the
-            // cost of the sweeps constant for each insertion.
+            // The map is full, so remove the finished reads before it grows. Then reserve as many
+            // free slots as there are live entries, which keeps the amortized cost of this cleanup
+            // constant per insertion.
             registry.retain(|_, read| read.upgrade().is_some());
             registry.reserve(registry.len());
         }
@@ -93,6 +97,7 @@ impl SharedReads {
 fn spawn(read: impl Future<Output = Option<Arc<Chunk>>> + Send + 'static) -> SharedRead {
     let mut task = JoinSet::new();
     task.spawn(read);
+    // A task that has panicked yields `None`, so each reader falls back to its own read.
     async move { task.join_next().await?.ok()? }.boxed().shared()
 }
 

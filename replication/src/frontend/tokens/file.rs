@@ -12,8 +12,9 @@ use super::{Token, TokenFileError, Tokens, hash_of};
 #[derive(Debug)]
 pub(crate) struct TokenFile {
     path: PathBuf,
-    /// Holds the only lasting reference to each token, so dropping a token here revokes it. A
-    /// reload replaces the list as a whole, so a lookup holds the lock only to clone the `Arc`.
+    /// Holds the only long-lived strong reference to each token, so dropping a token here revokes
+    /// it. A reload replaces the list as a whole, so a lookup holds the lock only to clone the
+    /// `Arc`.
     tokens: Mutex<Arc<Vec<Arc<Token>>>>,
 }
 

@@ -1,6 +1,6 @@
 //! Parses, validates and writes the content of a token file.
 //!
-//! Bounds: a file has at most [`FILE_BYTES_MAX`].
+//! Bounds: the size of a file is at most [`FILE_BYTES_MAX`].
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -40,6 +40,7 @@ impl Tokens {
     /// The file cannot be read, is longer than 4 MiB, or is not valid.
     pub fn read(path: &Path) -> Result<Tokens, TokenFileError> {
         let mut text = String::new();
+        // Read one byte more than the limit, to detect a file that exceeds it.
         File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
             .map_err(|error| TokenFileError::Unreadable { path: path.to_owned(), error })?;
@@ -54,7 +55,7 @@ impl Tokens {
     /// Parses and validates the text of a token file.
     ///
     /// # Errors
-    /// The first mistake in the text.
+    /// The text is invalid. The error describes the first problem.
     pub fn parse(text: &str) -> Result<Tokens, InvalidTokens> {
         let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
         let parsed: Tokens = toml::from_str(text).map_err(|error| syntax_error(text, &error))?;
@@ -85,6 +86,7 @@ impl From<Vec<Token>> for Tokens {
 
 fn syntax_error(text: &str, error: &toml::de::Error) -> InvalidTokens {
     let text_before = error.span().map_or("", |span| &text[..span.start]);
+    // Lines are numbered from 1, also if no text precedes the error.
     let line = text_before.lines().count().max(1);
     InvalidTokens::Syntax { line, message: error.message().to_owned() }
 }
@@ -107,7 +109,7 @@ pub enum TokenFileError {
         /// The token file.
         path: PathBuf,
     },
-    /// The content of the file has a mistake.
+    /// The content of the file is invalid.
     #[error("{}: {error}", .path.display())]
     Invalid {
         /// The token file.

@@ -1,6 +1,6 @@
 //! Access tokens, and the TOML file that lists them.
 //!
-//! The file has only the hashes of the secrets, so reading it gives no access. A secret is 32
+//! The file contains only the hashes of the secrets, so reading it gives no access. A secret is 32
 //! random bytes. It cannot be guessed from its SHA-256 hash, so the hash needs no salt.
 //!
 //! Invariants
@@ -37,7 +37,8 @@ const HASH_DIGITS: usize = 64;
 
 /// An access token without its secret: one entry of a token file.
 ///
-/// Each list has prefixes of stream names. The prefix `""` stands for all streams.
+/// The lists `read`, `append` and `manage` contain prefixes of stream names. The prefix `""` stands
+/// for all streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
@@ -48,7 +49,11 @@ pub struct Token {
     pub sha256: String,
     /// When the token expires, for example `2027-12-31T23:59:59Z`. A time without a zone is UTC,
     /// and a date alone means the beginning of that day.
-    #[serde(default, deserialize_with = "text_or_time", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "string_or_datetime",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub expires: Option<String>,
     /// The prefixes with [`Permission::Read`](super::Permission::Read).
     #[serde(default, deserialize_with = "one_or_many", skip_serializing_if = "Vec::is_empty")]
@@ -67,7 +72,7 @@ enum Expiry {
     Never,
     /// Milliseconds since 1970.
     At(i64),
-    /// The text is not a time, or it is the time 0.
+    /// The string is not a valid timestamp, or it is exactly 1970-01-01T00:00:00Z.
     Invalid,
 }
 
@@ -140,7 +145,9 @@ fn hash_of(secret: &str) -> String {
 }
 
 /// Accepts a time as a string, or as a TOML date or time.
-fn text_or_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+fn string_or_datetime<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "expected a time like 2027-12-31T23:59:59Z")]
     enum Time {
