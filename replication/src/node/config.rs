@@ -42,14 +42,15 @@ pub struct ServerConfig {
     /// runs. Without a folder it accepts connections from this machine only.
     pub tls_folder: Option<PathBuf>,
     /// Connections are closed after this time, or up to a quarter earlier, so that peers and
-    /// clients show valid certificates again. Default: one day.
+    /// clients must present valid certificates again. Default: one day.
     pub connection_lifetime: Duration,
-    /// The one of three peers that stores no log and only votes on the leader, so that either of
-    /// the other two can continue alone. Must be the same on all nodes. Default: `None`.
+    /// In a cluster of three peers, the peer that stores no log and only votes in elections, so
+    /// that either of the other two can continue alone. Must be the same on all nodes. Default:
+    /// `None`.
     pub witness: Option<NodeId>,
-    /// Whether this node follows a cluster that an operator continued without it (see
-    /// [`lineage`](crate::lineage)): it then moves its own directory aside and copies everything
-    /// from the others. Default: false.
+    /// Whether this node rejoins a cluster that an operator has recovered without it (see
+    /// [`lineage`](crate::lineage)). In that case the node moves its own directory aside, and
+    /// copies the log from the other nodes. Default: false.
     pub adopts: bool,
     /// Limits of the log. Default: [`Config::default`].
     pub engine: Config,
@@ -64,18 +65,19 @@ pub struct ServerConfig {
     /// Retention keeps at most this many bytes of segments for followers that still need them.
     /// Default: 1 GiB.
     pub retain_for_followers_bytes: u64,
-    /// The most bytes in flight to one follower. At least 64 KiB. Default: 16 MiB.
+    /// The maximum number of bytes in flight to one follower. At least 64 KiB. Default: 16 MiB.
     pub window_bytes: u64,
-    /// The most memory for requests and responses of all clients together; at least 10 times the
-    /// longest record. Beyond it clients wait, and the server refuses more than
-    /// `client_memory_bytes` / 298 KiB of them. Default: 320 MiB.
+    /// The maximum memory for requests and responses of all clients together; at least 10 times the
+    /// longest record. When it is used up, clients wait. The server accepts at most
+    /// `client_memory_bytes` / 298 KiB clients. Default: 320 MiB.
     pub client_memory_bytes: u64,
     /// The bandwidth of the network, which sizes the windows of connections. Default: 125 MB/s.
     pub bandwidth_bytes_per_second: u64,
-    /// The longest round trip to another node, from which the time limits of elections follow.
+    /// The longest round trip to another node, from which election timeouts are derived.
     /// Default: 20 ms.
     pub round_trip: Duration,
-    /// Whether the kernel gets many packets at once (generic segmentation offload). Default: true.
+    /// Whether to pass many packets to the kernel in one call (generic segmentation offload).
+    /// Default: true.
     pub gso: bool,
     /// Where the leader copies the log continuously. Must be the same on all nodes. Retention waits
     /// for the copy, as for a follower. Default: `None`.
@@ -90,8 +92,8 @@ pub struct ServerConfig {
     pub events: Option<EventSender>,
     /// The commit that the program was built from, for the status. Default: `None`.
     pub build_commit: Option<String>,
-    /// With several logs, the leaders are spread over the nodes. A node gets the leadership of a
-    /// log when it has had all its records for this long.
+    /// With several logs, the leaders are spread over the nodes. A node can be handed the
+    /// leadership of a log once it has been fully caught up with that log for this long.
     pub(crate) spreads_after: Duration,
 }
 
@@ -172,7 +174,8 @@ impl ServerConfig {
         self.replicas().count() > 1
     }
 
-    /// The other one of two replicas, if one of them may continue alone.
+    /// The other replica, if there are exactly two and failover is automatic. Only in that setup
+    /// may a replica continue alone.
     pub(crate) fn other_replica(&self) -> Option<NodeId> {
         let is_automatic = !matches!(self.coordination, Coordination::Manual);
         if is_automatic && self.replicas().count() == 2 {
@@ -186,8 +189,8 @@ impl ServerConfig {
         self.witness == Some(self.node)
     }
 
-    /// Checks the settings against each other, and the certificates, but not the memory for
-    /// clients.
+    /// Checks that the settings are consistent and that the certificates load. Does not check
+    /// `client_memory_bytes`.
     pub(crate) fn check_node(&self) -> Result<(), ServerError> {
         if self.window_bytes < WINDOW_BYTES_MIN {
             return invalid(format!(
@@ -209,6 +212,7 @@ impl ServerConfig {
             if !self.listen.ip().to_canonical().is_loopback() {
                 return Err(TransportError::NotLoopback(self.listen).into());
             }
+            // Only local clients can connect, so a temporary certificate is enough.
             return Ok(Security::throw_away()?);
         };
         let security = Security::from_folder(folder)?;
@@ -254,14 +258,16 @@ pub enum Coordination {
     /// wait until it returns, or until the operator promotes another node.
     #[default]
     Manual,
-    /// The nodes elect their leader by a majority. That needs three or more nodes: of two, no
-    /// majority is left when one fails.
+    /// The nodes elect their leader by a majority. That needs three or more nodes: with two nodes,
+    /// no majority is left when one fails.
     Quorum,
-    /// The nodes elect their leader with a register outside of the cluster, such as etcd.
+    /// The nodes elect their leader through a versioned value (a register) in an external store,
+    /// such as etcd.
     Register(Arc<dyn ConfigStore>),
 }
 
-/// Checks that the certificate names this node. Other nodes and clients would refuse it otherwise.
+/// Checks that the certificate was issued for this node. Other nodes and clients would refuse it
+/// otherwise.
 fn check_certificate(
     config: &ServerConfig,
     folder: &Path,

@@ -25,13 +25,13 @@ pub enum ServerError {
     /// The storage failed. Check the disk, then start the server again.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The system has no threads or no random numbers left.
+    /// The system cannot provide a thread or random numbers.
     #[error("the system does not give what is needed: {0}")]
     System(#[from] std::io::Error),
 }
 
 impl ServerError {
-    /// Whether the storage failed: records in flight may be stored or not.
+    /// Whether the storage failed: records in flight may or may not have been stored.
     #[must_use]
     pub fn is_storage(&self) -> bool {
         matches!(self, ServerError::Storage(_))
@@ -48,7 +48,7 @@ impl ServerError {
 pub(crate) enum RequestError {
     /// This node cannot serve the request.
     Failed(Failure),
-    /// A stream refuses the request.
+    /// The state of a stream rules the request out: for example, the stream was deleted.
     Refused(StreamError),
 }
 

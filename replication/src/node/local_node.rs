@@ -1,4 +1,13 @@
-//! [`LocalNode`]: this node's part in one log, from before the log is open until the server ends.
+//! [`LocalNode`]: the state that this node keeps for one replicated log, from before the log is
+//! open until the server ends.
+//!
+//! Terms
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Copy*: the replica of a log that is stored on this node.
+//! - *Witness*: a node that votes in elections, but stores no log.
+//! - *Site*: the settings, connections and event sink of a node, which exist even without an open
+//!   log.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,11 +23,12 @@ use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::transport::Endpoint;
 
-/// The size that a status reports for a copy that may exist, but that is not open and has not been
-/// measured. Other nodes read it: it keeps them from declaring the log lost.
+/// The placeholder size in a status for a copy that may exist, but is not open and has not been
+/// measured. It is not 0, because other nodes would conclude from 0 that the copy does not exist,
+/// and might declare the log lost.
 pub(crate) const UNKNOWN_BYTES: u64 = 1;
 
-/// A node, whose log may not be open yet. A witness never has one.
+/// A node, whose log may not be open yet. A witness never has a log.
 pub(crate) struct LocalNode {
     pub(crate) site: Arc<Site>,
     log: OnceLock<Arc<Log>>,
@@ -47,7 +57,7 @@ impl LocalNode {
         host: Host,
     ) -> LocalNode {
         let site = Site::new(config, endpoint, event_sink, host.request_permits, host.siblings);
-        // Until its disk has responded, a replica may have a copy of a further log.
+        // For a log other than log 1, assume that a copy exists until its disk has been checked.
         let may_have_copy = site.log_number() > 1 && !site.config.is_witness();
         LocalNode {
             site: Arc::new(site),
@@ -73,8 +83,8 @@ impl LocalNode {
         &*self.other_nodes
     }
 
-    /// Reports for what the node waits before it can open its log.
-    pub(super) fn set_waiting_for(&self, text: &str) {
+    /// Reports what the node is waiting for before it can open its log.
+    pub(super) fn report_waiting_for(&self, text: &str) {
         let event = Event::new(EventKind::WaitsForOthers).text("reason", text.to_owned());
         self.site.event_sink.emit(event);
         *self.waiting_reason.lock() = format!("waiting for {text}");
@@ -84,7 +94,8 @@ impl LocalNode {
         self.waiting_reason.lock().clone()
     }
 
-    /// Notes that the log cannot be opened. Reports the reason unless it is the same as last time.
+    /// Marks the log as impossible to open. Emits an event with the reason, unless it is the same
+    /// as last time.
     pub(crate) fn close(&self, reason: String) {
         let previous = self.closed_reason.lock().replace(reason.clone());
         if previous.as_ref() != Some(&reason) {
@@ -110,12 +121,13 @@ impl LocalNode {
         self.closed_bytes.load(Ordering::Relaxed)
     }
 
-    /// Ends a node whose log has failed, without waiting for its disk.
+    /// Shuts down a node whose log has failed, without waiting for its disk.
     pub(crate) fn abandon(self: &Arc<Self>) {
         self.site.ending.send_replace(true);
         self.site.peers.refuse_all();
         if self.log().is_some() {
-            // The node is never dropped, because closing its log could take for ever.
+            // Leak the node on purpose. Dropping it would close the log, which could block forever
+            // on a failed disk.
             std::mem::forget(Arc::clone(self));
         }
     }

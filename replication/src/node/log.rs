@@ -1,7 +1,7 @@
 //! [`Log`]: the open replicated log of a node.
 //!
-//! This file has its state, and the access to its storage and its event loop. Its operations are in
-//! the folders of their jobs:
+//! This file defines its state, and gives access to its storage and to the event loop that runs the
+//! replication protocol. Its operations are in these modules:
 //!
 //! | where | what |
 //! | --- | --- |
@@ -12,10 +12,22 @@
 //! | `streams.rs` | the table of streams and the list of logs, for all of these |
 //! | `requests.rs` | maps the requests of clients about streams to these operations |
 //!
-//! All operations work on the copy of this node. One that needs the leader fails with
+//! All operations work on the copy of this node. An operation that needs the leader fails with
 //! [`Log::not_leading`] on other nodes: it is never forwarded from here.
 //!
-//! Threads: any runtime may call a `Log`. What may wait for the disk runs in [`Log::in_thread`].
+//! Terms
+//! - *Copy*: the replica of a log that is stored on this node.
+//! - *Table of streams*: the in-memory state of all named streams of a log.
+//! - *Ack level*: how safe records must be before the client gets its response: in memory
+//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
+//!   replicas (`all`).
+//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
+//!   one stream.
+//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
+//!   lineage, which may have other records at the same LSNs.
+//!
+//! Threads: any runtime may call a `Log`. Work that may block on the disk runs in
+//! [`Log::in_thread`].
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
@@ -45,21 +57,21 @@ use crate::wire::request::{Failure, Outcome, Reason};
 pub(crate) struct Log {
     pub(crate) site: Arc<Site>,
     pub(super) storage: Arc<Storage>,
-    /// Reaches the event loop.
+    /// Sends events to the event loop, and reads its published state.
     pub(super) handle: Handle,
     pub(super) appends: Appends,
     /// The table of streams. It is empty as long as the log has no streams, and shortly after a
     /// start.
     pub(super) streams: OnceLock<ReplicaStreams>,
     /// Notified when the log gets its first stream.
-    pub(super) streams_on: Notify,
-    /// The claims of workers. Its holder may wait for the disk.
+    pub(super) streams_enabled: Notify,
+    /// The claims of workers. A thread may block on the disk while it holds this lock.
     pub(super) claims: Mutex<LeaderClaims>,
     pub(super) worker_turns: Turns,
     pub(super) backup: Mutex<BackupState>,
     /// The number of the newest request for a membership change.
     pub(super) newest_member_request: AtomicU64,
-    /// The last epoch that an operator gave this node. 0 if there was none.
+    /// The last epoch that this node won because an operator promoted it. 0 if that never happened.
     pub(super) promoted_epoch: AtomicU64,
 }
 
@@ -77,7 +89,7 @@ impl Log {
             handle,
             appends,
             streams: OnceLock::new(),
-            streams_on: Notify::new(),
+            streams_enabled: Notify::new(),
             claims: Mutex::default(),
             worker_turns: Turns::default(),
             backup: Mutex::default(),
@@ -131,18 +143,18 @@ impl Log {
     }
 
     /// Whether this node leads, and has committed a record of its own epoch. Only then does it know
-    /// all that earlier leaders have committed.
+    /// everything that earlier leaders have committed.
     pub(crate) fn has_committed(&self) -> bool {
         self.ack_progress().borrow().has_committed
     }
 
-    /// The state of the protocol, as the event loop has published it last.
+    /// The state of the protocol, as last published by the event loop.
     pub(crate) fn protocol_status(&self) -> NodeStatus {
         self.handle.status()
     }
 
     /// Notifies a follower that the leader of `epoch` has committed the records before `lsn`.
-    pub(crate) fn note_committed(&self, leader: NodeId, epoch: Epoch, lsn: Lsn) {
+    pub(crate) fn report_leader_commit(&self, leader: NodeId, epoch: Epoch, lsn: Lsn) {
         self.handle.send(Event::LeaderCommitted { leader, epoch, commit_lsn: lsn });
     }
 
@@ -154,8 +166,9 @@ impl Log {
         response.await.ok()
     }
 
-    /// Lets another node lead, if this node leads and the others can continue without it. The
-    /// returned channel closes when the handover has ended, or if there is none.
+    /// Starts to transfer the leadership to another node, if this node leads and the others can
+    /// continue without it. The returned channel closes when the handover has ended, or if there is
+    /// none.
     pub(crate) fn begin_handover(&self) -> oneshot::Receiver<()> {
         let (sender, ended) = oneshot::channel();
         self.handle.send(Event::HandOver(sender));
@@ -171,12 +184,14 @@ impl Log {
     pub(crate) fn not_leading(&self) -> Failure {
         let status = self.protocol_status();
         if let Some(conflict) = status.conflict {
-            // Retryable, because another server may belong to the right cluster.
+            // Retryable, because another server may belong to the cluster that the client expects.
             return failure(Outcome::Retryable, Reason::NotLeading(None), conflict.to_string());
         }
         match status.leader {
             // A client should not be directed to a dead leader.
-            Some(leader) if leader == self.site.config.node || self.site.hears_leader(&status) => {
+            Some(leader)
+                if leader == self.site.config.node || self.site.has_recent_heartbeat(&status) =>
+            {
                 self.site.redirect(Some(leader), || NO_LEADER.to_owned())
             }
             _ => self.site.redirect(None, || self.explain_no_leader(&status)),

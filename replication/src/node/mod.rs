@@ -3,14 +3,22 @@
 //!
 //! | type | is |
 //! | --- | --- |
-//! | [`LocalNode`] | this node's part in one log. It exists before the log is open |
-//! | [`Site`] | what that part has with or without a log: settings, endpoint, peers, events |
+//! | [`LocalNode`] | this node's state for one log. It exists before the log is open |
+//! | [`Site`] | what exists even without an open log: settings, endpoint, peers, events |
 //! | [`Log`] | the open log. A witness never has one |
 //!
-//! A process has one [`LocalNode`] for each log. `server` has what exists once in a process, and
-//! `frontend` decides whether an operation runs here or on another node. This module imports
-//! neither them nor the network client: its few requests to other nodes go through
-//! [`other_nodes::OtherNodes`].
+//! A process has one [`LocalNode`] for each log. `server` holds the state that exists once per
+//! process, and `frontend` decides whether an operation runs here or on another node. This module
+//! imports neither of these modules nor the network client: its few requests to other nodes go
+//! through [`other_nodes::OtherNodes`].
+//!
+//! Terms
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Witness*: a node that votes in elections, but stores no log.
+//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
+//!   are detected.
+//! - *Table of streams*: the in-memory state of all named streams of a log.
 //!
 //! Crash: as for the log of the engine. After a restart, the node leads only in a new epoch.
 //! Threads: those of the engine's log, of `driver` and of the backup. Everything else runs as tasks

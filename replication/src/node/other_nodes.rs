@@ -1,5 +1,10 @@
 //! The requests that a node sends to other nodes as their client. `server` implements them with the
-//! network client, so that `node` does not depend on that.
+//! network client, so that `node` does not depend on that client.
+//!
+//! Terms
+//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
+//!   one stream.
+//! - *Copy*: the replica of a log that is stored on this node.
 
 use std::any::Any;
 use std::pin::Pin;
@@ -17,13 +22,15 @@ pub(crate) type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, RemoteError
 
 /// Sends requests about the log of `node`, which is the node that owns this object.
 pub(crate) trait OtherNodes: Any + Send + Sync {
-    /// Succeeds if the leader has this stream. The request does not count as a use of the stream.
+    /// Succeeds if the leader has this stream. The request does not postpone the expiry of an idle
+    /// stream.
     fn find_stream<'a>(&self, node: &'a Arc<LocalNode>, stream: &'a str) -> Reply<'a, ()>;
 
     /// The status of the node at this address, as JSON.
     fn status_of<'a>(&self, node: &'a Arc<LocalNode>, address: &'a str) -> Reply<'a, String>;
 
-    /// The claims after the first `skip` that the node at this address has from before `epoch`.
+    /// Fetches a page of the claims that the node at this address granted before `epoch`, omitting
+    /// the first `skip` claims.
     fn fetch_claims<'a>(
         &self,
         node: &'a Arc<LocalNode>,
@@ -55,9 +62,9 @@ impl RemoteError {
 }
 
 impl LocalNode {
-    /// The bytes that this node would need for the copy that the node at this address has. `None`
-    /// if that node has no copy, and [`UNKNOWN_BYTES`](super::UNKNOWN_BYTES) if it does not know
-    /// the size.
+    /// The disk space that this node would need to replicate the log of the node at `address`.
+    /// `None` if that node has no copy, and [`UNKNOWN_BYTES`](super::UNKNOWN_BYTES) if it does not
+    /// know the size.
     ///
     /// # Errors
     /// The node does not respond.
@@ -70,13 +77,14 @@ impl LocalNode {
         let Some(mut bytes) = status["log_bytes"].as_u64() else { return Ok(None) };
 
         if self.site.config.engine.pack {
-            // This node packs its copy too, and saves as much.
+            // This node compresses (packs) its old segments too, so subtract the space that
+            // compression saves on the other node.
             let plain_bytes = status["archive"]["plain_bytes"].as_u64().unwrap_or(0);
             let packed_bytes = status["archive"]["bytes"].as_u64().unwrap_or(0);
             bytes = bytes.saturating_sub(plain_bytes.saturating_sub(packed_bytes));
         }
 
-        // A closed log has no id, but it has its files.
+        // A log that is not open reports no id, but does report the size of its files.
         let has_copy = bytes > 0 || !status["log_id"].is_null();
         Ok(has_copy.then_some(bytes))
     }

@@ -1,5 +1,11 @@
 //! Maps the requests of clients about streams and claims to the operations of the log, and their
 //! results to JSON. `server` serves the requests that have several responses.
+//!
+//! Terms
+//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
+//!   one stream.
+//! - *Holder*: a token that is unique to each grant of a claim. It fences off a worker whose claim
+//!   was granted again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +24,7 @@ pub(crate) fn json(value: &impl serde::Serialize) -> String {
 }
 
 impl Log {
-    /// Serves a request about streams. Only the leader can.
+    /// Serves a request about streams. Fails unless this node is the leader.
     pub(crate) async fn respond_about_streams(
         self: &Arc<Self>,
         request: StreamRequest,
@@ -40,6 +46,7 @@ impl Log {
             }
             StreamRequest::Expires => {
                 let expires = self.leader_view(ReplicaStreams::expires).await?;
+                // A log without streams reports that expiry is active.
                 json(&expires.unwrap_or(true))
             }
             StreamRequest::Logs => {
@@ -84,7 +91,7 @@ impl Log {
         Ok(Response::Json(text))
     }
 
-    /// A client reads the claimed records itself, on any node.
+    /// Grants a claim without its records. The client reads the records itself, from any node.
     async fn claim_for_client(
         self: &Arc<Self>,
         wanted: ClaimOptions,

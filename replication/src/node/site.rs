@@ -1,4 +1,11 @@
-//! [`Site`]: what a node has with or without an open log.
+//! [`Site`]: the settings, connections and shared state of a node, which exist whether or not its
+//! log is open.
+//!
+//! Terms
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
+//!   by a majority of the nodes themselves (the *quorum store*).
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,7 +22,7 @@ use crate::protocol::node_id::NodeId;
 use crate::transport::Endpoint;
 use crate::wire::request::{Failure, Outcome, Reason};
 
-/// The text of a refusal by a node that has no better advice.
+/// The error message of a node that is not the leader, and cannot say which node is.
 pub(super) const NO_LEADER: &str = "this node does not lead, and knows no leader";
 
 /// Finds the node of another log in this process, by the number of the log.
@@ -79,7 +86,7 @@ impl Site {
         self.endpoint.log()
     }
 
-    /// Whether the node shuts down.
+    /// Whether the node is shutting down.
     pub(crate) fn is_ending(&self) -> bool {
         *self.ending.borrow()
     }
@@ -94,7 +101,7 @@ impl Site {
         (self.siblings)(log)
     }
 
-    /// This node's part of the register. `None` before it has started, and without
+    /// This node's voter for the register. `None` before it has started, and without
     /// [`Coordination::Quorum`](super::config::Coordination::Quorum).
     pub(crate) fn quorum_store(&self) -> Option<&Arc<QuorumStore>> {
         self.quorum_store.get()
@@ -122,13 +129,13 @@ impl Site {
         self.config.peers.get(&node)?.first().cloned()
     }
 
-    /// The numbers of the further logs that have a directory below that of log 1.
+    /// The numbers of the additional logs, found from the subdirectories of the directory of log 1.
     pub(crate) fn directories(&self) -> Vec<u32> {
         directories(&self.config.directory).into_iter().skip(1).map(|(log, _)| log).collect()
     }
 
-    /// The failure with which a node that does not lead directs a client to `leader`. If that is no
-    /// other node with a known address, the failure has the text of `explain`.
+    /// The failure with which a node that does not lead directs a client to `leader`. If `leader`
+    /// is unknown, is this node, or has no known address, the message comes from `explain`.
     pub(super) fn redirect(
         &self,
         leader: Option<NodeId>,

@@ -1,8 +1,17 @@
-//! The table of streams and the list of logs, as appends, reads and claims need them.
+//! Gives appends, reads and workers access to the table of streams, and redirects a request whose
+//! stream belongs to another log.
+//!
+//! Terms
+//! - *Table of streams*: the in-memory state of all named streams of a log.
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Refusal*: an error caused by the state of a stream, such as a deleted stream or a failed
+//!   condition, as opposed to a *failure* of the node.
+//! - *Copy*: the replica of a log that is stored on this node.
 //!
 //! Invariants
 //!  NODESTREAMS-1. The log gets its first stream only when every other node has reported a version
-//!      that supports streams. See `Log::switch_on_streams`.
+//!      that supports streams. See `Log::enable_streams`.
 //!  NODESTREAMS-2. A log creates a stream, or reports it as missing, only if no older log has it.
 //!      See `Log::redirect_to_other_log`.
 
@@ -36,15 +45,17 @@ impl Log {
         self.streams.get().is_some_and(|streams| streams.has(name))
     }
 
-    /// Waits until the table is loaded. That happens soon after the log is open, or has got its
-    /// first stream.
+    /// Waits until the table is loaded. That happens soon after the log is open, or gets its first
+    /// stream.
     pub(super) async fn loaded_streams(&self) -> Result<&ReplicaStreams, Failure> {
         self.wait_until(|| Ok(self.streams.get())).await
     }
 
     /// The epoch and the table of this leader. Waits until the table of a new leader has reached
     /// the end of the log.
-    pub(super) async fn led_streams(&self) -> Result<(Epoch, &ReplicaStreams), Failure> {
+    pub(super) async fn wait_for_leader_streams(
+        &self,
+    ) -> Result<(Epoch, &ReplicaStreams), Failure> {
         let epoch = self.led().ok_or_else(|| self.not_leading())?;
         let complete = self.wait_until(|| {
             if self.led() != Some(epoch) {
@@ -65,7 +76,8 @@ impl Log {
         result.await?.map_err(|error| self.request_error(error))
     }
 
-    /// Looks up what the appends need to know, in a thread that may wait for the disk.
+    /// Completes appends that need data from the disk before they can be admitted. The lookups run
+    /// in a blocking thread.
     pub(super) async fn prepare<'a>(
         self: &Arc<Self>,
         appends: &[StreamAppend<'a>],
@@ -107,7 +119,7 @@ impl Log {
 
     /// Prepares the log for an append that may create streams. Returns the refusal of the append if
     /// an older log has one of them.
-    pub(super) async fn begin_streams(
+    pub(super) async fn prepare_stream_creation(
         self: &Arc<Self>,
         content: Content<'_>,
     ) -> Result<Option<StreamError>, Failure> {
@@ -119,7 +131,7 @@ impl Log {
             if !self.leads() {
                 return Err(self.not_leading());
             }
-            self.switch_on_streams().await?;
+            self.enable_streams().await?;
             // No log is older than log 1.
             if self.number() > 1
                 && let Some(name) = append.stream_name()
@@ -131,9 +143,9 @@ impl Log {
         Ok(None)
     }
 
-    /// Lets the log have streams. From then on, versions without streams can neither open it nor
+    /// Enables streams in the log. From then on, versions without streams can neither open it nor
     /// join its cluster.
-    async fn switch_on_streams(self: &Arc<Self>) -> Result<(), Failure> {
+    async fn enable_streams(self: &Arc<Self>) -> Result<(), Failure> {
         if self.has_streams() {
             return Ok(());
         }
@@ -141,7 +153,7 @@ impl Log {
         let switched = self.in_thread(|log| ReplicaStreams::switch_on(log.replica())).await?;
         switched
             .map_err(|error| failure(Outcome::Retryable, Reason::Storage, error.to_string()))?;
-        self.streams_on.notify_one();
+        self.streams_enabled.notify_one();
         Ok(())
     }
 
@@ -158,7 +170,7 @@ impl Log {
         others.extend(config.peers.keys());
         others.retain(|node| *node != config.node && Some(*node) != except);
 
-        let lacking = self.site.peers.lacking_version(version, others);
+        let lacking = self.site.peers.nodes_lacking_version(version, others);
         if lacking.is_empty() {
             return Ok(());
         }
@@ -187,7 +199,8 @@ impl Log {
         });
         let Some(is_newest) = is_newest.await? else { return Ok(CommittedLogs::of_single_log()) };
         // The list is read only after the wait. A list that was in flight, also one of the previous
-        // leader, is committed now. A change that is derived from an older list would be refused.
+        // leader, is committed now. That matters to callers, because a change based on an older
+        // list would be refused.
         let list = self.logs().unwrap_or_default();
         Ok(CommittedLogs { list, is_newest })
     }
@@ -196,12 +209,13 @@ impl Log {
     /// may not know that the newest list is committed.
     pub(crate) async fn committed_logs(self: &Arc<Self>) -> Result<CommittedLogs, Failure> {
         if !self.has_committed() {
-            self.commit_point().await?;
+            self.wait_for_commit_of_all().await?;
         }
         self.newest_logs().await
     }
 
-    /// Whether this log must get the list before it creates further streams.
+    /// Whether this log must store `list` before it creates more streams, because its own list is
+    /// stale.
     pub(crate) fn needs_logs(&self, list: &LogList) -> bool {
         let own = self.site.logs.borrow();
         !own.is_newest || own.list.version < list.version
@@ -223,9 +237,9 @@ impl Log {
         }
     }
 
-    /// The error that a client gets for a refusal. If this log lacks the stream, the error names
-    /// the other log that has it.
-    pub(super) async fn refusal_of(
+    /// The error that a client gets for a refusal. If this log lacks the stream but another log has
+    /// it, the refusal is replaced by a redirect to that log.
+    pub(super) async fn refusal_or_redirect(
         self: &Arc<Self>,
         refusal: StreamError,
     ) -> Result<StreamError, Failure> {
@@ -248,7 +262,7 @@ impl Log {
             return Err(self.stream_failure(&StreamError::OldList));
         }
         // The complete table also has the list of logs.
-        self.led_streams().await?;
+        self.wait_for_leader_streams().await?;
         if self.has_stream(name) {
             return Ok(None);
         }
@@ -262,19 +276,21 @@ impl Log {
             return Ok(Some(StreamError::InLog { name: name.to_owned(), log: creating_log }));
         }
         if creating_log > self.number() {
-            // The table names the newer log itself, unless it has this very append.
+            // No redirect is needed here. The table of streams itself redirects to the newer log,
+            // unless it recognizes the append as one that it already contains.
             return Ok(None);
         }
+        // The first entry is this log. The others are the logs that owned the name earlier.
         for older_log in list.logs_with(name).into_iter().skip(1) {
-            if self.has_older_log_stream(older_log, name).await? {
+            if self.is_stream_in_older_log(older_log, name).await? {
                 return Ok(Some(StreamError::InLog { name: name.to_owned(), log: older_log }));
             }
         }
         Ok(None)
     }
 
-    /// Whether the older log with this number has a stream.
-    async fn has_older_log_stream(&self, number: u32, name: &str) -> Result<bool, Failure> {
+    /// Whether the older log with this number contains the stream `name`.
+    async fn is_stream_in_older_log(&self, number: u32, name: &str) -> Result<bool, Failure> {
         let Some(older) = self.site.sibling(number) else {
             return Err(self.stream_failure(&StreamError::OldList));
         };

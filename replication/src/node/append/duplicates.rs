@@ -1,6 +1,11 @@
-//! Reconstructs the response to an append to streams for its retry.
+//! When an append to streams is retried, reconstructs the response that its first attempt got.
 //!
 //! The table of producers knows only the LSN of the first record. The rest is read from the log.
+//!
+//! Terms
+//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
+//!   are detected.
+//! - *Part*: the portion of an atomic append that goes to one stream.
 //!
 //! Invariant DUPLICATES-1. Each part gets the position that it had after the first attempt,
 //! whatever was appended since. Test: `a_retry_gets_the_tails_of_its_commit`.
@@ -17,7 +22,7 @@ use crate::wire::request::Failure;
 impl Log {
     /// The response to the first attempt of an append to streams, whose records start at
     /// `first_lsn`.
-    pub(super) async fn first_attempt(
+    pub(super) async fn reconstruct_first_attempt(
         self: &Arc<Self>,
         append: &Append<'_>,
         epoch: Epoch,
@@ -27,7 +32,9 @@ impl Log {
         let lookup = self.with_streams(move |streams| streams.places_at(first_lsn, &counts));
         let (lsns, mut positions) = lookup.await?;
 
-        // A part without records has left no position in the log.
+        // A part without records wrote nothing from which its position could be read. Use the tail
+        // that its stream had at the time or, if that is no longer known, the position that the
+        // conditions of the part imply.
         for (part, position) in append.content.parts().iter().zip(&mut positions) {
             if let Some(stream) = part.stream_name()
                 && part.record_bytes().is_empty()
@@ -49,7 +56,7 @@ impl Log {
         lsn: Lsn,
     ) -> Result<Option<StreamPlace>, Failure> {
         // The table of a new leader may not contain the append yet.
-        let (_, streams) = self.led_streams().await?;
+        let (_, streams) = self.wait_for_leader_streams().await?;
         if !streams.has(stream) {
             return Ok(None);
         }
@@ -61,7 +68,7 @@ impl Log {
             return Ok(Some(tail));
         }
         // The search finds only committed records, so repeat it when all are committed.
-        self.commit_point().await?;
+        self.wait_for_commit_of_all().await?;
         Ok(search().await?)
     }
 }

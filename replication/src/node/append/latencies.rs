@@ -1,7 +1,7 @@
 //! A histogram of the latency of recent appends, from their arrival to their response.
 //!
 //! It covers the current window and the one before, so 5 to 10 s. A quantile is the upper bound of
-//! its bucket, which is at most a fifth too high.
+//! its bucket, which overestimates it by at most 20%.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 const WINDOW: Duration = Duration::from_secs(5);
 const BUCKETS: usize = 128;
-/// The buckets divide each doubling of the microseconds into this many steps.
+/// The buckets are logarithmic: each doubling of the latency spans this many buckets.
 const BUCKETS_PER_DOUBLING: f64 = 4.0;
 
 /// The latencies of the appends that this node has acknowledged as the leader.
@@ -42,7 +42,7 @@ impl Default for Latencies {
 }
 
 impl Latencies {
-    /// Counts an append that gets its response now.
+    /// Records the latency of an append that arrived at `arrived`, and gets its response now.
     pub(super) fn record(&self, arrived: Instant) {
         let now = Instant::now();
         let bucket = bucket_of(now.duration_since(arrived));
@@ -66,6 +66,7 @@ impl Windows {
         if age < WINDOW {
             return;
         }
+        // After an idle period of two windows, the counts are too old to keep.
         self.previous = if age < 2 * WINDOW { self.current } else { [0; BUCKETS] };
         self.current = [0; BUCKETS];
         self.current_since = now;
@@ -89,6 +90,7 @@ impl Windows {
 }
 
 fn bucket_of(latency: Duration) -> usize {
+    // At least 1 microsecond, so that the logarithm is not negative.
     let microseconds = (latency.as_secs_f64() * 1e6).max(1.0);
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is small")]
     let bucket = (microseconds.log2() * BUCKETS_PER_DOUBLING) as usize;
@@ -96,6 +98,7 @@ fn bucket_of(latency: Duration) -> usize {
 }
 
 fn upper_bound_ms(bucket: usize) -> f64 {
+    // The upper bound of a bucket is the lower bound of the next one.
     let microseconds = ((bucket + 1) as f64 / BUCKETS_PER_DOUBLING).exp2();
     microseconds / 1000.0
 }

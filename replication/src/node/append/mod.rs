@@ -1,6 +1,6 @@
 //! Drives the admission of appends in a server, for all front ends alike.
 //!
-//! The decisions are those of the state machines in `crate::admission`. This module does the
+//! The state machines in `crate::admission` make the decisions. This module does the
 //! waiting: for memory, for the tables of a new leader, for the disk, and for a quorum.
 //!
 //! | module | does |
@@ -10,11 +10,23 @@
 //! | `next_sequence` | finds the sequence number at which a producer continues |
 //! | `latencies` | measures how long appends take |
 //!
-//! Invariant APPEND-1. The led epoch is checked under the lock of the admitter. So no append of an
-//! earlier epoch is admitted after `tables` has announced the next one. Test:
+//! Terms
+//! - *Admitter*: the state machine that detects duplicate appends, checks conditions and assigns
+//!   LSNs.
+//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
+//!   are detected.
+//! - *Table of streams*: the in-memory state of all named streams of a log.
+//! - *Ack level*: how safe records must be before the client gets its response: in memory
+//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
+//!   replicas (`all`).
+//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
+//!   failed, for example on a full disk. Their LSNs are assigned again.
+//!
+//! Invariant APPEND-1. The epoch that this node leads is checked while the admitter is locked. So
+//! no append of an earlier epoch is admitted after `tables` has announced the next one. Test:
 //! `a_new_table_contains_pending_appends`.
 //!
-//! Bounds: writes in flight take at most half of `inflight_bytes_max`. An append waits at most
+//! Bounds: writes in flight occupy at most half of `inflight_bytes_max`. An append waits at most
 //! [`WAIT_MAX`] for the tables or for an earlier attempt; then its client must retry.
 
 mod duplicates;
@@ -39,21 +51,22 @@ use self::responder::ResponseSender;
 pub(crate) use self::responder::{Responder, ResponderTask, TimedResponse, no_response};
 use super::{Log, failure};
 use crate::admission::{
-    AckTarget, Admission, Admitter, Append, Confirmation, Content, EndedWrite, LeaderLog,
+    AckTarget, Admission, Admitter, Append, Confirmation, Content, FinishedWrite, LeaderLog,
     PendingAppend, ReachedLevel, Rejection,
 };
 use crate::producers::ProducerTable;
-use crate::wire::request::{Ack, Failure, Outcome, Reason};
+use crate::wire::request::{Failure, Outcome, Reason};
 
 /// Maximum wait for the tables of a new leader, or for the write of an earlier attempt.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The state of a log for its appends.
+/// The state that all appends to one log share.
 pub(super) struct Appends {
     /// A panic under this lock leaves the admitter consistent: records are in the log and in the
     /// table of producers, or in neither.
     admitter: Mutex<Admitter>,
-    /// Notified when a write has ended, the led epoch has changed, or a table has become ready.
+    /// Notified when a write has ended, this node has gained or lost the leadership, or a table has
+    /// become ready.
     changed: Notify,
     /// Why the tables make no progress, if the last attempt to update them has failed.
     table_error: Mutex<Option<String>>,
@@ -70,7 +83,7 @@ pub(super) struct Appends {
 /// An append that waits for its ack level.
 pub(crate) struct SubmittedAppend {
     pub(crate) response: oneshot::Receiver<TimedResponse>,
-    /// Whether the response will be the refusal of a stream.
+    /// Whether a stream has rejected the append, for example because a condition failed.
     pub(crate) is_refused: bool,
 }
 
@@ -99,13 +112,13 @@ impl Appends {
         (appends, task)
     }
 
-    /// This node leads another epoch, or none.
+    /// Call this when the node begins to lead a new epoch, or stops leading (`None`).
     pub(super) fn handle_epoch(&self, epoch: Option<Epoch>) {
         self.admitter.lock().handle_epoch(epoch);
         self.notify_change();
     }
 
-    /// The table of producers has reached the end of the log in the led epoch.
+    /// The table of producers has reached the end of the log in the epoch that this node leads.
     pub(super) fn handle_producer_table(&self, table: ProducerTable, log: &cairnlog_engine::Log) {
         self.admitter.lock().handle_producer_table(table, log);
         self.notify_change();
@@ -136,12 +149,13 @@ impl Appends {
         self.latencies.quantiles()
     }
 
-    /// The permits for an append of this size. A longer append than the budget takes all of them.
+    /// The permits for an append of this size. An append that exceeds the whole budget needs all
+    /// permits, so that it can still proceed.
     fn permits_for(&self, bytes: usize) -> u32 {
         u32::try_from(bytes).unwrap_or(u32::MAX).min(self.budget_bytes)
     }
 
-    fn handle_ended_write(&self, write: &EndedWrite) {
+    fn handle_ended_write(&self, write: &FinishedWrite) {
         if write.is_idempotent() {
             self.admitter.lock().handle_ended_write(write);
             self.notify_change();
@@ -192,8 +206,9 @@ impl Log {
         append: Append<'_>,
     ) -> Result<SubmittedAppend, Failure> {
         let arrived = Instant::now();
-        // This comes before the budget, because another log may not respond for a long time.
-        let in_another_log = self.begin_streams(append.content).await?;
+        // Do this before acquiring permits. It may query another log of the cluster, which can be
+        // slow to respond, and the permits would be held all that time.
+        let in_another_log = self.prepare_stream_creation(append.content).await?;
         let permits = self.appends.budget.acquire_many(self.appends.permits_for(append.bytes));
         let permits = permits.await.map_err(|_| self.not_leading())?;
         let epoch = self.led().ok_or_else(|| self.not_leading())?;
@@ -220,14 +235,14 @@ impl Log {
         let has_write = pending.has_write();
         let is_refused = pending.refusal().is_some();
         if has_write {
-            // `Appends::handle_ended_write` returns them.
+            // `Appends::handle_ended_write` gives the permits back when the write has finished.
             permits.forget();
         }
         let (sender, response) = oneshot::channel();
         responder.add(self, pending, ResponseSender { arrived, sender });
 
         // The event loop may have started another epoch since the check in `try_admit`. Then the
-        // records belong to that one, and the progress of `epoch` says nothing about them.
+        // records belong to the new epoch, and the progress of `epoch` says nothing about them.
         if has_write && self.replica().epoch() != epoch {
             let text = "the epoch ended while the records were appended: they may be stored or not";
             return Err(failure(Outcome::Unknown, Reason::NotLeading(None), text));
@@ -253,19 +268,21 @@ impl Log {
 
         let mut deadline = Instant::now() + WAIT_MAX;
         loop {
-            // Created before the attempt, so that no change is missed.
+            // Subscribe before the attempt, so that no change is missed.
             let changed = self.appends.changed.notified();
             match self.try_admit(lane, epoch, &append)? {
                 Admission::Appended(pending) | Admission::Duplicate(pending) => {
                     return Ok(Decision::Pending(pending));
                 }
                 Admission::DuplicateInStreams { first_lsn } => {
-                    // Boxed, because every append would carry the memory of this future.
-                    let pending = Box::pin(self.first_attempt(&append, epoch, first_lsn)).await?;
+                    // Boxed, so that this large and rarely used future does not enlarge the future
+                    // of every append.
+                    let pending =
+                        Box::pin(self.reconstruct_first_attempt(&append, epoch, first_lsn)).await?;
                     return Ok(Decision::Pending(pending));
                 }
                 Admission::Unchanged(mut pending, confirmation) => {
-                    self.look_for_stream_in_other_logs(&mut pending).await?;
+                    self.redirect_if_stream_is_elsewhere(&mut pending).await?;
                     if confirmation == Confirmation::Required {
                         self.confirm_leadership().await?;
                     }
@@ -282,6 +299,7 @@ impl Log {
                 Admission::WaitForCapacity => {
                     let waited = self.storage.wait_for_room().await;
                     waited.map_err(|error| self.failure_of(&error.into()))?;
+                    // Time spent waiting for capacity does not count toward the timeout.
                     deadline = Instant::now() + WAIT_MAX;
                 }
             }
@@ -307,14 +325,15 @@ impl Log {
 
     /// If an append is refused because this log lacks a stream, directs it to the log that has the
     /// stream.
-    async fn look_for_stream_in_other_logs(
+    async fn redirect_if_stream_is_elsewhere(
         self: &Arc<Self>,
         pending: &mut PendingAppend,
     ) -> Result<(), Failure> {
         if let Some(error) = pending.refusal().cloned() {
-            // The stream may have expired just now, which adds a record of its own.
+            // The check may have found the stream expired, which appends a record. Wake the event
+            // loop so that the record is written.
             self.handle.notify_appended();
-            pending.replace_refusal(self.refusal_of(error).await?);
+            pending.replace_refusal(self.refusal_or_redirect(error).await?);
         }
         Ok(())
     }
@@ -351,15 +370,15 @@ impl Log {
         }
     }
 
-    /// Repeats `attempt` after each change of the tables, the writes or the epoch, until it has a
-    /// result. Fails after [`WAIT_MAX`].
+    /// Retries `attempt` after each change of the tables, the writes or the epoch, until it returns
+    /// `Some`. Fails after [`WAIT_MAX`].
     pub(super) async fn wait_until<T>(
         &self,
         mut attempt: impl FnMut() -> Result<Option<T>, Failure>,
     ) -> Result<T, Failure> {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
-            // Created before the attempt, so that no change is missed.
+            // Subscribe before the attempt, so that no change is missed.
             let changed = self.appends.changed.notified();
             if let Some(result) = attempt()? {
                 return Ok(result);

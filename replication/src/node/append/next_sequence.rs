@@ -1,4 +1,12 @@
-//! Finds the sequence number at which a producer continues, for a client that has lost it.
+//! Finds the sequence number at which a producer continues, for a client that no longer knows that
+//! number, for example after a restart.
+//!
+//! Terms
+//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
+//!   are detected.
+//! - *Ack level*: how safe records must be before the client gets its response: in memory
+//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
+//!   replicas (`all`).
 
 use std::sync::Arc;
 
@@ -39,19 +47,20 @@ impl Log {
         };
 
         if ack >= Ack::Quorum {
-            // A newer leader may have later records of this producer. It would take new records
-            // with the same numbers for duplicates.
+            // A newer leader may have later records of this producer. That leader would mistake new
+            // records with the same sequence numbers for duplicates.
             self.confirm_leadership().await?;
         }
         if self.led() == Some(epoch) { Ok(next_sequence) } else { Err(self.not_leading()) }
     }
 
-    /// Searches the whole log for a producer that the table may have forgotten. A producer with
-    /// records must not start at 0 again.
+    /// Searches the whole log for a producer that may have been evicted from the table of
+    /// producers. A producer with records must not start at 0 again.
     async fn check_never_appended(self: &Arc<Self>, producer_id: u128) -> Result<(), Failure> {
         let permit = Arc::clone(&self.appends.producer_search).acquire_owned().await;
         let search = self.in_thread(move |log| {
-            // The thread owns the permit, because it continues if the client disconnects.
+            // The thread owns the permit, because the thread keeps running even if the client
+            // disconnects.
             let _permit = permit;
             log.engine().next_sequence(producer_id)
         });

@@ -1,7 +1,16 @@
 //! The task that sends the responses to appends. It drives an [`Acknowledger`].
 //!
-//! One task serves all callers of a runtime. The thread of the node wakes only this task, because
-//! waking one task for each append would cost more than the append.
+//! One task serves all callers of a runtime. The event loop, which runs the replication protocol,
+//! wakes only this task, because waking one task for each append would cost more than the append.
+//!
+//! Terms
+//! - *Ack level*: how safe records must be before the client gets its response: in memory
+//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
+//!   replicas (`all`).
+//! - *Admitter*: the state machine that detects duplicate appends, checks conditions and assigns
+//!   LSNs.
+//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
+//!   server.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -16,7 +25,7 @@ use crate::node::error::RequestError;
 use crate::node::{Log, failure};
 use crate::wire::request::{Failure, Outcome, Reason, Response};
 
-/// The most appends that the task takes from its queue at once.
+/// The maximum number of appends that the task receives from its queue at once.
 const APPENDS_AT_ONCE: usize = 256;
 
 /// The handle of a [`ResponderTask`].
@@ -47,7 +56,7 @@ struct QueuedAppend {
     caller: ResponseSender,
 }
 
-/// The way back to the caller of an append.
+/// The channel on which the caller of an append receives its response.
 #[derive(Debug)]
 pub(super) struct ResponseSender {
     /// When the request arrived, for the latency.
@@ -55,7 +64,8 @@ pub(super) struct ResponseSender {
     pub(super) sender: oneshot::Sender<TimedResponse>,
 }
 
-/// The response to an append, with what the released responses on the network cannot carry.
+/// The response to an append, plus its timestamp, for which the wire format of [`Response`] has no
+/// field.
 #[derive(Debug)]
 pub(crate) struct TimedResponse {
     pub(crate) response: Response,
@@ -93,7 +103,7 @@ impl Responder {
         responder
     }
 
-    /// Whether the task has ended, because its runtime or the log has.
+    /// Whether the task has ended, because its runtime has shut down or the log has closed.
     pub(crate) fn has_ended(&self) -> bool {
         self.queue.is_closed()
     }
@@ -109,10 +119,11 @@ impl Responder {
 }
 
 impl ResponderTask {
-    /// Sends responses until the log has ended, or no responder and no write is left. The task does
-    /// not keep the log alive while it waits.
+    /// Sends responses until the log has ended, or until all [`Responder`]s are dropped and no
+    /// write is in flight. The task does not keep the log alive while it waits.
     pub(crate) async fn run(mut self, weak_log: Weak<Log>) {
         let mut queued = Vec::with_capacity(APPENDS_AT_ONCE);
+        // Wait for the first append. 0 means that the channel has closed.
         if self.queue.recv_many(&mut queued, APPENDS_AT_ONCE).await == 0 {
             return;
         }
@@ -150,7 +161,7 @@ impl ResponderTask {
                 else => return,
             };
             if !is_loop_running {
-                return finish(&weak_log, acknowledger).await;
+                return report_failed_writes(&weak_log, acknowledger).await;
             }
         }
     }
@@ -170,7 +181,7 @@ fn collect_ended_writes(log: &Log, acknowledger: &mut Acknowledger<ResponseSende
 
 /// After the event loop has ended, no append reaches its level any more. The log still reports why
 /// a write has failed, which tells a client more than [`no_response`].
-async fn finish(weak_log: &Weak<Log>, acknowledger: Acknowledger<ResponseSender>) {
+async fn report_failed_writes(weak_log: &Weak<Log>, acknowledger: Acknowledger<ResponseSender>) {
     for (ticket, caller) in acknowledger.into_awaited_writes() {
         if let Err(error) = ticket.await
             && let Some(log) = weak_log.upgrade()
@@ -179,12 +190,14 @@ async fn finish(weak_log: &Weak<Log>, acknowledger: Acknowledger<ResponseSender>
         }
     }
     if let Some(log) = weak_log.upgrade() {
+        // Fail the appends that are waiting for permits.
         log.appends.budget.close();
     }
 }
 
 fn send(log: &Log, reply: Reply<ResponseSender>) {
     let Reply { caller, result } = reply;
+    // Only these responses have waited for their ack level, so only they count as latency samples.
     if matches!(result, Ok(_) | Err(Rejection::Stream(_))) {
         log.appends.latencies.record(caller.arrived);
     }
@@ -195,7 +208,7 @@ fn send(log: &Log, reply: Reply<ResponseSender>) {
         }
         Err(rejection) => log.failure_of(&rejection).into(),
     };
-    // The caller may have gone.
+    // The caller may have stopped waiting.
     let _ = caller.sender.send(response);
 }
 

@@ -7,14 +7,14 @@ use super::*;
 use crate::Server;
 use crate::admission::{Acknowledger, ProducerState};
 use crate::server::handle::tests::{RECORD_BYTES, leads, log, record, start_on};
-use crate::wire::request::{Response, Sequence};
+use crate::wire::request::{Ack, Response, Sequence};
 
 /// An append whose write has started. The admitter does not learn the result by itself.
 pub(crate) struct StartedWrite(Acknowledger<ResponseSender>);
 
 /// A write that has ended, and is not reported to the admitter yet.
 pub(crate) struct UnreportedWrite {
-    write: EndedWrite,
+    write: FinishedWrite,
     pub(crate) is_durable: bool,
 }
 

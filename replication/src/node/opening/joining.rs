@@ -1,8 +1,17 @@
-//! Agrees with the other nodes on the log that this node must have. A node with an empty directory
-//! bootstraps. A node with `ServerConfig::adopts` checks whether the cluster has continued without
-//! it.
+//! Agrees with the other nodes on the identity of the log, before this node starts. A node with an
+//! empty directory *bootstraps*: it creates the log together with the others, or joins theirs. A
+//! node with `ServerConfig::adopts` checks whether an operator has recovered the cluster without
+//! it, and if so *adopts* the new lineage.
 //!
 //! This file exchanges the messages. `protocol::bootstrap` and `lineage` decide.
+//!
+//! Terms
+//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
+//!   lineage, which may have other records at the same LSNs.
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Incarnation*: the id of a data directory, which distinguishes it from other directories of
+//!   the same log.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -25,9 +34,9 @@ use crate::protocol::lineages::Lineages;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
-/// A log other than log 1 starts after this time if no node has reported that it has continued the
-/// log.
-const ADOPT_MAX: Duration = Duration::from_secs(30);
+/// If no node reports a newer lineage within this time, a log other than log 1 starts in its
+/// current lineage. Log 1 waits indefinitely.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two checks of the free space on the disk.
 const FREE_SPACE_PAUSE: Duration = Duration::from_secs(5);
 const BYTES_PER_MB: u64 = 1_000_000;
@@ -35,7 +44,7 @@ const BYTES_PER_MB: u64 = 1_000_000;
 impl Opening {
     /// Creates the log together with the other nodes, or with the ids of the log that they have.
     pub(super) async fn bootstrap(&self) -> Result<Storage, ServerError> {
-        self.node.set_waiting_for("the other nodes, to form the cluster");
+        self.node.report_waiting_for("the other nodes, to form the cluster");
         let mut events = self.receive_peer_events(None);
         let new_log = self.agree_on_log(&mut events).await?;
         if !self.may_begin {
@@ -71,8 +80,9 @@ impl Opening {
                 PeerEvent::Message { peer, message } => bootstrap.handle_message(peer, &message),
             };
             match step {
+                // `Step::Found` asks this node to found (create) the new log.
                 Some(Step::Found) if !self.may_begin => {
-                    self.node.set_waiting_for("a node that has this log");
+                    self.node.report_waiting_for("a node that has this log");
                 }
                 Some(Step::Found) => {
                     let log_id = site.config.engine.log_id.map_or_else(random, Ok)?;
@@ -85,7 +95,7 @@ impl Opening {
                 }
                 Some(Step::Disagrees(peer)) => {
                     let reason = format!("node {peer}, which is configured with other nodes");
-                    self.node.set_waiting_for(&reason);
+                    self.node.report_waiting_for(&reason);
                 }
                 None => {}
             }
@@ -103,7 +113,7 @@ impl Opening {
             if needed_bytes.is_some_and(|needed_bytes| needed_bytes <= free_bytes) {
                 return;
             }
-            self.node.set_waiting_for(&format!(
+            self.node.report_waiting_for(&format!(
                 "room for {} MB in {}, which has {} MB: mount its disk, or make room",
                 needed_bytes.unwrap_or(0) / BYTES_PER_MB,
                 site.config.directory.display(),
@@ -138,12 +148,12 @@ impl Opening {
     pub(super) async fn adopt(&self, storage: Storage) -> Result<Storage, ServerError> {
         let site = &self.node.site;
         let summary = storage.summary();
-        self.node.set_waiting_for(
+        self.node.report_waiting_for(
             "all other nodes, to learn whether they have continued without this one",
         );
         let own_log = LogIdentity { log_id: summary.log_id, directory: summary.incarnation };
         let mut events = self.receive_peer_events(Some(own_log));
-        let deadline = Instant::now() + ADOPT_MAX;
+        let deadline = Instant::now() + ADOPTION_TIMEOUT;
         let mut adoption = Adoption::new(&summary, &lineage_file::load(&site.config.directory));
 
         let lineage_id = loop {
@@ -152,8 +162,10 @@ impl Opening {
             } else {
                 match timeout_at(deadline, events.recv()).await {
                     Ok(Some(event)) => event,
+                    // The node was abandoned, and must not start.
                     Ok(None) => pending().await,
-                    // No node has continued the log, which may need this node for its majority.
+                    // No node has reported a newer lineage. Start anyway, because the log may need
+                    // this node for its majority.
                     Err(_) => return Ok(storage),
                 }
             };
@@ -203,7 +215,8 @@ impl Opening {
     }
 }
 
-/// The channel closes when the node is abandoned. This function then never returns.
+/// Receives the next event. If the channel has closed, the node was abandoned after a failure and
+/// must not start, so this function never returns.
 async fn next_event(events: &mut UnboundedReceiver<PeerEvent>) -> PeerEvent {
     match events.recv().await {
         Some(event) => event,

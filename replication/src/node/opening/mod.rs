@@ -1,4 +1,4 @@
-//! How a node gets its log and starts.
+//! Opens or creates the log of a node, and starts the node.
 //!
 //! | file | does |
 //! | --- | --- |
@@ -6,8 +6,8 @@
 //! | `joining` | agrees with the other nodes on the log that this node must have |
 //! | `starting` | starts the event loop and the tasks of an open log |
 //!
-//! Crash: the directory is empty, or has a log without batches of a cluster that is not formed yet.
-//! The next start continues from there.
+//! Crash: a crash while the log is being created leaves an empty directory, or an empty log of a
+//! cluster that is not formed yet. The next start continues from either state.
 
 mod joining;
 mod starting;
@@ -28,16 +28,18 @@ use crate::events::{Event, EventKind};
 pub(super) use starting::{ALONE_HEARTBEATS, LEASE_HEARTBEATS};
 pub(crate) use storage::{free_bytes, open_if_there};
 
-/// The task that runs the event loop of a node. The first caller that waits for its end takes it.
+/// The task that runs the event loop of a node. The first caller that wants to await the task takes
+/// it out of the `Option`.
 pub(crate) type NodeTask = Arc<Mutex<Option<JoinHandle<Result<(), StorageError>>>>>;
 
 /// A node that is about to start.
 pub(crate) struct Opening {
     pub(crate) node: Arc<LocalNode>,
     pub(crate) failing: FailureReporter,
-    /// Receives the task of the event loop when that has started.
+    /// Receives the task of the event loop once the loop has started.
     pub(crate) task: NodeTask,
-    /// Whether the nodes may create the log together. Otherwise one of them must have it.
+    /// Whether the nodes may create the log together. If false, the log must already exist on one
+    /// of the nodes.
     pub(crate) may_begin: bool,
 }
 
@@ -45,7 +47,8 @@ pub(crate) struct Opening {
 #[derive(Clone)]
 pub(crate) struct FailureReporter {
     pub(crate) sender: mpsc::Sender<ServerError>,
-    /// `None` if the receiver of the error emits the event.
+    /// Where to emit the `Failed` event. `None` if the receiver of the error emits that event
+    /// itself.
     pub(crate) event_sink: Option<Arc<EventSink>>,
 }
 

@@ -1,4 +1,12 @@
-//! Starts a node whose log is open: its event loop, its part of the register, and its tasks.
+//! Starts a node whose log is open: its event loop, its voter for the register, and its background
+//! tasks.
+//!
+//! Terms
+//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
+//!   by a majority of the nodes themselves (the *quorum store*).
+//! - *Witness*: a node that votes in elections, but stores no log.
+//! - *Incarnation*: the id of a data directory, which distinguishes it from other directories of
+//!   the same log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -63,7 +71,7 @@ impl Opening {
         tokio::spawn(tables::run(Arc::clone(&log)));
         backup::spawn(&log)?;
         self.node.set_log(log);
-        tokio::spawn(work::passing::follow_leaders(Arc::downgrade(&self.node)));
+        tokio::spawn(work::passing::hand_over_on_leader_change(Arc::downgrade(&self.node)));
         self.report_panic(responder_task);
         Ok(())
     }
@@ -74,6 +82,7 @@ impl Opening {
     /// Its directory cannot be created.
     pub(super) fn start_witness(&self) -> Result<(), ServerError> {
         std::fs::create_dir_all(&self.node.site.config.directory)?;
+        // A witness has no log from which to take an incarnation, so it uses a random one.
         if let Some(store) = self.start_quorum_store(random()?) {
             self.node.site.peers.set_handler(PeerHandler::RegisterOnly(store), None);
         }
@@ -111,7 +120,8 @@ impl Opening {
         }
     }
 
-    /// Keeps the records for the backup, and dates new ones by the clock on which the nodes agree.
+    /// Stops retention from removing records that the backup may need, and makes the log timestamp
+    /// new records with the clock on which the nodes agree.
     fn prepare_storage(&self, storage: &Storage) {
         if self.node.site.config.backup.is_some() {
             // Until its manifest is read, the backup may need every segment.
@@ -119,11 +129,11 @@ impl Opening {
         }
         let log = storage.replica().log();
         let clocks = Arc::clone(&self.node.site.peers.clocks);
-        clocks.note_newest_record(log.newest_time_ms());
+        clocks.trust_newest_record_time(log.newest_time_ms());
         log.set_wall_clock(move || clocks.now_ms());
     }
 
-    /// Starts this node's part of the register. `None` without [`Coordination::Quorum`].
+    /// Starts this node's voter for the register. `None` without [`Coordination::Quorum`].
     fn start_quorum_store(&self, incarnation: u128) -> Option<Arc<QuorumStore>> {
         let site = &self.node.site;
         let config = &site.config;
@@ -182,6 +192,7 @@ impl Opening {
 }
 
 fn protocol_settings(config: &ServerConfig, leader: LeaderId, state: ClusterState) -> Settings {
+    // An interval below 1 ms would be rounded down to 0.
     let heartbeat_interval_ms = in_ms(config.heartbeat_interval).max(1);
     let alone_after_ms = heartbeat_interval_ms.saturating_mul(ALONE_HEARTBEATS);
     Settings {

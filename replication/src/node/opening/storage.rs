@@ -25,8 +25,8 @@ pub(crate) fn free_bytes(directory: &Path) -> u64 {
     disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Opens the log in the directory. If there is none, a single node that `may_begin` a log creates
-/// it, and other nodes get `None`.
+/// Opens the log in the directory. If there is no log, creates one if this is a single node and
+/// `may_begin` is true, and otherwise returns `None`.
 pub(crate) async fn open_if_there(
     config: &ServerConfig,
     event_sink: &EventSink,
@@ -51,14 +51,16 @@ pub(super) async fn create(site: &Site, new_log: NewLog) -> Result<Storage, Serv
 
 fn engine_config(config: &ServerConfig) -> Config {
     let mut engine = config.engine.clone();
-    // Trimmed records must be in a checkpoint of the table of producers.
+    // Retention may remove records only when a checkpoint covers them. Otherwise their sequence
+    // numbers would be lost, and retries would not be detected.
     engine.trim_needs_checkpoint = true;
-    // It is not known yet which records the followers and the backup need.
+    // Retention must wait until it is known which records the followers and the backup need.
     engine.awaits_retain_from = true;
     if config.has_other_replicas() {
-        // The batches in the window of a follower are read from memory.
+        // Keep enough recent batches in memory to fill the replication window of a follower.
         engine.feed_bytes_max = usize::try_from(config.window_bytes).unwrap_or(usize::MAX);
-        // A former leader must be able to follow again, however many records it has to remove.
+        // A former leader must be able to follow again, however many records it has to truncate. So
+        // do not limit the size of the fork, which is the file that saves truncated records.
         engine.fork_bytes_max = u64::MAX;
     }
     engine
@@ -73,8 +75,8 @@ async fn open(
     let directory = config.directory.clone();
     let has_other_replicas = config.has_other_replicas();
     let opened = tokio::task::spawn_blocking(move || {
-        // Damaged records are fetched from the other members, if there are any. Configured nodes
-        // that are not members yet do not have the records.
+        // If there are other members, corrupt records can be discarded and fetched from them again.
+        // Configured nodes that are not members yet do not have the records.
         engine.gives_up_damage = has_other_replicas && others_of(&directory) > 0;
         engine.is_only_copy = !engine.gives_up_damage;
         let (replica, report) = Replica::open(directory, engine)?;

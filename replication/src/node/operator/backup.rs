@@ -1,19 +1,23 @@
 //! Copies the log to a backup continuously.
 //!
 //! The leader copies. The other nodes read the manifest, so that each node knows how old the backup
-//! is, and what it still needs from the log. A new leader continues where the last one stopped.
+//! is, and which records the backup still needs. A new leader continues where the last one stopped.
+//!
+//! The *store* is the directory or bucket that holds the backup, and its *address* identifies it.
+//! The *manifest* lists the content of the backup. A *step* is one round of copying, or of reading
+//! the manifest.
 //!
 //! Invariants
-//!  AUTOBACKUP-1. Retention waits for the backup, also after a restart, as long as that costs at
-//!      most `retain_for_followers_bytes`.
-//!      Test: `retention_waits_for_the_backup` in tests/backup_server.rs.
+//!  AUTOBACKUP-1. Retention waits for the backup, also after a restart, as long as that retains at
+//!      most `retain_for_followers_bytes`. Test: `retention_waits_for_the_backup` in
+//!      tests/backup_server.rs.
 //!  AUTOBACKUP-2. No append waits for the store. Test: `retention_waits_for_the_backup`.
-//!  AUTOBACKUP-3. A backup that is gone is reported and not begun again, whichever node leads: each
-//!      node remembers the addresses that had a backup, and reports them to the others.
-//!      Test: `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs.
+//!  AUTOBACKUP-3. A backup that is gone is reported, and is not started again from scratch,
+//!      whichever node leads: each node remembers the addresses that had a backup, and reports them
+//!      to the others. Test: `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs.
 //!
-//! Threads: one of its own with a low priority, which may wait for the disk and the store. It ends
-//! with the server, and does not keep the log open while it waits for the store.
+//! Threads: one dedicated thread with a low priority, which may wait for the disk and the store. It
+//! ends with the server, and does not keep the log open while it waits for the store.
 
 use std::sync::{Arc, Weak};
 use std::thread::sleep;
@@ -33,7 +37,7 @@ use crate::status::report::BackupStatus;
 
 /// A node that does not lead pauses this many times as long as the leader.
 const FOLLOWER_PAUSE_FACTOR: u32 = 5;
-/// The longest time between two checks whether a step is due, or the server ends.
+/// The longest time between two checks of whether a step is due, or the server is shutting down.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// A request to the store is retried for this long. Then the error is reported, and the next step
 /// tries again.
@@ -73,7 +77,7 @@ struct BackupThread {
     url: BackupUrl,
     interval: Duration,
     log_number: u32,
-    /// Whether the backup has packed segments.
+    /// Whether segments are compressed (packed) in the backup.
     packs: bool,
     source: ServerSource,
     /// `None` until the store has been opened.
@@ -84,13 +88,15 @@ struct BackupThread {
 #[derive(Clone, Copy)]
 struct StepInput {
     leads: bool,
-    /// Whether the backup exists or once existed, so that it must not be begun again.
+    /// Whether the backup exists or once existed, in which case a missing backup is an error, and
+    /// no new one is created.
     expects_backup: bool,
 }
 
 impl BackupThread {
     fn run(mut self) {
-        // Without this, the copies take time from appends on a busy machine.
+        // Lower the priority, so that copying does not slow down appends on a busy machine. The
+        // backup also works if this fails.
         let _ = setpriority_process(None, NICE);
         let mut due = Instant::now();
         let mut led_at_last_step = false;
@@ -108,7 +114,8 @@ impl BackupThread {
             let directory = log.site.config.directory.clone();
             let is_announced = log.site.peers.knows_backup(&address.mark());
             drop(log);
-            // A file that cannot be read may name the backup.
+            // A local file lists the addresses that have had a backup. If that file cannot be read,
+            // assume that it lists this address.
             let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
             let result = self.step(StepInput { leads, expects_backup });
             let pause = self.pause();
@@ -121,7 +128,7 @@ impl BackupThread {
             for note in self.copier.iter_mut().flat_map(Copier::take_notes) {
                 log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
             }
-            log.note_backup_step(result);
+            log.record_backup_result(result);
         }
     }
 
@@ -141,7 +148,8 @@ impl BackupThread {
         }
         let copier = self.copier.as_mut().expect("the first step has opened it");
 
-        // A follower that has just learned of the first copy may not see it yet on a network disk.
+        // After its first step, a follower does not insist on the backup: it may learn of the first
+        // copy before that copy is visible to it on a network disk.
         if input.expects_backup && (input.leads || is_first_step) {
             copier.expect_backup();
         }
@@ -155,8 +163,8 @@ impl BackupThread {
     fn open_copier(&self, input: StepInput) -> Result<Copier, BackupError> {
         let store = open_store(&self.url, STORE_RETRY_MAX)?;
         if self.log_number > 1 {
-            // The backup of a further log begins only beside that of log 1. If that is missing, the
-            // disk of the store may not be mounted.
+            // The backup of an additional log is created only next to the backup of log 1. If the
+            // backup of log 1 is missing, the disk of the store may not be mounted.
             let mut first_log = Copier::new(Arc::clone(&store));
             if input.expects_backup {
                 first_log.expect_backup();
@@ -174,7 +182,8 @@ impl Log {
         let url = self.site.config.backup.as_ref()?.to_string();
         let state = self.backup.lock();
         let Copied { end_lsn, last_ms, complete_ms, .. } = state.copied;
-        // A backup that was never complete is as old as the attempts of this server.
+        // If the backup has never been complete, measure its age from when this server began to
+        // back up.
         let current_at_ms = if complete_ms > 0 { complete_ms } else { state.started_ms };
         Some(BackupStatus {
             url,
@@ -185,11 +194,12 @@ impl Log {
         })
     }
 
-    /// Reports to the other nodes, and notes beside the log, that this address has a backup.
+    /// Reports to the other nodes, and records in a file next to the log, that this address has a
+    /// backup.
     fn remember_backup(&self, address: &BackupPlace) {
         self.site.peers.announce_backup(&address.mark());
         let directory = &self.site.config.directory;
-        // If the directory was emptied or its disk unmounted, no file belongs there any more.
+        // If the directory was emptied or its disk unmounted, do not create a file in it.
         if has_log(directory) {
             // After an error, the next step tries again.
             let _ = address.note_in(directory);
@@ -198,7 +208,7 @@ impl Log {
 
     /// Updates the status and the retention. Emits an event if the backup has begun to fail, or
     /// works again.
-    fn note_backup_step(&self, result: Result<Copied, BackupError>) {
+    fn record_backup_result(&self, result: Result<Copied, BackupError>) {
         let mut state = self.backup.lock();
         let was_failing = state.error.take().is_some();
         match result {
@@ -245,7 +255,7 @@ impl ServerSource {
         ServerSource::new(Weak::new())
     }
 
-    /// `None` if the server ends.
+    /// `None` if the server is shutting down.
     fn running_log(&self) -> Option<Arc<Log>> {
         self.log.upgrade().filter(|log| !log.site.is_ending())
     }

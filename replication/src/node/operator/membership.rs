@@ -1,10 +1,16 @@
 //! Adds or removes a voting member at the request of an operator.
 //!
 //! The protocol decides when and how the members change. This file refuses impossible changes at
-//! once, and passes the others to the event loop again and again, until they are done.
+//! once, and passes the others to the event loop repeatedly, until they are complete.
 //!
-//! Bounds: a request ends after [`CHANGE_MAX`]. The operator may retry it, because a new node needs
-//! all records first.
+//! Terms
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
+//!   by a majority of the nodes themselves (the *quorum store*).
+//!
+//! Bounds: a request times out after [`CHANGE_TIMEOUT`]. The operator may have to retry it, because
+//! a new node must first catch up with the whole log.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -23,10 +29,10 @@ use crate::wire::frame::MEMBERS_MAX;
 use crate::wire::request::{Failure, Outcome, Reason, Response};
 
 /// The longest time for which a request waits for its change.
-const CHANGE_MAX: Duration = Duration::from_secs(15);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The pause between two steps of a change.
 const STEP_PAUSE: Duration = Duration::from_millis(50);
-/// A leader that leaves offers its leadership to each follower for this many seconds.
+/// A leader that is being removed offers its leadership to each follower for this many seconds.
 const HANDOVER_TURN_SECONDS: u64 = 4;
 
 impl Log {
@@ -36,18 +42,20 @@ impl Log {
         if status.role != Role::Leader {
             return Err(self.not_leading());
         }
-        if is_done(&status, change) {
+        if is_in_effect(&status, change) {
             return Ok(());
         }
         let Some(text) = refusal(&self.site.config, &status, change) else { return Ok(()) };
-        // A new node opens the further logs after log 1, so it may still connect to those.
+        // A new node opens the other logs only after log 1, so it may not have connected to them
+        // yet. For those logs, a retry can succeed.
         let outcome = if self.number() == 1 { Outcome::Final } else { Outcome::Retryable };
         Err(failure(outcome, Reason::Invalid, text))
     }
 
     /// On the leader: changes the members, and responds with the new ones.
     pub(crate) async fn change_member(&self, change: MembershipChange) -> Response {
-        let deadline = Instant::now() + CHANGE_MAX;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        // `fetch_add` returns the previous number.
         let this_request = self.newest_member_request.fetch_add(1, Ordering::SeqCst) + 1;
         loop {
             if self.newest_member_request.load(Ordering::SeqCst) != this_request {
@@ -84,17 +92,19 @@ impl Log {
             Role::Follower | Role::Learner | Role::Witness => return Err(self.not_leading()),
         }
 
-        if is_done(&status, change) {
+        if is_in_effect(&status, change) {
             if self.site.are_voters_changing() {
                 // A removed node still votes in the register, and may be needed there.
                 return Ok(None);
             }
-            // This replaces an earlier change that is not done yet.
+            // The change is already in effect. Send it anyway, to cancel any earlier change that is
+            // still pending.
             self.handle.send(Event::ChangeMembers(change));
             let members: Vec<u64> = status.members.iter().map(|member| member.get()).collect();
             return Ok(Some(Response::Json(json!({ "members": members }).to_string())));
         }
 
+        // `counts` is true to add a member, and false to remove one.
         let removes_leader = change.node == self.site.config.node && !change.counts;
         // In log 1, the operator has to choose the next leader first.
         if removes_leader && self.number() > 1 {
@@ -106,7 +116,8 @@ impl Log {
         Ok(None)
     }
 
-    /// Offers the leadership to the follower whose turn it is when this much time is left.
+    /// Offers the leadership to one follower. As `time_left` runs down, the offer rotates to
+    /// another follower every [`HANDOVER_TURN_SECONDS`].
     fn offer_leadership(&self, status: &NodeStatus, time_left: Duration) {
         let candidates = status
             .followers
@@ -119,7 +130,7 @@ impl Log {
     }
 }
 
-fn is_done(status: &NodeStatus, change: MembershipChange) -> bool {
+fn is_in_effect(status: &NodeStatus, change: MembershipChange) -> bool {
     status.members.contains(&change.node) == change.counts
 }
 

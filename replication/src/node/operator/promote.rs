@@ -1,7 +1,8 @@
 //! The request `promote`, with which an operator makes this node the leader.
 //!
 //! The protocol decides whether the node leads: it needs a vote quorum, so that no committed record
-//! is lost. This file passes the request on, and warns about the records that may be lost.
+//! is lost. This file forwards the request to the event loop, and warns about the records that may
+//! be lost.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,8 +17,8 @@ use crate::protocol::members::vote_quorum;
 use crate::status::report::{Role, Status};
 use crate::wire::request::{Outcome, Reason, Response};
 
-/// A candidate leads or gives up within this time.
-const ELECTION_MAX: Duration = Duration::from_secs(15);
+/// A candidate wins or abandons its election within this time.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Log {
     /// Serves the request `promote`.
@@ -27,19 +28,20 @@ impl Log {
 
     /// Makes this node campaign, and responds with the result.
     async fn campaign(&self) -> Response {
-        let (sender, result) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.handle.send(Event::Promote(sender));
-        let Ok(Ok(result)) = timeout(ELECTION_MAX, result).await else {
-            // The time is over, the event loop has ended, or a later request has replaced this one.
+        let Ok(Ok(election)) = timeout(ELECTION_TIMEOUT, receiver).await else {
+            // The election has timed out, the event loop has ended, or a later request has replaced
+            // this one.
             let text = "the result is unknown: ask for the status of this node";
             return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
         };
-        let report = match result {
+        let report = match election {
             Ok(epoch) => {
                 self.promoted_epoch.store(epoch.get(), Ordering::Relaxed);
                 json!({ "leads": true, "epoch": epoch.get() })
             }
-            Err(because) => json!({ "leads": false, "because": because }),
+            Err(reason) => json!({ "leads": false, "because": reason }),
         };
         Response::Json(report.to_string())
     }
@@ -55,7 +57,9 @@ impl Log {
         let protocol = self.protocol_status();
         let connected_members =
             protocol.connected.iter().filter(|node| protocol.members.contains(node));
+        // `connected` lists only the other nodes, so add this node.
         let reachable = connected_members.count() + 1;
+        // `members` is empty until the cluster is formed. This node then counts as the only one.
         let needed = vote_quorum(protocol.members.len().max(1));
         let report = json!({
             "would_lead": status.role != Role::Learner && reachable >= needed,
@@ -69,7 +73,8 @@ impl Log {
     }
 }
 
-/// Which records a promotion of this node may remove from the log.
+/// The warning about the records that a promotion of this node may truncate. In the text, "behind"
+/// an LSN means after it, and a "fork" is the file in which a node saves truncated records.
 fn loss_warning(status: &Status) -> String {
     match status.leader {
         Some(leader) if leader == status.node_id => "this node leads already".to_owned(),

@@ -1,5 +1,13 @@
-//! Decides whether a node is ready, that is, whether it does what its role promises. If it is not,
-//! the text reports the reason and the next step to an operator.
+//! Decides whether a node is ready, that is, able to perform its role. If the node is not ready,
+//! produces a message that gives the operator the reason and the next step.
+//!
+//! Terms
+//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
+//!   by a majority of the nodes themselves (the *quorum store*).
+//! - *Witness*: a node that votes in elections, but stores no log.
+//! - *Foreign node*: a node whose log belongs to another cluster.
+//! - *Site*: the settings, connections and event sink of a node, which exist even without an open
+//!   log.
 
 use cairnlog_engine::{Epoch, Lsn};
 
@@ -14,7 +22,7 @@ use crate::status::report::Role;
 use crate::transport::CertificateStatus;
 use crate::wire::request::{Failure, Outcome, Reason};
 
-/// The newest entry of the register that a node without a log knows.
+/// The leader according to the register. A node without a log has no other way to learn who leads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RegisteredLeader {
     pub(super) epoch: Epoch,
@@ -22,7 +30,7 @@ pub(super) struct RegisteredLeader {
     pub(super) leader: Option<NodeId>,
 }
 
-/// A node without an open log.
+/// Failures and explanations for a node whose log is not open.
 impl LocalNode {
     /// The failure for a request that any replica could serve.
     pub(crate) fn no_log(&self) -> Failure {
@@ -55,7 +63,7 @@ impl LocalNode {
         if let Some(reason) = self.closed_reason() {
             return reason;
         }
-        if let Some(reason) = self.site.explain_taken_number() {
+        if let Some(reason) = self.site.explain_duplicate_node_id() {
             return reason;
         }
         self.site.with_unreachable_nodes(&self.waiting_reason())
@@ -64,7 +72,7 @@ impl LocalNode {
 
 impl Site {
     /// Whether a follower has received a heartbeat recently.
-    pub(in crate::node) fn hears_leader(&self, status: &NodeStatus) -> bool {
+    pub(in crate::node) fn has_recent_heartbeat(&self, status: &NodeStatus) -> bool {
         let timeout_ms = in_ms(self.config.heartbeat_interval * MISSED_HEARTBEATS);
         status.heard_ms.is_some_and(|age_ms| age_ms <= timeout_ms)
     }
@@ -79,20 +87,20 @@ impl Site {
 
     /// Adds the configured nodes without a connection to a reason for waiting.
     pub(super) fn with_unreachable_nodes(&self, reason: &str) -> String {
-        match &self.unreachable()[..] {
+        match &self.unreachable_nodes()[..] {
             [] => reason.to_owned(),
             nodes => format!("{reason}: {}", explain_unreachable(nodes)),
         }
     }
 
     /// The other configured nodes without a connection.
-    fn unreachable(&self) -> Vec<NodeId> {
+    fn unreachable_nodes(&self) -> Vec<NodeId> {
         let others = self.config.peers.keys().copied().filter(|peer| *peer != self.config.node);
         others.filter(|peer| !self.peers.is_connected(*peer)).collect()
     }
 
-    /// `None` unless the other nodes refuse this server, because another server has its number.
-    fn explain_taken_number(&self) -> Option<String> {
+    /// `None` unless the other nodes refuse this server, because another server uses its node id.
+    fn explain_duplicate_node_id(&self) -> Option<String> {
         let address = self.peers.number_taken_by()?;
         let node = self.config.node;
         Some(format!(
@@ -112,12 +120,13 @@ impl Log {
         if let Some(reason) = invalid_certificate(certificates) {
             return Some(reason);
         }
-        if let Some(reason) = self.site.explain_taken_number() {
+        if let Some(reason) = self.site.explain_duplicate_node_id() {
             return Some(reason);
         }
         if let Some(conflict) = status.conflict {
             return Some(conflict.to_string());
         }
+        // `is_made` is false until the cluster has been formed.
         if !status.is_made {
             return Some(self.explain_no_members());
         }
@@ -149,7 +158,9 @@ impl Log {
             return Some(self.explain_awaited_members(&status.awaited));
         }
 
+        // The leader itself also counts toward the quorum.
         let available = followers_in_service(status) + 1;
+        // Without any members, this node counts as the only one.
         let needed = commit_quorum(status.members.len().max(1));
         if available < needed {
             let next_step = match &status.absent(self.site.config.node)[..] {
@@ -167,9 +178,9 @@ impl Log {
         None
     }
 
-    /// This also covers learners.
+    /// Why a follower or learner is not ready. `None` if it is ready.
     fn why_follower_is_not_ready(&self, status: &NodeStatus) -> Option<String> {
-        if status.leader.is_none() || !self.site.hears_leader(status) {
+        if status.leader.is_none() || !self.site.has_recent_heartbeat(status) {
             return Some(self.explain_no_leader(status));
         }
         if status.role == Role::Follower {
@@ -185,6 +196,7 @@ impl Log {
         if status.role == Role::Learner && self.will_join(status) {
             return Some("the node must get all records before it counts".to_owned());
         }
+        // The node is ready unless it is still repairing corrupt records.
         let lsn = status.missing_lsn?;
         Some(format!("the node gets damaged records below LSN {lsn} from its leader"))
     }
@@ -212,7 +224,7 @@ impl Log {
         let reason = if status.members.is_empty() {
             self.explain_no_members()
         } else {
-            status.leaderless_because(self.site.config.node, &self.site.unreachable())
+            status.leaderless_because(self.site.config.node, &self.site.unreachable_nodes())
         };
         let which_log = match self.number() {
             1 => String::new(),
@@ -231,9 +243,9 @@ impl Log {
                 list_of(&foreign)
             );
         }
-        let unreachable = self.site.unreachable();
-        if !unreachable.is_empty() {
-            let missing = explain_unreachable(&unreachable);
+        let unreachable_nodes = self.site.unreachable_nodes();
+        if !unreachable_nodes.is_empty() {
+            let missing = explain_unreachable(&unreachable_nodes);
             return format!("this node has not formed or joined a cluster yet: {missing}");
         }
         if self.engine().end_lsn() > Lsn::FIRST {
@@ -251,15 +263,15 @@ pub(super) fn followers_in_service(status: &NodeStatus) -> usize {
     status.followers.values().filter(|follower| follower.connected && follower.in_service).count()
 }
 
-/// The text is cautious, because the nodes may well run: a node that joins a cluster dials the
-/// members only after 2 s.
+/// The message does not claim that the nodes are down, because they may well be running: a node
+/// that joins a cluster dials the members only after 2 s.
 fn explain_unreachable(nodes: &[NodeId]) -> String {
     let nodes = list_of(nodes);
     format!("there is no connection to {nodes} yet. If this lasts, check the servers and `peer`")
 }
 
-/// The warning if the certificate of this node is not valid today. No client or node then accepts a
-/// new connection to it.
+/// The warning if the certificate of this node is not currently valid. No client or node then
+/// accepts a new connection to it.
 fn invalid_certificate(certificates: &[CertificateStatus]) -> Option<String> {
     let mut own = certificates.iter().filter(|certificate| certificate.is_own());
     own.find(|certificate| !certificate.is_valid())?.warning()

@@ -1,5 +1,12 @@
 //! Collects the status of a node. `crate::status` defines its fields, and `readiness` decides
 //! whether the node is ready.
+//!
+//! Terms
+//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
+//!   by a majority of the nodes themselves (the *quorum store*).
+//! - *Witness*: a node that votes in elections, but stores no log.
+//! - *Site*: the settings, connections and event sink of a node, which exist even without an open
+//!   log.
 
 use std::time::Duration;
 
@@ -90,6 +97,7 @@ impl Log {
         let latency = self.appends.latency();
         let certificates = self.site.certificates();
 
+        // `protocol.at` is the time at which the event loop last published its status.
         let is_live = self.storage.check().is_ok()
             && protocol.at.is_some_and(|last_run| last_run.elapsed() < LOOP_STUCK_AFTER);
         let not_ready_because = if is_live {
@@ -161,7 +169,7 @@ impl Log {
             && protocol.connected.is_empty()
     }
 
-    /// How long appends would wait if this leader failed now: the election timeout, and one change
+    /// How long appends would stall if this leader failed now: the election timeout, and one change
     /// of the register. `None` if this node does not lead, if failover is not automatic, or if too
     /// few nodes would be left.
     fn failover_ms(&self, protocol: &NodeStatus) -> Option<u64> {
@@ -176,7 +184,7 @@ impl Log {
 
         let config = &self.site.config;
         let is_one_of_two = config.other_replica().is_some();
-        let followers_needed = if is_one_of_two && self.has_register_without_leader() {
+        let followers_needed = if is_one_of_two && self.register_survives_leader_loss() {
             // The other replica can continue alone.
             1
         } else {
@@ -189,12 +197,14 @@ impl Log {
         let heartbeat_ms = in_ms(config.heartbeat_interval);
         let lease_ms = LEASE_HEARTBEATS * heartbeat_ms;
         let drift_ms = lease_ms.div_ceil(DRIFT);
+        // One of two replicas also waits this long before it continues without the other.
         let alone_ms = if is_one_of_two { ALONE_HEARTBEATS * heartbeat_ms } else { 0 };
         Some(lease_ms + drift_ms + alone_ms + register_ms)
     }
 
-    /// Whether the register of two replicas would still work if this one failed.
-    fn has_register_without_leader(&self) -> bool {
+    /// In a cluster of two replicas: whether the register would still be available if this node
+    /// failed.
+    fn register_survives_leader_loss(&self) -> bool {
         let config = &self.site.config;
         match config.coordination {
             Coordination::Manual => false,
@@ -212,7 +222,7 @@ fn mismatch_statuses(protocol: &NodeStatus) -> Vec<MismatchStatus> {
     statuses.collect()
 }
 
-/// The name, the help text and the value of each metric, as [`Status::counters`] has them.
+/// The name, the help text and the value of each metric, in the format of [`Status::counters`].
 #[expect(clippy::cast_precision_loss, reason = "metrics need not be exact")]
 fn counters(stats: &Stats, protocol: &NodeStatus) -> Vec<(&'static str, &'static str, f64)> {
     let metrics = [

@@ -1,20 +1,20 @@
-//! Compares the clocks of the nodes, and decides which clock dates the records.
+//! Compares the clocks of the nodes, and decides which clock timestamps the records.
 //!
 //! Each node sends its wall clock to the others when they connect, and every [`SEND_INTERVAL`].
-//! Records are dated by the clock of the system, unless that differs from most clocks by more than
-//! [`DIFFERENCE_MAX_MS`]. Then the time of the other nodes counts. If one half of the clocks
-//! differs from the other half, the half counts that is nearer to the time on which all nodes last
-//! agreed, or else to the newest record.
+//! Records get their timestamps from the local system clock, unless it differs from the majority by
+//! more than [`DIFFERENCE_MAX_MS`]. In that case the time of the majority is used. If the clocks
+//! are split into two equal halves, the half wins that is closer to the last time on which all
+//! nodes agreed or, failing that, to the timestamp of the newest record.
 //!
 //! Invariants
-//!  CLOCKS-1. A clock that differs from most clocks dates no records.
-//!      Test: `most_clocks_date_records`.
-//!  CLOCKS-2. If all clocks agree, they count, whatever they showed before.
-//!      Test: `clocks_that_jump_together_count`.
-//!  CLOCKS-3. The clock of a single node counts only [`JUMP_MS`] after a jump, so that a short jump
-//!      dates no records. Test: `a_short_jump_dates_no_records`.
+//!  CLOCKS-1. A clock that differs from the majority timestamps no records. Test:
+//!      `most_clocks_date_records`.
+//!  CLOCKS-2. If all clocks agree, they are used, whatever they showed before. Test:
+//!      `clocks_that_jump_together_count`.
+//!  CLOCKS-3. A node without peers follows a jump of its clock only after [`JUMP_MS`], so that a
+//!      short-lived jump does not affect timestamps. Test: `a_short_jump_dates_no_records`.
 //!
-//! Units: a wall clock is stored as its *offset*: its time minus that of the monotonic clock of
+//! Units: a wall clock is stored as its *offset*: its time minus the time of the monotonic clock of
 //! this node, in milliseconds. An offset stays the same until its clock jumps.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,21 +50,24 @@ struct ClockOffsets {
     /// The clock of this system.
     own: i64,
     others: BTreeMap<NodeId, i64>,
-    /// The last clock on which all nodes agreed. At first, that of the newest record.
+    /// The last clock on which all nodes agreed. Initially derived from the timestamp of the newest
+    /// record.
     trusted: Option<i64>,
-    /// The clock that dates records.
+    /// The clock that timestamps records.
     agreed: i64,
-    /// The monotonic time at which the clock of a single node jumped, until the node follows.
+    /// The monotonic time at which the clock of a single node jumped. `None` once the node has
+    /// followed the jump.
     jumped_ms: Option<u64>,
     /// The nodes whose wrong clocks have been reported.
     reported: BTreeSet<NodeId>,
 }
 
 impl ClockOffsets {
-    /// Updates the clock that dates records. `own` is the clock of this system at `monotonic_ms`.
+    /// Updates the clock that timestamps records. `own` is the clock of this system at
+    /// `monotonic_ms`.
     fn update(&mut self, own: i64, monotonic_ms: u64) {
         self.own = own;
-        let majority = self.find_majority();
+        let majority = self.update_trusted_and_find_majority();
         let has_jumped_alone = self.others.is_empty() && differs(majority, self.agreed);
         if has_jumped_alone {
             let jumped_ms = *self.jumped_ms.get_or_insert(monotonic_ms);
@@ -76,9 +79,9 @@ impl ClockOffsets {
         self.jumped_ms = None;
     }
 
-    /// The clock on which most nodes agree. It is that of this system if that is one of them. Also
-    /// updates `trusted`.
-    fn find_majority(&mut self) -> i64 {
+    /// The clock on which most nodes agree. If the local clock is part of that majority, returns
+    /// the local clock. Also updates `trusted`.
+    fn update_trusted_and_find_majority(&mut self) -> i64 {
         let mut sorted: Vec<i64> = self.others.values().copied().chain([self.own]).collect();
         sorted.sort_unstable();
         let count = sorted.len();
@@ -94,6 +97,8 @@ impl ClockOffsets {
                 let is_low_nearer = trusted.abs_diff(low_median) <= trusted.abs_diff(high_median);
                 if is_low_nearer { low_median } else { high_median }
             }
+            // The medians agree, or nothing breaks the tie: use the value between them that is
+            // closest to the local clock.
             _ => self.own.clamp(low_median, high_median),
         };
         if differs(self.own, median) { median } else { self.own }
@@ -145,15 +150,16 @@ impl Clocks {
         }
     }
 
-    /// Notes the wall clock that another node has sent.
-    pub(super) fn note_peer(&self, node: NodeId, time_ms: u64) {
+    /// Stores the wall clock that another node has sent.
+    pub(super) fn set_peer_clock(&self, node: NodeId, time_ms: u64) {
         let offset = offset_of(&self.monotonic, time_ms);
         self.offsets.lock().others.insert(node, offset);
         self.update();
     }
 
-    /// Notes the time of the newest record of a log that was just opened. 0 if it has no records.
-    pub(in crate::node) fn note_newest_record(&self, time_ms: u64) {
+    /// Uses the timestamp of the newest record of a log that was just opened to break ties between
+    /// clocks. `time_ms` is 0 if the log has no records.
+    pub(in crate::node) fn trust_newest_record_time(&self, time_ms: u64) {
         self.offsets.lock().trusted = (time_ms > 0).then(|| offset_of(&self.monotonic, time_ms));
     }
 
@@ -164,7 +170,7 @@ impl Clocks {
         self.agreed.store(offsets.agreed, Ordering::Relaxed);
     }
 
-    /// How far the clock of this system is ahead of that of most nodes.
+    /// How far the clock of this system is ahead of the majority.
     pub(in crate::node) fn ahead_ms(&self) -> i64 {
         offset_of(&self.monotonic, system_ms()).saturating_sub(self.agreed.load(Ordering::Relaxed))
     }
@@ -182,6 +188,7 @@ pub(in crate::node) fn spawn(node: &Arc<LocalNode>) {
         let site = &node.site;
         let mut ending = site.ending.subscribe();
         let mut were_dates_ahead = false;
+        // The timeout serves as a sleep that a shutdown interrupts.
         while timeout(SEND_INTERVAL, ending.wait_for(|ending| *ending)).await.is_err() {
             site.peers.broadcast(&Clocks::message());
             site.peers.clocks.update();

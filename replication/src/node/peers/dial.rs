@@ -1,10 +1,11 @@
 //! Opens the connections between nodes. `server` accepts them.
 //!
-//! Each pair of nodes has one connection, which the node with the lower number opens and reopens.
+//! Each pair of nodes has one connection, which the node with the lower node id opens and reopens.
 //!
-//! A node that has not been dialed for [`UNDIALED_MAX`] dials the other node itself, which may not
-//! know this node, or its new address. So a new or moved node needs the addresses of the others,
-//! but they do not need its address. Test: `members_are_added_and_removed` in tests/quorum.rs.
+//! A node that has not been dialed for [`DIAL_BACK_DELAY`] dials the other node itself, because the
+//! other node may not know this node, or its new address. So a new or moved node needs the
+//! addresses of the others, but they do not need its address. Test: `members_are_added_and_removed`
+//! in tests/quorum.rs.
 //!
 //! The dialing node replaces a connection before its maximum age. Otherwise the gap could look like
 //! the loss of a leader. Test: `s3_a_connection_is_replaced_before_it_ends` in tests/callers.rs.
@@ -25,16 +26,17 @@ use crate::transport::{PeerConnection, TransportError};
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between two attempts to connect.
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// A node that has not been dialed for this time, or for six round trips, dials itself. The time is
-/// longer than the other node's pause between two attempts.
-const UNDIALED_MAX: Duration = Duration::from_secs(2);
+/// A node that has not been dialed for this time, or for six round trips, opens the connection
+/// itself. The time is longer than the other node's pause between two attempts.
+const DIAL_BACK_DELAY: Duration = Duration::from_secs(2);
 /// An event reports a peer after this many failed attempts in a row. Nodes start one after the
 /// other, so the first failures are normal.
 const FAILURES_BEFORE_REPORT: u32 = 3;
 
-/// The maximum age of one connection: up to a quarter less than `longest`, so that not all
-/// connections end at once.
+/// The maximum age of one connection: up to a quarter less than `longest`, chosen at random so that
+/// not all connections expire at once.
 pub(crate) fn lifetime(longest: Duration) -> Duration {
+    // A new `RandomState` is a source of randomness. Subtract up to 255/1024 of `longest`.
     let random = u32::try_from(RandomState::new().hash_one(0) % 256).expect("below 256");
     longest - longest / 1024 * random
 }
@@ -59,7 +61,7 @@ impl DialPauses {
     fn for_peer(site: &Site, peer: NodeId) -> DialPauses {
         if peer < site.config.node {
             // The peer should dial this node, so this node gives it time.
-            let pause = UNDIALED_MAX.max(6 * site.config.round_trip);
+            let pause = DIAL_BACK_DELAY.max(6 * site.config.round_trip);
             DialPauses { next: pause, min: pause, max: pause }
         } else {
             DialPauses { next: Duration::ZERO, min: RETRY_MIN, max: RETRY_MAX }
@@ -67,7 +69,7 @@ impl DialPauses {
     }
 
     /// Returns the next pause, and doubles the one after it.
-    fn take(&mut self) -> Duration {
+    fn advance(&mut self) -> Duration {
         let pause = self.next;
         self.next = (pause * 2).clamp(self.min, self.max);
         pause
@@ -83,7 +85,8 @@ async fn keep_connected(site: Arc<Site>, peer: NodeId) {
     let mut ending = site.ending.subscribe();
     let mut failures = DialFailures::default();
     let mut pauses = DialPauses::for_peer(&site, peer);
-    while timeout(pauses.take(), ending.wait_for(|ending| *ending)).await.is_err() {
+    // The timeout serves as a sleep that a shutdown interrupts.
+    while timeout(pauses.advance(), ending.wait_for(|ending| *ending)).await.is_err() {
         if site.peers.is_connected(peer) {
             continue;
         }
@@ -94,23 +97,25 @@ async fn keep_connected(site: Arc<Site>, peer: NodeId) {
                     pauses.reset();
                 }
             }
-            Some(Err(error)) => failures.note(&site, peer, error.to_string()),
+            Some(Err(error)) => failures.count_and_report(&site, peer, error.to_string()),
+            // The node is shutting down, which ends the loop.
             None => {}
         }
     }
 }
 
-/// The failed attempts in a row to connect to a peer.
+/// The consecutive failed attempts to connect to a peer.
 #[derive(Default)]
 struct DialFailures {
     count: u32,
-    /// The last reported reason, without its digits: some reasons contain a time.
+    /// The last reported reason, without its digits: some reasons contain a time, and would
+    /// otherwise count as new on every attempt.
     reported: String,
 }
 
 impl DialFailures {
     /// Counts a failure, and reports each new reason once.
-    fn note(&mut self, site: &Site, peer: NodeId, reason: String) {
+    fn count_and_report(&mut self, site: &Site, peer: NodeId, reason: String) {
         self.count += 1;
         let without_digits: String = reason.chars().filter(|c| !c.is_ascii_digit()).collect();
         if self.count >= FAILURES_BEFORE_REPORT && without_digits != self.reported {
@@ -151,7 +156,7 @@ async fn serve_and_replace(site: &Arc<Site>, connection: PeerConnection) -> bool
                 lifetime(replacement_age)
             }
             Some(Err(error)) => {
-                failures.note(site, peer, error.to_string());
+                failures.count_and_report(site, peer, error.to_string());
                 RETRY_MAX
             }
             None => RETRY_MAX,

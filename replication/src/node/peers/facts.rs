@@ -1,24 +1,31 @@
-//! What nodes report about themselves when they connect.
+//! The *facts* that nodes exchange when they connect: pairs of a name and a value that describe the
+//! settings and the identity of a server.
 //!
 //! This file defines the names and values in
 //! [`Message::About`](crate::protocol::message::Message::About), and finds the settings that differ
 //! although they must be the same on all nodes.
+//!
+//! Terms
+//! - *Incarnation*: the id of a data directory, which distinguishes it from other directories of
+//!   the same log.
+//! - *Witness*: a node that votes in elections, but stores no log.
 
 use crate::node::config::{Coordination, ServerConfig, in_ms};
 
 /// Pairs of a name and a value.
 pub(super) type Facts = Vec<(String, String)>;
 
-/// The name of [`ServerIdentity::directory`]. The value is hexadecimal.
+/// The key for [`ServerIdentity::directory`]. The value is hexadecimal.
 const DIRECTORY: &str = "directory";
-/// The name of [`ServerIdentity::process`]. The value is hexadecimal.
+/// The key for [`ServerIdentity::process`]. The value is hexadecimal.
 const PROCESS: &str = "process";
-/// The name of the digest of an address at which the log has had a backup. It may occur repeatedly.
+/// The key for the digest of a location to which the log has been backed up. The key may occur
+/// several times.
 pub(super) const BACKUP: &str = "backup";
-/// The most addresses of backups that a node accepts from others, or reports.
+/// The maximum number of backup locations that a node accepts from others, or reports.
 pub(super) const BACKUPS_MAX: usize = 32;
 
-/// Distinguishes servers that have the same node number.
+/// Distinguishes servers that use the same node id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ServerIdentity {
     /// The incarnation of the directory of the log. 0 before there is a log.
@@ -27,7 +34,7 @@ pub(super) struct ServerIdentity {
     pub(super) process: u128,
 }
 
-/// A setting that has another value on a peer.
+/// A setting that has a different value on a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Difference {
     pub(super) setting: String,
@@ -51,7 +58,7 @@ impl ServerIdentity {
     }
 }
 
-/// The settings that must be the same on all nodes. With other limits, one leader would refuse
+/// The settings that must be the same on all nodes. With different limits, one leader would refuse
 /// records that another one accepts.
 pub(super) fn settings_of(config: &ServerConfig) -> Facts {
     let coordination = match config.coordination {

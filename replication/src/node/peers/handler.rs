@@ -1,4 +1,12 @@
-//! [`PeerHandler`]: where the messages of the other nodes go. That changes while a node starts.
+//! [`PeerHandler`]: routes the messages from other nodes to their receiver, which changes as a node
+//! goes through its startup.
+//!
+//! Terms
+//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
+//!   by a majority of the nodes themselves (the *quorum store*).
+//! - *Witness*: a node that votes in elections, but stores no log.
+//! - *Incarnation*: the id of a data directory, which distinguishes it from other directories of
+//!   the same log.
 
 use std::sync::Arc;
 
@@ -30,7 +38,8 @@ pub(in crate::node) enum PeerHandler {
     Replica {
         /// The event loop.
         handle: Handle,
-        /// This node's part of the register, if the nodes keep that themselves.
+        /// This node's voter for the register. `None` if there is no register, or if it is
+        /// external.
         quorum_store: Option<Arc<QuorumStore>>,
     },
     /// Only the register, because this node or the peer is the witness.
@@ -38,7 +47,8 @@ pub(in crate::node) enum PeerHandler {
 }
 
 impl PeerHandler {
-    /// The directory with which a peer is a member, as far as this node knows.
+    /// The incarnation of the data directory under which `peer` is registered as a member. `None`
+    /// if this node does not know it.
     pub(super) fn member_directory(&self, peer: NodeId) -> Option<u128> {
         match self {
             PeerHandler::Replica { handle, .. } => handle.status().directories.get(&peer).copied(),
@@ -51,7 +61,7 @@ impl PeerHandler {
         }
     }
 
-    /// `number` is the number of the connection.
+    /// Reports a new connection. Newer connections have a higher `number`.
     pub(super) fn handle_connected(&self, connection: &PeerConnection, number: u64) {
         match self {
             PeerHandler::Replica { handle, .. } => {

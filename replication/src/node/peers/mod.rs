@@ -1,4 +1,4 @@
-//! The connections to the other nodes, and what these have reported about themselves.
+//! The connections to the other nodes, and what those nodes have reported about themselves.
 //!
 //! | file | does |
 //! | --- | --- |
@@ -7,6 +7,12 @@
 //! | `handler` | the receiver of these messages |
 //! | `facts` | what nodes report about themselves when they connect |
 //! | `clocks` | compares the clocks of the nodes |
+//!
+//! Terms
+//! - *Witness*: a node that votes in elections, but stores no log.
+//! - *Incarnation*: the id of a data directory, which distinguishes it from other directories of
+//!   the same log.
+//! - *Foreign node*: a node whose log belongs to another cluster.
 //!
 //! Bounds: one connection for each peer, which a newer connection replaces.
 
@@ -50,7 +56,7 @@ pub(crate) struct Peers {
     state: Mutex<PeersState>,
 }
 
-/// The log that this node has.
+/// Identifies the log of this node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogIdentity {
     pub(super) log_id: u128,
@@ -72,19 +78,19 @@ struct PeersState {
     addresses: BTreeMap<NodeId, String>,
     /// The protocol version that each node had when it connected last.
     versions: BTreeMap<NodeId, u8>,
-    /// Older versions cannot open the log, and are refused.
+    /// The lowest protocol version that can open the log. Peers with an older version are refused.
     version_min: u8,
     /// The digests of the backups that any node knows. See [`BACKUP`].
     backups: BTreeSet<String>,
-    /// The address of another server with this node's number, if a peer has refused this node
+    /// The address of another server with this node's id, if a peer has refused this node
     /// because of that server.
     number_taken_by: Option<String>,
 
-    /// The peers that had another log when they connected last.
+    /// The peers whose log had a different id when they last connected.
     foreign: BTreeSet<NodeId>,
     /// The peers that were refused because of their version.
     too_old: BTreeSet<NodeId>,
-    /// For each node number, the last server that was refused because another one has the number.
+    /// For each node id, the last server that was refused because another server was using that id.
     refused: BTreeMap<NodeId, RefusedServer>,
     /// The settings that differed when each peer connected last.
     differences: BTreeMap<NodeId, Vec<Difference>>,
@@ -155,7 +161,7 @@ impl Peers {
         self.state.lock().addresses.get(&node).cloned()
     }
 
-    /// The certificates that the connected nodes showed when they connected.
+    /// The certificates that the connected nodes presented when they connected.
     pub(super) fn certificates(&self) -> Vec<CertificateStatus> {
         let state = self.state.lock();
         state.open_connections().filter_map(PeerConnection::certificate).collect()
@@ -165,7 +171,7 @@ impl Peers {
         self.state.lock().connections.get(&peer).is_some_and(|peer| peer.connection.is_open())
     }
 
-    /// The peers that had another log when they connected last.
+    /// The peers whose log had a different id when they last connected.
     pub(super) fn foreign(&self) -> Vec<NodeId> {
         self.state.lock().foreign.iter().copied().collect()
     }
@@ -186,7 +192,7 @@ impl Peers {
     }
 
     /// Those of `nodes` that have not reported at least this protocol version yet.
-    pub(super) fn lacking_version(
+    pub(super) fn nodes_lacking_version(
         &self,
         version: u8,
         nodes: impl IntoIterator<Item = NodeId>,
@@ -198,7 +204,7 @@ impl Peers {
 
     /// A connected replica whose protocol version is older than `version`. The version of a witness
     /// does not matter, because it has no log.
-    pub(super) fn older_than(&self, version: u8) -> Option<NodeId> {
+    pub(super) fn replica_older_than(&self, version: u8) -> Option<NodeId> {
         let state = self.state.lock();
         for connection in state.open_connections() {
             if connection.version() < version && self.witness != Some(connection.peer()) {
@@ -208,9 +214,9 @@ impl Peers {
         None
     }
 
-    /// Notes that the log needs this protocol version. Closes the connections to older nodes, and
-    /// refuses these nodes from now on.
-    pub(super) fn require(&self, version: u8) {
+    /// Records that the log needs at least this protocol version. Closes the connections to older
+    /// nodes, and refuses these nodes from now on.
+    pub(super) fn require_min_version(&self, version: u8) {
         let mut state = self.state.lock();
         let previous = std::mem::replace(&mut state.version_min, version);
         if previous >= version {
@@ -223,7 +229,7 @@ impl Peers {
         }
     }
 
-    /// The address of another server with this node's number, if the peers refuse this node.
+    /// The address of another server with this node's id, if the peers refuse this node.
     pub(super) fn number_taken_by(&self) -> Option<String> {
         self.state.lock().number_taken_by.clone()
     }
@@ -246,7 +252,7 @@ impl PeersState {
     }
 
     /// Remembers the backups among the facts of a peer, up to [`BACKUPS_MAX`].
-    fn note_backups(&mut self, facts: Facts) {
+    fn remember_backups(&mut self, facts: Facts) {
         let capacity = BACKUPS_MAX.saturating_sub(self.backups.len());
         let backups = facts.into_iter().filter(|(name, _)| name == BACKUP);
         self.backups.extend(backups.map(|(_, digest)| digest).take(capacity));

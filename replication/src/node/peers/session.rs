@@ -1,15 +1,24 @@
 //! One connection to another node: both nodes introduce themselves, this node admits or refuses the
 //! peer, and the messages go to the handler until the connection ends.
 //!
-//! Invariants
-//!  PEERS-1. A node with another log cannot replace a connection.
-//!      Test: `s3_a_node_of_another_cluster_is_refused` in tests/callers.rs.
-//!  PEERS-2. Two servers may have the same node number, because a configuration or a whole machine
-//!      was copied. While one of them is connected, the other one is refused, unless only that one
-//!      has the directory of the member. Tests: `a_second_server_with_a_number_is_refused` and
-//!      `a_copied_server_is_refused` in tests/callers.rs.
+//! Terms
+//! - *Witness*: a node that votes in elections, but stores no log.
+//! - *Foreign node*: a node whose log belongs to another cluster.
 //!
-//! Bounds: [`MEMBERS_MAX`] nodes.
+//! The *incumbent* is the server that is already connected under a node id (its *number*) when a
+//! *newcomer* connects with the same id. *Facts* are the settings and the identity that a node
+//! reports about itself.
+//!
+//! Invariants
+//!  PEERS-1. A node whose log has a different id cannot replace a connection. Test:
+//!      `s3_a_node_of_another_cluster_is_refused` in tests/callers.rs.
+//!  PEERS-2. Two servers may have the same node number, because a configuration or a whole machine
+//!      was copied. While one of them is connected, the other one is refused, unless only the
+//!      newcomer has the data directory that is registered for the member. Tests:
+//!      `a_second_server_with_a_number_is_refused` and `a_copied_server_is_refused` in
+//!      tests/callers.rs.
+//!
+//! Bounds: at most [`MEMBERS_MAX`] nodes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,10 +40,11 @@ use crate::wire::frame::MEMBERS_MAX;
 
 /// A connected server sends at least one packet in this time.
 const SILENCE_MAX: Duration = Duration::from_millis(300);
-/// The connection of a dead process has ended after this time, or after four round trips.
+/// The connection of a dead process times out within this time, or within four round trips if that
+/// is longer.
 const DEAD_CONNECTION_MAX: Duration = Duration::from_secs(2);
-/// A peer must introduce itself within this time, or within three round trips.
-const INTRODUCTION_MAX: Duration = Duration::from_secs(2);
+/// A peer must introduce itself within this time, or within three round trips if that is longer.
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The log id in the introduction of a node that has no log.
 const NO_LOG_ID: u128 = 0;
 
@@ -61,7 +71,8 @@ enum Incumbent {
 }
 
 impl Peers {
-    /// Passes the messages of a connection on until it ends. Returns whether the peer was admitted.
+    /// Forwards the messages of a connection to the handler until the connection ends. Returns
+    /// whether the peer was admitted.
     pub(crate) async fn serve(&self, connection: PeerConnection) -> bool {
         let Some(session) = self.admit(&connection).await else {
             self.close(&connection);
@@ -88,13 +99,13 @@ impl Peers {
         let mut is_first = true;
         while let Ok(message) = connection.receive().await {
             if is_first {
-                // The peer has accepted this node.
+                // The peer has accepted this node, so clear any earlier conflict over its node id.
                 self.state.lock().number_taken_by = None;
                 is_first = false;
             }
             match message {
-                Message::Clock { time_ms } => self.clocks.note_peer(peer, time_ms),
-                Message::About(facts) => self.state.lock().note_backups(facts),
+                Message::Clock { time_ms } => self.clocks.set_peer_clock(peer, time_ms),
+                Message::About(facts) => self.state.lock().remember_backups(facts),
                 message => session.handler.handle_message(peer, session.number, message),
             }
         }
@@ -114,11 +125,12 @@ impl Peers {
         connection.close();
     }
 
-    /// Exchanges introductions with the peer, and decides about it. `None` if it is refused.
+    /// Exchanges introductions with the peer, and decides whether to accept it. `None` if the peer
+    /// is refused.
     async fn admit(&self, connection: &PeerConnection) -> Option<Session> {
         let peer = connection.peer();
         self.introduce(connection);
-        let time_limit = INTRODUCTION_MAX.max(3 * self.round_trip);
+        let time_limit = INTRODUCTION_TIMEOUT.max(3 * self.round_trip);
         let introduction = timeout(time_limit, receive_introduction(connection)).await.ok()??;
         let identity = ServerIdentity::of(&introduction.facts);
         let incumbent = match identity {
@@ -143,7 +155,7 @@ impl Peers {
         }
 
         self.compare_settings(&mut state, peer, &introduction.facts);
-        state.note_backups(introduction.facts);
+        state.remember_backups(introduction.facts);
         if !introduction.address.is_empty() {
             state.addresses.insert(peer, introduction.address);
         }
@@ -172,7 +184,7 @@ impl Peers {
         connection.send(Clocks::message());
     }
 
-    /// Returns false if the peer has another log than this node. Reports that once.
+    /// Returns false if the log of the peer has a different id. Emits an event the first time.
     fn check_log_id(&self, state: &mut PeersState, peer: NodeId, log_id: u128) -> bool {
         let is_foreign = log_id != NO_LOG_ID && state.log_id.is_some_and(|own| own != log_id);
         if !is_foreign {
@@ -185,8 +197,8 @@ impl Peers {
         false
     }
 
-    /// Notes the version of the peer. Returns false if that is too old for the log, and reports it
-    /// once.
+    /// Records the version of the peer. Returns false if the version is too old for the log, and
+    /// emits an event the first time.
     fn check_version(&self, state: &mut PeersState, connection: &PeerConnection) -> bool {
         let peer = connection.peer();
         state.versions.insert(peer, connection.version());
@@ -195,7 +207,7 @@ impl Peers {
             return true;
         }
         if self.witness == Some(peer) {
-            // A witness has no log.
+            // A witness stores no log, so its version does not matter.
             return true;
         }
         if state.too_old.insert(peer) {
@@ -238,7 +250,8 @@ impl Peers {
         let Some(connection) = self.current_holder(peer, identity, Incumbent::Alive) else {
             return Incumbent::SilentOrAbsent;
         };
-        // Packets of a process that has just died may still be in flight.
+        // Packets of a process that has just died may still be in flight. Let them arrive before
+        // counting.
         sleep(SILENCE_MAX / 3).await;
         let packets = connection.packets_received();
         sleep(SILENCE_MAX).await;
@@ -253,7 +266,7 @@ impl Peers {
         incumbent
     }
 
-    /// Takes the lock for [`PeersState::holder_of_number`].
+    /// Locks the state, and returns the result of [`PeersState::holder_of_number`].
     fn current_holder(
         &self,
         peer: NodeId,
@@ -303,10 +316,11 @@ impl Peers {
 }
 
 impl PeersState {
-    /// The connection of another server that keeps the node number `peer` against the `newcomer`.
+    /// The connection of the incumbent, if the incumbent keeps the node id `peer` and the
+    /// `newcomer` must be refused.
     ///
-    /// If only one of both servers has the directory of the member, that one gets the number.
-    /// Otherwise the connected server keeps it as long as it is alive.
+    /// If only one of the two servers has the data directory that is registered for the member,
+    /// that server wins. Otherwise the connected server keeps it as long as it is alive.
     fn holder_of_number(
         &self,
         peer: NodeId,
@@ -342,7 +356,8 @@ async fn receive_introduction(connection: &PeerConnection) -> Option<Introductio
             Message::Here { log_id, address } => {
                 return Some(Introduction { facts, log_id, address });
             }
-            // Only datagrams can arrive before `Here`, and they may be lost anyway.
+            // Only datagrams can arrive before `Here`, and dropping them is safe, because they are
+            // unreliable anyway.
             _ => {}
         }
     }

@@ -1,8 +1,9 @@
-//! Reads the records of the log, or of one stream, in steps.
+//! Reads the records of the log, or of one stream, in steps: each step passes records to a callback
+//! (the *visitor*), and the cursor remembers where the next step resumes.
 //!
 //! Invariants
-//!  CURSOR-1. The records before a damaged one can be read.
-//!      Test: `records_before_the_damage_can_be_read` in tests/reading.rs.
+//!  CURSOR-1. The records before a corrupt record can be read. Test:
+//!      `records_before_the_damage_can_be_read` in tests/reading.rs.
 
 use std::sync::Arc;
 
@@ -17,18 +18,18 @@ use crate::wire::request::{Failure, Outcome, Reason};
 /// What the visitor of a read decides about a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Visit {
-    /// It accepts the record, and wants the next one.
+    /// Accept the record, and continue with the next one.
     Continue,
-    /// It accepts the record as its last one.
+    /// Accept the record, and stop.
     Stop,
-    /// It does not accept the record. The next read begins with that record.
+    /// Stop without accepting the record. The next read begins with that record.
     Decline,
 }
 
 /// Why a read has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadEnd {
-    /// The visitor has enough, or the next record cannot be read.
+    /// The visitor has stopped, or the next record cannot be read.
     Paused,
     /// There is no further record yet.
     Exhausted {
@@ -40,7 +41,7 @@ pub(crate) enum ReadEnd {
 
 /// The result of [`Log::read`].
 pub(crate) struct ReadStep<T> {
-    /// Is after the last record that the visitor has accepted.
+    /// Positioned after the last record that the visitor has accepted.
     pub(crate) cursor: RecordCursor,
     /// The state of the visitor.
     pub(crate) state: T,
@@ -91,7 +92,7 @@ impl RecordCursor {
         }
     }
 
-    /// Frees the buffers of the segment, which have up to 2 MiB. The next read opens it again.
+    /// Frees the buffers of the segment, which occupy up to 2 MiB. The next read opens it again.
     pub(crate) fn close(&mut self) {
         self.source = None;
     }
@@ -100,7 +101,7 @@ impl RecordCursor {
         matches!(self.position, CursorPosition::Stream { .. })
     }
 
-    /// Reads until `visit` has enough. May wait for the disk.
+    /// Reads until `visit` stops or the records run out. May wait for the disk.
     fn read(
         &mut self,
         log: &Log,
@@ -109,6 +110,7 @@ impl RecordCursor {
         if self.is_of_stream()
             && let Some(streams) = log.streams.get()
         {
+            // Apply the newly committed records to the state of the streams.
             streams.follow()?;
         }
         let mut source = match self.source.take() {
@@ -129,10 +131,11 @@ impl RecordCursor {
             let lsn = record.lsn;
             let decision = visit(sequence, record);
             if decision == Visit::Decline {
-                // The source has passed the record, so the next read needs a new one.
+                // The source has already consumed the record. Drop the source, so that the next
+                // read reopens it at that record.
                 return Ok(ReadEnd::Paused);
             }
-            self.position.pass(lsn, sequence);
+            self.position.advance_past(lsn, sequence);
             if decision == Visit::Stop {
                 break ReadEnd::Paused;
             }
@@ -161,7 +164,7 @@ impl CursorPosition {
     }
 
     /// Moves to the position after a record.
-    fn pass(&mut self, lsn: Lsn, sequence: u64) {
+    fn advance_past(&mut self, lsn: Lsn, sequence: u64) {
         match self {
             CursorPosition::Log(range) => range.start = lsn.next(),
             CursorPosition::Stream { next_sequence, .. } => *next_sequence = sequence + 1,
@@ -193,7 +196,7 @@ impl RecordSource {
     }
 }
 
-/// Checks that the stream with this id still has its name.
+/// Checks that `name` still refers to the stream with this id, and not to a newer stream.
 pub(crate) fn check_id(streams: &ReplicaStreams, name: &str, id: Lsn) -> Result<(), StreamError> {
     let (info, _) = streams.info(name);
     if info?.id != id {
@@ -228,7 +231,7 @@ impl Log {
     fn read_failure(&self, error: &ReadError) -> Failure {
         match error {
             ReadError::OutOfRange { lsn, range } => out_of_range(*lsn, range.clone(), ""),
-            // No other node has the record.
+            // No other node has the record, so a retry cannot succeed.
             ReadError::Lost { .. } | ReadError::Corrupt(_) if self.is_only_replica() => {
                 failure(Outcome::Final, Reason::Storage, error.to_string())
             }

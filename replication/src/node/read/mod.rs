@@ -1,4 +1,4 @@
-//! Reads on the copy of this node.
+//! Serves reads from the replica of the log that is stored on this node.
 //!
 //! | file | does |
 //! | --- | --- |

@@ -1,5 +1,10 @@
 //! Searches one log for the records of all streams of a prefix.
 //!
+//! Terms
+//! - *Copy*: the replica of a log that is stored on this node.
+//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
+//!   lineage, which may have other records at the same LSNs.
+//!
 //! Invariants
 //!  SCANPREFIX-1. A scan returns committed records only, and skips a record only because of a
 //!      deletion or a trim that is committed. See `Log::committed_view`.
@@ -14,9 +19,9 @@ use crate::node::error::RequestError;
 use crate::protocol::lineages::{end_of_common, lineage_digest};
 use crate::wire::prefix::{Located, Scan, Scanned};
 
-/// The most records that a leader locates for another node at once.
+/// The maximum number of records whose LSNs a leader looks up for another node in one request.
 const LOCATED_RECORDS_MAX: usize = 1000;
-/// The most bytes of these records, unless one record is longer.
+/// The maximum total size of these records, unless one record is longer.
 const LOCATED_BYTES_MAX: usize = 1 << 20;
 /// The digest that stands for an unknown lineage.
 const UNKNOWN_LINEAGE: u32 = 0;
@@ -27,8 +32,8 @@ impl Log {
         lineage_digest(self.storage.identity().lineage_id)
     }
 
-    /// Whether this log, which is in `own_lineage`, still has the record that had this LSN in
-    /// `lineage`. True if that is unknown.
+    /// Whether the record that was at `lsn` in `lineage` is still at that LSN in this log, whose
+    /// lineage is `own_lineage`. Returns true if this node cannot tell.
     pub(crate) fn has_kept(&self, own_lineage: u32, lineage: u32, lsn: Lsn) -> bool {
         let is_unknown = lineage == UNKNOWN_LINEAGE || own_lineage == UNKNOWN_LINEAGE;
         if lineage == own_lineage || is_unknown || lsn == Lsn::NONE {
@@ -49,6 +54,9 @@ impl Log {
         let first_lsn = self.engine().first_lsn();
         let end_lsn = self.committed_lsn();
 
+        // The position is still valid (kept) if retention has not removed the next record, and the
+        // last record that was read has survived any change of lineage. `Lsn::NONE` starts at the
+        // oldest record, and is always valid.
         let last_read_lsn = Lsn::new(from.get().saturating_sub(1));
         let is_kept = from == Lsn::NONE
             || (first_lsn <= from && self.has_kept(own_lineage, lineage, last_read_lsn));
@@ -64,7 +72,8 @@ impl Log {
         }
 
         if !self.has_streams() {
-            // A copy that began with a snapshot may lack the only records of streams.
+            // This copy has seen no streams. But if it began with a snapshot, the only records of
+            // streams may lie before its first LSN, and then the leader has to serve the scan.
             let is_complete = self.leads() || first_lsn <= from.max(Lsn::FIRST);
             return Ok(is_complete.then_some(Scanned { is_at_end: true, ..empty }));
         }
@@ -77,14 +86,15 @@ impl Log {
         Ok(Some(Scanned { records, next, is_at_end: next >= end_lsn, ..empty }))
     }
 
-    /// On the leader: scans the log for another node, with all that was acknowledged so far.
-    /// `permit` waits for the memory that the read needs.
+    /// On the leader: scans the log for another node, including every record acknowledged so far,
+    /// and returns only the locations of the records. `permit` is a future that reserves the memory
+    /// that the read needs.
     pub(crate) async fn locate(
         self: &Arc<Self>,
         mut scan: Scan,
         permit: impl Future<Output: Send + 'static>,
     ) -> Result<Scanned<Located>, RequestError> {
-        self.commit_point().await?;
+        self.wait_for_commit_of_all().await?;
         scan.records_max = scan.records_max.min(LOCATED_RECORDS_MAX);
         scan.bytes_max = scan.bytes_max.min(LOCATED_BYTES_MAX);
         let lineage = self.in_thread(Log::lineage).await?;

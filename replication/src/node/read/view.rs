@@ -1,11 +1,17 @@
 //! Describes streams, from committed records only.
 //!
-//! The table of a leader includes records that are not committed yet, so a leader waits for their
-//! commit before it responds. A follower may lack a stream or a record that the leader has, so only
-//! the leader refuses a client: other nodes direct the client there.
+//! The table of streams of a leader includes records that are not committed yet, so a leader waits
+//! for their commit before it responds. A follower may lack a stream or a record that the leader
+//! has, so only the leader returns refusals. Other nodes redirect the client to the leader.
+//!
+//! Terms
+//! - *Table of streams*: the in-memory state of all named streams of a log.
+//! - *Refusal*: an error caused by the state of a stream, such as a deleted stream or a failed
+//!   condition, as opposed to a *failure* of the node.
+//! - *Use of a stream*: a read or other access, which postpones the expiry of an idle stream.
 //!
 //! Invariants
-//!  VIEW-1. A response rests on committed records only. See `Log::leader_view`.
+//!  VIEW-1. A response is based on committed records only. See `Log::leader_view`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,17 +27,17 @@ use crate::wire::request::{Ack, Failure, Outcome, Reason};
 use crate::wire::streams::{Committed, LISTED_MAX};
 
 /// A new leader commits a record of its own within this time.
-const FIRST_COMMIT_MAX: Duration = Duration::from_secs(1);
+const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Log {
-    /// On the leader: describes a stream, and notes that it is used.
+    /// On the leader: describes a stream, and records the use.
     pub(crate) async fn describe_stream(
         self: &Arc<Self>,
         stream: &str,
         kind: StreamUse,
     ) -> Result<StreamInfo, RequestError> {
         if self.has_streams() {
-            self.note_uses(&[(stream.to_owned(), kind)]).await?;
+            self.record_stream_uses(&[(stream.to_owned(), kind)]).await?;
         }
         let name = stream.to_owned();
         let error = match self.leader_view(move |streams| streams.info(&name)).await? {
@@ -39,7 +45,7 @@ impl Log {
             Some(Err(error)) => error,
             None => StreamError::Unknown(stream.to_owned()),
         };
-        Err(self.request_error(self.refusal_of(error).await?))
+        Err(self.request_error(self.refusal_or_redirect(error).await?))
     }
 
     /// On the leader: describes up to `max` streams whose names begin with `prefix`, and come after
@@ -62,9 +68,10 @@ impl Log {
         }
     }
 
-    /// On the leader: notes that streams are used. Returns whether that has appended records.
-    async fn note_uses(&self, uses: &[(String, StreamUse)]) -> Result<bool, Failure> {
-        let (epoch, streams) = self.led_streams().await?;
+    /// On the leader: records uses of streams. Returns whether doing so appended records to the
+    /// log.
+    async fn record_stream_uses(&self, uses: &[(String, StreamUse)]) -> Result<bool, Failure> {
+        let (epoch, streams) = self.wait_for_leader_streams().await?;
         let mut has_appended = false;
         for (stream, kind) in uses {
             let noted = streams.note_use(epoch, stream, *kind);
@@ -76,22 +83,23 @@ impl Log {
         Ok(has_appended)
     }
 
-    /// On the leader: notes the uses of streams on a follower, and returns a commit LSN after all
-    /// records that any node has acknowledged at `quorum` so far.
+    /// On the leader: records the uses of streams that a follower reports, and returns a commit LSN
+    /// after all records that any node has acknowledged at `quorum` so far.
     pub(in crate::node) async fn confirmed_commit(
         self: &Arc<Self>,
         uses: &[(String, StreamUse)],
     ) -> Result<Committed, Failure> {
         let epoch = self.led().ok_or_else(|| self.not_leading())?;
-        if self.has_streams() && self.note_uses(uses).await? {
-            // A stream may have expired just now.
+        if self.has_streams() && self.record_stream_uses(uses).await? {
+            // The appended records may mark a stream as expired, and the commit LSN must include
+            // them.
             self.wait_for_committed_changes().await?;
         }
 
         let mut progress = self.ack_progress();
         let first_commit =
             progress.wait_for(|progress| progress.led.is_none() || progress.has_committed);
-        if timeout(FIRST_COMMIT_MAX, first_commit).await.is_err() {
+        if timeout(FIRST_COMMIT_TIMEOUT, first_commit).await.is_err() {
             // The commit LSN may not include all records of the previous leader yet.
             let text = "this leader has committed nothing yet";
             return Err(failure(Outcome::Retryable, Reason::Busy, text));
@@ -102,9 +110,9 @@ impl Log {
         Ok(Committed { node: self.site.config.node.get(), epoch: epoch.get(), lsn })
     }
 
-    /// On the leader: reads the table with `view`, which returns its result and the LSN before
-    /// which the result has its records. Returns the result when these records are committed.
-    /// `None` if the log has no streams.
+    /// On the leader: a linearizable read of the table of streams. `view` returns a result, and the
+    /// LSN after the last record on which that result depends. This function waits until those
+    /// records are committed. `None` if the log has no streams.
     pub(crate) async fn leader_view<T: Send + 'static>(
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> (T, Lsn) + Send + 'static,
@@ -113,9 +121,9 @@ impl Log {
             self.confirm_leadership().await?;
             return Ok(None);
         }
-        let (epoch, _) = self.led_streams().await?;
+        let (epoch, _) = self.wait_for_leader_streams().await?;
         let viewed = self.with_streams(move |streams| {
-            // This also removes the records that the log has refused from the table.
+            // Update the table. This also undoes the changes of records whose write has failed.
             streams.follow()?;
             Ok(view(streams))
         });
@@ -123,6 +131,7 @@ impl Log {
 
         let target = AckTarget::records_before(lsn, Ack::Quorum, epoch);
         if let Err(failure) = self.wait_for_level(&target).await {
+            // A read stores nothing, so it is always safe to retry.
             return Err(Failure { outcome: Outcome::Retryable, ..failure });
         }
         if !self.ack_progress().borrow().degraded {
@@ -134,6 +143,7 @@ impl Log {
     /// On the leader: waits until all changes of streams so far are committed.
     async fn wait_for_committed_changes(self: &Arc<Self>) -> Result<(), Failure> {
         let committed = self.leader_view(|streams| {
+            // Only the LSN that comes with the result is needed here.
             let (_, changed_lsn) = streams.expires();
             ((), changed_lsn)
         });
@@ -142,13 +152,13 @@ impl Log {
 
     /// On the leader: waits until all records so far are committed, and returns the commit LSN. No
     /// append that was acknowledged before the call has a record at or after that LSN.
-    pub(crate) async fn commit_point(self: &Arc<Self>) -> Result<Lsn, Failure> {
+    pub(crate) async fn wait_for_commit_of_all(self: &Arc<Self>) -> Result<Lsn, Failure> {
         self.leader_view(|streams| ((), streams.table_lsn())).await?;
         Ok(self.committed_lsn())
     }
 
-    /// On any node: reads the table with `view`, if all of the table is committed. `None` if the
-    /// copy has no streams, or if this node has begun or stopped leading meanwhile.
+    /// On any node: reads the table with `view`, if the table contains no uncommitted changes.
+    /// `None` if the copy has no streams, or if this node has begun or stopped leading meanwhile.
     pub(crate) async fn committed_view<T: Send + 'static>(
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
@@ -178,7 +188,7 @@ impl Log {
         if let Err(failure) = self.wait_for_committed_changes().await {
             return RequestError::Failed(failure);
         }
-        match self.refusal_of(refusal).await {
+        match self.refusal_or_redirect(refusal).await {
             Ok(refusal) => RequestError::Refused(refusal),
             Err(failure) => RequestError::Failed(failure),
         }

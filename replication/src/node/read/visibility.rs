@@ -2,12 +2,12 @@
 //!
 //! Invariants
 //!  VISIBLE-1. A read to the end contains all records that the leader of this node has reported as
-//!      committed, or it is directed to the leader.
-//!      Test: `a_node_that_catches_up_does_not_end_a_read_early` in tests/reading.rs.
-//!  VISIBLE-2. A reader waits only on a node that can get new records.
-//!      Test: `a_tail_leaves_a_partitioned_node` in tests/reading.rs.
-//!  VISIBLE-3. A reader of records that the log has lost gets an error, and so does one that starts
-//!      after the end. Test: `a_reader_of_lost_records_gets_an_error` in tests/reading.rs.
+//!      committed, or it is directed to the leader. Test:
+//!      `a_node_that_catches_up_does_not_end_a_read_early` in tests/reading.rs.
+//!  VISIBLE-2. A reader waits only on a node that can receive new records. Test:
+//!      `a_tail_leaves_a_partitioned_node` in tests/reading.rs.
+//!  VISIBLE-3. A reader of records that the log has lost gets an error, and so does a reader that
+//!      starts after the end. Test: `a_reader_of_lost_records_gets_an_error` in tests/reading.rs.
 
 use std::time::{Duration, Instant};
 
@@ -19,16 +19,16 @@ use crate::wire::request::{Failure, Outcome, Reason, Visibility};
 
 /// A leader that has no confirmed lease after this time, or after three round trips if that is
 /// longer, may have been replaced.
-const CONFIRM_MAX: Duration = Duration::from_secs(1);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// A restarted node receives the first heartbeat of its leader within this time.
-const FIRST_HEARTBEAT_MAX: Duration = Duration::from_secs(4);
+const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(4);
 /// A node that has not caught up within this time directs readers to another node.
-const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A waiting reader checks the state of the node at least this often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A waiting read ends if this node cannot get new records for this long. That is longer than the
+/// A waiting read ends if this node cannot get new records for this long. This is longer than the
 /// pause of a client between two retries.
-const STALL_MAX: Duration = Duration::from_secs(3);
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Log {
     /// The records before this LSN are visible.
@@ -47,15 +47,15 @@ impl Log {
         self.visible(Visibility::Committed)
     }
 
-    /// Waits until this leader knows that no other node led at the time of the call. Its committed
-    /// records are then complete.
+    /// Waits until this leader has confirmed that no other node was the leader at the time of the
+    /// call. Its log then contains every committed record.
     pub(crate) async fn confirm_leadership(&self) -> Result<(), Failure> {
         let called_ms = self.handle.now_ms();
         let mut progress = self.ack_progress();
         let decided = progress.wait_for(|progress| {
             progress.led.is_none() || self.handle.is_confirmed(progress, called_ms)
         });
-        match timeout(CONFIRM_MAX.max(3 * self.site.config.round_trip), decided).await {
+        match timeout(CONFIRMATION_TIMEOUT.max(3 * self.site.config.round_trip), decided).await {
             Ok(Ok(progress)) if progress.led.is_some() => Ok(()),
             Ok(_) => Err(self.not_leading()),
             Err(_) => {
@@ -67,12 +67,12 @@ impl Log {
 
     /// Waits until a read may end at the last record of this node. A follower must have all records
     /// before `to` that its leader has reported as committed. A new leader must know what earlier
-    /// leaders have committed. A node without a leader serves what it has.
+    /// leaders have committed. A node without a leader serves the records that it has.
     pub(crate) async fn catch_up(&self, to: Option<Lsn>) -> Result<(), Failure> {
         let mut progress = self.ack_progress();
         let has_leader = progress
             .wait_for(|progress| progress.led.is_some() || progress.leader_commit_lsn.is_some());
-        let leader_commit_lsn = match timeout(FIRST_HEARTBEAT_MAX, has_leader).await {
+        let leader_commit_lsn = match timeout(FIRST_HEARTBEAT_TIMEOUT, has_leader).await {
             Ok(Ok(progress)) => progress.leader_commit_lsn,
             _ => return Ok(()),
         };
@@ -80,12 +80,13 @@ impl Log {
         let target_lsn = leader_commit_lsn.map(|lsn| lsn.min(to.unwrap_or(Lsn::MAX)));
         let caught_up = progress.wait_for(|progress| match progress.led {
             Some(_) => progress.has_committed,
-            // A node that led at the call has no target. If it has stepped down, it waits for the
-            // time limit, and the next leader follows in a moment.
+            // There is no target if this node was the leader when the call began. If it has stepped
+            // down since, wait for the timeout, which gives the next leader time to appear.
             None => target_lsn.is_some_and(|lsn| self.committed_lsn() >= lsn),
         });
-        let is_late = timeout(CATCH_UP_MAX, caught_up).await.is_err();
-        if is_late && !self.leads() && self.site.hears_leader(&self.protocol_status()) {
+        let has_timed_out = timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err();
+        if has_timed_out && !self.leads() && self.site.has_recent_heartbeat(&self.protocol_status())
+        {
             return Err(self.not_leading());
         }
         Ok(())
@@ -110,8 +111,8 @@ impl Log {
     }
 
     /// Checks a reader that continues after a record that it has read before. The log may have lost
-    /// that record together with most nodes, or may have been emptied and begun again. The reader
-    /// would then miss the records that have replaced it.
+    /// that record when a majority of the nodes was lost, or may have been wiped and recreated. The
+    /// reader would then miss the records that have replaced it.
     pub(crate) async fn check_not_lost(
         &self,
         from: Option<Lsn>,
@@ -119,11 +120,15 @@ impl Log {
         visibility: Visibility,
     ) -> Result<(), Failure> {
         let Some(from) = from else { return Ok(()) };
+        // `min_lsn` is the end of the records that the reader has already seen. The reader resumes
+        // if it starts at that end, or at the last record that it has seen.
         let is_continuation = min_lsn == from || min_lsn == from.next();
         if !is_continuation {
             return Ok(());
         }
-        // Records that are only durable may leave the log.
+        // There is nothing to report if the reader accepts uncommitted records, which may be
+        // truncated at any time, if this node is not an established leader, or if the log reaches
+        // `min_lsn`.
         if visibility == Visibility::Durable
             || !self.has_committed()
             || self.engine().end_lsn() >= min_lsn
@@ -143,7 +148,8 @@ impl Log {
     }
 }
 
-/// The failure for a record that the log does not have. `cause` ends the text, and may be empty.
+/// The failure for a record that the log does not have. `cause` is appended to the message, and may
+/// be empty.
 pub(crate) fn out_of_range(lsn: Lsn, range: LsnRange, cause: &str) -> Failure {
     let content = if range.is_empty() {
         format!("which is empty; the next record has LSN {}", range.end)
@@ -156,7 +162,7 @@ pub(crate) fn out_of_range(lsn: Lsn, range: LsnRange, cause: &str) -> Failure {
 
 /// Detects for a waiting reader that this node no longer gets new records.
 pub(crate) struct StallDetector {
-    /// When the node last could get records.
+    /// When the node was last able to receive records.
     healthy_at: Instant,
     /// The records before this LSN were visible at the last check.
     last_visible_lsn: Lsn,
@@ -176,7 +182,7 @@ impl StallDetector {
     /// for the records before that LSN.
     ///
     /// # Errors
-    /// The node has stalled for [`STALL_MAX`], or it shuts down.
+    /// The node has stalled for [`STALL_TIMEOUT`], or it shuts down.
     pub(crate) fn check(
         &mut self,
         log: &Log,
@@ -194,14 +200,16 @@ impl StallDetector {
         let is_stuck = visible_lsn == self.last_visible_lsn
             && leader_commit_lsn.is_some_and(|lsn| lsn > visible_lsn);
         self.last_visible_lsn = visible_lsn;
-        // Other nodes may have the awaited record, and only the leader knows whether it can come.
+        // Other nodes may have the awaited record, and only the leader knows whether it will ever
+        // arrive.
         let lacks_record = !log.leads() && min_lsn.is_some_and(|lsn| lsn > visible_lsn);
-        let has_leader = log.leads() || log.site.hears_leader(&log.protocol_status());
+        let has_leader = log.leads() || log.site.has_recent_heartbeat(&log.protocol_status());
 
         let is_healthy = has_leader && !is_stuck && !lacks_record;
+        // A reader of durable records reads this node's own log, so it is never redirected.
         if is_healthy || visibility == Visibility::Durable {
             self.renew();
-        } else if self.healthy_at.elapsed() > STALL_MAX {
+        } else if self.healthy_at.elapsed() > STALL_TIMEOUT {
             return Err(log.not_leading());
         }
         Ok(visible_lsn)

@@ -36,7 +36,8 @@ pub(crate) struct StreamWatches {
 struct WatchTable {
     /// Wakes the readers of a stream, by the id of the stream.
     notifiers: HashMap<Lsn, Arc<Notify>>,
-    /// The id of the newest watched stream of each name.
+    /// Maps each name to the id of the newest watched stream with that name. The id of a stream is
+    /// the LSN at which it was created.
     ids: HashMap<String, Lsn>,
     /// The next record to examine.
     next_lsn: Lsn,
@@ -67,9 +68,11 @@ impl StreamWatch {
 impl Drop for StreamWatch {
     fn drop(&mut self) {
         let mut table = self.watches.table.lock();
-        // The reference is dropped under the lock, because other threads drop theirs too.
+        // Drop this reference while the lock is held. Otherwise two readers that leave at the same
+        // time could each see the other's reference, and neither would remove the entry.
         drop(std::mem::take(&mut self.notifier));
 
+        // A count of 1 means that only the table refers to the notifier.
         let notifier = table.notifiers.get(&self.id);
         let was_last_reader = notifier.is_some_and(|notifier| Arc::strong_count(notifier) == 1);
         if was_last_reader {
@@ -83,7 +86,7 @@ impl Drop for StreamWatch {
 
 /// How one round of the task has ended.
 enum WakeRound {
-    /// The readers of all changed streams were woken, or the first reader has come.
+    /// The readers of all changed streams were woken, or the first reader has arrived.
     Done,
     /// This node has no copy with streams, or cannot read it.
     Unavailable,
@@ -118,7 +121,8 @@ impl StreamWatches {
             };
             self.first_reader.notify_one();
         }
-        // A reader of a deleted stream may come later than the readers of its successor.
+        // Keep the highest id: a reader of a deleted stream may arrive after the readers of a newer
+        // stream with the same name.
         let newest_id = table.ids.entry(info.name.clone()).or_insert(info.id);
         *newest_id = info.id.max(*newest_id);
 
@@ -138,6 +142,7 @@ impl StreamWatches {
         let log = node.log().filter(|log| log.has_streams());
 
         let has_readers = log.is_some() && next_lsn.is_some();
+        // Store the value, and notify the subscribers only if it has changed.
         self.has_readers.send_if_modified(|had| std::mem::replace(had, has_readers) != has_readers);
 
         let Some(log) = log else { return WakeRound::Unavailable };
@@ -168,7 +173,8 @@ impl StreamWatches {
     async fn examine_commits(self: &Arc<Self>, log: &Arc<Log>, from: Lsn) -> WakeRound {
         let watches = Arc::clone(self);
         let examined = log.with_streams(move |streams| {
-            // The table of streams must have the changes before their readers wake.
+            // The table of streams must reflect the changes before the readers wake up and consult
+            // it.
             streams.follow()?;
             watches.wake_changed(streams, from);
             Ok(())
@@ -221,7 +227,8 @@ async fn wake_readers(weak: Weak<StreamWatches>) {
         match watches.run_round().await {
             WakeRound::Done => {}
             WakeRound::Unavailable => {
-                // The readers poll another node.
+                // Without local changes to watch, wake the readers periodically, so that they poll
+                // another node.
                 watches.wake_all();
                 drop(watches);
                 tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,14 +1,22 @@
-//! Saves the tables in checkpoints: that of streams, if there is one, and then that of producers.
+//! Saves the in-memory tables in checkpoints, so that a restart need not replay the whole log. A
+//! checkpoint contains the table of streams, if there is one, followed by the table of producers.
 //!
-//! A checkpoint is due after each [`CHECKPOINT_BYTES`] of the log, which a start reads again.
+//! A checkpoint is due after each [`CHECKPOINT_BYTES`] of log growth, which bounds how much a
+//! restart has to replay.
 //!
-//! Retention keeps the records from the older of two checkpoints on. For a quiet log to drop all
-//! segments but the newest, one checkpoint is therefore taken at or after the start of that
-//! segment, and a second one after it. The engine asks for either if retention waits for it.
+//! The engine keeps two checkpoints, and retention keeps all records from the older one onward. For
+//! a quiet log to drop all segments but the newest, one checkpoint is therefore taken at or after
+//! the start of that segment, and a second one after it. The engine requests a checkpoint when
+//! retention is blocked on one.
 //!
-//! Invariant CHECKPOINTS-1. A checkpoint contains only committed records. See `Tables::save_both`.
+//! Terms
+//! - *Table of streams*: the in-memory state of all named streams of a log.
+//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
+//!   are detected.
 //!
-//! Bounds: the table of producers takes at most about 20 MiB. Checkpoints take at most
+//! Invariant SAVED-TABLES-1. A checkpoint contains only committed records. See `Tables::save_both`.
+//!
+//! Bounds: the table of producers occupies at most about 20 MiB. Checkpoints take at most
 //! 1/[`PAUSE_FACTOR`] of the time.
 
 use std::time::{Duration, Instant};
@@ -26,7 +34,7 @@ use crate::producers::{ProducerTable, encode};
 const CHECKPOINT_BYTES: u64 = 16 << 20;
 /// The pause after a checkpoint is this many times as long as the checkpoint took.
 pub(super) const PAUSE_FACTOR: u64 = 20;
-/// The least pause before a checkpoint that only retention needs.
+/// The minimum pause before a checkpoint that only retention needs.
 pub(super) const RETENTION_PAUSE_MS: u64 = 1000;
 /// How long a checkpoint of the streams of a leader waits until their records are committed.
 const COMMIT_WAIT: Duration = Duration::from_secs(1);
@@ -71,7 +79,8 @@ impl Tables {
         let log_bytes = durable.segment * log.site.config.engine.segment_bytes + durable.offset;
         let started_ms = self.checkpoints.clock.now_ms();
 
-        // The streams ask for checkpoints at an interval while dead segments wait for one.
+        // `drop_dead` removes old segments whose records were all deleted from their streams. It
+        // returns the interval at which it needs checkpoints, if any.
         let interval = log.streams.get().and_then(ReplicaStreams::drop_dead);
         self.checkpoints.schedule.set_interval(interval);
         self.checkpoints.is_requested = replica.log().needs_checkpoint();
@@ -104,7 +113,8 @@ impl Tables {
             return self.save_both(log);
         };
         let attempt = if log.has_streams() {
-            // The table of streams has no copy at the start of the segment.
+            // No copy of the table of streams was kept at the start of the segment, so save the
+            // current state of both tables instead.
             self.checkpoints.first_in_segment = self.producers.as_ref().map(ProducerTable::end_lsn);
             self.save_both(log)
         } else {
@@ -121,17 +131,19 @@ impl Tables {
     fn save_both(&mut self, log: &Log) -> Attempt {
         let Some(streams) = log.streams.get() else {
             if log.has_streams() {
-                // Their table cannot be read at the moment. A checkpoint without it would lose it.
+                // The table of streams is not loaded, and a checkpoint without that table would
+                // lose the streams.
                 return Attempt::Postponed;
             }
             return save(log, None, self.producers.as_ref());
         };
 
-        // On a leader, the table of streams includes records that are not committed yet.
+        // On a leader, the table of streams includes records that are not committed yet, so wait
+        // for their commit (SAVED-TABLES-1).
         let snapshot = streams.begin_saving();
         let deadline = Instant::now() + COMMIT_WAIT;
         while log.committed_lsn() < snapshot.lsn() {
-            if log.led() != self.led || Instant::now() > deadline {
+            if log.led() != self.leader_epoch || Instant::now() > deadline {
                 return Attempt::Postponed;
             }
             std::thread::sleep(Duration::from_millis(1));
@@ -149,13 +161,15 @@ impl Tables {
         let now_ms = clock.now_ms();
         let regular_ms = schedule.due_in_ms(log_bytes, now_ms);
 
-        let needs_first = self.producers_at_segment.is_some();
-        let needs_second = match (first_in_segment, &self.producers) {
+        // The two checkpoints that retention needs, as described at the top of this file.
+        let needs_checkpoint_at_segment = self.producers_at_segment.is_some();
+        let needs_checkpoint_after_segment = match (first_in_segment, &self.producers) {
             (Some(first_lsn), Some(table)) => table.end_lsn() > *first_lsn,
             _ => false,
         };
-        let retention_ms = (needs_first || needs_second || *is_requested)
-            .then(|| schedule.pause_ms(RETENTION_PAUSE_MS, now_ms));
+        let retention_ms =
+            (needs_checkpoint_at_segment || needs_checkpoint_after_segment || *is_requested)
+                .then(|| schedule.pause_ms(RETENTION_PAUSE_MS, now_ms));
 
         let earliest_ms = [regular_ms, retention_ms].into_iter().flatten().min();
         earliest_ms.map_or(Duration::MAX, Duration::from_millis)
@@ -169,6 +183,7 @@ fn save(
     producers: Option<&ProducerTable>,
 ) -> Attempt {
     let Some(producers) = producers else { return Attempt::Done };
+    // The checkpoint gets the lower LSN of the two tables.
     let lsn = streams.map_or(Lsn::MAX, SavedStreams::lsn).min(producers.end_lsn());
     if lsn <= Lsn::FIRST {
         return Attempt::Done;

@@ -1,14 +1,25 @@
-//! Keeps the tables of a node up to date: that of producers, and that of streams.
+//! Keeps the tables of a node up to date: the table of producers and the table of streams.
 //!
 //! On every node, one task applies the committed records to both tables, so a truncation does not
 //! affect them. When the node starts to lead, the task brings a copy of the table of producers to
 //! the end of the log, and gives it to the admitter. The engine does the same for the table of
 //! streams (`ReplicaStreams`).
 //!
-//! `checkpoints` saves the tables. `upkeep` has the work that may read much of the log, and runs in
-//! a thread of its own so that the tables do not wait for it.
+//! `checkpoints` saves the tables. `upkeep` does the work that may read much of the log, and runs
+//! in a separate thread so that the tables do not wait for it.
 //!
-//! Invariant TABLES-1. The table of a leader lacks no idempotent append. After
+//! Terms
+//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
+//!   are detected.
+//! - *Table of streams*: the in-memory state of all named streams of a log.
+//! - *Admitter*: the state machine that detects duplicate appends, checks conditions and assigns
+//!   LSNs.
+//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
+//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
+//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
+//!   failed, for example on a full disk. Their LSNs are assigned again.
+//!
+//! Invariant TABLES-1. The table of producers of a leader contains every idempotent append. After
 //! `Appends::handle_epoch`, no append of an earlier epoch is admitted, and those in flight become
 //! durable or are refused before the log is read. Test: `a_new_table_contains_pending_appends`.
 //!
@@ -57,18 +68,18 @@ pub(super) async fn run(log: Arc<Log>) {
         tables = updated_tables;
         upkeep.start_unless_running(&log);
 
-        let led = tables.led;
+        let led = tables.leader_epoch;
         let next_update_in = result.ok();
         let is_running = tokio::select! {
             _ = ending.wait_for(|ending| *ending) => false,
             is_running = wait_for_next_update(&mut progress, next_update_in) => is_running,
-            () = log.streams_on.notified() => true,
+            () = log.streams_enabled.notified() => true,
             changed = epochs.wait_for(|progress| progress.led != led), if next_update_in.is_some() => {
                 changed.is_ok()
             }
         };
         if !is_running {
-            // A panic in the thread has been reported.
+            // The only possible error is a panic in the thread, which has already been printed.
             let _ = log.in_thread(move |log| tables.save_at_shutdown(log)).await;
             return;
         }
@@ -97,10 +108,11 @@ async fn wait_for_next_update(
 struct Tables {
     /// The table of the committed records; `None` before the first update.
     producers: Option<ProducerTable>,
-    /// A copy of it at the start of the newest segment, until a checkpoint contains that.
+    /// A copy of `producers` as of the start of the newest segment. Kept until it is saved in a
+    /// checkpoint.
     producers_at_segment: Option<ProducerTable>,
-    /// The epoch that this node leads, once the admitter has its table.
-    led: Option<Epoch>,
+    /// The epoch that this node leads, set once the admitter has been notified of it.
+    leader_epoch: Option<Epoch>,
     checkpoints: Checkpoints,
 }
 
@@ -109,7 +121,8 @@ impl Tables {
     /// due if the log does not change.
     fn update(&mut self, log: &Log) -> Result<Duration, StorageError> {
         let producers = self.update_producers(log);
-        // An error of the streams does not stop other appends.
+        // An error in the table of streams is only recorded, so that appends outside of streams
+        // continue.
         let streams = self.update_streams(log);
         log.appends.set_table_error(match (&producers, &streams) {
             (Err(error), _) => Some(error.to_string()),
@@ -122,7 +135,7 @@ impl Tables {
         let engine = &log.site.config.engine;
         let has_retention = engine.retain_seconds.is_some() || engine.retain_bytes.is_some();
         if log.has_streams() || has_retention {
-            // Records expire, and retention asks for checkpoints, also in a quiet log.
+            // Records expire, and retention asks for checkpoints, even in an idle log.
             return Ok(checkpoint_due_in.min(SLOW_INTERVAL));
         }
         Ok(checkpoint_due_in)
@@ -131,7 +144,7 @@ impl Tables {
     fn update_producers(&mut self, log: &Log) -> Result<(), StorageError> {
         self.apply_committed(log)?;
         let led = log.led();
-        if led != self.led {
+        if led != self.leader_epoch {
             self.change_epoch(log, led)?;
         }
         Ok(())
@@ -146,6 +159,8 @@ impl Tables {
         };
         let committed_lsn = log.committed_lsn();
         let segment_lsn = replica.newest_segment_lsn();
+        // Stop at the start of the newest segment, and keep a copy of the table there for a
+        // checkpoint.
         if table.end_lsn() < segment_lsn && segment_lsn <= committed_lsn {
             follow(table, replica, segment_lsn)?;
             self.producers_at_segment = Some(table.clone());
@@ -153,7 +168,8 @@ impl Tables {
         Ok(follow(table, replica, committed_lsn)?)
     }
 
-    /// Tells the admitter that this node leads another epoch, or none, and gives it its table.
+    /// Notifies the admitter that this node leads a new epoch, or has stopped leading. On a new
+    /// leader, also gives the admitter its table of producers.
     fn change_epoch(&mut self, log: &Log, led: Option<Epoch>) -> Result<(), StorageError> {
         log.appends.handle_epoch(led);
         if led.is_some() {
@@ -163,7 +179,7 @@ impl Tables {
                 log.appends.handle_producer_table(table, replica.log());
             }
         }
-        self.led = led;
+        self.leader_epoch = led;
         Ok(())
     }
 
@@ -174,11 +190,15 @@ impl Tables {
         }
         let streams = open_streams(log)?;
         let has_several_logs = streams.logs().version > 0;
-        log.site.peers.require(if has_several_logs { LOGS_VERSION } else { STREAMS_VERSION });
+        log.site.peers.require_min_version(if has_several_logs {
+            LOGS_VERSION
+        } else {
+            STREAMS_VERSION
+        });
         streams.follow()?;
         publish_list_of_logs(log, streams);
 
-        if let Some(epoch) = self.led
+        if let Some(epoch) = self.leader_epoch
             && streams.led() != epoch
         {
             settle_writes(log.replica())?;
@@ -208,7 +228,7 @@ fn open_streams(log: &Log) -> Result<&ReplicaStreams, StreamError> {
     Ok(streams)
 }
 
-/// Tells the process which logs the cluster has, according to this log.
+/// Publishes to the rest of the process which logs the cluster has, according to this log.
 fn publish_list_of_logs(log: &Log, streams: &ReplicaStreams) {
     let list = streams.logs();
     let CommittedLogs { list: published_list, is_newest: was_newest } =

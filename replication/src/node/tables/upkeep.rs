@@ -1,8 +1,13 @@
-//! Work on the tables that may read much of the log: checkpoints at earlier LSNs, the expiry of
-//! streams, and their index.
+//! Background work on the in-memory tables that may read much of the log: checkpoints at earlier
+//! LSNs, the expiry of streams, and their index.
 //!
 //! It runs in a blocking thread, one round at a time. Whatever fails is tried again in the next
 //! round.
+//!
+//! Terms
+//! - *Table of streams*: the in-memory state of all named streams of a log.
+//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
+//!   are detected.
 
 use std::sync::Arc;
 
@@ -33,13 +38,14 @@ impl Upkeep {
         let earlier_checkpoints = Arc::clone(&self.earlier_checkpoints);
         self.round = Some(tokio::task::spawn_blocking(move || {
             earlier_checkpoints.lock().take_if_needed(&log);
+            // After an error, the next round tries again.
             let _ = maintain_streams(&log);
         }));
     }
 }
 
-/// Takes the checkpoint at the start of the newest segment after the tables have passed that LSN,
-/// if retention waits for it.
+/// Takes a checkpoint at the start of the newest segment retroactively. This is needed if retention
+/// is blocked on such a checkpoint, but the tables have already advanced past that LSN.
 struct EarlierCheckpoints {
     clock: Clock,
     schedule: CheckpointSchedule,
@@ -76,7 +82,8 @@ fn take_earlier_checkpoint(log: &Log, lsn: Lsn) -> Result<bool, StreamError> {
     let replica = log.replica();
     let encoded_streams = match log.streams.get() {
         Some(streams) => streams.table_at(lsn)?,
-        // Their table cannot be read at the moment. A checkpoint without it would lose it.
+        // The table of streams is not loaded, and a checkpoint without that table would lose the
+        // streams.
         None if log.has_streams() => return Ok(false),
         None => Vec::new(),
     };
@@ -96,6 +103,8 @@ fn maintain_streams(log: &Log) -> Result<(), StreamError> {
     let epoch = streams.led();
     if epoch != Epoch::NONE {
         for due in streams.due()? {
+            // Block client appends meanwhile, so that this record cannot come between the check of
+            // an expected LSN and its append.
             let _paused = log.appends.pause();
             if log.led() != Some(epoch) {
                 break;

@@ -1,21 +1,29 @@
-//! Which workers hold which records: a state machine of the leader, without I/O, clock and
-//! randomness.
+//! Tracks which workers hold which records. This state machine runs on the leader, and uses no I/O,
+//! clock or randomness.
 //!
 //! Each consumer has queues of streams that may have work: one for each prefix or stream that its
-//! workers request. A queue only finds work sooner: the table of streams decides. Commits check the
-//! position of the consumer, so what is forgotten here costs time, but never a result.
+//! workers request. A queue is only a hint that speeds up the search for work: the table of streams
+//! is authoritative. A commit checks the position of the consumer, so losing state here can cause
+//! repeated work, but never a wrong result.
+//!
+//! Terms
+//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
+//!   one stream.
+//! - *Holder*: a token that is unique to each grant of a claim. It fences off a worker whose claim
+//!   was granted again.
+//! - *Table of streams*: the in-memory state of all named streams of a log.
 //!
 //! Invariants
-//!  CLAIMS-1. While a worker holds records of a stream, no other worker gets records of it.
-//!      Test: `a_stream_has_one_worker`.
-//!  CLAIMS-2. No stream starves: a stream with work left goes to the end of the queue.
-//!      Test: `every_stream_has_its_turn`.
-//!  CLAIMS-3. The records of an expired claim are given out again one by one, so that one of them
-//!      cannot hold up the others for ever. Test: `a_bad_record_is_alone`.
-//!  CLAIMS-4. Only the holder of a claim renews or releases it.
-//!      Test: `a_late_worker_cannot_touch_the_next_claim`.
-//!  CLAIMS-5. A leader that accepts the claims of another leader continues as that one would.
-//!      Test: `passed_claims_continue`.
+//!  CLAIMS-1. While a worker holds records of a stream, no other worker gets records of it. Test:
+//!      `a_stream_has_one_worker`.
+//!  CLAIMS-2. No stream starves: a stream with work left goes to the end of the queue. Test:
+//!      `every_stream_has_its_turn`.
+//!  CLAIMS-3. The records of an expired claim are redelivered one at a time, so that a poison
+//!      record cannot block the others forever. Test: `a_bad_record_is_alone`.
+//!  CLAIMS-4. Only the holder of a claim renews or releases it. Test:
+//!      `a_late_worker_cannot_touch_the_next_claim`.
+//!  CLAIMS-5. A leader that accepts the claims of another leader behaves as the previous leader
+//!      would have. Test: `passed_claims_continue`.
 //!
 //! Bounds: [`ENTRIES_MAX`]. Beyond it, the queues are dropped, and built again when they are
 //! needed.
@@ -26,13 +34,13 @@ use std::sync::Arc;
 use crate::wire::claims::PassedClaim;
 use crate::wire::streams::{Claim, ClaimOptions};
 
-/// The most streams in all queues and claims. Each takes about 60 bytes.
+/// The maximum number of streams in all queues and claims. Each occupies about 60 bytes.
 const ENTRIES_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 /// An empty queue takes as much memory as this many entries.
 const QUEUE_ENTRIES: usize = 16;
 /// The table of streams is searched until a queue has this many streams.
 const QUEUED_STREAMS_MIN: usize = 256;
-/// The most pages that one request searches, unless the queue is still empty.
+/// The maximum number of pages that one request searches, unless the queue is still empty.
 const SEARCH_PAGES_MAX: usize = 8;
 
 /// The claims and queues of all consumers.
@@ -86,7 +94,8 @@ struct LastClaim {
     claim: Claim,
     /// When the claim expires. `None` if it has expired, or was released or committed.
     expires_ms: Option<u64>,
-    /// The time that a partial commit grants.
+    /// The duration of the lease. A commit of some of the claimed records renews the lease for this
+    /// long.
     length_ms: u64,
     /// The records before this sequence number were in a claim that expired.
     failed_to: u64,
@@ -119,7 +128,7 @@ impl WorkQueue {
         Some(stream)
     }
 
-    /// Whether a request that has searched so many pages must search another one.
+    /// Whether a request that has already searched `searched_pages` pages must search another page.
     fn needs_search(&self, searched_pages: usize) -> bool {
         let wants_more =
             searched_pages < SEARCH_PAGES_MAX && self.streams.len() < QUEUED_STREAMS_MIN;
@@ -148,8 +157,9 @@ impl LastClaim {
         self.is_held() && (self.claim.from..self.claim.to).contains(&sequence)
     }
 
-    /// Sets in the next claim of the stream how often its first record has failed.
-    fn count_attempt(&self, next: &mut Claim) {
+    /// Sets `attempt` and `has_failed_alone` in `next`, the claim that follows this one in the
+    /// stream.
+    fn set_attempt_of(&self, next: &mut Claim) {
         let has_same_start = next.from == self.claim.from && next.first == self.claim.first;
         next.attempt = if has_same_start {
             self.claim.attempt + 1
@@ -174,11 +184,12 @@ impl ConsumerWork {
     }
 
     /// Queues a stream that may have work. A stream of which a worker holds records is queued when
-    /// that claim ends. `has_id` reports whether the stream is the one of a claim with this id.
-    fn enqueue(&mut self, stream: &Arc<str>, has_id: impl Fn(&str) -> bool) {
+    /// that claim ends. `is_current_id` checks the stream id in a claim: it returns false if the
+    /// claim is for an earlier stream with the same name.
+    fn enqueue(&mut self, stream: &Arc<str>, is_current_id: impl Fn(&str) -> bool) {
         if let Some(last) = self.last_claims.get(stream)
             && last.is_held()
-            && has_id(&last.claim.id)
+            && is_current_id(&last.claim.id)
         {
             return;
         }
@@ -191,7 +202,7 @@ impl ConsumerWork {
 }
 
 impl Claims {
-    /// The most claims that a leader accepts from the previous one.
+    /// The maximum number of claims that a leader accepts from the previous one.
     pub(super) const PASSED_MAX: usize = ENTRIES_MAX;
 
     /// Claims from now on belong to this epoch.
@@ -201,8 +212,9 @@ impl Claims {
     }
 
     /// Gives the next records to a worker. `search` searches the table of streams after a name.
-    /// `read` returns a claim for up to so many records of a stream, if the stream has work.
-    pub(super) fn take<E>(
+    /// `read` returns a claim for at most the given number of records of a stream, if the stream
+    /// has work.
+    pub(super) fn grant_next<E>(
         &mut self,
         wanted: &ClaimOptions,
         now_ms: u64,
@@ -224,6 +236,7 @@ impl Claims {
             let Some(stream) = queue.pop() else { return Ok(None) };
 
             let last = consumer.last_claims.entry(Arc::clone(&stream)).or_default();
+            // After a claim has expired, deliver its records one at a time (CLAIMS-3).
             let limit = if last.failed_to > 0 { 1 } else { wanted.limit };
             let mut claim = match read(&stream, limit) {
                 Ok(Some(claim)) => claim,
@@ -237,13 +250,14 @@ impl Claims {
                 }
             };
             if last.claim.id != claim.id {
-                // There was no claim, or it was one of an earlier stream of this name.
+                // There was no claim, or it was for an earlier stream with the same name.
                 *last = LastClaim::default();
             } else if last.holds(claim.from) {
+                // Another worker still holds these records (CLAIMS-1).
                 continue;
             }
 
-            last.count_attempt(&mut claim);
+            last.set_attempt_of(&mut claim);
             self.granted_count += 1;
             claim.holder = Some(format!("{}-{}", self.epoch, self.granted_count));
             last.claim = claim.clone();
@@ -254,8 +268,9 @@ impl Claims {
     }
 
     /// Renews a claim for `length_ms`, or releases it with 0. Returns whether the worker still
-    /// holds it. A leader that knows no claim of the stream accepts the one of the worker.
-    pub(super) fn keep(&mut self, claim: &Claim, length_ms: u64, now_ms: u64) -> bool {
+    /// holds it. A leader that knows no claim of the stream adopts the claim that the worker
+    /// presents.
+    pub(super) fn renew_or_release(&mut self, claim: &Claim, length_ms: u64, now_ms: u64) -> bool {
         let consumer = self.consumers.entry(claim.consumer.clone()).or_default();
         let stream = Arc::from(&*claim.stream);
         let last = consumer.last_claims.entry(Arc::clone(&stream)).or_default();
@@ -269,7 +284,8 @@ impl Claims {
             return false;
         }
         let mut was_held = last.is_held();
-        // Only their ranges distinguish claims without a holder.
+        // The worker presents a different claim than the recorded one. Compare the ranges, because
+        // claims from older versions carry no holder.
         if last.claim.to != claim.to || !is_same_stream {
             if was_held {
                 return false;
@@ -295,7 +311,7 @@ impl Claims {
 
     /// Up to `count` claims after the first `skip`, for the next leader. Their order stays the same
     /// as long as nothing changes.
-    pub(super) fn pass(&self, skip: usize, count: usize, now_ms: u64) -> Vec<PassedClaim> {
+    pub(super) fn export_page(&self, skip: usize, count: usize, now_ms: u64) -> Vec<PassedClaim> {
         let last_claims = self.consumers.iter().flat_map(|(consumer, work)| {
             work.last_claims.iter().map(move |(stream, last)| (consumer, stream, last))
         });
@@ -317,7 +333,7 @@ impl Claims {
     }
 
     /// Continues the claims of the previous leader.
-    pub(super) fn accept(&mut self, passed: Vec<PassedClaim>, now_ms: u64) {
+    pub(super) fn import(&mut self, passed: Vec<PassedClaim>, now_ms: u64) {
         for PassedClaim { held, left_ms, length_ms, failed_to } in passed {
             let claim = Claim::from(held);
             let expires_ms = left_ms.map(|left_ms| now_ms.saturating_add(left_ms));
@@ -334,17 +350,21 @@ impl Claims {
         self.consumers.values().all(|consumer| consumer.last_claims.is_empty())
     }
 
-    /// Notes that a stream has new records. `has_id` reports whether the stream is the one of a
-    /// claim with this id.
-    pub(super) fn note_records(&mut self, stream: &Arc<str>, has_id: impl Fn(&str) -> bool) {
+    /// Queues a stream that has new records. `is_current_id` checks the stream id in a claim: it
+    /// returns false if the claim is for an earlier stream with the same name.
+    pub(super) fn handle_new_records(
+        &mut self,
+        stream: &Arc<str>,
+        is_current_id: impl Fn(&str) -> bool,
+    ) {
         for consumer in self.consumers.values_mut() {
-            consumer.enqueue(stream, &has_id);
+            consumer.enqueue(stream, &is_current_id);
         }
     }
 
-    /// Notes that a consumer has processed the records before `next`. If these are a part of a
-    /// claim, the claim is renewed for the rest.
-    pub(super) fn note_commit(&mut self, stream: &str, consumer: &str, next: u64, now_ms: u64) {
+    /// Handles a commit of the records before `next`. If the commit covers only some records of a
+    /// claim, the claim is renewed for the remaining records.
+    pub(super) fn handle_commit(&mut self, stream: &str, consumer: &str, next: u64, now_ms: u64) {
         let Some(consumer) = self.consumers.get_mut(consumer) else { return };
         if let Some(last) = consumer.last_claims.get_mut(stream) {
             if last.holds(next) {
@@ -365,7 +385,7 @@ impl Claims {
         consumer.enqueue(&Arc::from(stream), |_| true);
     }
 
-    /// Ends the claims whose time is over, and queues their streams.
+    /// Ends the claims that have expired, and queues their streams.
     pub(super) fn expire(&mut self, now_ms: u64) {
         for consumer in self.consumers.values_mut() {
             let mut expired = Vec::new();
@@ -384,8 +404,8 @@ impl Claims {
         }
     }
 
-    /// Has the table of streams searched again, because streams may have got work that was not
-    /// noted. The streams that are queued already keep their turn.
+    /// Schedules a new search of the table of streams, because streams may have received records
+    /// that were not reported here. The streams that are queued already keep their turn.
     pub(super) fn search_again(&mut self) {
         for consumer in self.consumers.values_mut() {
             for queue in consumer.queues.values_mut() {
@@ -405,7 +425,7 @@ impl Claims {
     }
 
     /// The held claims of a stream, each with the milliseconds until it expires.
-    pub(super) fn of_stream(&self, stream: &str, now_ms: u64) -> Vec<(Claim, u64)> {
+    pub(super) fn held_claims_of(&self, stream: &str, now_ms: u64) -> Vec<(Claim, u64)> {
         let mut claims = Vec::new();
         for consumer in self.consumers.values() {
             if let Some(last) = consumer.last_claims.get(stream)

@@ -1,11 +1,18 @@
-//! Shares the records of streams among the workers of a consumer. Only the leader does this, by its
-//! own clock.
+//! Distributes the records of streams among the workers of a consumer. Only the leader does this,
+//! and it measures the leases with its own clock.
 //!
-//! `claims` decides which worker gets which records. This file feeds it with what is committed, and
-//! waits for work. `passing` moves the claims from one leader to the next.
+//! `claims` decides which worker gets which records. This file reports the committed changes to
+//! that state machine, and waits for work. `passing` moves the claims from one leader to the next.
+//!
+//! Terms
+//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
+//!   one stream.
+//! - *Holder*: a token that is unique to each grant of a claim. It fences off a worker whose claim
+//!   was granted again.
+//! - *Table of streams*: the in-memory state of all named streams of a log.
 //!
 //! Invariants
-//!  WORK-1. A claim has committed records only. See [`next_records`].
+//!  WORK-1. A claim covers only committed records. See [`next_records`].
 
 mod claims;
 pub(super) mod passing;
@@ -27,12 +34,12 @@ use crate::wire::request::{Outcome, Reason};
 use crate::wire::streams::{Claim, ClaimOptions};
 use claims::{Claims, SearchPage};
 
-/// The most bytes of a claim, unless it has one longer record.
+/// The maximum size of the records of a claim. A single larger record is still granted, alone.
 const CLAIM_BYTES_MAX: usize = 1 << 20;
 /// What each record adds to the bytes of a claim, besides its content.
 const RECORD_OVERHEAD_BYTES: usize = 8;
-/// If more records were committed since the last request, the table of streams is searched instead
-/// of these records.
+/// If more records were committed since the last request, it is cheaper to search the table of
+/// streams for work than to read these records.
 const CATCH_UP_RECORDS_MAX: u64 = 1 << 16;
 /// The streams that one step of a search through the table examines.
 const SEARCH_PAGE_STREAMS: usize = 1024;
@@ -112,7 +119,7 @@ impl LeaderClaims {
     /// Updates the claims with what was committed since the last call, and with the time.
     fn catch_up(&mut self, streams: &ReplicaStreams, now_ms: u64) {
         let end_lsn = streams.committed_lsn();
-        self.next_lsn = match self.note_changes(streams, end_lsn, now_ms) {
+        self.next_lsn = match self.apply_committed_changes(streams, end_lsn, now_ms) {
             Some(next_lsn) if next_lsn >= end_lsn => next_lsn,
             _ => {
                 self.claims.search_again();
@@ -122,9 +129,14 @@ impl LeaderClaims {
         self.claims.expire(now_ms);
     }
 
-    /// Notes the committed changes of streams, and returns the LSN after them. `None` if there are
-    /// too many before `end_lsn`, or if they cannot be read.
-    fn note_changes(&mut self, streams: &ReplicaStreams, end_lsn: Lsn, now_ms: u64) -> Option<Lsn> {
+    /// Applies the committed changes of streams to the claims, and returns the LSN after them.
+    /// `None` if there are too many before `end_lsn`, or if they cannot be read.
+    fn apply_committed_changes(
+        &mut self,
+        streams: &ReplicaStreams,
+        end_lsn: Lsn,
+        now_ms: u64,
+    ) -> Option<Lsn> {
         if end_lsn.since(self.next_lsn) > CATCH_UP_RECORDS_MAX {
             return None;
         }
@@ -132,11 +144,11 @@ impl LeaderClaims {
         let next_lsn = streams.changes(self.next_lsn, |change| match change {
             StreamChange::Records(id) => {
                 if let Some(stream) = streams.name_of(id) {
-                    claims.note_records(&stream, |claim_id| streams.claim_id(id) == claim_id);
+                    claims.handle_new_records(&stream, |claim_id| streams.claim_id(id) == claim_id);
                 }
             }
             StreamChange::Committed { stream, consumer, next } => {
-                claims.note_commit(stream, consumer, next, now_ms);
+                claims.handle_commit(stream, consumer, next, now_ms);
             }
             StreamChange::Ended(_) => {}
         });
@@ -150,7 +162,8 @@ impl Log {
         self.require_version(CLAIMS_VERSION, None, "holders of claims").is_ok()
     }
 
-    /// On the leader: gives the next records to a worker. `None` if there are none for `wait`.
+    /// On the leader: gives the next records to a worker. `None` if no records arrive within
+    /// `wait`.
     /// The grant includes its records only if one of the `copy_permits` is free.
     pub(crate) async fn claim(
         self: &Arc<Self>,
@@ -159,7 +172,7 @@ impl Log {
         copy_permits: Option<&Arc<Semaphore>>,
     ) -> Result<Option<Grant>, RequestError> {
         wanted.check_lengths().map_err(RequestError::Refused)?;
-        if let Some(node) = self.site.peers.older_than(LOGS_VERSION) {
+        if let Some(node) = self.site.peers.replica_older_than(LOGS_VERSION) {
             let text = format!("the version of node {node} would forget positions: upgrade it");
             return Err(failure(Outcome::Final, Reason::Busy, text).into());
         }
@@ -181,6 +194,7 @@ impl Log {
                 return Ok(granted);
             }
 
+            // Of all workers with equal options, only the one that has the turn polls for records.
             if turn.is_none() {
                 turn = self.worker_turns.wait_for_turn(&wanted, deadline).await;
                 continue;
@@ -203,7 +217,8 @@ impl Log {
         let kept = self.with_claims(move |claims, streams, now_ms| {
             ReplicaStreams::check_consumer(&claim.consumer)?;
             let length_ms = seconds.saturating_mul(1000);
-            Ok(is_uncommitted(streams, &claim) && claims.keep(&claim, length_ms, now_ms))
+            Ok(is_uncommitted(streams, &claim)
+                && claims.renew_or_release(&claim, length_ms, now_ms))
         });
         kept.await
     }
@@ -213,11 +228,11 @@ impl Log {
         self: &Arc<Self>,
         stream: String,
     ) -> Result<Vec<(Claim, u64)>, RequestError> {
-        self.with_claims(move |claims, _, now_ms| Ok(claims.of_stream(&stream, now_ms))).await
+        self.with_claims(move |claims, _, now_ms| Ok(claims.held_claims_of(&stream, now_ms))).await
     }
 
-    /// Updates the claims of this leader with all that is committed. Then calls `work` with them,
-    /// the table of streams and the time. A log without streams yields the default of `T`.
+    /// Applies all committed changes to the claims of this leader. Then calls `work` with the
+    /// claims, the table of streams and the time. A log without streams yields the default of `T`.
     async fn with_claims<T, F>(self: &Arc<Self>, work: F) -> Result<T, RequestError>
     where
         T: Default + Send + 'static,
@@ -226,7 +241,7 @@ impl Log {
         if self.leads() && !self.has_streams() {
             return Ok(T::default());
         }
-        let (epoch, _) = self.led_streams().await?;
+        let (epoch, _) = self.wait_for_leader_streams().await?;
         let log = Arc::clone(self);
         let result = self.with_streams(move |streams| {
             streams.follow()?;
@@ -267,7 +282,8 @@ fn grant(
         SearchPage { streams, last_name }
     };
     let copies = if copy_permit.is_some() { RecordCopies::Include } else { RecordCopies::Omit };
-    // A claim comes from the last call of `read`, so these end up as its records.
+    // Each call of `read` overwrites `records`. The granted claim comes from the last call, so
+    // `records` ends up holding the records of that claim.
     let mut records = Vec::new();
     let read = |stream: &str, limit| -> Result<Option<Claim>, StreamError> {
         // Frees the copies of a stream that was skipped because a worker holds its records.
@@ -278,12 +294,12 @@ fn grant(
         records = next.records;
         Ok(Some(next.claim))
     };
-    let Some(claim) = claims.take(wanted, now_ms, search, read)? else { return Ok(None) };
+    let Some(claim) = claims.grant_next(wanted, now_ms, search, read)? else { return Ok(None) };
     let records = copy_permit.map(|permit| CopiedRecords { records, _permit: permit });
     Ok(Some(Grant { claim, records }))
 }
 
-/// Whether the consumer has still to commit records of this claim. The position of the consumer
+/// Whether the consumer has yet to commit records of this claim. The position of the consumer
 /// decides, not the records: retention may have removed those meanwhile.
 fn is_uncommitted(streams: &ReplicaStreams, claim: &Claim) -> bool {
     let (Ok(info), _) = streams.info(&claim.stream) else { return false };
@@ -294,8 +310,8 @@ fn is_uncommitted(streams: &ReplicaStreams, claim: &Claim) -> bool {
         && claim.to <= info.sequences.end
 }
 
-/// Reads the next records of a consumer in a stream, at most `limit`, to size their claim. `None`
-/// if there are none.
+/// Reads the next records of a consumer in a stream, at most `limit`, to determine the range of
+/// their claim. `None` if there are none.
 fn next_records(
     streams: &ReplicaStreams,
     consumer: &str,
@@ -324,8 +340,8 @@ fn next_records(
         let next = match reader.next_record() {
             Ok(Some(next)) => next,
             Ok(None) => break,
-            // A repair has discarded the next records. A claim ends before such a gap, or begins
-            // after it.
+            // A repair of corruption has discarded the next records. A claim ends before such a
+            // gap, or begins after it.
             Err(StreamError::OutOfRange { .. }) if has_records => break,
             Err(StreamError::OutOfRange { range, .. }) if range.start > claim.to => {
                 claim.first = range.start;

@@ -1,21 +1,26 @@
-//! Passes the claims of a leader to the next one.
+//! Hands the claims over from one leader to the next.
 //!
 //! Claims are in the memory of the leader. A new leader fetches them from the node that led before,
 //! and grants no claim until it has them. This covers every change of leader that the old leader
-//! survives, whoever has requested it. A leader that stops stays until its claims are fetched.
+//! survives, whoever requested the change. A leader that is shutting down waits until its claims
+//! are fetched.
 //!
 //! If leaders change in quick succession, the claims may be with a node whose short epoch the new
 //! leader has missed, or still with the leader before that. So the new leader tries the other
 //! members if the former leader has no claims. A node forgets its claims when it has passed them,
 //! so only one node has them.
 //!
+//! Terms
+//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
+//!   one stream.
+//!
 //! Invariants
 //!  PASSING-1. A node passes the claims of an epoch only when it no longer leads that epoch, so
 //!      they do not change afterwards.
 //!      Test: `claims_survive_planned_changes` in cli/tests/work/claims.rs.
 //!
-//! Bounds: both nodes wait for [`PASS_MAX`], and only while they are connected. A response has
-//! [`PAGE_CLAIMS`] claims.
+//! Bounds: both nodes wait for [`HANDOVER_TIMEOUT`], and only while they are connected. A response
+//! contains at most [`PAGE_CLAIMS`] claims.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -31,8 +36,8 @@ use crate::wire::claims::{CLAIMS_VERSION, ClaimsPage};
 use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The longest time for which workers get nothing because the former leader does not respond.
-const PASS_MAX: Duration = Duration::from_secs(5);
-/// With the longest names, this many claims take half of a frame.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// With the longest names, this many claims fill half of a frame.
 const PAGE_CLAIMS: usize = 1024;
 /// The pause before a failed request is retried, and between two checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -45,7 +50,7 @@ struct Leadership {
 
 /// Fetches the claims whenever this node becomes the leader, and forgets them if no successor
 /// fetches them in time. Runs until the node stops. The log must be open.
-pub(in crate::node) async fn follow_leaders(node: Weak<LocalNode>) {
+pub(in crate::node) async fn hand_over_on_leader_change(node: Weak<LocalNode>) {
     let Some(log) = log_of(&node) else { return };
     let this_node = log.site.config.node;
     let mut leaders = log.leaders();
@@ -65,11 +70,11 @@ pub(in crate::node) async fn follow_leaders(node: Weak<LocalNode>) {
                 forget_at = None;
                 let Some(node) = node.upgrade() else { return };
                 tokio::select! {
-                    () = node.take_claims_over(current.epoch, former_leader) => {}
+                    () = node.take_over_claims(current.epoch, former_leader) => {}
                     _ = ending.wait_for(|ending| *ending) => return,
                 }
             } else if former_leader == Some(this_node) {
-                forget_at = Some(Instant::now() + PASS_MAX);
+                forget_at = Some(Instant::now() + HANDOVER_TIMEOUT);
             }
         }
 
@@ -93,7 +98,7 @@ fn log_of(node: &Weak<LocalNode>) -> Option<Arc<Log>> {
     node.upgrade()?.log().cloned()
 }
 
-/// Never returns without a deadline.
+/// Sleeps until `deadline`, or forever if it is `None`.
 async fn sleep_until_if_set(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
@@ -103,9 +108,9 @@ async fn sleep_until_if_set(deadline: Option<Instant>) {
 
 impl LocalNode {
     /// Prepares the claims for an epoch that this node leads.
-    async fn take_claims_over(self: &Arc<Self>, epoch: Epoch, former_leader: Option<NodeId>) {
+    async fn take_over_claims(self: &Arc<Self>, epoch: Epoch, former_leader: Option<NodeId>) {
         let Some(log) = self.log() else { return };
-        let deadline = Instant::now() + PASS_MAX;
+        let deadline = Instant::now() + HANDOVER_TIMEOUT;
         log.change_claims(move |state, _| {
             // A node that is elected again keeps the claims that no other node has fetched.
             state.epoch = epoch;
@@ -135,7 +140,7 @@ impl LocalNode {
 
         log.change_claims(move |state, now_ms| {
             if !fetched.claims.is_empty() {
-                state.claims.accept(fetched.claims, now_ms);
+                state.claims.import(fetched.claims, now_ms);
                 state.next_lsn = fetched.next_lsn;
             }
             state.is_ready = true;
@@ -168,8 +173,8 @@ impl LocalNode {
 }
 
 impl Log {
-    /// Responds to the leader of `epoch` with a page of the claims from an earlier epoch. The empty
-    /// page at the end makes this node forget them.
+    /// Responds to the leader of `epoch` with a page of the claims from an earlier epoch. When this
+    /// node returns the empty page that marks the end, it discards its claims.
     pub(in crate::node) async fn pass_claims(
         self: &Arc<Self>,
         epoch: Epoch,
@@ -184,7 +189,7 @@ impl Log {
                 let text = "the claims of this node can still change";
                 return Err(failure(Outcome::Retryable, Reason::Busy, text));
             }
-            let claims = state.claims.pass(skip, PAGE_CLAIMS, log.handle.now_ms());
+            let claims = state.claims.export_page(skip, PAGE_CLAIMS, log.handle.now_ms());
             let page = ClaimsPage { claims, next_lsn: state.next_lsn };
             if page.claims.is_empty() {
                 *state = LeaderClaims::default();
@@ -201,13 +206,13 @@ impl Log {
         if let Some(former_leader) = former_leader
             && former_leader != self.site.config.node
         {
-            if !self.can_pass_with(former_leader) {
+            if !self.can_exchange_claims_with(former_leader) {
                 return Vec::new();
             }
             sources.push(former_leader);
         }
         for member in self.protocol_status().members {
-            if Some(member) != former_leader && self.can_pass_with(member) {
+            if Some(member) != former_leader && self.can_exchange_claims_with(member) {
                 sources.push(member);
             }
         }
@@ -221,27 +226,32 @@ impl Log {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let _late = timeout(PASS_MAX, passed).await;
+        let _timed_out = timeout(HANDOVER_TIMEOUT, passed).await;
     }
 
     fn may_have_claims(&self) -> bool {
-        // The holder of the lock may wait for the disk, and this thread must not.
+        // The thread that holds the lock may be blocked on the disk, and this thread must not
+        // block. If the lock is taken, assume that there are claims.
         self.claims.try_lock().is_none_or(|state| state.may_have_claims())
     }
 
     /// Whether a node that would fetch the claims leads, or may be about to.
     fn may_have_successor(&self) -> bool {
         match self.known_leader() {
-            Some((_, leader)) => self.can_pass_with(leader),
-            None => self.protocol_status().members.into_iter().any(|node| self.can_pass_with(node)),
+            Some((_, leader)) => self.can_exchange_claims_with(leader),
+            None => self
+                .protocol_status()
+                .members
+                .into_iter()
+                .any(|node| self.can_exchange_claims_with(node)),
         }
     }
 
-    /// Whether this is another node, connected, and with a version that passes and fetches claims.
-    fn can_pass_with(&self, node: NodeId) -> bool {
+    /// Whether `node` is a different, connected node whose version supports the handover of claims.
+    fn can_exchange_claims_with(&self, node: NodeId) -> bool {
         node != self.site.config.node
             && self.site.peers.is_connected(node)
-            && self.site.peers.lacking_version(CLAIMS_VERSION, [node]).is_empty()
+            && self.site.peers.nodes_lacking_version(CLAIMS_VERSION, [node]).is_empty()
     }
 
     async fn wait_until_disconnected(&self, node: NodeId) {

@@ -1,4 +1,5 @@
-//! Lets workers with equal options take turns, so that only one of them looks for work at a time.
+//! Lets workers with equal options take turns, so that only one of them polls for records at a
+//! time. The others wait for a lock, and cause no load.
 
 use std::collections::HashMap;
 use std::sync::Arc;

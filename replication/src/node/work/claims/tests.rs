@@ -15,7 +15,7 @@ struct Workplace {
 impl Workplace {
     fn append(&self, stream: &str, count: u64) {
         self.streams.borrow_mut().entry(stream.to_owned()).or_default().1 += count;
-        self.claims.borrow_mut().note_records(&Arc::from(stream), |id| id == "1");
+        self.claims.borrow_mut().handle_new_records(&Arc::from(stream), |id| id == "1");
     }
 
     fn claim(&self, now_ms: u64) -> Option<Claim> {
@@ -36,17 +36,17 @@ impl Workplace {
         let wanted = ClaimOptions::of_folder("c", "");
         let mut claims = self.claims.borrow_mut();
         claims.expire(now_ms);
-        claims.take(&wanted, now_ms, find, look).unwrap()
+        claims.grant_next(&wanted, now_ms, find, look).unwrap()
     }
 
     fn commit(&self, claim: &Claim, to: u64, now_ms: u64) {
         self.streams.borrow_mut().get_mut(&claim.stream).unwrap().0 = to;
-        self.claims.borrow_mut().note_commit(&claim.stream, "c", to, now_ms);
+        self.claims.borrow_mut().handle_commit(&claim.stream, "c", to, now_ms);
     }
 
-    fn keep(&self, claim: &Claim, length_ms: u64, now_ms: u64) -> bool {
+    fn renew_or_release(&self, claim: &Claim, length_ms: u64, now_ms: u64) -> bool {
         let claim = Claim { consumer: "c".to_owned(), ..claim.clone() };
-        self.claims.borrow_mut().keep(&claim, length_ms, now_ms)
+        self.claims.borrow_mut().renew_or_release(&claim, length_ms, now_ms)
     }
 }
 
@@ -78,17 +78,17 @@ fn a_claim_is_kept_or_given_back() {
     let workplace = Workplace::default();
     workplace.append("a", 2);
     let claim = workplace.claim(0).unwrap();
-    assert!(workplace.keep(&claim, 60_000, 20_000));
+    assert!(workplace.renew_or_release(&claim, 60_000, 20_000));
     assert_eq!(workplace.claim(79_999), None);
-    assert!(workplace.keep(&claim, 0, 79_999));
+    assert!(workplace.renew_or_release(&claim, 0, 79_999));
     let next = workplace.claim(79_999);
     assert_eq!(shown(next.clone()), some("a", 0, 2, 1), "that was no failed attempt");
     let late = workplace.claim(120_000).unwrap();
     assert_eq!((late.to, late.attempt), (1, 2));
-    assert!(!workplace.keep(&next.unwrap(), 1000, 120_000), "another worker has them");
+    assert!(!workplace.renew_or_release(&next.unwrap(), 1000, 120_000), "another worker has them");
     // A new leader knows nothing.
     *workplace.claims.borrow_mut() = Claims::default();
-    assert!(workplace.keep(&late, 1000, 0));
+    assert!(workplace.renew_or_release(&late, 1000, 0));
     assert_eq!(workplace.claim(999), None);
     assert!(workplace.claim(1000).is_some());
 }
@@ -101,14 +101,17 @@ fn a_late_worker_cannot_touch_the_next_claim() {
     let late = workplace.claim(0).unwrap();
     let next = workplace.claim(30_000).unwrap();
     assert_eq!((late.from, late.to), (next.from, next.to));
-    assert!(!workplace.keep(&late, 60_000, 31_000));
-    assert!(!workplace.keep(&late, 0, 31_000));
+    assert!(!workplace.renew_or_release(&late, 60_000, 31_000));
+    assert!(!workplace.renew_or_release(&late, 0, 31_000));
     assert_eq!(workplace.claim(31_000), None);
     // A worker of an older version knows no holder.
-    assert!(workplace.keep(&Claim { holder: None, ..next.clone() }, 1000, 32_000));
-    assert!(!workplace.keep(&late, 0, 32_000));
+    assert!(workplace.renew_or_release(&Claim { holder: None, ..next.clone() }, 1000, 32_000));
+    assert!(!workplace.renew_or_release(&late, 0, 32_000));
     // A retried release does not take back the attempt of the late worker.
-    assert!(workplace.keep(&next, 0, 32_000) && workplace.keep(&next, 0, 32_000));
+    assert!(
+        workplace.renew_or_release(&next, 0, 32_000)
+            && workplace.renew_or_release(&next, 0, 32_000)
+    );
     assert_eq!(shown(workplace.claim(32_000)), some("a", 0, 1, 2));
 }
 
@@ -126,13 +129,13 @@ fn passed_claims_continue() {
     let former = workplace.claims.take();
     workplace.claims.borrow_mut().begin_epoch(2);
     for skip in 0..3 {
-        workplace.claims.borrow_mut().accept(former.pass(skip, 1, 40_000), 500);
+        workplace.claims.borrow_mut().import(former.export_page(skip, 1, 40_000), 500);
     }
     let again = workplace.claim(500).unwrap();
     assert_eq!(shown(Some(again.clone())), some("failed", 0, 1, 2));
     assert_ne!(again.holder, expired.holder);
     assert_eq!(workplace.claim(10_499), None);
-    assert!(workplace.keep(&held, 100, 10_499));
+    assert!(workplace.renew_or_release(&held, 100, 10_499));
     assert_eq!(shown(workplace.claim(10_599)), some("held", 0, 1, 2));
 }
 
@@ -189,7 +192,7 @@ fn many_consumers_take_little_memory() {
     let mut claims = Claims::default();
     for now_ms in 0..(ENTRIES_MAX / QUEUE_ENTRIES + 10) as u64 {
         let wanted = ClaimOptions::of_folder(&now_ms.to_string(), "");
-        let none = claims.take(
+        let none = claims.grant_next(
             &wanted,
             now_ms,
             |_| SearchPage { streams: Vec::new(), last_name: None },
