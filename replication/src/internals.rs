@@ -1,13 +1,13 @@
-//! What the other crates of Cairnlog use of this one: the command line, the fuzzers and the
-//! benchmarks.
+//! Items that this crate exports only for the other crates of Cairnlog: the command line, the
+//! fuzzers and the benchmarks.
 //!
-//! **Nothing here carries a promise.** These items follow the needs of those crates, and a program
-//! should not depend on them.
+//! **Nothing here is covered by semantic versioning.** These items follow the needs of those
+//! crates, and a program should not depend on them.
 //!
 //! Besides the items below, those crates and the tests use four modules that are hidden from the
 //! documentation. `cargo doc --document-private-items` shows them.
 //!
-//! | module | has |
+//! | module | contents |
 //! | --- | --- |
 //! | `protocol` | a node as a state machine, without I/O, clock or randomness |
 //! | `wire` | the messages between nodes and clients, and their bytes |

@@ -1,7 +1,8 @@
 //! Server and client of a replicated log.
 //!
 //! One server leads. It sends its log, byte for byte, to the other nodes. An append returns when a
-//! majority of the replicas has the records on disk, so the log survives the loss of the others.
+//! majority of the replicas has the records on disk, so the log survives the loss of a minority of
+//! the replicas.
 //!
 //! With [`Coordination::Quorum`], the nodes elect another leader if the leader fails. That is not
 //! the default of [`ServerConfig`]: with [`Coordination::Manual`], an operator has to promote a
@@ -26,7 +27,7 @@
 //! }
 //! ```
 //!
-//! By default an append waits for a majority of the replicas, and each record is stored once, also
+//! By default an append waits for a majority of the replicas, and each record is stored once, even
 //! if its response is lost. A read returns the committed records up to the end of the log;
 //! [`ReadOptions::follows`] waits for more.
 //!
@@ -70,7 +71,7 @@
 //! - Named streams: [`Client::append_to_streams`], [`Client::read_stream`], and [`Client::claim`]
 //!   for workers that share the records.
 //! - [`Server`] and [`ServerConfig`]: [`Coordination`] decides who chooses the leader, [`Status`]
-//!   reports the state of a node, and [`events`] what has happened to it.
+//!   reports the state of a node, and [`events`] reports what has happened to it.
 //! - [`frontend`]: the API for a program that embeds a node, and serves its streams in a protocol
 //!   of its own.
 //! - [`backup`]: copies of a log in a directory or a bucket, and their restore.
@@ -87,10 +88,10 @@
 //!
 //! # What programs may use
 //!
-//! These pages are the API, except for [`internals`], which carries no promise.
+//! These pages are the API, except for [`internals`], which has no stability guarantee.
 //!
-//! The following is frozen: it keeps working, but gets no new features. Only the first row is in
-//! the documentation.
+//! The following items are frozen: they keep working, but get no new features. All except the first
+//! row are hidden from the documentation.
 //!
 //! | frozen | use instead |
 //! | --- | --- |
