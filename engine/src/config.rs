@@ -224,7 +224,7 @@ impl Config {
     }
 
     /// Whether the age of records matters, and so the time that passes while the log is closed.
-    pub(crate) fn counts_age(&self) -> bool {
+    pub(crate) fn depends_on_record_age(&self) -> bool {
         self.retain_seconds.is_some() || self.undo_seconds.is_some()
     }
 

@@ -35,7 +35,7 @@ use crate::error::IoFailure;
 use crate::format::consumer::{ConsumerPosition, NAME_BYTES_MAX, is_name};
 use crate::format::version::Fault;
 use crate::read::View;
-use crate::recovery::superblock_of;
+use crate::recovery::read_superblock;
 use crate::sync::plain::Mutex;
 use crate::{Log, LogReader, Lsn, LsnRange};
 
@@ -145,7 +145,7 @@ impl Consumer {
         }
         let disk = view.disk();
         let superblock =
-            superblock_of(disk).map_err(|error| error.into_failure("read", &disk.describe()))?;
+            read_superblock(disk).map_err(|error| error.into_failure("read", &disk.describe()))?;
         let truncations = superblock.truncations;
 
         let initial_position = ConsumerPosition {
@@ -259,7 +259,7 @@ impl Consumer {
 /// The positions of all consumers of the log in a directory, sorted by name.
 fn list(disk: &dyn Disk) -> Result<Vec<ConsumerPosition>, ConsumerError> {
     let superblock =
-        superblock_of(disk).map_err(|error| error.into_failure("read", &disk.describe()))?;
+        read_superblock(disk).map_err(|error| error.into_failure("read", &disk.describe()))?;
     let files = consumer_files::read_all(disk)
         .map_err(|error| IoFailure::new("read", "the positions of consumers", error))?;
     let mut positions = Vec::new();
@@ -282,7 +282,7 @@ impl Log {
         // Wait for a trim in progress, which would ignore this consumer, and for the background
         // work that locks positions to move them after a truncation. A timeout is ignored: it
         // poisons the log, which then neither trims nor moves positions.
-        let _maintenance = self.shared.lock_maintenance_in_time().ok();
+        let _maintenance = self.shared.lock_maintenance_with_timeout().ok();
         let view = View::Live(Arc::clone(&self.shared));
         Consumer::open(&view, LogEnd::of_open_log(&self.shared), name)
             .inspect_err(|error| self.poison_if_directory_sync_failed(error))

@@ -73,7 +73,7 @@ impl EpochHistory {
     }
 
     /// The epoch of the log just before a position; [`Epoch::NONE`] if it is unknown.
-    pub(crate) fn at_place(&self, segment: u64, offset: u64) -> Epoch {
+    pub(crate) fn epoch_before(&self, segment: u64, offset: u64) -> Epoch {
         let starts_earlier = |e: &&EpochEntry| (e.segment, e.offset) < (segment, offset);
         self.entries.iter().rev().find(starts_earlier).map_or(Epoch::NONE, |entry| entry.epoch)
     }

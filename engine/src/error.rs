@@ -70,7 +70,7 @@ pub(crate) fn fault_of(error: &io::Error) -> Option<Fault> {
 }
 
 /// Turns the error for a missing or damaged file into `None`. Returns other errors unchanged.
-pub(crate) fn if_whole<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+pub(crate) fn none_if_missing_or_damaged<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) if fault_of(&error).is_some() => Ok(None),
@@ -85,7 +85,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 
 /// Whether a read error concerns the content of the file. Missing permissions, descriptors or
 /// memory do not.
-pub(crate) fn is_of_the_file(error: &io::Error) -> bool {
+pub(crate) fn is_file_content_error(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let process_errors = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::ACCESS, Errno::PERM];
     !process_errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
@@ -95,7 +95,7 @@ pub(crate) fn is_of_the_file(error: &io::Error) -> bool {
 /// unchanged.
 pub(crate) fn if_readable<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
-        Err(error) if is_of_the_file(&error) => Ok(None),
+        Err(error) if is_file_content_error(&error) => Ok(None),
         read => read.map(Some),
     }
 }

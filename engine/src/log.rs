@@ -242,7 +242,7 @@ impl Log {
         first_sequence: u64,
         records: &[R],
     ) -> Result<Ticket, AppendError> {
-        let run = run_of(producer_id, first_sequence, records.len())?;
+        let run = producer_run_for(producer_id, first_sequence, records.len())?;
         let submitted = self.shared.submit(records, &[run], None)?;
         Ok(Ticket::new(&self.shared, submitted, records.len()))
     }
@@ -517,7 +517,7 @@ impl Log {
 
 /// Builds the run that attributes `records` consecutive records to a producer. Fails if the ID of
 /// the producer is reserved.
-pub(crate) fn run_of(
+pub(crate) fn producer_run_for(
     producer_id: u128,
     first_sequence: u64,
     records: usize,

@@ -39,7 +39,7 @@ pub(crate) use examine::{
 };
 pub(crate) use observe::{
     ATTEMPTS_MAX, DirectoryState, REFRESH_INTERVAL, observe, observe_idle, open_existing,
-    superblock_of,
+    read_superblock,
 };
 pub(crate) use renew::{OldFile, renew, renew_tail};
 
@@ -152,7 +152,7 @@ impl Examined {
             inflight_bytes_max: superblock.inflight_bytes_max,
             ..TailFacts::default()
         };
-        Examined { end: Chain::in_front_of(superblock), facts, ..Examined::default() }
+        Examined { end: Chain::before_first_segment(superblock), facts, ..Examined::default() }
     }
 
     /// The first block after the end of the log.
@@ -161,7 +161,7 @@ impl Examined {
     }
 
     /// Whether a segment has unreadable blocks after the end of the log.
-    pub(crate) fn is_unreadable(&self, segment: u64) -> bool {
+    pub(crate) fn has_unreadable_blocks(&self, segment: u64) -> bool {
         self.unreadable.iter().any(|block| block.segment == segment)
     }
 }

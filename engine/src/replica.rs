@@ -229,7 +229,7 @@ impl Replica {
     /// [`PromiseError::Promised`] if the current promise does not allow it.
     pub fn promise(&self, promise: Promise) -> Result<(), PromiseError> {
         let shared = self.shared();
-        let maintenance = shared.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
+        let maintenance = shared.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
         let current = stored_promise(&maintenance);
         drop(maintenance);
         if promise == current {
@@ -244,7 +244,7 @@ impl Replica {
 
         // Another promise may have been stored during the sync.
         let _turn = shared.take_turn();
-        let mut maintenance = shared.lock_to_change()?;
+        let mut maintenance = shared.lock_maintenance_for_change()?;
         let current = stored_promise(&maintenance);
         if promise.epoch <= current.epoch && promise != current {
             return Err(PromiseError::Promised(current));
@@ -253,7 +253,7 @@ impl Replica {
             superblock.promised_epoch = promise.epoch;
             superblock.promised_to = promise.leader;
         });
-        result.map_err(|failure| shared.not_changed(failure))?;
+        result.map_err(|failure| shared.handle_superblock_failure(failure))?;
         shared.set_epoch(promise.epoch);
         Ok(())
     }
@@ -383,7 +383,7 @@ impl Replica {
             self.shared().run_maintenance();
         }
         let state = self.shared().lock_state();
-        state.writer.has_prepared() && !state.writer.lacks_room()
+        state.writer.has_prepared() && !state.writer.is_blocked_by_full_disk()
     }
 
     /// Checks that the log has not failed.
@@ -391,7 +391,7 @@ impl Replica {
     /// # Errors
     /// [`ChangeError::Poisoned`], with the failure.
     pub fn check(&self) -> Result<(), ChangeError> {
-        self.shared().check_poison()
+        self.shared().check_changes_allowed()
     }
 
     /// Whether the durable part of this log contains a position.

@@ -36,7 +36,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::disk::{Access, DiskFile};
-use crate::error::is_of_the_file;
+use crate::error::is_file_content_error;
 use crate::format::{file_name, parse_file_name};
 use crate::log::shared::LogShared;
 use crate::segment::{Segment, open_segment};
@@ -67,7 +67,7 @@ impl LogShared {
         let mut round_ended = Instant::now();
         let mut next_listing_ms = 0;
         while !self.threads.is_stopping() {
-            self.protect_all();
+            self.protect_sealed_segments();
             let now_ms = self.disk.elapsed_ms();
             if now_ms >= next_listing_ms {
                 self.detect_missing_files();
@@ -79,7 +79,7 @@ impl LogShared {
                 self.scrub_all();
                 round_ended = Instant::now();
             }
-            if self.pack_next() {
+            if self.pack_next_segment() {
                 continue;
             }
             // Sleep until there is new work or the interval has passed, then clear the signal.
@@ -90,7 +90,7 @@ impl LogShared {
 
     /// Protects every sealed segment that is not protected yet, except those with known damage. On
     /// a full disk, they only get the digests that they need to be packed.
-    pub(crate) fn protect_all(&self) {
+    pub(crate) fn protect_sealed_segments(&self) {
         for segment in self.segments.unprotected() {
             let is_known_damaged = self.scrub.damage.lock().contains_key(&segment.number());
             let has_free_space = !self.lacks_space.load(Ordering::Acquire);
@@ -109,9 +109,9 @@ impl LogShared {
     pub(crate) fn scrub_all(&self) {
         for segment in self.segments.all() {
             // A round can take days, so newly sealed segments must not wait for its end.
-            self.protect_all();
+            self.protect_sealed_segments();
             if self.has_threads {
-                self.pack_next();
+                self.pack_next_segment();
             }
             if segment.is_sealed() {
                 self.scrub_segment(&segment);
@@ -131,14 +131,14 @@ impl LogShared {
         let Ok(_turn) = self.take_turn_after_others() else { return };
         let outcome = self.check_or_protect(segment);
 
-        let Ok(_maintenance) = self.lock_maintenance_in_time() else { return };
+        let Ok(_maintenance) = self.lock_maintenance_with_timeout() else { return };
         if !self.segments.has(segment) {
             // The segment was dropped or truncated meanwhile.
             return;
         }
         match outcome {
             Ok(Outcome::Intact) => self.scrub.forget(segment.number()),
-            Ok(Outcome::Damaged(corruption)) => self.note_damage(segment, corruption),
+            Ok(Outcome::Damaged(corruption)) => self.record_segment_damage(segment, corruption),
             Ok(Outcome::Interrupted) => {}
             // The file is gone, but the log did not drop it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -152,7 +152,7 @@ impl LogShared {
     }
 
     /// Records damage that this node cannot repair.
-    pub(crate) fn note_damage(&self, segment: &Arc<Segment>, corruption: Corruption) {
+    pub(crate) fn record_segment_damage(&self, segment: &Arc<Segment>, corruption: Corruption) {
         if self.scrub.damage.lock().insert(segment.number(), corruption).is_none() {
             self.counters.lock().damage_found += 1;
         }
@@ -187,16 +187,18 @@ impl LogShared {
     }
 
     fn record_missing_file(&self, segment: &Arc<Segment>) {
-        self.note_damage(segment, segment.damage(0, Fault::Missing));
+        self.record_segment_damage(segment, segment.damage(0, Fault::Missing));
     }
 
     /// Records a reader's error as damage of the sealed segment in which it occurred, unless that
     /// segment is already known to be damaged. `lsn` is the record that the reader wanted.
-    pub(crate) fn note_unread(&self, lsn: Lsn, error: &ReadError) {
+    pub(crate) fn record_read_error(&self, lsn: Lsn, error: &ReadError) {
         let segment = match error {
             ReadError::Corrupt(corruption) => self.segments.get(corruption.segment),
             ReadError::Missing { segment, .. } => self.segments.get(*segment),
-            ReadError::Io(failure) if is_of_the_file(&failure.source) => self.segments.find(lsn),
+            ReadError::Io(failure) if is_file_content_error(&failure.source) => {
+                self.segments.find(lsn)
+            }
             _ => None,
         };
         let Some(segment) = segment.filter(|segment| segment.is_sealed()) else { return };
@@ -204,14 +206,16 @@ impl LogShared {
             return;
         }
         match error {
-            ReadError::Corrupt(corruption) => self.note_damage(&segment, corruption.clone()),
+            ReadError::Corrupt(corruption) => {
+                self.record_segment_damage(&segment, corruption.clone())
+            }
             ReadError::Missing { .. } if self.is_missing(&segment) => {
                 self.record_missing_file(&segment)
             }
             ReadError::Missing { .. } => {}
             _ => {
                 let damage = segment.damage(0, Fault::Unreadable);
-                self.note_damage(&segment, Corruption { lsn, ..damage });
+                self.record_segment_damage(&segment, Corruption { lsn, ..damage });
             }
         }
     }
@@ -220,7 +224,7 @@ impl LogShared {
     /// thread that holds the turn is stuck on an unresponsive disk.
     pub(crate) fn take_scrub_turn(&self) -> Result<MutexGuard<'_, ()>, IoFailure> {
         self.scrub.wanted.fetch_add(1, Ordering::SeqCst);
-        let turn = self.lock_in_time(&self.scrub.turn, &self.scrub.answered_ms);
+        let turn = self.lock_with_stall_timeout(&self.scrub.turn, &self.scrub.answered_ms);
         self.scrub.wanted.fetch_sub(1, Ordering::SeqCst);
         let turn = turn?;
         self.report_scrub_progress();
@@ -232,7 +236,7 @@ impl LogShared {
         if self.has_threads && self.scrub.wanted.load(Ordering::SeqCst) > 0 {
             self.threads.stopping.wait_timeout(YIELD_PAUSE);
         }
-        let turn = self.lock_in_time(&self.scrub.turn, &self.scrub.answered_ms)?;
+        let turn = self.lock_with_stall_timeout(&self.scrub.turn, &self.scrub.answered_ms)?;
         self.report_scrub_progress();
         Ok(turn)
     }
@@ -264,7 +268,7 @@ impl Log {
         self.shared.check_health().map_err(ChangeError::Poisoned)?;
         self.shared.scrub_all();
         // A log with threads leaves the packing to its scrub thread.
-        while !self.shared.has_threads && self.shared.pack_next() {}
+        while !self.shared.has_threads && self.shared.pack_next_segment() {}
         Ok(())
     }
 }

@@ -31,7 +31,7 @@ use std::io;
 
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::file_names::{Name, classify};
-use crate::directory::files::remove_if_there;
+use crate::directory::files::remove_if_exists;
 use crate::disk::{Disk, Entry, EntryKind};
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::table::{self, TABLE_BYTES_MAX};
@@ -151,7 +151,7 @@ pub(crate) fn prune(
         if index < kept || committed_index == Some(index) || pinned.contains(&lsn) {
             remaining.push(lsn);
         } else {
-            remove_if_there(disk, &file_name(kind, lsn))?;
+            remove_if_exists(disk, &file_name(kind, lsn))?;
         }
     }
     Ok(remaining)

@@ -7,7 +7,7 @@
 use std::io;
 
 use crate::directory::file_names::{Name, TEMPORARY_SUFFIX, classify, transfer_name};
-use crate::directory::files::remove_if_there;
+use crate::directory::files::remove_if_exists;
 use crate::disk::Disk;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::{IoFailure, Lsn};
@@ -17,7 +17,7 @@ pub(crate) fn remove_transfers(disk: &dyn Disk) -> io::Result<()> {
     for entry in disk.list()? {
         let name = entry.name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(&entry.name);
         if matches!(classify(name), Name::Transfer(_)) {
-            remove_if_there(disk, &entry.name)?;
+            remove_if_exists(disk, &entry.name)?;
         }
     }
     Ok(())

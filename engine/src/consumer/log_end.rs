@@ -17,7 +17,7 @@ use crate::disk::Disk;
 use crate::error::IoFailure;
 use crate::log::shared::LogShared;
 use crate::read::KnownEnd;
-use crate::recovery::superblock_of;
+use crate::recovery::read_superblock;
 use crate::segment::fork::ForkReader;
 
 /// Finds the end of a consumer's log.
@@ -66,7 +66,7 @@ impl LogEnd {
     }
 
     fn state_on_disk(&self, known_truncations: u64) -> Result<LogState, IoFailure> {
-        let superblock = superblock_of(&*self.disk)
+        let superblock = read_superblock(&*self.disk)
             .map_err(|error| error.into_failure("read", &self.disk.describe()))?;
         let cut_lsn = match superblock.truncations.count.saturating_sub(known_truncations) {
             0 => None,

@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::directory::file_names::{Name, classify, consumer_name};
-use crate::directory::files::{DirectoryInDoubt, is_all_zeros, read_blocks, remove_if_there};
+use crate::directory::files::{DirectoryInDoubt, is_all_zeros, read_blocks, remove_if_exists};
 use crate::directory::superblock::read_both;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::format::Truncations;
@@ -209,7 +209,7 @@ pub(crate) fn oldest_lsn(
 
 /// Rewinds the stored positions after a truncation; see [`resume_lsn`]. Skips consumers that a
 /// reader currently has open.
-pub(crate) fn note_truncation(
+pub(crate) fn rewind_after_truncation(
     disk: &dyn Disk,
     log_id: u128,
     truncations: &Truncations,
@@ -242,7 +242,7 @@ pub(crate) fn remove(disk: &dyn Disk, name: &str) -> io::Result<bool> {
     if !file.try_lock()? {
         return Ok(false);
     }
-    remove_if_there(disk, &name)?;
+    remove_if_exists(disk, &name)?;
     sync_directory(disk)?;
     Ok(true)
 }

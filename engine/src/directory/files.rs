@@ -30,7 +30,7 @@ const FALLBACK_BLOCK_BYTES: usize = 4096;
 pub(crate) struct DirectoryInDoubt(pub(crate) io::Error);
 
 /// Removes a file if it exists.
-pub(crate) fn remove_if_there(disk: &dyn Disk, name: &str) -> io::Result<()> {
+pub(crate) fn remove_if_exists(disk: &dyn Disk, name: &str) -> io::Result<()> {
     match disk.remove(name) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -75,10 +75,10 @@ impl<'a> NewFile<'a> {
         bytes: u64,
     ) -> io::Result<NewFile<'a>> {
         let temporary_name = format!("{name}{suffix}");
-        remove_if_there(disk, &temporary_name)?;
+        remove_if_exists(disk, &temporary_name)?;
         let file = disk.create(&temporary_name, bytes).inspect_err(|_| {
             // A full disk may leave a partial file. Remove it, but report the original error.
-            let _ = remove_if_there(disk, &temporary_name);
+            let _ = remove_if_exists(disk, &temporary_name);
         })?;
         Ok(NewFile { disk, file, name: name.to_owned(), temporary_name, is_temporary: true })
     }
@@ -124,7 +124,7 @@ impl Drop for NewFile<'_> {
     fn drop(&mut self) {
         if self.is_temporary {
             // Best effort: if this fails, the next open of the log removes the file.
-            let _ = remove_if_there(self.disk, &self.temporary_name);
+            let _ = remove_if_exists(self.disk, &self.temporary_name);
         }
     }
 }

@@ -65,7 +65,7 @@ impl SuperblockStore {
         Ok(SuperblockStore { file, current: content, is_second_copy_stale: false, requirements })
     }
 
-    /// Opens the file without changing it. Call [`SuperblockStore::mend`] before the first change.
+    /// Opens the file without changing it. Call [`SuperblockStore::repair_copies`] before the first change.
     pub(crate) fn open(disk: &dyn Disk) -> Result<SuperblockStore, OpenError> {
         let failed = |error| IoFailure::new("open", FILE_NAME, error);
         let file = disk.open(FILE_NAME, Access::Write).map_err(failed)?;
@@ -77,7 +77,7 @@ impl SuperblockStore {
 
     /// Rewrites a damaged or older copy. If the disk rejects the write, or if reads of the file may
     /// return stale content, writes both copies to a new file.
-    pub(crate) fn mend(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
+    pub(crate) fn repair_copies(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
         if self.file.may_read_old_copies() {
             *self = SuperblockStore::create_with(disk, self.current.clone(), self.requirements)?;
             return Ok(());
@@ -303,7 +303,7 @@ mod tests {
                 let changed = store.change(|s| s.start_counter = 7);
                 disk.restart(seed);
                 let mut store = SuperblockStore::open(&disk).unwrap();
-                store.mend(&disk).unwrap();
+                store.repair_copies(&disk).unwrap();
                 let counter = store.current().start_counter;
                 assert!(counter == 7 || changed.is_err(), "an answered change is there");
                 let copies = read_copies(&*disk.open(FILE_NAME, Access::Read).unwrap()).unwrap();
@@ -340,7 +340,7 @@ mod tests {
         let disk = SimDisk::new(3);
         drop(SuperblockStore::create(&disk, first()).unwrap());
         disk.flip_bit(FILE_NAME, 8 * 100);
-        SuperblockStore::open(&disk).unwrap().mend(&disk).unwrap();
+        SuperblockStore::open(&disk).unwrap().repair_copies(&disk).unwrap();
         disk.flip_bit(FILE_NAME, 8 * 100);
         disk.flip_bit(FILE_NAME, 8 * 4196);
         let error = SuperblockStore::open(&disk).unwrap_err();

@@ -22,7 +22,7 @@ use std::ops::Range;
 use super::bytes::{checksum, round_up, to_u32, to_u64, to_usize};
 use super::layout::{Decoder, Layout, encode, put};
 use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, all_below_count_max};
-use super::stream_runs::is_of_streams;
+use super::stream_runs::is_stream_run;
 use super::version::{
     Fault, LEVEL_MIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION, VERSION_LOST_RANGE, VERSION_MIN,
     is_high_level,
@@ -299,7 +299,7 @@ impl ProducerRun {
 /// writer produces them.
 #[must_use]
 pub fn producer_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
-    runs(header, batch).filter(|run| !is_of_streams(run)).collect()
+    runs(header, batch).filter(|run| !is_stream_run(run)).collect()
 }
 
 /// All runs of an intact batch, including those of streams.
@@ -424,7 +424,7 @@ impl Records {
 }
 
 /// The positions of all records in a batch. See [`Records::next_in`] for the error.
-pub(crate) fn record_places(
+pub(crate) fn record_byte_ranges(
     header: &BatchHeader,
     batch: &[u8],
 ) -> Result<Vec<Range<usize>>, Fault> {

@@ -5,7 +5,7 @@ use super::batch::{
     BatchHeader, HEADER_BYTES, ProducerRun, Records, batch_bytes, finish_for, level_of, runs,
 };
 use super::bytes::{to_u32, to_usize};
-use super::stream_runs::whole_appends;
+use super::stream_runs::align_to_append_start;
 use super::version::Fault;
 use crate::Lsn;
 
@@ -26,7 +26,8 @@ pub fn prefix(batch: &[u8], lsn: Lsn, block_bytes: u32) -> Result<Vec<u8>, Fault
     if !(header.base_lsn.next()..header.end_lsn()).contains(&lsn) || header.lost.is_some() {
         return Err(Fault::Field);
     }
-    let kept_records = to_u32(to_usize(whole_appends(&header, batch, lsn).since(header.base_lsn)));
+    let kept_records =
+        to_u32(to_usize(align_to_append_start(&header, batch, lsn).since(header.base_lsn)));
     if kept_records == 0 {
         return Ok(Vec::new());
     }

@@ -52,7 +52,7 @@ pub fn is_reserved(producer_id: u128) -> bool {
 }
 
 /// Whether the records of a run belong to streams or are operations on them.
-pub(crate) fn is_of_streams(run: &ProducerRun) -> bool {
+pub(crate) fn is_stream_run(run: &ProducerRun) -> bool {
     is_reserved(run.producer_id)
 }
 
@@ -128,7 +128,7 @@ impl StreamRun {
 /// Builds the run for records of a stream that is created in the same append. The stream's id is
 /// the LSN of the creating record, which is not known yet. `creator` is the index of the creating
 /// record in the append.
-pub(crate) fn of_created(
+pub(crate) fn run_for_new_stream(
     creator: u32,
     first_sequence: u64,
     first_record: u32,
@@ -140,7 +140,7 @@ pub(crate) fn of_created(
 
 /// Resolves a `CREATED` run to the real stream id, once its append has been assigned the LSNs from
 /// `first_lsn` on. Other runs are returned unchanged.
-pub(crate) fn placed(run: ProducerRun, first_lsn: Lsn) -> ProducerRun {
+pub(crate) fn resolve_stream_id(run: ProducerRun, first_lsn: Lsn) -> ProducerRun {
     match split_id(run.producer_id) {
         (CREATED, creator) => {
             ProducerRun { producer_id: join_id(RECORDS, first_lsn.plus(creator).get()), ..run }
@@ -152,7 +152,7 @@ pub(crate) fn placed(run: ProducerRun, first_lsn: Lsn) -> ProducerRun {
 /// The runs of an intact batch that are not those of producers, ordered by their first records.
 #[must_use]
 pub fn stream_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
-    runs(header, batch).filter(is_of_streams).collect()
+    runs(header, batch).filter(is_stream_run).collect()
 }
 
 /// The ranges of records in an intact batch that belong to streams, each with the id of its stream,
@@ -170,7 +170,7 @@ pub(crate) fn streams_of(header: &BatchHeader, batch: &[u8]) -> Vec<(LsnRange, L
 
 /// Moves a truncation point back so that it splits no append: returns the start of the append that
 /// a cut at `lsn` would split, or else `lsn`.
-pub(crate) fn whole_appends(header: &BatchHeader, batch: &[u8], lsn: Lsn) -> Lsn {
+pub(crate) fn align_to_append_start(header: &BatchHeader, batch: &[u8], lsn: Lsn) -> Lsn {
     let split = runs(header, batch).find(|run| {
         let first = header.base_lsn.plus(run.first_record.into());
         StreamRun::of(run) == Some(StreamRun::Append)
@@ -195,7 +195,7 @@ mod tests {
             assert_eq!((run.first_record, run.record_count), (3, 4));
             assert_eq!(StreamRun::of(&run), Some(meaning));
             assert!(is_reserved(run.producer_id));
-            assert_eq!(placed(run, Lsn::new(500)), run);
+            assert_eq!(resolve_stream_id(run, Lsn::new(500)), run);
         }
         let producer = ProducerRun { producer_id: 7, ..StreamRun::Append.over(0, 1) };
         assert_eq!(StreamRun::of(&producer), None);
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_new_stream_has_the_lsn_of_its_creator() {
-        let run = placed(of_created(2, 7, 3, 5), Lsn::new(100));
+        let run = resolve_stream_id(run_for_new_stream(2, 7, 3, 5), Lsn::new(100));
         let stream_id = Lsn::new(102);
         let records = StreamRun::Records { stream_id, first_sequence: 7 };
         assert_eq!(run, records.over(3, 5));

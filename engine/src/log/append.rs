@@ -17,7 +17,7 @@
 //!
 //! Threads: any number of appenders.
 
-use super::commit_thread::{PIPELINE_BYTES, awaits_commit_thread};
+use super::commit_thread::{PIPELINE_BYTES, should_wake_commit_thread};
 use super::shared::{LogShared, PoisonOnPanic};
 use super::state::{Driver, State, StateGuard};
 use crate::disk::WriteQueue;
@@ -76,7 +76,7 @@ impl LogShared {
         let (state, first_lsn) = self.push(records, runs, known_refusals)?;
         let commit = Arc::clone(state.writer.open_commit());
 
-        let needs_wake = awaits_commit_thread(&state);
+        let needs_wake = should_wake_commit_thread(&state);
         self.unlock_and_announce(state);
         if needs_wake {
             self.commit_waker.wake_sleeper();
@@ -99,7 +99,7 @@ impl LogShared {
         let defers_writes = self.defers_writes.load(Ordering::Acquire);
         let commit = Arc::clone(state.writer.open_commit());
 
-        let needs_wake = !defers_writes && awaits_commit_thread(&state);
+        let needs_wake = !defers_writes && should_wake_commit_thread(&state);
         self.unlock_and_announce(state);
         if needs_wake {
             self.commit_waker.wake_sleeper();
@@ -247,7 +247,7 @@ impl LogShared {
         let mut state = self.lock_state();
         loop {
             state.check_accepts(known_refusals)?;
-            if state.is_paused() {
+            if state.is_paused_by_other_thread() {
                 state.wait(&self.resumed);
                 continue;
             }
@@ -260,7 +260,7 @@ impl LogShared {
                 Push::Pushed(first_lsn) => return Ok((state, first_lsn)),
                 Push::Full => state = self.close_full_batch(state)?,
                 Push::Backlogged => {
-                    self.make_room(state)?;
+                    self.wait_for_oldest_write(state)?;
                     state = self.lock_state();
                 }
             }
@@ -277,7 +277,7 @@ impl LogShared {
         let mut state = self.lock_state();
         loop {
             state.check_accepts(known_refusals)?;
-            if state.is_paused() || self.lacks_segment_for(&state, records, runs) {
+            if state.is_paused_by_other_thread() || self.lacks_segment_for(&state, records, runs) {
                 return Ok(None);
             }
 

@@ -36,7 +36,7 @@ use super::shared::LogShared;
 use crate::checkpoint;
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::file_names::RESERVE_FILE_NAME;
-use crate::directory::files::{DirectoryInDoubt, remove_if_there};
+use crate::directory::files::{DirectoryInDoubt, remove_if_exists};
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::{CheckpointHeader, table};
 use crate::sync::Mutex;
@@ -191,7 +191,7 @@ impl LogShared {
     pub(super) fn remove_checkpoints_before(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         while let Some(oldest) = maintenance.checkpoints.pop_if(|oldest| *oldest < lsn) {
             // If this fails, the file is removed when the next checkpoint is written.
-            let _ = remove_if_there(&*self.disk, &file_name(Kind::State, oldest));
+            let _ = remove_if_exists(&*self.disk, &file_name(Kind::State, oldest));
         }
     }
 
@@ -209,7 +209,7 @@ impl LogShared {
             return Err(ChangeError::OutOfRange { lsn, durable_lsn });
         }
 
-        let maintenance = self.lock_to_change()?;
+        let maintenance = self.lock_maintenance_for_change()?;
         if placement != Placement::Earlier
             && let Some(&newest_lsn) = maintenance.checkpoints.first()
         {
@@ -241,7 +241,8 @@ impl LogShared {
         written
             .map_err(|error| self.handle_checkpoint_failure(&file_name(Kind::State, lsn), error))?;
 
-        let mut maintenance = self.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
+        let mut maintenance =
+            self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
         maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
         self.end_reserve_loan(&mut maintenance);
         if placement == Placement::Earlier {
@@ -323,7 +324,7 @@ impl LogShared {
             // attempt, delete the reserve, and the checkpoints that are kept only for a rollback.
             let until_ms = self.disk.elapsed_ms() + RESERVE_LOAN_MS;
             self.scrub.reserve_taken_until_ms.fetch_max(until_ms, Ordering::SeqCst);
-            let _ = remove_if_there(&*self.disk, RESERVE_FILE_NAME);
+            let _ = remove_if_exists(&*self.disk, RESERVE_FILE_NAME);
             let mut maintenance = self.lock_maintenance();
             let needed_lsn = self.checkpoint_limit(&maintenance);
             self.remove_checkpoints_before(&mut maintenance, needed_lsn);
@@ -331,7 +332,7 @@ impl LogShared {
 
         // After a failed directory sync it is unknown which entries are durable, so the log must
         // stop.
-        if in_doubt { self.poisoned_by(failure) } else { ChangeError::NotTaken(failure) }
+        if in_doubt { self.poison_with(failure) } else { ChangeError::NotTaken(failure) }
     }
 
     /// Writes the segment table if at least `unlisted_max` sealed segments are missing from it.

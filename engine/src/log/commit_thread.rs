@@ -58,7 +58,7 @@ impl CommitWaker {
 }
 
 /// Whether the commit thread must be woken to write the pending batches.
-pub(crate) fn awaits_commit_thread(state: &State) -> bool {
+pub(crate) fn should_wake_commit_thread(state: &State) -> bool {
     match state.driver {
         Driver::None => state.writer.has_pending(),
         Driver::CommitThread => state.writer.pending_bytes() >= PIPELINE_BYTES,
@@ -172,7 +172,7 @@ impl LogShared {
         write: Write,
         finished: &mut FinishedCommits<'_>,
     ) -> StateGuard<'a> {
-        let is_retry = state.writer.lacks_room();
+        let is_retry = state.writer.is_blocked_by_full_disk();
         self.unlock_and_announce(state);
         // Commits are finished before any wait for the disk (COMMITTER-3).
         if queue.submit_waits() || is_retry {

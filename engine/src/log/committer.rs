@@ -66,7 +66,7 @@ struct Step<'a> {
 
 impl LogShared {
     /// Waits until the oldest write completes, which frees capacity for new records.
-    pub(crate) fn make_room(&self, state: StateGuard<'_>) -> Result<(), AppendError> {
+    pub(crate) fn wait_for_oldest_write(&self, state: StateGuard<'_>) -> Result<(), AppendError> {
         match state.writer.first_commit().map(Arc::clone) {
             Some(oldest) => self.drive_or_wait(state, &oldest),
             None => {
@@ -160,7 +160,7 @@ impl LogShared {
         write: &Write,
         finished: &mut FinishedCommits<'_>,
     ) -> StateGuard<'a> {
-        let is_retry = state.writer.lacks_room();
+        let is_retry = state.writer.is_blocked_by_full_disk();
         self.unlock_and_announce(state);
         finished.finish();
         if is_retry {

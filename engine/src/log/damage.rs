@@ -83,7 +83,7 @@ impl Opening {
         let Some(cut) = self.cut_before_damage(superblock, found, entries) else {
             return Ok(false);
         };
-        self.superblock.mend(&*self.disk)?;
+        self.superblock.repair_copies(&*self.disk)?;
 
         // At least one record after the cut counts as missing, even if nothing else shows how far
         // the log was durable.

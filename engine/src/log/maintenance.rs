@@ -125,7 +125,7 @@ impl LogShared {
         }
         // If either of these two steps fails, the log is already poisoned, and appends report the
         // error.
-        let Ok(mut maintenance) = self.lock_maintenance_in_time() else { return false };
+        let Ok(mut maintenance) = self.lock_maintenance_with_timeout() else { return false };
         if self.check_directory_entries(&mut maintenance).is_err() {
             return false;
         }
@@ -139,8 +139,8 @@ impl LogShared {
         } else if result.is_ok() && self.config.scrub_bytes_per_second > 0 {
             // There is no scrub thread, so do its work here: protect the sealed segments against
             // damage, and compress segments until none is left.
-            self.protect_all();
-            while self.pack_next() {}
+            self.protect_sealed_segments();
+            while self.pack_next_segment() {}
         }
 
         match result {
@@ -162,14 +162,14 @@ impl LogShared {
             maintenance.reserve_pending = false;
             // A failure is tolerable. Without the reserve, a later truncation needs free disk space
             // to save the records that it removes.
-            let _ = fork::make_reserve(&*self.disk, self.config.fork_reserve_bytes);
+            let _ = fork::create_reserve_if_missing(&*self.disk, self.config.fork_reserve_bytes);
         }
 
         if std::mem::take(&mut maintenance.consumers_pending) {
             let truncations = maintenance.superblock.current().truncations;
             // If this fails, each consumer adjusts its position when it is opened. A consumer that
             // has missed several truncations then restarts at the oldest record.
-            let _ = consumer_files::note_truncation(&*self.disk, self.log_id, &truncations);
+            let _ = consumer_files::rewind_after_truncation(&*self.disk, self.log_id, &truncations);
         }
     }
 
@@ -239,7 +239,7 @@ impl LogShared {
 
     /// The last step of closing the log: writes the files that make the next open faster.
     pub(crate) fn finish_maintenance(&self) -> Result<(), IoFailure> {
-        let mut maintenance = self.lock_maintenance_in_time()?;
+        let mut maintenance = self.lock_maintenance_with_timeout()?;
         match self.store_at_close(&mut maintenance) {
             // The next open works without these files.
             Err(failure) if failure.is_full() => Ok(()),
@@ -250,7 +250,7 @@ impl LogShared {
     /// Stores the segment table if it is due, the age horizon, and a durable watermark.
     fn store_at_close(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
         self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX_AT_CLOSE)?;
-        if self.counts_age() {
+        if self.depends_on_record_age() {
             self.store_horizon(maintenance)?;
         }
         self.store_watermark_durably(maintenance)
@@ -272,8 +272,8 @@ impl LogShared {
         &self,
         change: impl FnOnce(&mut SuperblockStore) -> Result<T, IoFailure>,
     ) -> Result<T, ChangeError> {
-        let changed = change(&mut self.lock_to_change()?.superblock);
-        changed.map_err(|failure| self.not_changed(failure))
+        let changed = change(&mut self.lock_maintenance_for_change()?.superblock);
+        changed.map_err(|failure| self.handle_superblock_failure(failure))
     }
 
     /// Raises the format level (the version of the on-disk format). New batches use the level only
@@ -293,26 +293,28 @@ impl LogShared {
     }
 
     /// Locks `maintenance`, and checks that the log may be changed.
-    pub(crate) fn lock_to_change(&self) -> Result<MutexGuard<'_, Maintenance>, ChangeError> {
-        let maintenance = self.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
-        self.check_poison()?;
+    pub(crate) fn lock_maintenance_for_change(
+        &self,
+    ) -> Result<MutexGuard<'_, Maintenance>, ChangeError> {
+        let maintenance = self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
+        self.check_changes_allowed()?;
         Ok(maintenance)
     }
 
     /// Checks that the log is neither poisoned nor closed. Call it while holding `maintenance`: a
     /// log that is being closed waits for that lock before it releases the directory.
-    pub(crate) fn check_poison(&self) -> Result<(), ChangeError> {
+    pub(crate) fn check_changes_allowed(&self) -> Result<(), ChangeError> {
         self.check_health().map_err(ChangeError::Poisoned)?;
         if self.lock_state().closed { Err(ChangeError::Closed) } else { Ok(()) }
     }
 
     /// Converts a failed superblock write into an error. Poisons the log unless the disk was full.
-    pub(crate) fn not_changed(&self, failure: IoFailure) -> ChangeError {
-        if failure.is_full() { ChangeError::Full(failure) } else { self.poisoned_by(failure) }
+    pub(crate) fn handle_superblock_failure(&self, failure: IoFailure) -> ChangeError {
+        if failure.is_full() { ChangeError::Full(failure) } else { self.poison_with(failure) }
     }
 
     /// Poisons the log, and returns the error for the change that failed.
-    pub(crate) fn poisoned_by(&self, failure: IoFailure) -> ChangeError {
+    pub(crate) fn poison_with(&self, failure: IoFailure) -> ChangeError {
         self.fail(failure.clone());
         ChangeError::Poisoned(failure)
     }

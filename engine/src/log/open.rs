@@ -222,7 +222,7 @@ impl Opening {
         let level = self.superblock.level();
         let nonce = self.nonce;
         let commit_lsn = self.commit_lsn;
-        let front = LogPosition::in_front_of(current);
+        let front = LogPosition::before_first_segment(current);
 
         let replication_buffer =
             Arc::new(ReplicationBuffer::new(config.feed_bytes_max, LogPosition::default()));

@@ -11,7 +11,7 @@
 use std::sync::{Arc, OnceLock};
 
 use super::shared::LogShared;
-use super::{Buffered, Log, Ticket, run_of};
+use super::{Buffered, Log, Ticket, producer_run_for};
 use crate::format::ProducerRun;
 use crate::{AppendError, Lsn};
 
@@ -64,7 +64,7 @@ impl OrderedAppender {
         first_sequence: u64,
         records: &[R],
     ) -> Result<Ticket, AppendError> {
-        self.submit(records, &[run_of(producer_id, first_sequence, records.len())?])
+        self.submit(records, &[producer_run_for(producer_id, first_sequence, records.len())?])
     }
 
     /// Like [`OrderedAppender::submit_batch`], but never blocks: returns `None` if the log has no
@@ -91,7 +91,7 @@ impl OrderedAppender {
         first_sequence: u64,
         records: &[R],
     ) -> Result<Option<Ticket>, AppendError> {
-        self.try_submit(records, &[run_of(producer_id, first_sequence, records.len())?])
+        self.try_submit(records, &[producer_run_for(producer_id, first_sequence, records.len())?])
     }
 
     /// Like [`OrderedAppender::submit_batch`], for async code: waits only for capacity, and returns

@@ -83,8 +83,10 @@ impl Owner {
 
         // Another clone may be writing a checkpoint. Wait for it, because the directory must stay
         // locked until it is done.
-        let checkpoint_turn =
-            shared.lock_in_time(&shared.checkpoints.turn, &shared.watch.maintenance_response_ms);
+        let checkpoint_turn = shared.lock_with_stall_timeout(
+            &shared.checkpoints.turn,
+            &shared.watch.maintenance_response_ms,
+        );
         // After a failure, the log writes nothing more.
         let result = match (synced, joined) {
             (Err(error), _) => Err(error),
@@ -117,7 +119,7 @@ impl Owner {
         let requested_ms = self.shared.disk.running_ms();
         let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
-            self.shared.join_in_time(thread, requested_ms, || false)?;
+            self.shared.join_with_stall_timeout(thread, requested_ms, || false)?;
         }
         Ok(())
     }
@@ -151,7 +153,7 @@ impl LogShared {
     /// Joins a thread that was asked to exit at `requested_ms`. If the disk does not respond, or
     /// `should_detach` returns true, the thread is detached: it keeps what it uses, including the
     /// lock on the directory.
-    pub(crate) fn join_in_time(
+    pub(crate) fn join_with_stall_timeout(
         &self,
         thread: JoinHandle<()>,
         requested_ms: u64,

@@ -39,7 +39,7 @@ use super::shared::LogShared;
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::consumer_files;
 use crate::directory::file_names::spare_name;
-use crate::directory::files::remove_if_there;
+use crate::directory::files::remove_if_exists;
 use crate::disk::Access;
 use crate::format::superblock::StoredLogStart;
 use crate::format::{file_name, parity};
@@ -117,7 +117,7 @@ impl LogShared {
             }
             if is_needed {
                 // A newer checkpoint may release the segment; see `needed_checkpoints`.
-                self.note_due_segment(segment.extent().end_lsn);
+                self.record_undroppable_segment(segment.extent().end_lsn);
                 break;
             }
 
@@ -163,12 +163,13 @@ impl LogShared {
     /// Drops whole segments that end at or before `lsn`. Returns the new first LSN. With
     /// [`DropReason::Dead`], the caller has already checked what followers need.
     pub(crate) fn trim_for(&self, lsn: Lsn, reason: DropReason) -> Result<Lsn, ChangeError> {
-        let mut maintenance = self.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
+        let mut maintenance =
+            self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
         let durable_lsn = self.progress.durable_lsn();
         if lsn > durable_lsn {
             return Err(ChangeError::OutOfRange { lsn, durable_lsn });
         }
-        self.check_poison()?;
+        self.check_changes_allowed()?;
 
         let truncations = maintenance.superblock.current().truncations;
         let needed_lsn = consumer_files::oldest_lsn(&*self.disk, self.log_id, &truncations);
@@ -178,7 +179,7 @@ impl LogShared {
 
         let trimmed = self.drop_before(&mut maintenance, lsn, reason);
         drop(maintenance);
-        trimmed.map_err(|failure| self.not_changed(failure))
+        trimmed.map_err(|failure| self.handle_superblock_failure(failure))
     }
 
     /// Drops the segments that end at or before `lsn`, unless followers need them. Returns the new
@@ -215,7 +216,7 @@ impl LogShared {
         segment: &Arc<Segment>,
         reason: DropReason,
     ) -> Result<(), IoFailure> {
-        self.note_maintained();
+        self.reset_maintenance_stall_timer();
         let extent = segment.extent();
         let first_lsn = extent.end_lsn;
         let first_segment = segment.number() + 1;
@@ -258,7 +259,7 @@ impl LogShared {
         segment: &Segment,
         name: &str,
     ) -> io::Result<()> {
-        remove_if_there(&*self.disk, &parity::file_name(segment.number()))?;
+        remove_if_exists(&*self.disk, &parity::file_name(segment.number()))?;
 
         let is_wanted = maintenance.spares.len() < self.config.spare_segments_max
             && segment.header.segment_bytes == self.config.segment_bytes

@@ -160,32 +160,32 @@ impl LogShared {
 
     /// Copies the position before the first segment from the superblock.
     pub(crate) fn set_front(&self, maintenance: &Maintenance) {
-        let front = LogPosition::in_front_of(maintenance.superblock.current());
+        let front = LogPosition::before_first_segment(maintenance.superblock.current());
         *self.front.lock() = front;
     }
 
     pub(crate) fn lock_maintenance(&self) -> MutexGuard<'_, Maintenance> {
         let maintenance = self.maintenance.lock();
-        self.note_maintained();
+        self.reset_maintenance_stall_timer();
         maintenance
     }
 
-    /// Like `lock_maintenance`, with the deadline of [`LogShared::lock_in_time`].
-    pub(crate) fn lock_maintenance_in_time(
+    /// Like `lock_maintenance`, with the deadline of [`LogShared::lock_with_stall_timeout`].
+    pub(crate) fn lock_maintenance_with_timeout(
         &self,
     ) -> Result<MutexGuard<'_, Maintenance>, IoFailure> {
         self.check_process()?;
         let maintenance =
-            self.lock_in_time(&self.maintenance, &self.watch.maintenance_response_ms)?;
+            self.lock_with_stall_timeout(&self.maintenance, &self.watch.maintenance_response_ms)?;
         // The previous holder may have failed, and then the state in memory may not match the disk.
         self.check_health()?;
-        self.note_maintained();
+        self.reset_maintenance_stall_timer();
         Ok(maintenance)
     }
 
     /// Acquires a lock whose holder may be blocked on the disk. `last_response_ms` is when the disk
     /// last responded to that holder. If the disk stalls, this poisons the log and fails.
-    pub(crate) fn lock_in_time<'a, T>(
+    pub(crate) fn lock_with_stall_timeout<'a, T>(
         &self,
         lock: &'a Mutex<T>,
         last_response_ms: &AtomicU64,
@@ -194,7 +194,7 @@ impl LogShared {
         Ok(guard.expect("`is_done` never returns true"))
     }
 
-    /// Like `lock_in_time`, but stops waiting and returns `None` once `is_done` returns true.
+    /// Like `lock_with_stall_timeout`, but stops waiting and returns `None` once `is_done` returns true.
     /// Without a stall deadline it simply blocks, and never calls `is_done`.
     pub(crate) fn lock_or_cancel<'a, T>(
         &self,

@@ -76,12 +76,12 @@ impl State {
     }
 
     /// Whether any thread, this one included, has paused appends for a truncation.
-    pub(crate) fn has_paused_appends(&self) -> bool {
+    pub(crate) fn is_paused_by_any_thread(&self) -> bool {
         self.paused_by.is_some()
     }
 
     /// Whether this thread must wait because another one has paused appends.
-    pub(crate) fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused_by_other_thread(&self) -> bool {
         self.paused_by.is_some_and(|paused_by| paused_by != thread::current().id())
     }
 

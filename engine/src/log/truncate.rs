@@ -47,7 +47,7 @@ use super::maintenance::Maintenance;
 use super::open::{Opening, RecoveryCause};
 use super::shared::LogShared;
 use crate::directory::superblock::SuperblockStore;
-use crate::format::batch::{record_places, runs_within};
+use crate::format::batch::{record_byte_ranges, runs_within};
 use crate::format::checkpoint::Kind;
 use crate::format::{BatchHeader, Cut, Restore, Superblock, Truncations, to_usize};
 use crate::segment::fork;
@@ -92,7 +92,7 @@ impl LogShared {
     ) -> Result<Truncated, ChangeError> {
         let _changes_stopped = self.stop_changes()?;
         self.repair_and_unpack_cut_segment(lsn)?;
-        let maintenance = self.lock_idle()?;
+        let maintenance = self.lock_maintenance_when_idle()?;
         let end_lsn = self.progress.durable_lsn();
         self.check_truncation(&maintenance, lsn, end_lsn)?;
         if lsn == end_lsn {
@@ -123,7 +123,7 @@ impl LogShared {
         kept: LogPosition,
     ) -> Result<Truncated, ChangeError> {
         let _changes_stopped = self.stop_changes()?;
-        self.check_poison()?;
+        self.check_changes_allowed()?;
         let state = self.lock_state();
         let end = state.writer.durable_end();
         let leads = state.writer.leads();
@@ -137,7 +137,7 @@ impl LogShared {
         }
 
         self.repair_and_unpack_cut_segment(kept.lsn)?;
-        let maintenance = self.lock_idle()?;
+        let maintenance = self.lock_maintenance_when_idle()?;
         let lsn = kept.lsn.max(Lsn::FIRST);
         self.check_truncation(&maintenance, lsn, end.lsn)?;
         let commit_lsn = self.commit_lsn();
@@ -173,12 +173,12 @@ impl LogShared {
     /// Discards the application state that was installed from a snapshot, and applies `change` in
     /// the same superblock write. The caller has determined that the log will never reach the LSN
     /// of that state. No record is removed.
-    pub(crate) fn give_up_state(
+    pub(crate) fn discard_snapshot_state(
         &self,
         change: impl FnOnce(&mut Superblock),
     ) -> Result<(), ChangeError> {
         let _changes_stopped = self.stop_changes()?;
-        let maintenance = self.lock_idle()?;
+        let maintenance = self.lock_maintenance_when_idle()?;
         let end = self.lock_state().writer.durable_end();
 
         let cut_point =
@@ -202,7 +202,7 @@ impl LogShared {
         let end_lsn = self.progress.durable_lsn();
         self.check_kept(cut_point).map_err(ChangeError::Unreadable)?;
         let fork = self.write_fork(&maintenance, cut_point, lsn..end_lsn)?;
-        self.check_poison()?;
+        self.check_changes_allowed()?;
 
         let recorded = maintenance.superblock.change(|superblock| {
             superblock.cut = cut_point.cut;
@@ -211,7 +211,7 @@ impl LogShared {
             superblock.truncations = Truncations { count, last_lsn: lsn };
             change(superblock);
         });
-        recorded.map_err(|failure| self.not_changed(failure))?;
+        recorded.map_err(|failure| self.handle_superblock_failure(failure))?;
 
         let _truncating = self.progress.begin_truncation();
         self.tail_cache.truncate(cut_point.cut.lsn);
@@ -223,10 +223,11 @@ impl LogShared {
         }
         self.lock_state().writer.release();
 
-        self.take_from_disk(&mut maintenance).map_err(|error| self.not_finished(error))?;
+        self.reload_from_disk(&mut maintenance)
+            .map_err(|error| self.handle_unfinished_truncation(error))?;
         maintenance.consumers_pending = true;
         drop(maintenance);
-        self.finish_truncation().map_err(|error| self.not_finished(error))?;
+        self.finish_truncation().map_err(|error| self.handle_unfinished_truncation(error))?;
         self.threads.background.raise();
         Ok(Truncated { given_up: lsn..end_lsn, fork })
     }
@@ -261,7 +262,7 @@ impl LogShared {
         // checkpoint is useless, because the records that follow it were dropped.
         let usable = &kept[..kept.partition_point(|checkpoint| *checkpoint >= first_lsn)];
         // A checkpoint may have been damaged since it was taken, so read it to be sure.
-        let progress = || self.note_maintained();
+        let progress = || self.reset_maintenance_stall_timer();
         let (intact, _) =
             checkpoint::newest(&*self.disk, Kind::State, usable, self.log_id, &progress);
         match intact {
@@ -271,7 +272,7 @@ impl LogShared {
     }
 
     /// Recovers as after a crash, and replaces the state in memory with what recovery has found.
-    pub(crate) fn take_from_disk(&self, maintenance: &mut Maintenance) -> Result<(), OpenError> {
+    pub(crate) fn reload_from_disk(&self, maintenance: &mut Maintenance) -> Result<(), OpenError> {
         // The log was intact when it was opened: do not discard damage that appeared since then.
         // Readers report a segment that is missing now.
         let config = Config { gives_up_damage: false, is_only_copy: false, ..self.config.clone() };
@@ -285,7 +286,7 @@ impl LogShared {
             commit_lsn,
         };
         let (found, _) = opening.recover(RecoveryCause::Truncation)?;
-        self.note_maintained();
+        self.reset_maintenance_stall_timer();
 
         let cleaned = opening.clean_up(&found)?;
         let writer = opening.writer(&found, Arc::clone(&self.replication_buffer));
@@ -324,7 +325,7 @@ impl LogShared {
         }
 
         let (header, bytes) = fork::first_batch(&*self.disk, self.log_id, restore)?;
-        self.append_again(&header, &bytes, restore.end_lsn)?;
+        self.reappend_batch(&header, &bytes, restore.end_lsn)?;
         if self.config.is_replica {
             // The replica acted as a leader only to append these records.
             self.lock_state().writer.stop_leading();
@@ -340,13 +341,13 @@ impl LogShared {
 
     /// Appends the records of a batch below `end_lsn` that are missing from the log, preserving
     /// their streams, producers and timestamp.
-    pub(crate) fn append_again(
+    pub(crate) fn reappend_batch(
         &self,
         header: &BatchHeader,
         bytes: &[u8],
         end_lsn: Lsn,
     ) -> Result<(), IoFailure> {
-        let ranges = record_places(header, bytes).map_err(|fault| {
+        let ranges = record_byte_ranges(header, bytes).map_err(|fault| {
             let error = io::Error::new(io::ErrorKind::InvalidData, fault.to_string());
             IoFailure::new("restore from", "a fork", error)
         })?;
@@ -379,7 +380,7 @@ impl LogShared {
 
     /// Handles a failure after the cut was recorded: poisons the log, so that it rejects all
     /// changes, and returns the error. The next open finishes the truncation.
-    pub(crate) fn not_finished(&self, error: OpenError) -> ChangeError {
-        self.poisoned_by(error.into_failure("truncate", &self.disk.describe()))
+    pub(crate) fn handle_unfinished_truncation(&self, error: OpenError) -> ChangeError {
+        self.poison_with(error.into_failure("truncate", &self.disk.describe()))
     }
 }

@@ -193,8 +193,8 @@ impl LogShared {
 
         let mut state = self.lock_state();
         state.check_accepts(None)?;
-        if state.is_paused() {
-            while state.is_paused() {
+        if state.is_paused_by_other_thread() {
+            while state.is_paused_by_other_thread() {
                 state.wait(&self.resumed);
             }
             return Ok(());
@@ -228,8 +228,8 @@ impl LogShared {
     fn commit_that_frees_capacity(&self) -> Result<Option<Arc<Commit>>, AppendError> {
         let state = self.lock_state();
         state.check_accepts(None)?;
-        let needs_thread =
-            state.is_paused() || !state.writer.has_next_segment(self.config.segment_bytes);
+        let needs_thread = state.is_paused_by_other_thread()
+            || !state.writer.has_next_segment(self.config.segment_bytes);
         let oldest = if needs_thread { None } else { state.writer.first_commit().map(Arc::clone) };
         drop(state);
 

@@ -57,14 +57,14 @@ impl LogShared {
     }
 
     /// Restarts the stall deadline of the holder of `maintenance`: the disk has responded to it.
-    pub(crate) fn note_maintained(&self) {
+    pub(crate) fn reset_maintenance_stall_timer(&self) {
         self.watch.maintenance_response_ms.store(self.disk.running_ms(), Ordering::Relaxed);
     }
 
     /// Restarts both stall deadlines while a segment is prepared, because appends may wait for it.
     pub(super) fn reset_stall_timers(&self) {
         self.reset_append_stall_timer();
-        self.note_maintained();
+        self.reset_maintenance_stall_timer();
     }
 
     /// How often threads that wait check the deadline; `None` without a deadline.

@@ -22,7 +22,7 @@ use crate::directory::file_names::{Name, classify};
 use crate::directory::files::read_blocks;
 use crate::directory::{superblock, watermark};
 use crate::disk::{ALIGNMENT, Access, Disk, Entry, EntryKind};
-use crate::error::if_whole;
+use crate::error::none_if_missing_or_damaged;
 use crate::format::checkpoint::HEADER_BYTES;
 use crate::format::fork::ForkHeader;
 use crate::format::parity::ParityHeader;
@@ -175,7 +175,7 @@ fn inspect_superblock_and_watermark(disk: &dyn Disk, visitor: &mut Visitor<'_>) 
     for (copy, content) in (0..).zip(superblock_copies(disk)?) {
         visitor.show(Inspected::Superblock { copy, content });
     }
-    let blocks = match if_whole(disk.open(watermark::FILE_NAME, Access::Read))? {
+    let blocks = match none_if_missing_or_damaged(disk.open(watermark::FILE_NAME, Access::Read))? {
         Some(file) => watermark::read_blocks(&*file)?,
         None => [Err(Fault::Missing), Err(Fault::Missing)],
     };
@@ -186,7 +186,7 @@ fn inspect_superblock_and_watermark(disk: &dyn Disk, visitor: &mut Visitor<'_>) 
 }
 
 fn superblock_copies(disk: &dyn Disk) -> io::Result<superblock::Copies> {
-    match if_whole(disk.open(superblock::FILE_NAME, Access::Read))? {
+    match none_if_missing_or_damaged(disk.open(superblock::FILE_NAME, Access::Read))? {
         Some(file) => superblock::read_copies(&*file),
         None => Ok([Err(Fault::Missing), Err(Fault::Missing)]),
     }

@@ -21,10 +21,11 @@ use crate::directory::file_names::{Name, classify, is_unknown};
 use crate::directory::files::LenientFile;
 use crate::directory::superblock;
 use crate::disk::{Access, Disk, DiskFile, Entry};
-use crate::error::{fault_of, is_of_the_file};
+use crate::error::{fault_of, is_file_content_error};
 use crate::format::{BatchHeader, Cut, DigestWriter, Superblock, file_name, to_usize};
 use crate::recovery::{
-    DirectoryState, observe, open_existing, read_header, read_trailer, segment_files, superblock_of,
+    DirectoryState, observe, open_existing, read_header, read_superblock, read_trailer,
+    segment_files,
 };
 use crate::segment::batches::Window;
 use crate::segment::fork;
@@ -141,13 +142,13 @@ pub fn verify_on(
         let verified = verify_segment(disk, segment, superblock.cut, &mut report, &mut |bytes| {
             progress(done_bytes + bytes, total_bytes);
         });
-        if writer_lives && superblock_of(disk)?.first_segment > segment.number() {
+        if writer_lives && read_superblock(disk)?.first_segment > segment.number() {
             // The writer trimmed this segment meanwhile and may have recycled its file, so any
             // damage found in it is spurious.
             report.damage.retain(|damage| damage.segment != segment.number());
             report.notes.push(format!("segment {}: dropped during the check", segment.number()));
         } else if let Err(error) = verified {
-            if !is_of_the_file(&error) {
+            if !is_file_content_error(&error) {
                 return Err(IoFailure::new("read", &file_name(segment.number()), error).into());
             }
             let is_missing = error.kind() == std::io::ErrorKind::NotFound;

@@ -26,7 +26,7 @@ impl ForkReader {
                 // Records before this batch are missing, so appending it would leave a gap.
                 return Err(self.refuse(header.length, Fault::Misplaced));
             }
-            log.shared().append_again(&header, &bytes, header.end_lsn())?;
+            log.shared().reappend_batch(&header, &bytes, header.end_lsn())?;
         }
         Ok(())
     }

@@ -31,7 +31,7 @@ use crate::error::{IoFailure, OpenError, ReadError};
 use crate::format::Superblock;
 use crate::recovery::{
     ATTEMPTS_MAX, DirectoryState, Examined, REFRESH_INTERVAL, observe, open_existing,
-    superblock_of, sync_tail,
+    read_superblock, sync_tail,
 };
 use crate::segment::{Segment, Segments};
 use crate::sync::plain::Mutex;
@@ -50,7 +50,7 @@ impl LogVersion {
     fn of(disk: &dyn Disk) -> Result<LogVersion, OpenError> {
         let failed = |error| IoFailure::new("read", &disk.describe(), error);
         Ok(LogVersion {
-            superblock_sequence: superblock_of(disk)?.sequence,
+            superblock_sequence: read_superblock(disk)?.sequence,
             watermark_sequence: WatermarkStore::read(disk)
                 .map_err(failed)?
                 .map(|watermark| watermark.sequence),
@@ -257,7 +257,7 @@ fn observe_and_mark(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
             .found
             .segments
             .iter()
-            .all(|segment| segment.mark_unsealed_as_read(&*disk).is_ok());
+            .all(|segment| segment.lock_unsealed_against_reuse(&*disk).is_ok());
         if all_marked || !state.writer_lives {
             return Ok(state);
         }

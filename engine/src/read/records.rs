@@ -244,7 +244,7 @@ impl Records {
             return ReadError::OutOfRange { lsn, range };
         }
         if let View::Live(shared) = &self.view {
-            shared.note_unread(lsn, &error);
+            shared.record_read_error(lsn, &error);
         }
         error
     }
@@ -311,7 +311,7 @@ impl Records {
                     let range = self.next..header.end_lsn();
                     return Err(ReadError::Lost { range });
                 }
-                if cursor.is_mending
+                if cursor.is_using_parity
                     && let View::Live(shared) = &self.view
                 {
                     shared.counters.lock().mended_reads += 1;

@@ -47,7 +47,7 @@ impl<R: Reader> Waiter<R> {
     pub(crate) fn new(shared: &Arc<LogShared>, records: R) -> Waiter<R> {
         Waiter {
             shared: Arc::clone(shared),
-            id: shared.progress.new_tail(),
+            id: shared.progress.new_tail_id(),
             records: TaskReader::new(records),
             ready_in_a_row: 0,
             has_ended: false,

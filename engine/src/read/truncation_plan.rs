@@ -10,7 +10,7 @@ use crate::segment::Segment;
 
 use crate::error::{IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
-use crate::format::stream_runs::whole_appends;
+use crate::format::stream_runs::align_to_append_start;
 use crate::segment::batches::{Cursor, ReadMode};
 use crate::{Lsn, checkpoint};
 
@@ -85,7 +85,10 @@ impl LogReader {
             let offset = cursor.chain.offset;
             let (header, batch) = cursor.next(disk)?;
             if header.end_lsn() > lsn {
-                return Ok(PlannedCut { offset, end_lsn: whole_appends(&header, &batch, lsn) });
+                return Ok(PlannedCut {
+                    offset,
+                    end_lsn: align_to_append_start(&header, &batch, lsn),
+                });
             }
         }
         Ok(PlannedCut { offset: cursor.chain.offset, end_lsn: lsn })

@@ -18,8 +18,8 @@ use crate::error::ReadError;
 use crate::format::BatchHeader;
 use crate::format::batch::producer_runs;
 use crate::log::shared::LogShared;
-use crate::recovery::superblock_of;
-use crate::segment::batches::{Cursor, ReadMode, read_failed};
+use crate::recovery::read_superblock;
+use crate::segment::batches::{Cursor, ReadMode, segment_open_error};
 use crate::segment::{Index, Segment, Segments};
 use crate::{Lsn, LsnRange};
 
@@ -120,7 +120,7 @@ impl View {
     /// The cut, if another process has truncated the log since this snapshot was taken.
     pub(super) fn cut_since_snapshot(&self) -> Option<Lsn> {
         let View::Snapshot(snapshot) = self else { return None };
-        let current = superblock_of(&*snapshot.disk).ok()?.truncations;
+        let current = read_superblock(&*snapshot.disk).ok()?.truncations;
         (current.count > snapshot.superblock.truncations.count).then_some(current.last_lsn)
     }
 
@@ -129,7 +129,7 @@ impl View {
     pub(crate) fn current_range(&self) -> LsnRange {
         let mut range = self.range();
         if let View::Snapshot(snapshot) = self
-            && let Ok(superblock) = superblock_of(&*snapshot.disk)
+            && let Ok(superblock) = read_superblock(&*snapshot.disk)
         {
             range.start = range.start.max(superblock.first_lsn);
             range.end = range.end.max(range.start);
@@ -218,7 +218,7 @@ impl View {
 
     pub(super) fn index(&self, segment: &Segment) -> Result<Option<Arc<Index>>, ReadError> {
         let index = self.segments().index(segment, self.disk());
-        index.map_err(|error| read_failed(segment, error))
+        index.map_err(|error| segment_open_error(segment, error))
     }
 
     /// Finds the first record whose batch was closed at or after `time_ms`.

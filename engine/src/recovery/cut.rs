@@ -30,7 +30,7 @@ use super::examine::read_trailer;
 use super::renew::{OldFile, renew_last};
 use super::{BlockAddress, Examined, verdict_of};
 use crate::directory::file_names::{Name, classify};
-use crate::directory::files::{is_all_zeros, read_blocks, remove_if_there, rename_aside};
+use crate::directory::files::{is_all_zeros, read_blocks, remove_if_exists, rename_aside};
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Access, Aligned, Disk, DiskFile, Entry};
@@ -89,7 +89,7 @@ pub(crate) fn finish_cut(
     }
 
     let last = found.segments.last().map(|segment| segment.number());
-    if last.is_some_and(|last| found.is_unreadable(last)) {
+    if last.is_some_and(|last| found.has_unreadable_blocks(last)) {
         // An unreadable block may not accept writes either.
         renew_last(disk, found, OldFile::Discard)?;
         found.leftovers.retain(|block| Some(block.segment) != last);
@@ -110,9 +110,9 @@ fn rename_after_cut(
         let name = &entry.name;
         let result = match classify(name) {
             // The renamed files and the fresh segment need this disk space.
-            Name::Spare(_) | Name::Reserve => remove_if_there(disk, name),
+            Name::Spare(_) | Name::Reserve => remove_if_exists(disk, name),
             Name::Segment(number) if number > last && is_zeroed_file(disk, name) => {
-                remove_if_there(disk, name)
+                remove_if_exists(disk, name)
             }
             Name::Segment(number) if number > last => rename_aside(disk, name).map(drop),
             // The checkpoint of an installed snapshot keeps its name: it covers records that this
@@ -168,7 +168,7 @@ fn remove_after_cut(
             _ => false,
         };
         if is_void {
-            remove_if_there(disk, &entry.name)
+            remove_if_exists(disk, &entry.name)
                 .map_err(|error| IoFailure::new("remove", &entry.name, error))?;
         }
     }
@@ -210,7 +210,7 @@ fn zero_after_cut(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure
         return renew_last(disk, found, OldFile::Keep);
     }
     if PackedFile::of(&*file).is_some()
-        || found.is_unreadable(number)
+        || found.has_unreadable_blocks(number)
         || is_sealed_and_being_read(&*file, &last.header).map_err(failed)?
     {
         return renew_last(disk, found, OldFile::Discard);

@@ -41,7 +41,7 @@ use super::{Examined, RejectedFile};
 use crate::checkpoint::{self, Table};
 use crate::directory::files::read_blocks;
 use crate::disk::{Access, Disk, DiskFile, Entry, EntryKind};
-use crate::error::is_of_the_file;
+use crate::error::is_file_content_error;
 use crate::format::{
     SegmentHeader, Superblock, TableEntry, Trailer, Watermark, file_name, parse_file_name, to_usize,
 };
@@ -92,7 +92,7 @@ pub(crate) struct Examination {
     pub(crate) access: Access,
     /// Whether unreadable blocks count as damage, rather than as an I/O error. A replica sets this
     /// if it can fetch the records from other replicas.
-    pub(crate) gives_up: bool,
+    pub(crate) unreadable_is_damage: bool,
     /// Whether a missing segment counts as damage, because no other replica has it.
     pub(crate) is_only_copy: bool,
 }
@@ -100,7 +100,7 @@ pub(crate) struct Examination {
 impl Examination {
     /// For readers, which return an error for a missing segment when they reach it.
     pub(crate) const READ: Examination =
-        Examination { access: Access::Read, gives_up: false, is_only_copy: false };
+        Examination { access: Access::Read, unreadable_is_damage: false, is_only_copy: false };
 }
 
 /// Examines the log that `superblock` describes.
@@ -276,7 +276,7 @@ impl Examiner<'_> {
     /// reports damage instead, if the error is specific to the file (as opposed to, say, a lack of
     /// memory).
     fn fail_or_record_damage(&mut self, segment: u64, error: io::Error) -> Result<(), IoFailure> {
-        if self.access == Access::Write || !is_of_the_file(&error) {
+        if self.access == Access::Write || !is_file_content_error(&error) {
             return Err(IoFailure::new("read", &file_name(segment), error));
         }
         self.record_damage(segment, Fault::Unreadable);

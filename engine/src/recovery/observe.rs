@@ -54,7 +54,7 @@ pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     let mut attempts = 1;
     loop {
         let may_retry = attempts < ATTEMPTS_MAX;
-        let superblock = superblock_of(disk)?;
+        let superblock = read_superblock(disk)?;
         match observe_once(disk, superblock.clone()) {
             Ok(mut state) if state.verdict.is_loss() && state.writer_lives => {
                 if log_has_grown(disk, &state.found)? {
@@ -76,7 +76,7 @@ pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
             Err(error) => {
                 // Retry only if the superblock has changed, because then a writer may have caused
                 // the error.
-                if !may_retry || superblock_of(disk)? == superblock {
+                if !may_retry || read_superblock(disk)? == superblock {
                     return Err(error);
                 }
             }
@@ -88,13 +88,13 @@ pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
 
 /// Whether a truncation has started or finished since `earlier` was read.
 fn was_truncated_since(disk: &dyn Disk, earlier: &Superblock) -> Result<bool, OpenError> {
-    let current = superblock_of(disk)?;
+    let current = read_superblock(disk)?;
     Ok(current.truncations != earlier.truncations || current.cut != earlier.cut)
 }
 
 /// Reads the superblock. A missing file is damage if the directory has segments. Otherwise the
 /// directory holds no log.
-pub(crate) fn superblock_of(disk: &dyn Disk) -> Result<Superblock, OpenError> {
+pub(crate) fn read_superblock(disk: &dyn Disk) -> Result<Superblock, OpenError> {
     SuperblockStore::read(disk).map_err(|error| match error {
         OpenError::Io(failure) if failure.source.kind() == std::io::ErrorKind::NotFound => {
             let entries = disk.list().unwrap_or_default();
@@ -132,7 +132,7 @@ fn has_successor(disk: &dyn Disk, last: &Segment, end: &Chain) -> std::io::Resul
 
 /// Examines a directory once. The caller has made sure that the log has no writer.
 pub(crate) fn observe_idle(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
-    observe_once(disk, superblock_of(disk)?)
+    observe_once(disk, read_superblock(disk)?)
 }
 
 fn observe_once(disk: &dyn Disk, superblock: Superblock) -> Result<DirectoryState, OpenError> {

@@ -26,7 +26,7 @@ use crate::format::segment::data_end;
 use crate::format::version::Fault;
 use crate::format::{EpochStart, segment_bytes_are_possible, to_usize};
 use crate::log::append::no_segment_error;
-use crate::log::commit_thread::awaits_commit_thread;
+use crate::log::commit_thread::should_wake_commit_thread;
 use crate::log::state::StateGuard;
 use crate::segment::rewriter::lost_range;
 use crate::sync::Arc;
@@ -91,7 +91,7 @@ impl Replica {
         let commit = Arc::new(Commit::default());
         loop {
             let mut state = shared.lock_state();
-            while state.is_paused() {
+            while state.is_paused_by_other_thread() {
                 state.wait(&shared.resumed);
             }
             state.check_open()?;
@@ -164,7 +164,7 @@ impl Replica {
     /// Starts to write all submitted records, without waiting for the disk. While writes are
     /// deferred, records that are submitted after the last call may never become durable.
     pub fn start_write(&self) {
-        if awaits_commit_thread(&self.shared().lock_state()) {
+        if should_wake_commit_thread(&self.shared().lock_state()) {
             self.shared().commit_waker.wake_sleeper();
         }
     }
@@ -259,7 +259,7 @@ impl Replica {
                     shared.commit_waker.wake_sleeper();
                     shared.prepare_segment_of(bytes).map_err(no_segment_error)?;
                 }
-                RawPush::Backlogged => shared.make_room(state)?,
+                RawPush::Backlogged => shared.wait_for_oldest_write(state)?,
             }
             state = self.lock_as_follower()?;
         }
@@ -274,7 +274,7 @@ impl Replica {
             if state.writer.leads() {
                 return Err(RawError::Leads);
             }
-            if !state.has_paused_appends() {
+            if !state.is_paused_by_any_thread() {
                 return Ok(state);
             }
             state.wait(&self.shared().resumed);

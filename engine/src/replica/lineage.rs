@@ -67,7 +67,7 @@ impl Replica {
     fn change_lineage(&self, change: impl FnOnce(&mut Superblock)) -> Result<(), ChangeError> {
         let shared = self.shared();
         if self.state_lsn() > self.durable_place().lsn {
-            return shared.give_up_state(change);
+            return shared.discard_snapshot_state(change);
         }
         let _turn = shared.take_turn();
         shared.change_superblock(|store| store.change(change))

@@ -112,7 +112,7 @@ impl RawReader {
             // segment that was trimmed.
             let front = match &view {
                 View::Live(shared) => shared.front(),
-                View::Snapshot(snapshot) => LogPosition::in_front_of(&snapshot.superblock),
+                View::Snapshot(snapshot) => LogPosition::before_first_segment(&snapshot.superblock),
             };
             let is_front = position.epoch > Epoch::NONE && position == front;
             return Ok(is_front.then_some(RawReader { view, position, current: None }));
@@ -167,7 +167,7 @@ impl RawReader {
         if let Err(error) = &result
             && let View::Live(shared) = &self.view
         {
-            shared.note_unread(self.position.lsn, error);
+            shared.record_read_error(self.position.lsn, error);
         }
         result
     }
@@ -303,7 +303,7 @@ impl Replica {
             return Ok(None);
         };
         if position.epoch == Epoch::NONE {
-            position.epoch = shared.epochs.lock().at_place(number, first_offset);
+            position.epoch = shared.epochs.lock().epoch_before(number, first_offset);
         }
         Ok(Some(position))
     }

@@ -34,7 +34,7 @@ use std::sync::atomic::Ordering;
 
 use crate::Lsn;
 use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, is_replaced};
-use crate::directory::files::{LenientFile, keep, remove_if_there};
+use crate::directory::files::{LenientFile, keep, remove_if_exists};
 use crate::disk::{Access, DiskFile};
 use crate::epoch_history::EpochHistory;
 use crate::error::IoFailure;
@@ -47,7 +47,7 @@ use crate::log::shared::LogShared;
 use crate::segment::batches::Window;
 use crate::segment::parity::rebuilt;
 use crate::segment::rewriter::{Rewriter, Sealing};
-use crate::segment::{Segment, check_ends, footer, open_segment};
+use crate::segment::{Segment, check_header_and_footer, footer, open_segment};
 use crate::sync::Arc;
 use crate::wal::raw::{RawPiece, copy_alone, parse};
 use crate::wal::scan::LogPosition;
@@ -157,7 +157,7 @@ impl SegmentRepair {
     ) -> Result<SegmentRepair, SegmentRepairError> {
         let number = segment.number();
         let name = temporary_name(number);
-        let file = remove_if_there(&*shared.disk, &name)
+        let file = remove_if_exists(&*shared.disk, &name)
             .and_then(|()| shared.disk.create(&name, segment.header.segment_bytes));
         let file = file.map_err(segment_failure("make a copy of", number))?;
         let local = local_file(shared, &segment).map(Window::direct);
@@ -384,7 +384,7 @@ impl SegmentRepair {
         };
         let extent = self.segment.extent();
         let index = &self.rewriter.index;
-        let fault = check_ends(&*file, &self.segment.header, &extent, Some(index));
+        let fault = check_header_and_footer(&*file, &self.segment.header, &extent, Some(index));
         Ok(matches!(fault, Ok(None)))
     }
 
@@ -398,7 +398,7 @@ impl SegmentRepair {
 
         // The scrub must not replace the segment meanwhile.
         let _turn = shared.take_scrub_turn()?;
-        let maintenance = shared.lock_maintenance_in_time()?;
+        let maintenance = shared.lock_maintenance_with_timeout()?;
         // The directory of a closed log may belong to another process.
         if shared.lock_state().closed || !shared.segments.has(&self.segment) {
             return Err(SegmentRepairError::NoSuchSegment(number));
@@ -410,7 +410,7 @@ impl SegmentRepair {
             shared.segments.replace(&self.segment, entry);
         } else {
             self.segment.handle_replaced();
-            shared.segments.handle_file(&self.segment, self.segment.header.segment_bytes);
+            shared.segments.handle_new_file(&self.segment, self.segment.header.segment_bytes);
         }
         shared.find_older_epochs(maintenance.superblock.current().first_epoch);
         shared.scrub.forget(number);
@@ -429,7 +429,7 @@ impl Drop for SegmentRepair {
         // Best effort: the next open removes what is left. The directory of a closed log may belong
         // to another process.
         if !self.shared.lock_state().closed {
-            let _ = remove_if_there(&*self.shared.disk, &temporary_name(self.segment.number()));
+            let _ = remove_if_exists(&*self.shared.disk, &temporary_name(self.segment.number()));
         }
         self.shared.scrub.is_splicing.store(false, Ordering::SeqCst);
     }
@@ -477,7 +477,7 @@ impl LogShared {
         let mut history = EpochHistory::of_table(first, Vec::new(), 0..0, Cut::default());
         for segment in self.segments.all() {
             history.read_segment(&*self.disk, &segment.header, &segment.extent(), &|| {
-                self.note_maintained()
+                self.reset_maintenance_stall_timer()
             });
             if first_known_segment == Some(segment.number()) {
                 break;
@@ -488,6 +488,6 @@ impl LogShared {
 
     /// Records that the local batches are valid, but not those that were sealed.
     fn mark_digest_mismatch(&self, segment: &Arc<Segment>) {
-        self.note_damage(segment, segment.damage(0, Fault::Digest));
+        self.record_segment_damage(segment, segment.damage(0, Fault::Digest));
     }
 }

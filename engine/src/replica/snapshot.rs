@@ -63,7 +63,7 @@ layout! {
 impl LogStart {
     /// `None` if the log has its first record, or if an older version trimmed it.
     pub(crate) fn of(superblock: &Superblock) -> Option<LogStart> {
-        let at = LogPosition::in_front_of(superblock);
+        let at = LogPosition::before_first_segment(superblock);
         let time_ms = superblock.beginning.time_ms;
         let started = superblock.first_epoch?;
         (started.epoch == at.epoch).then_some(LogStart { at, time_ms, started })
@@ -136,7 +136,7 @@ impl Replica {
     ) -> Result<Truncated, ChangeError> {
         let shared = self.shared();
         let _changes_stopped = shared.stop_changes()?;
-        let mut maintenance = shared.lock_idle()?;
+        let mut maintenance = shared.lock_maintenance_when_idle()?;
         self.check_snapshot(&maintenance, beginning, state_lsn)?;
 
         let start_lsn = beginning.at.lsn;
@@ -150,7 +150,7 @@ impl Replica {
         } else {
             None
         };
-        shared.check_poison()?;
+        shared.check_changes_allowed()?;
 
         let epoch = shared.epoch();
         let result = maintenance.superblock.change(|superblock| {
@@ -158,10 +158,12 @@ impl Replica {
             let count = superblock.truncations.count + 1;
             superblock.truncations = Truncations { count, last_lsn: kept_lsn };
         });
-        result.map_err(|failure| shared.not_changed(failure))?;
+        result.map_err(|failure| shared.handle_superblock_failure(failure))?;
         let _truncating = shared.progress.begin_truncation();
         shared.tail_cache.truncate(Lsn::NONE);
-        shared.take_from_disk(&mut maintenance).map_err(|error| shared.not_finished(error))?;
+        shared
+            .reload_from_disk(&mut maintenance)
+            .map_err(|error| shared.handle_unfinished_truncation(error))?;
         drop(maintenance);
         shared.commit_lsn.fetch_max(start_lsn.get(), Ordering::AcqRel);
         // This comes last, so that readers of the durable LSN find the new log with its checkpoint.
@@ -250,7 +252,7 @@ pub struct TransferWriter {
 
 impl TransferWriter {
     pub(crate) fn new(shared: &Arc<LogShared>, lsn: Lsn) -> Result<TransferWriter, ChangeError> {
-        shared.check_poison()?;
+        shared.check_changes_allowed()?;
         let header = shared.checkpoint_header(Kind::State, lsn);
         remove_transfers(&*shared.disk).map_err(|error| transfer_write_error(lsn, error))?;
         let file = shared
@@ -276,7 +278,7 @@ impl TransferWriter {
             .map_err(|error| transfer_write_error(lsn, error))?;
         shared
             .sync_directory()
-            .map_err(|error| shared.poisoned_by(IoFailure::new("sync", &disk.describe(), error)))
+            .map_err(|error| shared.poison_with(IoFailure::new("sync", &disk.describe(), error)))
     }
 }
 

@@ -30,9 +30,9 @@ use zstd::bulk::Compressor;
 
 use super::{Outcome, PIECE_BYTES};
 use crate::directory::file_names::RESERVE_FILE_NAME;
-use crate::directory::files::remove_if_there;
+use crate::directory::files::remove_if_exists;
 use crate::disk::{Aligned, DiskFile};
-use crate::error::{if_whole, is_full};
+use crate::error::{is_full, none_if_missing_or_damaged};
 use crate::format::packed::{FRAME_BYTES, LEVEL};
 use crate::format::{file_name, parity, to_u64};
 use crate::log::shared::LogShared;
@@ -124,7 +124,7 @@ impl LogShared {
 
     /// Packs the oldest segment that is ready. Returns false if there is none, if packing is off,
     /// or if it was interrupted.
-    pub(crate) fn pack_next(&self) -> bool {
+    pub(crate) fn pack_next_segment(&self) -> bool {
         if !self.config.pack || self.check_health().is_err() {
             return false;
         }
@@ -223,9 +223,9 @@ impl LogShared {
                 // Keep maintenance from taking the freed space during the second attempt.
                 self.scrub.reserve_taken_until_ms.store(u64::MAX, Ordering::SeqCst);
                 let replaced =
-                    remove_if_there(&*self.disk, RESERVE_FILE_NAME).and_then(|()| replace());
+                    remove_if_exists(&*self.disk, RESERVE_FILE_NAME).and_then(|()| replace());
                 self.scrub.reserve_taken_until_ms.store(0, Ordering::SeqCst);
-                let maintenance = self.lock_maintenance_in_time();
+                let maintenance = self.lock_maintenance_with_timeout();
                 maintenance.map_err(io::Error::other)?.reserve_pending = true;
                 replaced
             }
@@ -238,7 +238,7 @@ impl LogShared {
         let _turn = self.take_scrub_turn()?;
         let unpack = || {
             let mut file = self.open_for_scrub(segment)?;
-            if let Some(parity) = if_whole(segment.parity(&*self.disk))? {
+            if let Some(parity) = none_if_missing_or_damaged(segment.parity(&*self.disk))? {
                 file = rebuilt(file, parity);
             }
             self.replace_file(segment, file, Storage::Plain, &|_| self.report_rewrite_progress())
@@ -285,13 +285,13 @@ impl LogShared {
             return Ok(());
         }
 
-        let mut maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
+        let mut maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
         // The directory of a closed log may belong to another process.
         if self.lock_state().closed || !self.segments.has(segment) {
             return Ok(());
         }
         let flag_result = maintenance.superblock.set_packing(true);
-        flag_result.map_err(|failure| io::Error::other(self.not_changed(failure)))?;
+        flag_result.map_err(|failure| io::Error::other(self.handle_superblock_failure(failure)))?;
 
         // The old file is not recycled, because a program that copies the directory may still read
         // it. If the new file is gone, a truncation has removed it.
@@ -301,9 +301,9 @@ impl LogShared {
         })?;
         self.sync_directory()?;
         segment.handle_replaced();
-        self.segments.handle_file(segment, bytes);
+        self.segments.handle_new_file(segment, bytes);
         if is_packed {
-            remove_if_there(disk, &parity::file_name(number))?;
+            remove_if_exists(disk, &parity::file_name(number))?;
             segment.set_has_parity(false);
         }
         Ok(())

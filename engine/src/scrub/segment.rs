@@ -19,13 +19,13 @@ use crate::Fault;
 use crate::directory::file_names::SCRUB_SUFFIX;
 use crate::directory::files::NewFile;
 use crate::disk::{Aligned, DiskFile};
-use crate::error::if_whole;
+use crate::error::none_if_missing_or_damaged;
 use crate::format::parity::{self, Layout, UNIT_BYTES};
 use crate::format::{Digest, file_name, pieces, to_u64};
 use crate::log::shared::LogShared;
 use crate::segment::batches::Assembler;
 use crate::segment::parity::{Parity, ParityWriter, SLAB_BYTES, rebuilt};
-use crate::segment::{Segment, check_ends};
+use crate::segment::{Segment, check_header_and_footer};
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 
@@ -62,7 +62,9 @@ impl LogShared {
         if !segment.has_parity() {
             return Ok(None);
         }
-        let Some(parity) = if_whole(segment.parity(&*self.disk))? else { return Ok(None) };
+        let Some(parity) = none_if_missing_or_damaged(segment.parity(&*self.disk))? else {
+            return Ok(None);
+        };
         let file = self.open_for_scrub(segment)?;
         let paced = self.paced(segment, parity.protected_file(&*file));
         let damaged_units = match compare_with_parity(&paced, &*file, &parity) {
@@ -114,7 +116,7 @@ impl LogShared {
     /// the bytes that were read mean nothing. Takes the maintenance lock, because a truncation
     /// writes to files before it changes the table of segments.
     fn is_still_in_log(&self, segment: &Arc<Segment>) -> io::Result<bool> {
-        let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
+        let _maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
         Ok(self.segments.has(segment))
     }
 
@@ -159,7 +161,7 @@ impl LogShared {
             && let Some(parity_file) = parity_file
         {
             writer.finish(&segment.header, segment.extent().end_lsn, digest)?;
-            let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
+            let _maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
             if !self.segments.has(segment) {
                 // The segment was dropped or truncated meanwhile.
                 return Ok(Outcome::Interrupted);
@@ -211,7 +213,7 @@ impl LogShared {
             }
             let index = Some(&assembled.index);
             if let Some((offset, fault)) =
-                check_ends(&**file, &segment.header, &segment.extent(), index)?
+                check_header_and_footer(&**file, &segment.header, &segment.extent(), index)?
             {
                 return Ok(Scan::Damaged(segment.damage(offset, fault)));
             }
@@ -230,7 +232,7 @@ impl LogShared {
         let bytes = segment.header.segment_bytes;
         let file = NewFile::create_with_suffix(&*self.disk, &name, SCRUB_SUFFIX, bytes)?;
         parity.restore(&**damaged, &**file, &|| self.report_scrub_progress())?;
-        let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
+        let _maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
         if !self.segments.has(segment) {
             return Ok(());
         }

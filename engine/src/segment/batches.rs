@@ -25,14 +25,14 @@ use std::time::{Duration, Instant};
 
 use crate::Fault;
 use crate::disk::{ALIGNMENT, Aligned, DiskFile};
-use crate::error::is_of_the_file;
+use crate::error::is_file_content_error;
 use crate::format::batch::HEADER_BYTES;
 use crate::format::{BatchHeader, to_u64, to_usize};
 use crate::record::BatchBytes;
 use crate::wal::scan::Chain;
 
 pub(crate) use assembler::Assembler;
-pub(crate) use cursor::{Cursor, ReadMode, read_batch, read_failed};
+pub(crate) use cursor::{Cursor, ReadMode, read_batch, segment_open_error};
 
 /// Bytes read at once when the page cache is bypassed.
 const SCAN_BYTES: u64 = 1 << 20;
@@ -162,7 +162,7 @@ impl Window {
                 read_bytes = read_bytes.max(self.buffer.len());
             }
             match self.read(offset, read_bytes) {
-                Err(error) if is_of_the_file(&error) => {
+                Err(error) if is_file_content_error(&error) => {
                     // The bad block may lie in the read-ahead only. Retry below with just the
                     // requested bytes.
                     self.no_readahead_before = offset + to_u64(read_bytes);

@@ -116,7 +116,7 @@ pub(crate) fn read_index(
     Ok(decode_index(trailer, &blocks).ok().map(|entries| Index { entries }))
 }
 
-/// Bytes that [`check_ends`] reads at once.
+/// Bytes that [`check_header_and_footer`] reads at once.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Checks the parts of a segment file around its batches. Returns the offset and the fault of the
@@ -124,7 +124,7 @@ const PIECE_BYTES: usize = 1 << 20;
 ///
 /// The header block is always checked. For a sealed segment, the caller passes its `index`. Then
 /// the zeros after the last batch and the footer are checked too.
-pub(crate) fn check_ends(
+pub(crate) fn check_header_and_footer(
     file: &dyn DiskFile,
     header: &SegmentHeader,
     extent: &Extent,

@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use crate::directory::file_names::RESERVE_FILE_NAME;
 use crate::directory::files::{
-    DirectoryInDoubt, LenientFile, NewFile, read_blocks, remove_if_there,
+    DirectoryInDoubt, LenientFile, NewFile, read_blocks, remove_if_exists,
 };
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::is_full;
@@ -164,12 +164,12 @@ pub(crate) fn check(disk: &dyn Disk, log_id: u128, lsn: Lsn, epoch: Epoch) -> io
 }
 
 /// Creates the reserve if it is missing. Its disk space is allocated at once.
-pub(crate) fn make_reserve(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
+pub(crate) fn create_reserve_if_missing(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
     match disk.create(RESERVE_FILE_NAME, bytes) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => {
             // A partial reserve is useless.
-            remove_if_there(disk, RESERVE_FILE_NAME)?;
+            remove_if_exists(disk, RESERVE_FILE_NAME)?;
             Err(error)
         }
         Ok(_) => Ok(()),

@@ -24,7 +24,7 @@ use std::io;
 use super::footer::{Index, read_index};
 use crate::directory::files::{is_all_zeros, read_blocks};
 use crate::disk::{Access, Disk, DiskFile};
-use crate::error::{if_readable, if_whole};
+use crate::error::{if_readable, none_if_missing_or_damaged};
 use crate::format::{BatchHeader, Digest, SegmentHeader, TableEntry, Trailer, file_name, to_usize};
 use crate::segment::open_segment;
 use crate::segment::parity::Parity;
@@ -219,7 +219,7 @@ impl Segment {
 
     /// The digest that was taken when the segment was sealed; `None` without valid parity.
     pub(crate) fn digest_in_parity(&self, disk: &dyn Disk) -> io::Result<Option<Digest>> {
-        Ok(if_whole(self.parity(disk))?.map(|parity| parity.header.digest))
+        Ok(none_if_missing_or_damaged(self.parity(disk))?.map(|parity| parity.header.digest))
     }
 
     /// Length of the file if it is a packed one.
@@ -348,7 +348,7 @@ impl Segment {
 
     /// Locks the file of an unsealed segment against recycling, on behalf of a reader that does not
     /// run in the writer's process.
-    pub(crate) fn mark_unsealed_as_read(&self, disk: &dyn Disk) -> io::Result<()> {
+    pub(crate) fn lock_unsealed_against_reuse(&self, disk: &dyn Disk) -> io::Result<()> {
         let Some(file) = self.writer() else { return Ok(()) };
         self.lock_against_reuse(disk, &*file)
     }

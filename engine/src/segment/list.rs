@@ -135,7 +135,7 @@ impl Segments {
 
     /// Records that the file of a sealed segment was replaced by one that is `bytes` long. A packed
     /// file contains its parity, so a plain file that replaces it needs new parity.
-    pub(crate) fn handle_file(&self, segment: &Segment, bytes: u64) {
+    pub(crate) fn handle_new_file(&self, segment: &Segment, bytes: u64) {
         let was_packed = segment.packed_bytes().is_some();
         segment.set_file_bytes(bytes);
         if was_packed && segment.packed_bytes().is_none() {

@@ -29,7 +29,7 @@ pub(crate) mod parity;
 pub(crate) mod rewriter;
 
 pub(crate) use batches::ReadPath;
-pub(crate) use footer::{Index, check_ends, footer, read_index};
+pub(crate) use footer::{Index, check_header_and_footer, footer, read_index};
 pub(crate) use handle::{Extent, Segment};
 pub(crate) use list::Segments;
 pub(crate) use open::open_segment;

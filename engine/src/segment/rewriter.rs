@@ -31,7 +31,7 @@ use crate::format::packed::{FRAME_BYTES, HEADER_BYTES};
 use crate::format::{BatchHeader, Cut, SegmentHeader, file_name, pieces, to_u64, to_usize};
 use crate::segment::batches::Window;
 use crate::segment::footer;
-use crate::segment::{Extent, Index, Segment, check_ends};
+use crate::segment::{Extent, Index, Segment, check_header_and_footer};
 use crate::sync::Arc;
 use crate::wal::scan::Chain;
 
@@ -212,7 +212,8 @@ impl Rewriter {
             progress(batch.length.into());
         })?;
         let index = is_sealed.then_some(&self.index);
-        if read_extent == self.extent && check_ends(&*file, header, &read_extent, index)?.is_none()
+        if read_extent == self.extent
+            && check_header_and_footer(&*file, header, &read_extent, index)?.is_none()
         {
             return Ok(());
         }

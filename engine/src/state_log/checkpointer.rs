@@ -75,7 +75,7 @@ impl<S> Checkpointer<S> {
 
         // The error is ignored: if the disk does not respond, the log is poisoned and reports the
         // failure itself.
-        let _ = log.join_in_time(handle, requested_ms, || {
+        let _ = log.join_with_stall_timeout(handle, requested_ms, || {
             let should_detach = self.shared.is_close_overdue() && self.shared.is_in_save();
             self.is_detached.store(should_detach, Ordering::SeqCst);
             should_detach

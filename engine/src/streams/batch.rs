@@ -13,7 +13,7 @@ use super::reading::StreamRecord;
 use crate::Lsn;
 use crate::error::{Corruption, ReadError};
 use crate::format::batch::{
-    BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, record_places,
+    BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, record_byte_ranges,
 };
 use crate::format::bytes::to_u64;
 use crate::format::stream_runs::{StreamRun, stream_runs};
@@ -24,7 +24,7 @@ pub(super) fn record_ranges(
     header: &BatchHeader,
     batch: &[u8],
 ) -> Result<Vec<Range<usize>>, ReadError> {
-    record_places(header, batch).map_err(|fault| {
+    record_byte_ranges(header, batch).map_err(|fault| {
         ReadError::from(Corruption {
             segment: header.segment,
             offset: header.offset + HEADER_BYTES as u64,
@@ -51,7 +51,7 @@ pub(super) fn stream_bytes(header: &BatchHeader, batch: &[u8], runs: &[ProducerR
     }
 
     // If the lengths are invalid, the batch counts as empty. Its readers report the corruption.
-    let ranges = record_places(header, batch).unwrap_or_default();
+    let ranges = record_byte_ranges(header, batch).unwrap_or_default();
     let mut bytes = 0;
     for run in record_runs {
         let records = ranges.iter().skip(run.first_record as usize).take(run.record_count as usize);

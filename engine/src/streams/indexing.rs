@@ -15,7 +15,7 @@ use super::batch::stream_bytes;
 use super::index::{ENTRIES_IN_MEMORY, Index, merge};
 use super::shared::Streams;
 use crate::Lsn;
-use crate::directory::files::remove_if_there;
+use crate::directory::files::remove_if_exists;
 use crate::disk::Disk;
 use crate::error::ReadError;
 use crate::format::stream_runs::stream_runs;
@@ -111,6 +111,6 @@ impl Streams {
 fn remove_files(disk: &dyn Disk, names: Vec<String>) {
     for name in names {
         // A leftover file does no harm: it is replaced later, or the next open ignores it.
-        let _ = remove_if_there(disk, &name);
+        let _ = remove_if_exists(disk, &name);
     }
 }

@@ -199,7 +199,7 @@ impl ReplicaStreams {
             && remaining.extent().end_lsn <= dead_lsn
         {
             // The trim has kept a dead segment, which waits for a checkpoint.
-            shared.note_due_segment(remaining.extent().end_lsn);
+            shared.record_undroppable_segment(remaining.extent().end_lsn);
         }
         Ok(())
     }

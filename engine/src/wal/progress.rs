@@ -190,7 +190,7 @@ impl Progress {
     }
 
     /// Allocates an ID for a new tail reader.
-    pub(crate) fn new_tail(&self) -> u64 {
+    pub(crate) fn new_tail_id(&self) -> u64 {
         self.next_tail_id.fetch_add(1, Ordering::Relaxed)
     }
 

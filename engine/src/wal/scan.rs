@@ -67,7 +67,7 @@ impl LogPosition {
 
     /// The position just before the oldest retained segment. Its epoch is 0 at the start of a log,
     /// and where the preceding batch is unknown.
-    pub(crate) fn in_front_of(superblock: &Superblock) -> LogPosition {
+    pub(crate) fn before_first_segment(superblock: &Superblock) -> LogPosition {
         let StoredLogStart { offset, epoch, link, .. } = superblock.beginning;
         LogPosition {
             segment: superblock.first_segment - 1,
@@ -123,9 +123,9 @@ impl Chain {
     }
 
     /// The chain at the start of a log, before its first segment.
-    pub(crate) fn in_front_of(superblock: &Superblock) -> Chain {
+    pub(crate) fn before_first_segment(superblock: &Superblock) -> Chain {
         let Superblock { log_id, block_bytes, cut, beginning, .. } = *superblock;
-        let front = LogPosition::in_front_of(superblock);
+        let front = LogPosition::before_first_segment(superblock);
         Chain { cut, ..Chain::after(front, beginning.time_ms, log_id, block_bytes) }
     }
 

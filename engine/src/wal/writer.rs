@@ -282,7 +282,7 @@ impl Writer {
 
     /// Whether anything waits to be written: the open batch, a closed one, or a retry.
     pub(crate) fn has_pending(&self) -> bool {
-        self.open.is_some() || !self.ready.is_empty() || self.lacks_room()
+        self.open.is_some() || !self.ready.is_empty() || self.is_blocked_by_full_disk()
     }
 
     /// The commit of the first batch that is not in flight yet and has waiting threads that could
@@ -366,7 +366,7 @@ impl Writer {
         if self.is_poisoned() {
             return Poll::Nothing;
         }
-        if self.lacks_room() {
+        if self.is_blocked_by_full_disk() {
             return self.poll_retry();
         }
         if self.ready.is_empty() {

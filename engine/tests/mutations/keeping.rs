@@ -125,7 +125,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "scrub: damage that cannot be repaired is not reported",
         edits: &[(
             "scrub.rs",
-            "Ok(Outcome::Damaged(corruption)) => self.note_damage(segment, corruption),",
+            "Ok(Outcome::Damaged(corruption)) => self.record_segment_damage(segment, corruption),",
             "Ok(Outcome::Damaged(corruption)) => drop(corruption),",
         )],
         test: "all::parity::d6_as_many",
@@ -228,8 +228,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "repair: a new segment is not read back",
         edits: &[(
             "segment/rewriter.rs",
-            "if read_extent == self.extent && check_ends(&*file, header, &read_extent, index)?.is_none() {",
-            "if (check_ends, index, read_extent).1.is_some() || true {",
+            "if read_extent == self.extent && check_header_and_footer(&*file, header, &read_extent, index)?.is_none() {",
+            "if (check_header_and_footer, index, read_extent).1.is_some() || true {",
         )],
         test: "all::repair::d11_",
     },
@@ -270,7 +270,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "repair: the parity of a replaced segment is kept",
         edits: &[(
             "offline/repair/rebuild.rs",
-            "remove_if_there(disk, &parity::file_name(number))?;",
+            "remove_if_exists(disk, &parity::file_name(number))?;",
             "let _ = parity::file_name;",
         )],
         test: "all::repair::a_partial_repair_drops_parity_and_digest",
@@ -279,7 +279,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "repair: the table with a replaced segment is kept",
         edits: &[(
             "offline/repair/rebuild.rs",
-            "remove_if_there(disk, &checkpoint_name(Kind::Segments, lsn))?;",
+            "remove_if_exists(disk, &checkpoint_name(Kind::Segments, lsn))?;",
             "let _ = lsn;",
         )],
         test: "all::repair::a_partial_repair_drops_parity_and_digest",
@@ -477,8 +477,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "superblock: a damaged copy is not repaired before the other one is written",
         edits: &[(
             "log/open/recover.rs",
-            "        self.superblock.mend(disk)?;\n",
-            "        let _ = crate::directory::superblock::SuperblockStore::mend;\n",
+            "        self.superblock.repair_copies(disk)?;\n",
+            "        let _ = crate::directory::superblock::SuperblockStore::repair_copies;\n",
         )],
         test: "all::damage::roots::a_power_cut_while_a_superblock",
     },
@@ -518,7 +518,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "recovery: a sector that cannot be zeroed prevents an open",
         edits: &[(
             "recovery/cut.rs",
-            "if last.is_some_and(|last| found.is_unreadable(last)) {",
+            "if last.is_some_and(|last| found.has_unreadable_blocks(last)) {",
             "if false {",
         )],
         test: "all::damage::sectors::a_log_opens_with_a_permanently_bad_sector",

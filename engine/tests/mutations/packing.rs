@@ -12,8 +12,8 @@ pub(super) const PACKING: &[Mutation] = &[
         what: "packing: the new file is not read back",
         edits: &[(
             "segment/rewriter.rs",
-            "if read_extent == self.extent && check_ends(&*file, header, &read_extent, index)?.is_none() {",
-            "if (check_ends, index, read_extent).1.is_some() || true {",
+            "if read_extent == self.extent && check_header_and_footer(&*file, header, &read_extent, index)?.is_none() {",
+            "if (check_header_and_footer, index, read_extent).1.is_some() || true {",
         )],
         test: "all::packing::a_packed_file_is_read_back",
     },
@@ -27,7 +27,7 @@ pub(super) const PACKING: &[Mutation] = &[
             ),
             (
                 "scrub/packing.rs",
-                "        flag_result.map_err(|failure| io::Error::other(self.not_changed(failure)))?;\n",
+                "        flag_result.map_err(|failure| io::Error::other(self.handle_superblock_failure(failure)))?;\n",
                 "",
             ),
             (
@@ -69,7 +69,7 @@ pub(super) const PACKING: &[Mutation] = &[
         what: "packing: a new segment takes the room of the reserve",
         edits: &[(
             "log/maintenance/prepare.rs",
-            "                fork::make_reserve(&*self.disk, self.config.fork_reserve_bytes)?;\n",
+            "                fork::create_reserve_if_missing(&*self.disk, self.config.fork_reserve_bytes)?;\n",
             "",
         )],
         test: "all::packing::packing_goes_on_beside_appends",

@@ -7,7 +7,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: a promise is answered before it is durable",
         edits: &[(
             "replica.rs",
-            "result.map_err(|failure| shared.not_changed(failure))?;",
+            "result.map_err(|failure| shared.handle_superblock_failure(failure))?;",
             "let _ = result;",
         )],
         test: "all::replica::a_promise_survives_a_power_cut",

@@ -75,8 +75,8 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: the new file is not read back",
         edits: &[(
             "segment/rewriter.rs",
-            "if read_extent == self.extent && check_ends(&*file, header, &read_extent, index)?.is_none() {",
-            "if (check_ends, index, read_extent).1.is_some() || true {",
+            "if read_extent == self.extent && check_header_and_footer(&*file, header, &read_extent, index)?.is_none() {",
+            "if (check_header_and_footer, index, read_extent).1.is_some() || true {",
         )],
         test: "all::segment_repair::meanwhile::d11_",
     },

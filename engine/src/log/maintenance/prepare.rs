@@ -67,7 +67,7 @@ impl LogShared {
             let error = io::Error::other("the log is closed");
             return Err(IoFailure::new("prepare", "a segment", error));
         }
-        self.note_maintained();
+        self.reset_maintenance_stall_timer();
         self.prepare(&mut maintenance, bytes)
     }
 
@@ -158,7 +158,7 @@ impl LogShared {
             if self.is_reserve_taken() {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            fork::make_reserve(&*self.disk, self.config.fork_reserve_bytes)?;
+            fork::create_reserve_if_missing(&*self.disk, self.config.fork_reserve_bytes)?;
         }
         Ok(())
     }

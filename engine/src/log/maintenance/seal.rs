@@ -38,7 +38,7 @@ impl LogShared {
 
     /// Writes the footer of a segment in which everything is durable.
     fn seal(&self, segment: &Segment) -> io::Result<()> {
-        self.note_maintained();
+        self.reset_maintenance_stall_timer();
         // Only an unsealed segment has a handle for writing.
         let Some(file) = segment.writer() else { return Ok(()) };
         let header = &segment.header;
@@ -52,7 +52,7 @@ impl LogShared {
             // new file, which uses other sectors, and seal the copy.
             Err(error) if is_of_the_medium(&error) => {
                 let name = file_name(segment.number());
-                let progress = || self.note_maintained();
+                let progress = || self.reset_maintenance_stall_timer();
                 let copy = renew(&*self.disk, segment, file, &name, OldFile::Discard, &progress)?;
                 write_footer(&*copy, header, &extent, &footer_bytes)?;
                 drop(copy);

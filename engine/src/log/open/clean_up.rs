@@ -13,7 +13,7 @@ use std::io;
 
 use super::Opening;
 use crate::directory::file_names::{Name, classify};
-use crate::directory::files::remove_if_there;
+use crate::directory::files::remove_if_exists;
 use crate::disk::Access;
 use crate::format::checkpoint::Kind;
 use crate::log::create::names;
@@ -55,7 +55,7 @@ impl Opening {
         match classify(name) {
             // A transfer is a snapshot that was being received from another replica. If the
             // superblock refers to it, recovery has already renamed it, so this one is abandoned.
-            Name::Temporary | Name::Transfer(_) => remove_if_there(disk, name)?,
+            Name::Temporary | Name::Transfer(_) => remove_if_exists(disk, name)?,
             Name::Spare(number) => {
                 let is_wanted = cleaned.spares.len() < self.config.spare_segments_max;
                 if is_wanted && self.is_reusable(name, self.config.segment_bytes) {
@@ -66,7 +66,7 @@ impl Opening {
             }
             Name::Segment(number) => {
                 let last_number = found.segments.last().map_or(found.end.segment, Segment::number);
-                let may_be_next = number == last_number + 1 && !found.is_unreadable(number);
+                let may_be_next = number == last_number + 1 && !found.has_unreadable_blocks(number);
                 if may_be_next && self.is_reusable(name, self.config.segment_bytes) {
                     cleaned.prepared = Some(number);
                 } else if found.trimmed.contains(&number) || found.unused.contains(&number) {

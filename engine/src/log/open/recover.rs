@@ -64,7 +64,7 @@ impl Opening {
         }
         self.check_restore(found.end.lsn)?;
 
-        self.superblock.mend(disk)?;
+        self.superblock.repair_copies(disk)?;
         // Directory entries that a killed process created may not be durable yet.
         disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
         self.finalize_log_end(&report.verdict, &mut found, &entries)?;
@@ -81,7 +81,7 @@ impl Opening {
     /// Stores the epoch and the settings of this open in the superblock.
     fn store_open(&mut self, found: &Examined, report: &RecoveryReport) -> Result<(), IoFailure> {
         let inflight_bytes_max = self.config.inflight_bytes_max as u64;
-        let counts_age = self.config.counts_age();
+        let depends_on_record_age = self.config.depends_on_record_age();
         // A log without a stored horizon starts with the time of its last batch, or with the
         // current time.
         let age_horizon_ms =
@@ -98,7 +98,7 @@ impl Opening {
             superblock.promised_epoch = report.epoch;
             superblock.start_counter = report.start_counter;
             superblock.inflight_bytes_max = inflight_bytes_max;
-            if superblock.age_horizon_ms == 0 && counts_age {
+            if superblock.age_horizon_ms == 0 && depends_on_record_age {
                 superblock.age_horizon_ms = age_horizon_ms;
             }
         })
@@ -120,7 +120,7 @@ impl Opening {
         let current = self.superblock.current();
         let examination = Examination {
             access: Access::Write,
-            gives_up: self.config.is_replica && self.config.gives_up_damage,
+            unreadable_is_damage: self.config.is_replica && self.config.gives_up_damage,
             is_only_copy: self.config.is_only_copy,
         };
         let found = examine(disk, current, watermark.as_ref(), &entries, examination)?;

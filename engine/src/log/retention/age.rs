@@ -159,8 +159,9 @@ impl LogShared {
     }
 
     /// Whether anything in this log expires, so that the age horizon is stored.
-    pub(in crate::log) fn counts_age(&self) -> bool {
-        self.config.counts_age() || self.retention_state.limits().retain_seconds.is_some()
+    pub(in crate::log) fn depends_on_record_age(&self) -> bool {
+        self.config.depends_on_record_age()
+            || self.retention_state.limits().retain_seconds.is_some()
     }
 
     /// Stores the age horizon every few minutes. Otherwise the horizon of a log that is always
@@ -171,7 +172,7 @@ impl LogShared {
     ) -> Result<(), IoFailure> {
         let horizon_ms = self.horizon_to_store_ms(maintenance);
         let stored_ms = maintenance.superblock.current().age_horizon_ms;
-        if self.counts_age() && horizon_ms >= stored_ms + HORIZON_STEP_MS {
+        if self.depends_on_record_age() && horizon_ms >= stored_ms + HORIZON_STEP_MS {
             self.store_horizon(maintenance)?;
         }
         Ok(())
@@ -192,15 +193,15 @@ impl LogShared {
         change: impl FnOnce(&mut Superblock),
     ) -> Result<(), IoFailure> {
         let horizon_ms = self.horizon_to_store_ms(maintenance);
-        let counts_age = self.counts_age();
+        let depends_on_record_age = self.depends_on_record_age();
         maintenance.superblock.change(|superblock| {
             change(superblock);
-            if counts_age {
+            if depends_on_record_age {
                 superblock.age_horizon_ms = superblock.age_horizon_ms.max(horizon_ms);
             }
         })?;
 
-        if counts_age {
+        if depends_on_record_age {
             // The stored horizon includes the time that has passed.
             maintenance.horizon_stored_at_ms = self.disk.elapsed_ms();
         }

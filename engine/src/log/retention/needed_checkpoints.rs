@@ -72,7 +72,7 @@ impl Log {
 
 impl LogShared {
     /// Records that the segment that ends at `end_lsn` is due, but could not be dropped.
-    pub(crate) fn note_due_segment(&self, end_lsn: Lsn) {
+    pub(crate) fn record_undroppable_segment(&self, end_lsn: Lsn) {
         self.checkpoints.due_lsn.store(end_lsn.get(), Ordering::Release);
     }
 

@@ -10,7 +10,7 @@
 //!  - A *packed* segment is a compressed one.
 
 use crate::disk::Access;
-use crate::format::stream_runs::whole_appends;
+use crate::format::stream_runs::align_to_append_start;
 use crate::format::{Cut, CutKind, Restore, Superblock, file_name};
 use crate::log::shared::LogShared;
 use crate::recovery::read_header;
@@ -104,7 +104,7 @@ impl LogShared {
                 cut_point.cut.offset = batch_offset;
                 // An append to streams is atomic, so round down to the end of the last complete
                 // one.
-                let end_lsn = whole_appends(&header, &batch, lsn);
+                let end_lsn = align_to_append_start(&header, &batch, lsn);
                 if end_lsn > header.base_lsn {
                     cut_point.restore = Restore { end_lsn, epoch };
                 }

@@ -45,12 +45,14 @@ impl LogShared {
     }
 
     /// Locks `maintenance`, and waits until no thread writes batches.
-    pub(crate) fn lock_idle(&self) -> Result<MutexGuard<'_, Maintenance>, ChangeError> {
-        let maintenance = self.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
+    pub(crate) fn lock_maintenance_when_idle(
+        &self,
+    ) -> Result<MutexGuard<'_, Maintenance>, ChangeError> {
+        let maintenance = self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
         while self.lock_state().has_driver() {
             thread::yield_now();
         }
-        self.check_poison()?;
+        self.check_changes_allowed()?;
         Ok(maintenance)
     }
 
@@ -58,7 +60,7 @@ impl LogShared {
     /// failed.
     fn pause_appends(&self) -> Result<AppendsPaused<'_>, ChangeError> {
         let mut state = self.lock_state();
-        while state.has_paused_appends() {
+        while state.is_paused_by_any_thread() {
             state.wait(&self.resumed);
         }
         if state.closed {

@@ -80,13 +80,14 @@ impl LogShared {
             block_bytes: superblock.block_bytes,
         };
 
-        let written = fork::write(&*self.disk, header, &parts, &|| self.note_maintained());
+        let written =
+            fork::write(&*self.disk, header, &parts, &|| self.reset_maintenance_stall_timer());
         let name = written.map_err(|error| {
             // After a failed directory sync it is unknown which entries are durable, so the log
             // must stop.
             let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());
             let failure = IoFailure::new("write", "a fork", error);
-            if in_doubt { self.poisoned_by(failure) } else { ChangeError::NotTruncated(failure) }
+            if in_doubt { self.poison_with(failure) } else { ChangeError::NotTruncated(failure) }
         })?;
 
         if cut_point.restore.end_lsn > Lsn::NONE {

@@ -19,10 +19,10 @@ use std::sync::Arc;
 use super::RepairError;
 use super::plan::{EarlyEnd, Plan};
 use super::survey::{Piece, Surveyed};
-use crate::directory::files::{NewFile, copy, keep, remove_if_there, rename_aside};
+use crate::directory::files::{NewFile, copy, keep, remove_if_exists, rename_aside};
 use crate::directory::superblock::{FILE_NAME, SuperblockStore};
 use crate::disk::{Disk, DiskFile};
-use crate::error::if_whole;
+use crate::error::none_if_missing_or_damaged;
 use crate::format::checkpoint::{Kind, file_name as checkpoint_name};
 use crate::format::{Missing, SegmentHeader, Superblock, Truncations, file_name, parity};
 use crate::segment::batches::Window;
@@ -53,11 +53,11 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
     if plan.has_new_superblock() {
         let failed = |error| IoFailure::new("repair", FILE_NAME, error);
         keep(disk, FILE_NAME, &mut kept).map_err(failed)?;
-        remove_if_there(disk, FILE_NAME).map_err(failed)?;
+        remove_if_exists(disk, FILE_NAME).map_err(failed)?;
         SuperblockStore::create(disk, plan.superblock.clone())?;
     } else if plan.early_end.is_some() || plan.clears_data_loss() {
         let mut superblock = SuperblockStore::open(disk)?;
-        superblock.mend(disk)?;
+        superblock.repair_copies(disk)?;
         superblock.change(|superblock| apply_to_superblock(plan, superblock))?;
     }
     disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
@@ -132,16 +132,21 @@ fn sufficient_parity(
         return Ok(None);
     }
     let header = &segment.header;
-    let parity = if_whole(Parity::open(disk, header.log_id, header.segment, header.segment_bytes))?;
+    let parity = none_if_missing_or_damaged(Parity::open(
+        disk,
+        header.log_id,
+        header.segment,
+        header.segment_bytes,
+    ))?;
     Ok(parity.filter(|parity| !parity.is_embedded() && parity.matches(source, &|| ())))
 }
 
 /// Removes the files that were derived from the old segment: its parity, and the tables of
 /// segments. An open log writes both again.
 fn remove_derived_files(disk: &dyn Disk, number: u64) -> io::Result<()> {
-    remove_if_there(disk, &parity::file_name(number))?;
+    remove_if_exists(disk, &parity::file_name(number))?;
     for lsn in checkpoint::list(disk, Kind::Segments)? {
-        remove_if_there(disk, &checkpoint_name(Kind::Segments, lsn))?;
+        remove_if_exists(disk, &checkpoint_name(Kind::Segments, lsn))?;
     }
     disk.sync_directory()
 }

@@ -342,7 +342,7 @@ impl Survey<'_> {
 
     /// A chain that recognizes the batches of a segment whose header is lost.
     fn chain_without_header(&self, number: u64, data_end: u64) -> Chain {
-        let front = Chain::in_front_of(self.superblock);
+        let front = Chain::before_first_segment(self.superblock);
         Chain { segment: number, offset: 0, data_end, checksum: None, ..front }
     }
 

@@ -16,7 +16,7 @@ use super::{Examiner, read_header, read_trailer};
 use crate::Fault;
 use crate::directory::files::read_blocks;
 use crate::disk::DiskFile;
-use crate::error::{if_readable, is_of_the_file};
+use crate::error::{if_readable, is_file_content_error};
 use crate::format::batch::Kind;
 use crate::format::{BatchHeader, SegmentHeader, Trailer, segment_bytes_are_possible, to_usize};
 use crate::segment::parity::{Parity, rebuilt};
@@ -52,7 +52,7 @@ impl Examiner<'_> {
         let block_bytes = self.superblock.block_bytes;
         let mut header_error = None;
         let mut header = match read_header(&**file, block_bytes) {
-            Err(error) if is_of_the_file(&error) => {
+            Err(error) if is_file_content_error(&error) => {
                 header_error = Some(error);
                 Err(Fault::Unreadable)
             }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use super::{ChainEnd, Examiner, read_header, read_trailer};
 
 use crate::disk::DiskFile;
-use crate::error::{if_readable, is_of_the_file};
+use crate::error::{if_readable, is_file_content_error};
 use crate::format::Cut;
 use crate::format::batch::HEADER_BYTES;
 use crate::format::{BatchHeader, SegmentHeader, Trailer, to_usize};
@@ -135,7 +135,7 @@ impl Examiner<'_> {
         let header = match read_header(file, end.block_bytes) {
             Ok(Ok(header)) => header,
             Ok(Err(_)) => return Ok(None),
-            Err(error) if is_of_the_file(&error) => {
+            Err(error) if is_file_content_error(&error) => {
                 self.record_unreadable(BlockAddress { segment: number, offset: 0 }, error);
                 return Ok(None);
             }
@@ -244,7 +244,7 @@ impl Examiner<'_> {
                         }
                     }
                 }
-                Err(error) if is_of_the_file(&error) => {
+                Err(error) if is_file_content_error(&error) => {
                     self.record_unreadable(block, error);
                     if !self.needs_blocks_after(block) {
                         break;

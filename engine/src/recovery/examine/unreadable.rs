@@ -51,7 +51,7 @@ pub(super) struct UnreadableBlocks {
 impl UnreadableBlocks {
     pub(super) fn new(examination: Examination) -> UnreadableBlocks {
         UnreadableBlocks {
-            count_as_damage: examination.gives_up,
+            count_as_damage: examination.unreadable_is_damage,
             segment_at_end: None,
             error: None,
         }

@@ -29,7 +29,7 @@ pub(crate) struct Cursor {
     window: Window,
     segment_bytes: u64,
     /// Whether the segment is damaged, and is read with the help of its parity.
-    pub(crate) is_mending: bool,
+    pub(crate) is_using_parity: bool,
 }
 
 /// Who reads a segment. That decides whether reads use the page cache.
@@ -83,7 +83,7 @@ impl Cursor {
         mode: ReadMode,
         chain: Chain,
     ) -> Result<Cursor, ReadError> {
-        let file = segment.file(disk).map_err(|error| read_failed(segment, error))?;
+        let file = segment.file(disk).map_err(|error| segment_open_error(segment, error))?;
         let is_sealed = segment.is_sealed();
         let path = if mode == ReadMode::InProcess && !is_sealed {
             ReadPath::Direct
@@ -95,7 +95,7 @@ impl Cursor {
             window.prefetch_limit = segment.extent().end_offset;
         }
         let segment_bytes = segment.header.segment_bytes;
-        Ok(Cursor { chain, window, segment_bytes, is_mending: false })
+        Ok(Cursor { chain, window, segment_bytes, is_using_parity: false })
     }
 
     /// Skips damage: moves to the next batch before `end_offset` that has a valid header. Returns
@@ -115,7 +115,7 @@ impl Cursor {
             Ok(batch) => return Ok(batch),
             Err(error) => error,
         };
-        if self.is_mending || !self.switch_to_parity(disk) {
+        if self.is_using_parity || !self.switch_to_parity(disk) {
             return Err(error);
         }
         // If parity does not help, the first error describes the damage.
@@ -131,7 +131,7 @@ impl Cursor {
         let Ok(parity) = parity else { return false };
         let Ok(file) = file else { return false };
         self.window = Window::direct(rebuilt(file, parity));
-        self.is_mending = true;
+        self.is_using_parity = true;
         true
     }
 
@@ -190,7 +190,7 @@ pub(crate) fn read_batch(
 }
 
 /// The error of a reader that could not open the file of a segment.
-pub(crate) fn read_failed(segment: &Segment, error: io::Error) -> ReadError {
+pub(crate) fn segment_open_error(segment: &Segment, error: io::Error) -> ReadError {
     if error.kind() == io::ErrorKind::NotFound {
         return ReadError::Missing { segment: segment.number(), lsn: segment.header.base_lsn };
     }

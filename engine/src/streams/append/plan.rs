@@ -19,7 +19,7 @@ use super::StreamPlace;
 use crate::Lsn;
 use crate::format::batch::ProducerRun;
 use crate::format::bytes::to_u32;
-use crate::format::stream_runs::{StreamRun, of_created};
+use crate::format::stream_runs::{StreamRun, run_for_new_stream};
 use crate::streams::operation::Operation;
 use crate::streams::table::StreamTable;
 
@@ -142,7 +142,7 @@ impl<'a> Plan<'a> {
                 StreamRun::Records { stream_id: id, first_sequence }.over(first_record, count)
             }
             StreamRef::CreatedBy { record } => {
-                of_created(record, first_sequence, first_record, count)
+                run_for_new_stream(record, first_sequence, first_record, count)
             }
         });
     }

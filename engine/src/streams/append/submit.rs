@@ -23,7 +23,7 @@ use super::{StreamAppend, StreamPlace};
 use crate::epoch::Epoch;
 use crate::error::AppendError;
 use crate::format::batch::ProducerRun;
-use crate::log::run_of;
+use crate::log::producer_run_for;
 use crate::log::shared::LogShared;
 use crate::streams::error::StreamError;
 use crate::streams::expiry::StreamUse;
@@ -92,7 +92,7 @@ impl ReplicaStreams {
     ) -> Result<StreamSubmission, StreamError> {
         let shared = self.log.shared();
         let producer_run = match producer {
-            Some((producer_id, number)) => Some(run_of(producer_id, number, 1)?),
+            Some((producer_id, number)) => Some(producer_run_for(producer_id, number, 1)?),
             None => None,
         };
 

@@ -99,7 +99,7 @@ impl DiskFullState {
 impl Writer {
     /// Whether a write has found the disk full and has not been retried with success. No records
     /// are accepted meanwhile.
-    pub(crate) fn lacks_room(&self) -> bool {
+    pub(crate) fn is_blocked_by_full_disk(&self) -> bool {
         self.disk_full.failure.is_some()
     }
 

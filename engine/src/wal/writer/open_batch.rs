@@ -13,7 +13,7 @@ use crate::Lsn;
 use crate::disk::Appendable;
 use crate::format::batch::{HEADER_BYTES, Kind, RECORD_PREFIX_BYTES, batch_bytes, finish_for};
 use crate::format::bytes::to_u32;
-use crate::format::stream_runs::{is_of_streams, placed};
+use crate::format::stream_runs::{is_stream_run, resolve_stream_id};
 use crate::format::{BatchHeader, EpochStart, ProducerRun, to_usize};
 use crate::wal::commit::Commit;
 use crate::wal::steps::{ActiveSegment, DiscardedBatch, NoSegment, Push};
@@ -48,7 +48,7 @@ impl OpenBatch {
     /// continues an earlier one is merged into it.
     fn add_runs(&mut self, runs: &[ProducerRun], first_lsn: Lsn) {
         for run in runs {
-            let mut run = placed(*run, first_lsn);
+            let mut run = resolve_stream_id(*run, first_lsn);
             run.first_record += self.record_count;
 
             let mut last_runs = self.runs.iter_mut().rev().take(RUNS_PER_RECORD_MAX);
@@ -78,7 +78,7 @@ impl Writer {
             return Push::Backlogged;
         }
 
-        let has_streams = runs.iter().any(is_of_streams);
+        let has_streams = runs.iter().any(is_stream_run);
         if let Some(open) = &self.open {
             let payload_max = if has_streams || open.has_streams {
                 self.config.batch_bytes_max.min(STREAM_BATCH_BYTES_MAX)
