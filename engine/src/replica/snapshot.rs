@@ -15,11 +15,13 @@
 //!
 //! Invariants, tested by `a_refused_snapshot_changes_nothing` in tests/snapshot_install.rs
 //!  REPLICA-SNAPSHOT-1. A snapshot is refused if the log contains its position, or has committed
-//!  records after that position. REPLICA-SNAPSHOT-2. Records that the other log may not have are
-//!  copied to a fork before any change. REPLICA-SNAPSHOT-3. A *transfer*, which is a checkpoint
-//!  received from another replica, is renamed into place only after all its bytes are durable. It
-//!  is used only after the superblock refers to it, because recovery would otherwise conclude from
-//!  its LSN that this log has lost durable records.
+//!      records after that position.
+//!  REPLICA-SNAPSHOT-2. Records that the other log may not have are copied to a fork before any
+//!      change.
+//!  REPLICA-SNAPSHOT-3. A *transfer*, which is a checkpoint received from another replica, is
+//!      renamed into place only after all its bytes are durable. It is used only after the
+//!      superblock refers to it, because recovery would otherwise conclude from its LSN that this
+//!      log has lost durable records.
 //!
 //! Threads: as for a truncation.
 //! Crash: a crash leaves the new log, or the old log and perhaps a transfer that the next open

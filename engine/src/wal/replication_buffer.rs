@@ -9,7 +9,7 @@
 //! Invariants
 //!  REPLICATION-BUFFER-1. Pieces follow each other without a gap. Asserted in `push`.
 //!  REPLICATION-BUFFER-2. No event is sent under the lock `LogShared::state`, because the woken
-//!  thread takes that lock first. Test: `readers_of_the_buffer_are_notified`.
+//!      thread takes that lock first. Test: `readers_of_the_buffer_are_notified`.
 //!
 //! Bounds: `bytes_max` bytes of pieces, not counting evicted pieces that readers still hold.
 //!

@@ -72,7 +72,7 @@ pub(crate) struct Acknowledgement {
 }
 
 /// The result of the write of one append, for
-/// [`Admitter::handle_ended_write`](super::Admitter::handle_ended_write).
+/// [`Admitter::handle_finished_write`](super::Admitter::handle_finished_write).
 #[derive(Debug)]
 pub(crate) struct FinishedWrite {
     pub(super) epoch: Epoch,

@@ -73,7 +73,7 @@ pub(crate) enum Admission {
     Rejected(Rejection, Confirmation),
     /// The tables of this new leader do not reach the end of the log yet. Retry when they do.
     WaitForTables,
-    /// The decision depends on writes in flight. Retry after [`Admitter::handle_ended_write`].
+    /// The decision depends on writes in flight. Retry after [`Admitter::handle_finished_write`].
     WaitForWrites,
     /// The log has no capacity for more bytes in flight. Retry when capacity is free.
     WaitForCapacity,
@@ -157,7 +157,7 @@ impl Admitter {
     }
 
     /// Records whether the write of an idempotent append became durable or was refused.
-    pub(crate) fn handle_ended_write(&mut self, write: &FinishedWrite) {
+    pub(crate) fn handle_finished_write(&mut self, write: &FinishedWrite) {
         // A write of an earlier epoch is ignored. The current table was read from the log after
         // that write had finished, so the table already reflects its result.
         if let Some(admitted) = write.admitted
@@ -399,7 +399,7 @@ fn submit_to_streams(
     };
     let sequence = append.sequence.map(|sequence| (sequence.producer_id, sequence.first));
     let submission = streams.submit(log.epoch, parts, sequence);
-    Ok(Some(submission.map_err(Rejection::of_stream_table)?))
+    Ok(Some(submission.map_err(Rejection::from_stream_table_error)?))
 }
 
 /// The admission for an append whose records were just submitted to the log.

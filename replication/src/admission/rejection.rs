@@ -55,7 +55,7 @@ impl From<AppendError> for Rejection {
 
 impl Rejection {
     /// The rejection for an error of the streams that is not the fault of the request.
-    pub(crate) fn of_stream_table(error: StreamError) -> Rejection {
+    pub(crate) fn from_stream_table_error(error: StreamError) -> Rejection {
         match error {
             StreamError::Append(error) => error.into(),
             error => Rejection::StreamTable(error),

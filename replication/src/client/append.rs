@@ -7,10 +7,10 @@
 //!  CLIENT-APPEND-1. An append with an unknown outcome is retried only with a sequence number.
 //!      Tests: `an_unknown_append_is_not_repeated`, `a_sequence_makes_a_repeat_safe`.
 //!  CLIENT-APPEND-2. A producer that the client owns has one append in flight at a time, and is
-//!  discarded after an append in doubt. Test: `single_appends_share_few_producers`.
+//!      discarded after an append in doubt. Test: `single_appends_share_few_producers`.
 //!  CLIENT-APPEND-3. Sequence numbers advance only with accepted appends. Test: `numbers_count_on`.
 //!  CLIENT-APPEND-4. The first append of a producer is retried only if the servers have not
-//!  forgotten the producer. Test: `a_first_append_in_doubt_is_not_stored_twice`.
+//!      forgotten the producer. Test: `a_first_append_in_doubt_is_not_stored_twice`.
 //!
 //! Bounds: those of a frame, and the deadline.
 

@@ -2,16 +2,16 @@
 //! send. No I/O.
 //!
 //! Invariants
-//!  CLIENT-CURSOR-1. Records come in order, each once, without a gap.
-//!      Tests: `duplicates_are_left_out`, `a_gap_is_seen`.
+//!  CLIENT-CURSOR-1. Records come in order, each once, without a gap. Tests:
+//!      `duplicates_are_left_out`, `a_gap_is_seen`.
 //!  CLIENT-CURSOR-2. After a change of server, the new server waits until it has the records that
 //!      were already returned. Test: `it_goes_on_behind`.
-//!  CLIENT-CURSOR-3. At most `count` records are returned, and none at or after `to`.
-//!      Test: `it_ends_where_it_should`.
+//!  CLIENT-CURSOR-3. At most `count` records are returned, and none at or after `to`. Test:
+//!      `it_ends_where_it_should`.
 //!  CLIENT-CURSOR-4. A reader never continues in a log that lacks the records it has returned: the
-//!  last record is requested again and compared. This does not apply to records that are only
-//!  durable, because uncommitted records may legitimately be truncated. Test:
-//!  `another_log_is_seen`.
+//!      last record is requested again and compared. This does not apply to records that are only
+//!      durable, because uncommitted records may legitimately be truncated. Test:
+//!      `another_log_is_seen`.
 //!
 //! Bounds: none; it holds numbers only.
 

@@ -6,8 +6,7 @@
 //!
 //! Invariants
 //!  CLIENT-LOGS-1. A request goes to another log only after the previous log has definitely
-//!  rejected it.
-//!      Test: `a_client_finds_the_log_of_a_stream` in `tests/logs.rs`.
+//!      rejected it. Test: `a_client_finds_the_log_of_a_stream` in `tests/logs.rs`.
 //!
 //! Bounds: one set of connections for each log, and [`STREAMS_MAX`] names.
 
@@ -72,7 +71,7 @@ impl Logs {
 
 /// The numbers of the logs that may have streams whose names begin with `prefix`, starting with
 /// log 1.
-pub(crate) fn numbers_below(list: &LogList, prefix: &str) -> Vec<u32> {
+pub(crate) fn log_numbers_for_prefix(list: &LogList, prefix: &str) -> Vec<u32> {
     let may_have =
         |folder: &String| folder.starts_with(prefix) || prefix.starts_with(folder.as_str());
     let others = list.logs.iter().filter(|entry| entry.folder.as_ref().is_some_and(may_have));
@@ -132,7 +131,7 @@ impl Client {
         // A server of an older version refuses the request, and has one log.
         let list = self.fetch_log_list().await.unwrap_or_default();
 
-        let mut numbers = numbers_below(&list, prefix);
+        let mut numbers = log_numbers_for_prefix(&list, prefix);
         let first = Cluster::random() % numbers.len() as u64;
         numbers.rotate_left(usize::try_from(first).unwrap_or(0));
         numbers.into_iter().map(|log| self.for_log(logs, log)).collect()
@@ -160,7 +159,7 @@ impl Client {
     /// Log 1, which has the list of logs, had no leader before the deadline.
     pub async fn logs_for_prefix(&self, prefix: &str) -> Result<Vec<u32>, ClientError> {
         match self.fetch_log_list().await {
-            Ok(list) => Ok(numbers_below(&list, prefix)),
+            Ok(list) => Ok(log_numbers_for_prefix(&list, prefix)),
             // A server of an older version has one log.
             Err(ClientError::Final(_)) => Ok(vec![1]),
             Err(error) => Err(error),

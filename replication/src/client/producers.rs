@@ -7,7 +7,7 @@
 //!
 //! Invariants
 //!  CLIENT-PRODUCERS-1. A frame that is rewritten for a new producer equals a frame that was
-//!  encoded for that producer. Test: `a_frame_gets_another_name`.
+//!      encoded for that producer. Test: `a_frame_gets_another_name`.
 //!
 //! Bounds: [`IDLE_MAX`] idle producers.
 

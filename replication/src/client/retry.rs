@@ -4,11 +4,11 @@
 //!
 //! Invariants
 //!  RETRY-1. A request that may have been carried out is retried only if it is idempotent. A
-//!  request that failed permanently is never retried. Test: `what_is_sent_again`. RETRY-2. If a
-//!  node reports the leader, the leader is tried next, the first time without a pause. Test:
-//!  `hints_are_followed`. RETRY-3. Otherwise every server gets its turn. Test:
-//!  `every_server_has_its_turn`. RETRY-4. A leader that is only busy is tried again. Test:
-//!  `a_busy_leader_is_asked_again`.
+//!      request that failed permanently is never retried. Test: `what_is_sent_again`.
+//!  RETRY-2. If a node reports the leader, the leader is tried next, the first time without a
+//!      pause. Test: `hints_are_followed`.
+//!  RETRY-3. Otherwise every server gets its turn. Test: `every_server_has_its_turn`.
+//!  RETRY-4. A leader that is only busy is tried again. Test: `a_busy_leader_is_asked_again`.
 //!
 //! Bounds: a pause is at most `backoff_max`, with full jitter.
 

@@ -232,7 +232,7 @@ impl Client {
     }
 
     /// Describes a stream, and notes that it is used.
-    pub(crate) async fn look_at_stream(
+    pub(crate) async fn describe_and_touch_stream(
         &self,
         stream: &str,
         kind: StreamUse,
@@ -393,7 +393,7 @@ fn decode_timed_appended(
 }
 
 /// The result of an append, from the response of a node.
-pub(crate) fn appended_of(response: Response) -> Result<AppendedToStreams, ClientError> {
+pub(crate) fn appended_from_response(response: Response) -> Result<AppendedToStreams, ClientError> {
     let response = check_response(response)?;
     Ok(decode_appended(response)?.appended)
 }

@@ -5,9 +5,10 @@
 //!
 //! Invariants
 //!  TIME-SEARCH-1. The result is the first readable record at or after that time, among those that
-//!  the server keeps. Tests: `a_record_is_found_by_its_time`, `lost_records_do_not_stop_a_search`.
+//!      the server keeps. Tests: `a_record_is_found_by_its_time`,
+//!      `lost_records_do_not_stop_a_search`.
 //!  TIME-SEARCH-2. Only committed records count. They are the same on every server, and never
-//!  change. `Search::run` ensures this.
+//!      change. `Search::run` ensures this.
 //!
 //! Bounds: about one request for each doubling of the number of records. Each has the time limit of
 //! a call.

@@ -8,19 +8,18 @@
 //! breaks or time runs out. No I/O and no clock: the task in `appender` drives it.
 //!
 //! Invariants
-//!  WINDOW-1. Every accepted append gets exactly one result, in order.
-//!      Test: `every_append_is_answered_once`.
+//!  WINDOW-1. Every accepted append gets exactly one result, in order. Test:
+//!      `every_append_is_answered_once`.
 //!  WINDOW-2. Without a sequence number, an append is retried only if it was refused while alone on
-//!      its lane. So nothing is stored twice or after a gap.
-//!      Tests: `only_the_first_moves`, `a_break_ends_it_without_a_sequence`.
-//!  WINDOW-3. With sequence numbers, all unacknowledged appends are sent again, in order.
-//!      Test: `a_sequence_is_sent_again`.
+//!      its lane. So nothing is stored twice or after a gap. Tests: `only_the_first_moves`,
+//!      `a_break_ends_it_without_a_sequence`.
+//!  WINDOW-3. With sequence numbers, all unacknowledged appends are sent again, in order. Test:
+//!      `a_sequence_is_sent_again`.
 //!  WINDOW-4. After a failed append, no more are sent. Test: `nothing_is_sent_behind_a_failure`.
 //!  WINDOW-5. Until a lane has acknowledged something, only one append is on it: the node may not
 //!      lead. Test: `only_the_first_moves`.
 //!  WINDOW-6. An append is resent under a new producer only if it was never accepted under the old
-//!  one.
-//!      Test: `nothing_in_doubt_changes_its_name`.
+//!      one. Test: `nothing_in_doubt_changes_its_name`.
 //!
 //! Bounds: the appender's budget, whose permits (`G`) an append holds until it has its result.
 

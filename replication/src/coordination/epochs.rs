@@ -43,7 +43,7 @@ pub(crate) async fn acquire(
         Outcome::Changed => store.read().await?.register == register,
     };
     let Register { epoch, sets, .. } = register;
-    Ok(if is_set { EpochGrant::Yours(epoch, sets) } else { EpochGrant::Nothing })
+    Ok(if is_set { EpochGrant::Granted(epoch, sets) } else { EpochGrant::NoResponse })
 }
 
 /// Marks an epoch as active.
@@ -59,16 +59,16 @@ pub(crate) async fn activate(
     let current = store.read().await?;
     check_lineage(&current.register, lineage_id)?;
     if current.register.epoch != epoch || current.register.leader != leader {
-        return Ok(ActivationResult::Passed);
+        return Ok(ActivationResult::Superseded);
     }
 
     // Write even if the epoch is active already. That invalidates an abandoned change which may
     // still be in flight.
     let activated = current.register.activated();
     Ok(match store.compare_and_set(current.version, activated.clone()).await? {
-        Outcome::Set => ActivationResult::Noted,
+        Outcome::Set => ActivationResult::Active,
         // The change may have been made by an earlier attempt.
-        Outcome::Changed if store.read().await?.register == activated => ActivationResult::Noted,
+        Outcome::Changed if store.read().await?.register == activated => ActivationResult::Active,
         Outcome::Changed => ActivationResult::Unknown,
     })
 }

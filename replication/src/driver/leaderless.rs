@@ -24,7 +24,7 @@ impl NodeStatus {
 
     /// Explains why this node, whose number is `own`, knows no leader, and what to do next.
     /// `unreachable` lists the configured nodes without a connection.
-    pub(crate) fn leaderless_because(&self, own: NodeId, unreachable: &[NodeId]) -> String {
+    pub(crate) fn explain_missing_leader(&self, own: NodeId, unreachable: &[NodeId]) -> String {
         if let Some(conflict) = self.conflict {
             return conflict.to_string();
         }
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn missing_nodes_and_the_next_step_are_named() {
-        let because = |status: &NodeStatus| status.leaderless_because(node(1), &[node(3)]);
+        let because = |status: &NodeStatus| status.explain_missing_leader(node(1), &[node(3)]);
         let all = status(&[2, 3], &[1, 2, 3]);
         assert_eq!(because(&all), "an election starts soon");
         let alone = because(&status(&[], &[1, 2, 3]));
@@ -187,12 +187,12 @@ mod tests {
 
     #[test]
     fn older_copies_are_not_given_up() {
-        let restored = status(&[2], &[3]).leaderless_because(node(1), &[]);
+        let restored = status(&[2], &[3]).explain_missing_leader(node(1), &[]);
         assert!(
             restored.contains("nodes 1, 2 are older") && restored.ends_with("start node 3"),
             "{restored}"
         );
-        let lacking = status(&[2, 3], &[3]).leaderless_because(node(1), &[]);
+        let lacking = status(&[2, 3], &[3]).explain_missing_leader(node(1), &[]);
         assert!(lacking.contains("promote --force"), "{lacking}");
     }
 }

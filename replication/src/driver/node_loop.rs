@@ -461,7 +461,7 @@ impl NodeLoop {
             }
             Done::NotBegun => self.node.handle_not_begun(),
             Done::StateSaved => {
-                if !self.node.is_made() && !self.summary.members.is_empty() {
+                if !self.node.is_formed() && !self.summary.members.is_empty() {
                     self.node.set_members(self.summary.members.clone());
                     self.node.broadcast_summary(&self.summary);
                 }

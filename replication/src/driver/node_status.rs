@@ -90,7 +90,7 @@ pub(crate) struct NodeStatus {
     /// Connected nodes with another log or lineage.
     pub(crate) foreign: Vec<NodeId>,
     /// Whether the cluster has members.
-    pub(crate) is_made: bool,
+    pub(crate) is_formed: bool,
     /// The members of the cluster.
     pub(crate) members: Vec<NodeId>,
     /// The members that cannot vote because their directory is new or has lost records. Only this

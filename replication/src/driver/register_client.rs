@@ -48,7 +48,7 @@ pub(crate) trait RegisterClient: Send {
     /// Reports changes of the node's role and members to the register's store, and starts a
     /// periodic check if one is due. Returns whether this node hosts the register, in which case
     /// another node should lead the log.
-    fn note_node(&mut self, node: &Node, now_ms: u64) -> bool;
+    fn observe_node(&mut self, node: &Node, now_ms: u64) -> bool;
 
     /// Requests an epoch. Result: [`Event::EpochResponse`].
     fn acquire_epoch(&self, number: u64, request: EpochRequest, promised: Promise, limit: Duration);
@@ -201,7 +201,7 @@ impl StoreClient {
 }
 
 impl RegisterClient for StoreClient {
-    fn note_node(&mut self, node: &Node, now_ms: u64) -> bool {
+    fn observe_node(&mut self, node: &Node, now_ms: u64) -> bool {
         if self.leads != node.leads() {
             self.leads = node.leads();
             self.store.note_leading(self.leads);
@@ -228,7 +228,7 @@ impl RegisterClient for StoreClient {
         let health = Arc::clone(&self.health);
         tokio::spawn(async move {
             let acquisition = acquire(&*store, lineage_id, &request, leader, promised);
-            let grant = health.wait(limit, acquisition).await.unwrap_or(EpochGrant::Nothing);
+            let grant = health.wait(limit, acquisition).await.unwrap_or(EpochGrant::NoResponse);
             // The send fails only if the loop has ended.
             let _ = events.send(Event::EpochResponse { number, grant });
         });
@@ -244,7 +244,7 @@ impl RegisterClient for StoreClient {
             let started = Instant::now();
             let activation = activate(&*store, lineage_id, epoch, leader);
             let result = health.wait(limit, activation).await.unwrap_or(ActivationResult::Unknown);
-            if result == ActivationResult::Noted {
+            if result == ActivationResult::Active {
                 let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                 health.activation_ms.store(ms, Ordering::Relaxed);
             }

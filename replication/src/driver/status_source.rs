@@ -277,7 +277,7 @@ impl StatusSource {
             awaited: self.awaited.iter().copied().collect(),
             connected,
             foreign,
-            is_made: node.is_made(),
+            is_formed: node.is_formed(),
             members: node.members().collect(),
             lacking,
             directories: node.settings.members.counting().collect(),

@@ -220,7 +220,7 @@ impl Storage {
     pub(crate) async fn wait_for_room(&self) -> Result<(), AppendError> {
         let _waiting = Arc::clone(&self.waiting);
         let waited = self.replica.log().wait_for_room_async().await;
-        waited.inspect_err(|error| self.note_refused(error))
+        waited.inspect_err(|error| self.record_refusal(error))
     }
 
     /// Whether a caller waits in [`Storage::wait_for_room`].
@@ -230,7 +230,7 @@ impl Storage {
 
     /// Keeps the error for [`Storage::take_refused`] if the log was full or could not create a
     /// segment. Other errors are ignored.
-    pub(crate) fn note_refused(&self, error: &AppendError) {
+    pub(crate) fn record_refusal(&self, error: &AppendError) {
         if matches!(error, AppendError::Full(_) | AppendError::NoSegment(_)) {
             *self.refused.lock() = Some(error.to_string());
         }

@@ -85,7 +85,7 @@ struct PromisedEpoch {
 pub(super) struct Watcher {
     own: NodeId,
     /// Whether the cluster has members.
-    is_made: bool,
+    is_formed: bool,
     role: RoleKind,
     /// A leader is reported as lost after this time without a heartbeat.
     missed_ms: u64,
@@ -139,7 +139,7 @@ impl Watcher {
         Watcher {
             own: settings.node,
             missed_ms,
-            is_made: !settings.members.is_empty(),
+            is_formed: !settings.members.is_empty(),
             role: RoleKind::Follower,
             leader: None,
             led_ms: None,
@@ -376,8 +376,8 @@ impl Watcher {
     }
 
     fn check_cluster(&mut self, status: &NodeStatus) {
-        if status.is_made && !self.is_made {
-            self.is_made = true;
+        if status.is_formed && !self.is_formed {
+            self.is_formed = true;
             let members: Vec<String> = status.members.iter().map(NodeId::to_string).collect();
             self.emit(Event::new(EventKind::ClusterFounded).text("members", members.join(",")));
         }
@@ -401,7 +401,7 @@ impl Watcher {
         match status.role {
             // Before the cluster exists, every node is a learner, which is not worth an event.
             // Remember another role, so that a node that remains a learner afterwards is reported.
-            RoleKind::Learner if !status.is_made => self.role = RoleKind::Follower,
+            RoleKind::Learner if !status.is_formed => self.role = RoleKind::Follower,
             RoleKind::Learner if is_new => self.emit(Event::new(EventKind::Learns)),
             RoleKind::Candidate if is_new => {
                 self.emit(Event::new(EventKind::Stands).epoch(status.epoch));
@@ -424,7 +424,7 @@ impl Watcher {
         if now_ms.saturating_sub(self.leaderless_ms) < LEADERLESS_MS {
             return;
         }
-        let reason = status.leaderless_because(self.own, &[]);
+        let reason = status.explain_missing_leader(self.own, &[]);
         if reason != self.leaderless_reason {
             self.emit(Event::new(EventKind::NoLeader).text("reason", reason.clone()));
             self.leaderless_ms = now_ms;

@@ -32,7 +32,7 @@ use crate::admission::{Append, Content};
 use crate::client::append::AppendAttempt;
 use crate::client::error::ClientError;
 use crate::client::options::Ack;
-use crate::client::streams::{AppendedToStreams, appended_of};
+use crate::client::streams::{AppendedToStreams, appended_from_response};
 use crate::node::append::{Responder, TimedResponse};
 use crate::node::{LocalNode, Log};
 use crate::wire::request::{Outcome, Sequence};
@@ -176,7 +176,8 @@ impl LogHandle {
             };
             let responder = self.appends.responder(log);
             let TimedResponse { response, time_ms } = log.append(&responder, append).await;
-            let attempt = appended_of(response).map(|plain| AppendedToStreams { time_ms, ..plain });
+            let attempt = appended_from_response(response)
+                .map(|plain| AppendedToStreams { time_ms, ..plain });
 
             let is_unknown =
                 attempt.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);

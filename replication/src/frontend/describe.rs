@@ -27,7 +27,7 @@ use super::route::{
     LocalRetry, Need, Route, local_log, missing_as_deleted, route, with_time_limit,
 };
 use crate::client::error::ClientError;
-use crate::client::logs::numbers_below;
+use crate::client::logs::log_numbers_for_prefix;
 use crate::node::error::RequestError;
 use crate::node::{LocalNode, Log};
 use crate::wire::streams::StreamRequest;
@@ -84,7 +84,7 @@ impl NodeStreams {
         max: usize,
     ) -> Result<Vec<StreamInfo>, ClientError> {
         let horizon = self.horizon(prefix).await?;
-        let numbers = numbers_below(horizon.logs(), prefix);
+        let numbers = log_numbers_for_prefix(horizon.logs(), prefix);
         let has_several_logs = numbers.len() > 1;
 
         let mut streams = Vec::new();
@@ -213,5 +213,5 @@ async fn describe_on_leader(
             return result;
         }
     };
-    client.look_at_stream(stream, kind).await
+    client.describe_and_touch_stream(stream, kind).await
 }

@@ -24,7 +24,7 @@ use super::NodeStreams;
 use super::log_handle::LogHandle;
 use super::route::{LocalRetry, Need, Route, local_log, route, with_time_limit};
 use crate::client::error::ClientError;
-use crate::client::logs::numbers_below;
+use crate::client::logs::log_numbers_for_prefix;
 use crate::wire::streams::StreamRequest;
 
 /// The end of the records that were acknowledged before an operation began, for each log that can
@@ -56,8 +56,9 @@ impl NodeStreams {
         let logs = with_time_limit(self.first_log().log_list_at(first_lsn)).await?;
 
         let mut lsns = BTreeMap::from([(1, first_lsn)]);
-        // `numbers_below` returns the logs of the prefix. Skip log 1, which was handled above.
-        for number in numbers_below(&logs, prefix).into_iter().skip(1) {
+        // `log_numbers_for_prefix` returns the logs of the prefix. Skip log 1, which was handled
+        // above.
+        for number in log_numbers_for_prefix(&logs, prefix).into_iter().skip(1) {
             let lsn = with_time_limit(self.log(number)?.horizon_lsn()).await?;
             lsns.insert(number, lsn);
         }

@@ -208,7 +208,7 @@ pub(super) fn shutting_down() -> ClientError {
 
 /// The node, unless it was dropped or is shutting down.
 fn upgrade_if_running(node: &Weak<LocalNode>) -> Option<Arc<LocalNode>> {
-    node.upgrade().filter(|node| !node.site.is_ending())
+    node.upgrade().filter(|node| !node.site.is_shutting_down())
 }
 
 fn report_leader_commit(copy: &Log, committed: Committed) {

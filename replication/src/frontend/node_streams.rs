@@ -32,7 +32,7 @@ use super::StreamWatch;
 use super::log_handle::{LogHandle, shutting_down};
 use super::route::{Need, Route, local_log, route};
 use crate::client::error::ClientError;
-use crate::client::logs::{LogSearch, numbers_below};
+use crate::client::logs::{LogSearch, log_numbers_for_prefix};
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::server::node_client::DEADLINE;
@@ -164,7 +164,7 @@ impl NodeStreams {
     pub(super) async fn logs_of_prefix(&self, prefix: &str) -> Result<Vec<u32>, ClientError> {
         let node = Arc::clone(&self.process()?.node);
         if let Some(list) = local_log(&node, Need::Copy).and_then(|copy| copy.logs()) {
-            return Ok(numbers_below(&list, prefix));
+            return Ok(log_numbers_for_prefix(&list, prefix));
         }
         // The copy of this node has no streams yet, but the leader may have some.
         node.check_open().map_err(|_| node.not_leading())?;
@@ -173,7 +173,7 @@ impl NodeStreams {
             Route::Remote(client) => node.request_logs(client).await,
         };
         let newest = newest.ok_or_else(|| node.not_leading())?;
-        Ok(numbers_below(&newest.list, prefix))
+        Ok(log_numbers_for_prefix(&newest.list, prefix))
     }
 }
 

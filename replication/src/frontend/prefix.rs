@@ -36,7 +36,7 @@ use super::horizon::Horizon;
 use super::route::{Need, local_log, with_time_limit};
 use crate::client::error::{ClientError, ErrorKind};
 use crate::client::handle::Client;
-use crate::client::logs::numbers_below;
+use crate::client::logs::log_numbers_for_prefix;
 use crate::client::options::ReadOptions;
 use crate::node::Log;
 use crate::wire::prefix::{Located, Scan, Scanned};
@@ -142,7 +142,7 @@ impl NodeStreams {
         position: PrefixPosition,
     ) -> Result<Option<PrefixReader>, ClientError> {
         let reader = PrefixReader::new(self, prefix, position).await?;
-        let existing_logs = numbers_below(reader.horizon.logs(), "");
+        let existing_logs = log_numbers_for_prefix(reader.horizon.logs(), "");
         for number in reader.position.0.keys() {
             // A log that is not in the list was lost, and another log has its prefix.
             if !existing_logs.contains(number) {
@@ -222,7 +222,7 @@ impl PrefixReader {
         let current = self.streams.process()?.logs.list();
         let of_horizon = self.horizon.logs();
         let newest = if current.version > of_horizon.version { &current } else { of_horizon };
-        Ok(numbers_below(newest, &self.prefix))
+        Ok(log_numbers_for_prefix(newest, &self.prefix))
     }
 
     /// Scans each log once. The position advances only if all scans succeed.

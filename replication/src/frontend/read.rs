@@ -236,7 +236,7 @@ async fn read_remotely(
     from: u64,
     mut visit: impl FnMut(RecordView<'_>) -> ControlFlow<()> + Send,
 ) -> Result<ReadProgress, ClientError> {
-    let current = client.look_at_stream(&info.name, StreamUse::Look).await?;
+    let current = client.describe_and_touch_stream(&info.name, StreamUse::Look).await?;
     if current.id != info.id {
         return Err(ClientError::Stream(StreamError::Deleted(info.name.clone())));
     }

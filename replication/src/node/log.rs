@@ -27,7 +27,7 @@
 //!   lineage, which may have other records at the same LSNs.
 //!
 //! Threads: any runtime may call a `Log`. Work that may block on the disk runs in
-//! [`Log::in_thread`].
+//! [`Log::run_blocking`].
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
@@ -199,7 +199,7 @@ impl Log {
     }
 
     /// Runs work that may wait for the disk in another thread, so that heartbeats continue.
-    pub(crate) async fn in_thread<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Log) -> T + Send + 'static,
     ) -> Result<T, Failure> {

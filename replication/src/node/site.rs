@@ -87,7 +87,7 @@ impl Site {
     }
 
     /// Whether the node is shutting down.
-    pub(crate) fn is_ending(&self) -> bool {
+    pub(crate) fn is_shutting_down(&self) -> bool {
         *self.ending.borrow()
     }
 

@@ -72,7 +72,7 @@ impl Log {
         work: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
     ) -> Result<T, RequestError> {
         self.loaded_streams().await?;
-        let result = self.in_thread(|log| work(log.streams.get().expect("the table is loaded")));
+        let result = self.run_blocking(|log| work(log.streams.get().expect("the table is loaded")));
         result.await?.map_err(|error| self.request_error(error))
     }
 
@@ -114,7 +114,7 @@ impl Log {
 
     /// The failure for an error that is not the fault of the request.
     pub(crate) fn stream_failure(&self, error: &StreamError) -> Failure {
-        self.failure_of(&Rejection::of_stream_table(error.clone()))
+        self.failure_of(&Rejection::from_stream_table_error(error.clone()))
     }
 
     /// Prepares the log for an append that may create streams. Returns the refusal of the append if
@@ -150,7 +150,7 @@ impl Log {
             return Ok(());
         }
         self.require_version(STREAMS_VERSION, self.site.config.witness, "streams")?;
-        let switched = self.in_thread(|log| ReplicaStreams::switch_on(log.replica())).await?;
+        let switched = self.run_blocking(|log| ReplicaStreams::switch_on(log.replica())).await?;
         switched
             .map_err(|error| failure(Outcome::Retryable, Reason::Storage, error.to_string()))?;
         self.streams_enabled.notify_one();

@@ -56,7 +56,7 @@ pub(crate) fn table_for_leader(
     committed: &ProducerTable,
     replica: &Replica,
 ) -> Result<Option<ProducerTable>, StorageError> {
-    settle_writes(replica)?;
+    wait_for_pending_writes(replica)?;
     let mut table = committed.clone();
     follow(&mut table, replica, replica.log().durable_lsn())?;
     Ok((table.end_lsn() <= replica.log().end_lsn()).then_some(table))
@@ -66,7 +66,7 @@ pub(crate) fn table_for_leader(
 ///
 /// # Errors
 /// The log has failed or is closed. Refused records are not an error: they are not in the log.
-pub(crate) fn settle_writes(replica: &Replica) -> Result<(), AppendError> {
+pub(crate) fn wait_for_pending_writes(replica: &Replica) -> Result<(), AppendError> {
     match replica.log().sync() {
         Err(error) if is_final(&error) => Err(error),
         _ => Ok(()),

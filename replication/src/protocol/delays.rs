@@ -41,7 +41,7 @@ pub(crate) struct Delays {
 
 impl Delays {
     /// Records a late message, which the node has awaited since `since_ms`.
-    pub(crate) fn note_late(&mut self, since_ms: u64, now_ms: u64) {
+    pub(crate) fn record_late_message(&mut self, since_ms: u64, now_ms: u64) {
         let delay_ms = now_ms.saturating_sub(since_ms);
         match self.stalls.back_mut() {
             // The wait began before the last stall ended, so that same stall delayed this message.
@@ -86,10 +86,10 @@ mod tests {
     fn one_stall_causes_no_backoff() {
         let mut delays = Delays::default();
         for sent_ms in (1000..1900).step_by(40) {
-            delays.note_late(sent_ms, 2200);
+            delays.record_late_message(sent_ms, 2200);
         }
         assert_eq!(delays.estimate_ms(), 0);
-        delays.note_late(3000, 3400);
+        delays.record_late_message(3000, 3400);
         assert_eq!(delays.estimate_ms(), 400, "the shorter of two stalls");
     }
 
@@ -97,7 +97,7 @@ mod tests {
     fn a_constant_delay_is_not_one_stall() {
         let mut delays = Delays::default();
         for sent_ms in (0..1000).step_by(40) {
-            delays.note_late(sent_ms, sent_ms + 700);
+            delays.record_late_message(sent_ms, sent_ms + 700);
         }
         assert_eq!(delays.estimate_ms(), 700);
     }
@@ -105,8 +105,8 @@ mod tests {
     #[test]
     fn the_estimate_is_bounded_and_expires() {
         let mut delays = Delays::default();
-        delays.note_late(0, 9000);
-        delays.note_late(9000, 18_000);
+        delays.record_late_message(0, 9000);
+        delays.record_late_message(9000, 18_000);
         assert_eq!(delays.estimate_ms(), DELAY_MS_MAX);
         delays.expire(9000 + WINDOW_MS - 1);
         assert_eq!(delays.estimate_ms(), DELAY_MS_MAX);

@@ -506,18 +506,18 @@ impl Failover {
 
         let is_needed = mode == CampaignMode::Forced || self.has_timed_out(now_ms, node);
         match grant {
-            EpochGrant::Yours(epoch, sets) if is_needed => {
+            EpochGrant::Granted(epoch, sets) if is_needed => {
                 self.step = Step::Campaigning(epoch);
                 self.tasks.push_back(ElectionTask::Campaign(epoch, sets));
             }
             // A leader's heartbeat has arrived in the meantime, so the epoch stays unused.
-            EpochGrant::Yours(..) => self.step = Step::Idle,
-            EpochGrant::Anothers(epoch) => {
+            EpochGrant::Granted(..) => self.step = Step::Idle,
+            EpochGrant::Denied(epoch) => {
                 self.max_granted = self.max_granted.max(epoch);
                 self.postpone_timeout(now_ms, 0);
                 self.step = Step::Idle;
             }
-            EpochGrant::Nothing => {
+            EpochGrant::NoResponse => {
                 if now_ms >= until_ms {
                     self.timeouts.double_register_timeout();
                 }

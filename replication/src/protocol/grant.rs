@@ -33,21 +33,21 @@ pub struct EpochRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EpochGrant {
     /// The epoch is granted. These sets must vote.
-    Yours(Epoch, Sets),
+    Granted(Epoch, Sets),
     /// The request is denied: another node got a later epoch, or the requester is not a member. The
     /// value is the register's current epoch.
-    Anothers(Epoch),
+    Denied(Epoch),
     /// No response in time, or an error. The epoch may have been granted nevertheless.
-    Nothing,
+    NoResponse,
 }
 
 /// The register's response to a request to mark an epoch as active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ActivationResult {
     /// The epoch is active.
-    Noted,
+    Active,
     /// The register has granted a later epoch. Its owner may be this node, if a response was lost.
-    Passed,
+    Superseded,
     /// No response in time, or an error.
     Unknown,
 }

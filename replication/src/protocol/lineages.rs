@@ -67,7 +67,7 @@ pub(crate) fn lineage_digest(lineage_id: u128) -> u32 {
 /// The LSN at which a log with these epochs diverged from the earlier lineage with this digest.
 /// Below that LSN, both lineages have the same records. If no epoch belongs to that lineage, the
 /// two share at most the records that are older than all its epochs.
-pub(crate) fn end_of_common(epochs: &[EpochEntry], digest: u32) -> Lsn {
+pub(crate) fn divergence_lsn(epochs: &[EpochEntry], digest: u32) -> Lsn {
     let last_of_lineage =
         epochs.iter().rposition(|entry| lineage_digest(entry.start.lineage_id) == digest);
     let first_after = last_of_lineage.map_or(0, |index| index + 1);

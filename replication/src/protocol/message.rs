@@ -335,7 +335,7 @@ impl Message {
     }
 
     /// Whether `coordination::quorum` handles this message.
-    pub(crate) fn is_of_control(&self) -> bool {
+    pub(crate) fn is_for_register(&self) -> bool {
         matches!(self, Message::ControlRequest { .. } | Message::ControlResponse { .. })
     }
 

@@ -66,9 +66,9 @@ impl Register {
             // The register may have granted this epoch to the same process, which did not get the
             // response.
             if self.leader == leader && !self.is_active {
-                return Err(EpochGrant::Yours(self.epoch, self.sets.clone()));
+                return Err(EpochGrant::Granted(self.epoch, self.sets.clone()));
             }
-            return Err(EpochGrant::Anothers(self.epoch));
+            return Err(EpochGrant::Denied(self.epoch));
         }
 
         let granted = self.taken(lineage_id, leader, request);
@@ -76,7 +76,7 @@ impl Register {
         if counts(&granted.sets.members, leader) {
             Ok(granted)
         } else {
-            Err(EpochGrant::Anothers(self.epoch))
+            Err(EpochGrant::Denied(self.epoch))
         }
     }
 

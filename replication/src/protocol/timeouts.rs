@@ -112,7 +112,7 @@ impl Timeouts {
                 if let Some(prevote) = self.prevotes.iter().find(|sent| sent.number == *number)
                     && now_ms > prevote.sent_ms + self.prevote_ms_for(self.configured_round_trip_ms)
                 {
-                    self.delays.note_late(prevote.sent_ms, now_ms);
+                    self.delays.record_late_message(prevote.sent_ms, now_ms);
                 }
             }
             Message::Heartbeat { promised, sequence, .. } => {
@@ -128,7 +128,7 @@ impl Timeouts {
                 if let Some(led) = self.leadership.filter(|led| led.epoch == *epoch)
                     && now_ms > led.heard_ms + 2 * self.lease_ms + self.configured_round_trip_ms
                 {
-                    self.delays.note_late(led.heard_ms, now_ms);
+                    self.delays.record_late_message(led.heard_ms, now_ms);
                 }
             }
             _ => {}
@@ -141,7 +141,7 @@ impl Timeouts {
         let is_next = heartbeat.epoch == previous.epoch
             && previous.sequence.checked_add(1) == Some(heartbeat.sequence);
         if is_next && heartbeat.received_ms > previous.received_ms + self.lease_ms {
-            self.delays.note_late(previous.received_ms, heartbeat.received_ms);
+            self.delays.record_late_message(previous.received_ms, heartbeat.received_ms);
         }
     }
 

@@ -151,7 +151,7 @@ impl Node {
     }
 
     /// Whether the members of the cluster are known.
-    pub(crate) fn is_made(&self) -> bool {
+    pub(crate) fn is_formed(&self) -> bool {
         !self.settings.members.is_empty()
     }
 
@@ -168,7 +168,7 @@ impl Node {
 
     /// Whether this many members are a vote quorum.
     pub(crate) fn is_vote_quorum(&self, count: usize) -> bool {
-        self.is_made() && count >= vote_quorum(self.settings.members.len())
+        self.is_formed() && count >= vote_quorum(self.settings.members.len())
     }
 
     /// Whether `count` votes elect a leader, and enough members are connected for that leader to

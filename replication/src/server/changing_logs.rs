@@ -208,7 +208,7 @@ impl Process {
             return log.change_member(change).await;
         }
 
-        if let Err(failure) = log.check_member(change) {
+        if let Err(failure) = log.check_membership_change(change) {
             return Response::Failed(failure);
         }
         // No log is added until log 1 has changed its members, too.

@@ -26,7 +26,7 @@ pub(super) async fn serve(
 ) -> Result<(), TransportError> {
     let budget = client.long_response_budget(RESPONSE_BYTES).await;
     let now_ms = log.site.peers.clocks.now_ms();
-    let response = match log.in_thread(move |log| part_of(log.storage(), part, now_ms)).await {
+    let response = match log.run_blocking(move |log| part_of(log.storage(), part, now_ms)).await {
         Ok(Ok(part)) => Response::Copied(part.map(Bytes::from)),
         Ok(Err(error)) => {
             Response::Failed(failure(Outcome::Retryable, Reason::Storage, error.to_string()))

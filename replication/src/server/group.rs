@@ -8,7 +8,7 @@
 //!  GROUP-1. A group has the same effect as its appends one by one: records and sequence numbers
 //!      follow each other. Test: `only_consecutive_appends_are_grouped`.
 //!  GROUP-2. One invalid append must not fail the others. If the log refuses a group, each of its
-//!  appends is retried alone. Test: `grouped_appends_are_answered_one_by_one`.
+//!      appends is retried alone. Test: `grouped_appends_are_answered_one_by_one`.
 //!
 //! Bounds: [`GROUP_BYTES_MAX`], or one longer append.
 

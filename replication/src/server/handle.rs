@@ -18,7 +18,7 @@ use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::lineage;
 use crate::node::config::ServerConfig;
-use crate::node::opening::{FailureReporter, NodeTask, Opening, open_if_there};
+use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
 use crate::transport::Endpoint;
@@ -57,7 +57,7 @@ impl Server {
         let storage = if config.is_witness() {
             None
         } else {
-            open_if_there(&config, &event_sink, true).await?
+            open_or_create_if_alone(&config, &event_sink, true).await?
         };
         endpoint.let_in(true);
         Server::run(config, endpoint, event_sink, storage)

@@ -38,7 +38,7 @@ use super::node_client::NodeClient;
 use super::{Process, ServerError};
 use crate::events::queue::EventSink;
 use crate::node::config::Coordination;
-use crate::node::opening::{FailureReporter, NodeTask, Opening, open_if_there};
+use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{CommittedLogs, Host, LocalNode, Log, UNKNOWN_BYTES};
 use crate::status::report::{LogStatus, Role};
 
@@ -194,7 +194,7 @@ impl Process {
 
 /// Upgrades the reference. `None` if the process is gone or shutting down.
 fn upgrade_if_running(process: &Weak<Process>) -> Option<Arc<Process>> {
-    process.upgrade().filter(|process| !process.node.site.is_ending())
+    process.upgrade().filter(|process| !process.node.site.is_shutting_down())
 }
 
 /// Opens the logs in the list and spreads their leaders, until the process ends.
@@ -328,7 +328,7 @@ async fn open(
         return Err(ServerError::Config(text.to_owned()));
     }
 
-    let found = open_if_there(config, &node.site.event_sink, may_begin).await?;
+    let found = open_or_create_if_alone(config, &node.site.event_sink, may_begin).await?;
     let copy_bytes = if found.is_some() { UNKNOWN_BYTES } else { 0 };
     node.set_closed_bytes(copy_bytes);
     if found.is_none() && config.replicas().count() <= 1 {

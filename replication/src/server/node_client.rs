@@ -149,7 +149,7 @@ impl LocalNode {
     /// This is the only node, and its log is closed.
     pub(crate) fn check_open(&self) -> Result<(), ClientError> {
         if self.is_closed() && self.site.config.peers.len() <= 1 {
-            return Err(self.no_log().into());
+            return Err(self.no_log_failure().into());
         }
         Ok(())
     }

@@ -313,7 +313,8 @@ async fn send_records(
         *records_left = records_left.saturating_sub(frame.count() as u64);
 
         let sending = send_frame(client, &budget, frame.finish(), sender);
-        let is_last = read_end != ReadEnd::Paused || *records_left == 0 || log.site.is_ending();
+        let is_last =
+            read_end != ReadEnd::Paused || *records_left == 0 || log.site.is_shutting_down();
         let reads_ahead = budget.holds == Holds::TwoResponses;
         if !reads_ahead {
             // Free the batch that the cursor has cached: the budget does not cover it, and a slow

@@ -256,7 +256,8 @@ fn response_without_log(process: &Process, request: &Request) -> Option<Response
         }
         _ => false,
     };
-    let refusal = if needs_leader { process.node.not_leading() } else { process.node.no_log() };
+    let refusal =
+        if needs_leader { process.node.not_leading() } else { process.node.no_log_failure() };
     Some(Response::Failed(refusal))
 }
 

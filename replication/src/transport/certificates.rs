@@ -3,8 +3,8 @@
 //!
 //! Invariants
 //!  DEV-CERTIFICATES-1. If the folder `ca` exists, it is complete. The CA and the certificates that
-//!  it has issued are never overwritten. Test: `an_authority_is_not_replaced`. DEV-CERTIFICATES-2.
-//!  Only the owner can read a key, at any time. Test: `keys_are_private`.
+//!      it has issued are never overwritten. Test: `an_authority_is_not_replaced`.
+//!  DEV-CERTIFICATES-2. Only the owner can read a key, at any time. Test: `keys_are_private`.
 //!
 //! Bounds: certificates are valid for ten years; at most [`NODES_MAX`] nodes.
 //!

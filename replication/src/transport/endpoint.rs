@@ -9,10 +9,11 @@
 //! Invariants
 //!  ENDPOINT-1. A slow or failed handshake delays no other: each runs in its own task.
 //!  ENDPOINT-2. At most `Limits::connections_max` clients are connected, and other nodes can still
-//!  connect at that limit. Test: `too_many_connections_are_refused` in `tests/quic.rs`. ENDPOINT-3.
-//!  A throw-away certificate works on loopback addresses only. Test:
-//!  `throw_away_certificates_work_only_on_loopback` in `tests/quic.rs`. ENDPOINT-4. Certificates
-//!  can be renewed while the endpoint runs. Test: `certificates_are_renewed` in `tests/quic.rs`.
+//!      connect at that limit. Test: `too_many_connections_are_refused` in `tests/quic.rs`.
+//!  ENDPOINT-3. A throw-away certificate works on loopback addresses only. Test:
+//!      `throw_away_certificates_work_only_on_loopback` in `tests/quic.rs`.
+//!  ENDPOINT-4. Certificates can be renewed while the endpoint runs. Test:
+//!      `certificates_are_renewed` in `tests/quic.rs`.
 //!
 //! Bounds: `Limits::handshake_max` for a handshake with its greeting, on either side;
 //! [`ACCEPTED_MAX`] connections wait to be accepted.

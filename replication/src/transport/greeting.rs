@@ -8,9 +8,10 @@
 //!
 //! Invariants
 //!  GREETING-1. With certificates, the node number in the certificate is authoritative. A different
-//!  number in the greeting is refused. Test: `a_node_cannot_impersonate_another` in
-//!  `tests/quic.rs`. GREETING-2. Only the holder of a node's certificate can connect as a node.
-//!  Test: `a_client_cannot_connect_as_a_node` in `tests/quic.rs`.
+//!      number in the greeting is refused. Test: `a_node_cannot_impersonate_another` in
+//!      `tests/quic.rs`.
+//!  GREETING-2. Only the holder of a node's certificate can connect as a node. Test:
+//!      `a_client_cannot_connect_as_a_node` in `tests/quic.rs`.
 //!
 //! Bounds: [`GREETING_BYTES`] are read. Without certificates, only the greeting identifies a node.
 

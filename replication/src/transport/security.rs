@@ -9,10 +9,10 @@
 //!
 //! Invariants
 //!  SECURITY-1. With certificates, both sides must present a certificate from the same authority.
-//!  The server's must be for `node-N.cairnlog` and allow server authentication; the caller's must
-//!  allow client authentication. Tests: `certificates_of_another_authority_are_refused`,
-//!  `connections_without_a_certificate_are_refused` in `tests/quic.rs`. SECURITY-2. Debug output
-//!  and errors never contain a key.
+//!      The server's must be for `node-N.cairnlog` and allow server authentication; the caller's
+//!      must allow client authentication. Tests: `certificates_of_another_authority_are_refused`,
+//!      `connections_without_a_certificate_are_refused` in `tests/quic.rs`.
+//!  SECURITY-2. Debug output and errors never contain a key.
 //!
 //! Bounds: a file has at most [`FILE_BYTES_MAX`].
 

@@ -6,12 +6,12 @@
 //! queued, and the writer's background task sends it.
 //!
 //! Invariants
-//!  QUIC-WRITER-1. The bytes of one flow leave in order.
-//!      Test: `messages_keep_their_order` in `tests/quic.rs`.
+//!  QUIC-WRITER-1. The bytes of one flow leave in order. Test: `messages_keep_their_order` in
+//!      `tests/quic.rs`.
 //!  QUIC-WRITER-2. Either `WriterState` or the background task owns the stream. No caller writes
-//!  directly while the task owns the stream or data is queued. Asserted in `next_piece`.
+//!      directly while the task owns the stream or data is queued. Asserted in `next_piece`.
 //!  QUIC-WRITER-3. Queueing data of a newer flow resets the stream of the previous flow and drops
-//!  its waiting data. Test: `a_newer_stream_ends_the_older_one` in `tests/quic.rs`.
+//!      its waiting data. Test: `a_newer_stream_ends_the_older_one` in `tests/quic.rs`.
 //!
 //! Bounds: none of its own. The replication protocol limits the unacknowledged bytes of a leader.
 //!

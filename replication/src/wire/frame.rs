@@ -6,9 +6,9 @@
 //!
 //! Invariants
 //!  FRAME-1. Every message survives a round trip through the encoding. Test:
-//!  `every_message_comes_back`.
-//!  FRAME-2. No input causes a panic, and every decoded message encodes to the same bytes.
-//!      Tests: `any_bytes`, and fuzzing.
+//!      `every_message_comes_back`.
+//!  FRAME-2. No input causes a panic, and every decoded message encodes to the same bytes. Tests:
+//!      `any_bytes`, and fuzzing.
 //!  FRAME-3. Nodes of released versions understand every frame. Test: `frame_bytes_stay`.
 //!
 //! Bounds: [`FRAME_BYTES_MAX`].

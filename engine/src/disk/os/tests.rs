@@ -203,6 +203,6 @@ fn blocking_calls_replace_a_ring_that_cannot_be_made() {
     disk.queue_of(Err(Errno::NOMEM.into())).unwrap();
     assert_eq!(disk.backend_name(), "blocking");
     assert!(disk.backend_reason().contains("io_uring"), "{}", disk.backend_reason());
-    disk.may_block = false;
+    disk.may_fall_back = false;
     assert!(disk.queue_of(Err(Errno::NOMEM.into())).is_err(), "io_uring was requested");
 }

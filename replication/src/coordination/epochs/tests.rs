@@ -35,9 +35,9 @@ async fn a_repeated_change_is_recognized() {
     let members: Members = [(NodeId::FIRST, 5)].into();
     let claim = EpochRequest { above: Epoch::NONE, insists: true, members, wanted: None };
     let taken = acquire(&store, 7, &claim, leader(1), nothing()).await.expect("it answers");
-    assert_eq!(taken, EpochGrant::Yours(Epoch::new(1), Sets::of(claim.members)));
+    assert_eq!(taken, EpochGrant::Granted(Epoch::new(1), Sets::of(claim.members)));
     let active = activate(&store, 7, Epoch::new(1), leader(1)).await;
-    assert_eq!(active.expect("it answers"), ActivationResult::Noted);
+    assert_eq!(active.expect("it answers"), ActivationResult::Active);
 }
 
 #[tokio::test]
@@ -59,7 +59,7 @@ async fn one_of_two_needs_the_common_register() {
     };
     for (store, node) in [(&first, 1), (&second, 2)] {
         let taken = taken(store, 0, node, nothing()).await;
-        assert!(matches!(taken, Ok(EpochGrant::Yours(..))), "{taken:?}");
+        assert!(matches!(taken, Ok(EpochGrant::Granted(..))), "{taken:?}");
     }
     let promised = |epoch| Promise { epoch: Epoch::new(epoch), leader: leader(1) };
     taken(&second, 1, 2, promised(1)).await.expect_err("this register granted it to another node");
@@ -69,7 +69,7 @@ async fn one_of_two_needs_the_common_register() {
     // epoch 1.
     taken(&second, 2, 2, nothing()).await.expect_err("the register does not know that epoch");
     let taken = taken(&first, 1, 1, promised(1)).await;
-    assert!(matches!(taken, Ok(EpochGrant::Yours(..))), "{taken:?}");
+    assert!(matches!(taken, Ok(EpochGrant::Granted(..))), "{taken:?}");
     check_register(&first, 8, promised(2)).await.expect_err("that is another log");
 }
 
@@ -80,9 +80,13 @@ async fn an_abandoned_change_fails_later() {
     let claim = EpochRequest { above: Epoch::NONE, insists: false, members, wanted: None };
     acquire(&store, 7, &claim, leader(1), nothing()).await.expect("it answers");
     let noted = async || activate(&store, 7, Epoch::new(1), leader(1)).await;
-    assert_eq!(noted().await.expect("it answers"), ActivationResult::Noted);
+    assert_eq!(noted().await.expect("it answers"), ActivationResult::Active);
     let held = store.read().await.expect("it answers");
-    assert_eq!(noted().await.expect("it answers"), ActivationResult::Noted, "the leader continues");
+    assert_eq!(
+        noted().await.expect("it answers"),
+        ActivationResult::Active,
+        "the leader continues"
+    );
     let late = store.compare_and_set(held.version, Register::default()).await;
     assert_eq!(late.expect("it answers"), Outcome::Changed);
 }
@@ -98,26 +102,26 @@ async fn an_epoch_is_granted_once() {
         let claim = EpochRequest { above, insists, members, wanted: None };
         acquire(&store, lineage_id, &claim, leader(node), nothing()).await
     };
-    let yours = |epoch| EpochGrant::Yours(Epoch::new(epoch), Sets::of(members.clone()));
+    let yours = |epoch| EpochGrant::Granted(Epoch::new(epoch), Sets::of(members.clone()));
     acquire(7, 4, false, 1).await.expect_err("the other node may have continued alone");
     let taken = acquire(7, 4, true, 1).await.expect("an operator insists");
     assert_eq!(taken, yours(5), "above the known epoch");
     let taken = acquire(7, 0, false, 2).await.expect("it answers");
-    assert_eq!(taken, EpochGrant::Anothers(Epoch::new(5)), "the first node gets time to lead");
+    assert_eq!(taken, EpochGrant::Denied(Epoch::new(5)), "the first node gets time to lead");
     let taken = acquire(7, 4, false, 1).await.expect("it answers");
     assert_eq!(taken, yours(5), "the response was lost");
     let taken = acquire(7, 0, true, 2).await.expect("it answers");
     assert_eq!(taken, yours(6), "above the granted epoch");
     acquire(8, 0, true, 2).await.expect_err("that is another log");
     let active = |epoch, node| activate(&store, 7, Epoch::new(epoch), leader(node));
-    assert_eq!(active(5, 1).await.expect("it answers"), ActivationResult::Passed);
+    assert_eq!(active(5, 1).await.expect("it answers"), ActivationResult::Superseded);
     assert_eq!(
         active(6, 1).await.expect("it answers"),
-        ActivationResult::Passed,
+        ActivationResult::Superseded,
         "to another node"
     );
     for _ in 0..2 {
-        assert_eq!(active(6, 2).await.expect("it answers"), ActivationResult::Noted);
+        assert_eq!(active(6, 2).await.expect("it answers"), ActivationResult::Active);
     }
     let held = store.read().await.expect("it answers");
     assert!(held.register.is_active);

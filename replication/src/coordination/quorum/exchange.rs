@@ -148,7 +148,7 @@ impl Exchange {
         if let Some(sent_ms) = waiting.sent_ms.remove(&number)
             && Duration::from_millis(now_ms - sent_ms) > HEARTBEAT_MIN
         {
-            waiting.delays.note_late(sent_ms, now_ms);
+            waiting.delays.record_late_message(sent_ms, now_ms);
         }
 
         if waiting.waiters.get(&number).is_some_and(|waiter| waiter.node == from)

@@ -12,22 +12,24 @@
 //! has the task that opens and maintains the voter.
 //!
 //! Invariants
-//!  QUORUM-STORE-1. Only members may vote. With a witness, all configured nodes may.
-//!      Test: `a_wiped_node_votes_again` in `tests/quorum.rs`.
+//!  QUORUM-STORE-1. Only members may vote. With a witness, all configured nodes may. Test:
+//!      `a_wiped_node_votes_again` in `tests/quorum.rs`.
 //!  QUORUM-STORE-2. A voter ignores requests addressed to another voter id: an earlier voter of
-//!  this node may have cast votes that this voter does not know. Test:
-//!  `a_voter_ignores_requests_to_others`. QUORUM-STORE-3. A voter votes in one lineage only,
-//!  because its log contains entries that the voters of another lineage never wrote. Test:
-//!  `a_witness_of_an_older_cluster_starts_over` in `tests/pair.rs`. QUORUM-STORE-4. An unreadable
-//!  voter is retired only after 10 failed attempts, and only if the others have a leader and can
-//!  accept a new voter. Test: `an_unreadable_voter_is_retried`. QUORUM-STORE-5. No node creates a
-//!  register if another member may have one. Test: `a_manual_cluster_changes_to_quorum` in
-//!  `tests/quorum.rs`. QUORUM-STORE-6. A voter whose folder was removed while it ran may have
-//!  forgotten votes. It is retired too, as soon as the others have a leader. Test:
-//!  `a_voter_without_its_folder_is_replaced`. QUORUM-STORE-7. If a leader lacks entries that this
-//!  voter has committed, the other voters were restored from older copies. They continue without
-//!  those entries, so this voter is retired too. Test:
-//!  `a_voter_with_an_abandoned_history_is_replaced`.
+//!      this node may have cast votes that this voter does not know. Test:
+//!      `a_voter_ignores_requests_to_others`.
+//!  QUORUM-STORE-3. A voter votes in one lineage only, because its log contains entries that the
+//!      voters of another lineage never wrote. Test: `a_witness_of_an_older_cluster_starts_over` in
+//!      `tests/pair.rs`.
+//!  QUORUM-STORE-4. An unreadable voter is retired only after 10 failed attempts, and only if the
+//!      others have a leader and can accept a new voter. Test: `an_unreadable_voter_is_retried`.
+//!  QUORUM-STORE-5. No node creates a register if another member may have one. Test:
+//!      `a_manual_cluster_changes_to_quorum` in `tests/quorum.rs`.
+//!  QUORUM-STORE-6. A voter whose folder was removed while it ran may have forgotten votes. It is
+//!      retired too, as soon as the others have a leader. Test:
+//!      `a_voter_without_its_folder_is_replaced`.
+//!  QUORUM-STORE-7. If a leader lacks entries that this voter has committed, the other voters were
+//!      restored from older copies. They continue without those entries, so this voter is retired
+//!      too. Test: `a_voter_with_an_abandoned_history_is_replaced`.
 //!
 //! `voter_config` limits the time of requests to other nodes, and `timing` lets these limits back
 //! off. The caller limits the time of requests to the register.

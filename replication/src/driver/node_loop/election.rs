@@ -24,7 +24,7 @@ impl NodeLoop {
     pub(super) fn run_election(&mut self) {
         let now_ms = self.now_ms;
         if let Some(register) = &mut self.outputs.register {
-            self.failover.yields = register.note_node(&self.node, now_ms);
+            self.failover.yields = register.observe_node(&self.node, now_ms);
         }
         let is_stopping = self.failover.handover.awaits_successor(now_ms, &self.node);
         self.failover.check_node(now_ms, &mut self.outputs.random, &self.node);
@@ -64,7 +64,7 @@ impl NodeLoop {
 
     /// Handles the register's response to a request for an epoch.
     pub(super) fn handle_epoch_response(&mut self, number: u64, grant: EpochGrant) {
-        let is_granted = matches!(grant, EpochGrant::Yours(..));
+        let is_granted = matches!(grant, EpochGrant::Granted(..));
         let random = (self.outputs.random)();
         self.failover.handle_epoch_response(self.now_ms, random, number, grant, &self.node);
         if !is_granted && self.node.role() == RoleKind::Follower {

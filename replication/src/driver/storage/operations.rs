@@ -79,7 +79,7 @@ impl Storage {
             Ok(()) => Ok(Done::Durable(self.replica.durable_place())),
             Err(RawError::Append(error)) if is_final(&error) => Err(error.into()),
             Err(RawError::Append(error)) => {
-                self.note_refused(&error);
+                self.record_refusal(&error);
                 Ok(Done::Refused)
             }
             Err(_) => Ok(Done::Refused),
@@ -113,7 +113,7 @@ impl Storage {
             Err(PromiseError::Append(error)) if is_final(&error) => Err(error.into()),
             Err(PromiseError::Change(error)) => Err(error.into()),
             Err(PromiseError::Append(error)) => {
-                self.note_refused(&error);
+                self.record_refusal(&error);
                 Ok(Done::NotBegun)
             }
             Err(_) => Ok(Done::NotBegun),

@@ -35,7 +35,7 @@ fn watcher() -> Watcher {
 }
 
 fn status(role: RoleKind) -> NodeStatus {
-    NodeStatus { role, is_made: true, ..NodeStatus::default() }
+    NodeStatus { role, is_formed: true, ..NodeStatus::default() }
 }
 
 fn follower(number: u64, in_service: bool, retained: bool) -> (NodeId, FollowerStatus) {
@@ -87,9 +87,9 @@ fn a_new_cluster_is_reported_once() {
         campaign_ms_max: 1000,
     };
     let mut watcher = Watcher::new(&settings, LogPosition::START, 0);
-    let mut is = NodeStatus { is_made: false, ..status(RoleKind::Learner) };
+    let mut is = NodeStatus { is_formed: false, ..status(RoleKind::Learner) };
     assert_eq!(after(&mut watcher, &is, 0), [""; 0]);
-    is.is_made = true;
+    is.is_formed = true;
     is.role = RoleKind::Follower;
     is.members = vec![node_id(1), node_id(2)];
     assert_eq!(after(&mut watcher, &is, 10), ["cluster_founded members=1,2"]);

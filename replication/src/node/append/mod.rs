@@ -155,9 +155,9 @@ impl Appends {
         u32::try_from(bytes).unwrap_or(u32::MAX).min(self.budget_bytes)
     }
 
-    fn handle_ended_write(&self, write: &FinishedWrite) {
+    fn handle_finished_write(&self, write: &FinishedWrite) {
         if write.is_idempotent() {
-            self.admitter.lock().handle_ended_write(write);
+            self.admitter.lock().handle_finished_write(write);
             self.notify_change();
         }
         self.budget.add_permits(self.permits_for(write.bytes()) as usize);
@@ -235,7 +235,7 @@ impl Log {
         let has_write = pending.has_write();
         let is_refused = pending.refusal().is_some();
         if has_write {
-            // `Appends::handle_ended_write` gives the permits back when the write has finished.
+            // `Appends::handle_finished_write` gives the permits back when the write has finished.
             permits.forget();
         }
         let (sender, response) = oneshot::channel();
@@ -350,7 +350,7 @@ impl Log {
         match rejection {
             Rejection::NotLeading => self.not_leading(),
             Rejection::Log(error) => {
-                self.storage.note_refused(error);
+                self.storage.record_refusal(error);
                 rejection.to_failure()
             }
             _ => rejection.to_failure(),

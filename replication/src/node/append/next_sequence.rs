@@ -58,7 +58,7 @@ impl Log {
     /// producers. A producer with records must not start at 0 again.
     async fn check_never_appended(self: &Arc<Self>, producer_id: u128) -> Result<(), Failure> {
         let permit = Arc::clone(&self.appends.producer_search).acquire_owned().await;
-        let search = self.in_thread(move |log| {
+        let search = self.run_blocking(move |log| {
             // The thread owns the permit, because the thread keeps running even if the client
             // disconnects.
             let _permit = permit;

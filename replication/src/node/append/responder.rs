@@ -175,7 +175,7 @@ fn collect_ended_writes(log: &Log, acknowledger: &mut Acknowledger<ResponseSende
         && let Poll::Ready(result) = Pin::new(ticket).poll(&mut context)
     {
         let write = acknowledger.handle_write_result(result);
-        log.appends.handle_ended_write(&write);
+        log.appends.handle_finished_write(&write);
     }
 }
 

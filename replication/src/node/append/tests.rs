@@ -28,7 +28,7 @@ impl StartedWrite {
 
 impl UnreportedWrite {
     fn report(self, server: &Server) {
-        log(server).appends.handle_ended_write(&self.write);
+        log(server).appends.handle_finished_write(&self.write);
     }
 }
 

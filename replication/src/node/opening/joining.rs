@@ -119,9 +119,9 @@ impl Opening {
                 site.config.directory.display(),
                 free_bytes / BYTES_PER_MB
             ));
-            let is_ending =
+            let is_shutting_down =
                 timeout(FREE_SPACE_PAUSE, ending.wait_for(|ending| *ending)).await.is_ok();
-            if is_ending {
+            if is_shutting_down {
                 // A node that shuts down must not create the log.
                 pending::<()>().await;
             }

@@ -26,7 +26,7 @@ use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 
 pub(super) use starting::{ALONE_HEARTBEATS, LEASE_HEARTBEATS};
-pub(crate) use storage::{free_bytes, open_if_there};
+pub(crate) use storage::{free_bytes, open_or_create_if_alone};
 
 /// The task that runs the event loop of a node. The first caller that wants to await the task takes
 /// it out of the `Option`.

@@ -27,7 +27,7 @@ pub(crate) fn free_bytes(directory: &Path) -> u64 {
 
 /// Opens the log in the directory. If there is no log, creates one if this is a single node and
 /// `may_begin` is true, and otherwise returns `None`.
-pub(crate) async fn open_if_there(
+pub(crate) async fn open_or_create_if_alone(
     config: &ServerConfig,
     event_sink: &EventSink,
     may_begin: bool,

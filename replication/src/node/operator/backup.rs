@@ -257,7 +257,7 @@ impl ServerSource {
 
     /// `None` if the server is shutting down.
     fn running_log(&self) -> Option<Arc<Log>> {
-        self.log.upgrade().filter(|log| !log.site.is_ending())
+        self.log.upgrade().filter(|log| !log.site.is_shutting_down())
     }
 
     fn storage(&self) -> Result<Arc<Storage>, SourceError> {

@@ -37,7 +37,7 @@ const HANDOVER_TURN_SECONDS: u64 = 4;
 
 impl Log {
     /// Checks that this node leads, and would make this change.
-    pub(crate) fn check_member(&self, change: MembershipChange) -> Result<(), Failure> {
+    pub(crate) fn check_membership_change(&self, change: MembershipChange) -> Result<(), Failure> {
         let status = self.protocol_status();
         if status.role != Role::Leader {
             return Err(self.not_leading());
@@ -110,7 +110,7 @@ impl Log {
         if removes_leader && self.number() > 1 {
             self.offer_leadership(&status, deadline.saturating_duration_since(Instant::now()));
         } else {
-            self.check_member(change)?;
+            self.check_membership_change(change)?;
             self.handle.send(Event::ChangeMembers(change));
         }
         Ok(None)

@@ -33,7 +33,7 @@ pub(super) struct RegisteredLeader {
 /// Failures and explanations for a node whose log is not open.
 impl LocalNode {
     /// The failure for a request that any replica could serve.
-    pub(crate) fn no_log(&self) -> Failure {
+    pub(crate) fn no_log_failure(&self) -> Failure {
         if self.site.config.is_witness() {
             return self.not_leading();
         }
@@ -126,8 +126,8 @@ impl Log {
         if let Some(conflict) = status.conflict {
             return Some(conflict.to_string());
         }
-        // `is_made` is false until the cluster has been formed.
-        if !status.is_made {
+        // `is_formed` is false until the cluster has been formed.
+        if !status.is_formed {
             return Some(self.explain_no_members());
         }
         if let Some(reason) = &status.refused {
@@ -224,7 +224,7 @@ impl Log {
         let reason = if status.members.is_empty() {
             self.explain_no_members()
         } else {
-            status.leaderless_because(self.site.config.node, &self.site.unreachable_nodes())
+            status.explain_missing_leader(self.site.config.node, &self.site.unreachable_nodes())
         };
         let which_log = match self.number() {
             1 => String::new(),

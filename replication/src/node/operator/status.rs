@@ -128,7 +128,7 @@ impl Log {
             degraded: protocol.degraded,
             degraded_because: protocol.degraded_because().map(str::to_owned),
             refuses_because,
-            is_forming: !protocol.is_made,
+            is_forming: !protocol.is_formed,
             is_live,
             is_ready: not_ready_because.is_none(),
             not_ready_because,

@@ -80,7 +80,7 @@ impl PeerHandler {
         match self {
             PeerHandler::Replica { quorum_store: Some(store), .. }
             | PeerHandler::RegisterOnly(store)
-                if message.is_of_control() =>
+                if message.is_for_register() =>
             {
                 store.handle_message(peer, message);
             }

@@ -218,7 +218,7 @@ impl Log {
         if is_of_stream {
             self.loaded_streams().await?;
         }
-        let read = self.in_thread(move |log| {
+        let read = self.run_blocking(move |log| {
             let end = cursor.read(log, |sequence, record| visit(&mut state, sequence, record))?;
             Ok(ReadStep { cursor, state, end })
         });

@@ -16,7 +16,7 @@ use cairnlog_engine::streams::FolderRecord;
 
 use crate::node::Log;
 use crate::node::error::RequestError;
-use crate::protocol::lineages::{end_of_common, lineage_digest};
+use crate::protocol::lineages::{divergence_lsn, lineage_digest};
 use crate::wire::prefix::{Located, Scan, Scanned};
 
 /// The maximum number of records whose LSNs a leader looks up for another node in one request.
@@ -39,7 +39,7 @@ impl Log {
         if lineage == own_lineage || is_unknown || lsn == Lsn::NONE {
             return true;
         }
-        lsn < end_of_common(&self.engine().epochs(), lineage)
+        lsn < divergence_lsn(&self.engine().epochs(), lineage)
     }
 
     /// Scans the copy of this node, which is in `own_lineage`. `None` if only the leader can serve
@@ -97,7 +97,7 @@ impl Log {
         self.wait_for_commit_of_all().await?;
         scan.records_max = scan.records_max.min(LOCATED_RECORDS_MAX);
         scan.bytes_max = scan.bytes_max.min(LOCATED_BYTES_MAX);
-        let lineage = self.in_thread(Log::lineage).await?;
+        let lineage = self.run_blocking(Log::lineage).await?;
         let Some(scanned) = self.scan(scan, lineage, permit.await).await? else {
             return Err(self.not_leading().into());
         };

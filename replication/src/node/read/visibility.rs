@@ -101,7 +101,12 @@ impl Log {
             if progress.wait_for(|_| is_visible()).await.is_err() {
                 // The event loop has ended. Without this wait, callers would spin until the node
                 // shuts down.
-                let _ = self.site.ending.subscribe().wait_for(|is_ending| *is_ending).await;
+                let _ = self
+                    .site
+                    .ending
+                    .subscribe()
+                    .wait_for(|is_shutting_down| *is_shutting_down)
+                    .await;
             }
         };
         if !is_visible() {
@@ -189,7 +194,7 @@ impl StallDetector {
         visibility: Visibility,
         min_lsn: Option<Lsn>,
     ) -> Result<Lsn, Failure> {
-        if log.site.is_ending() {
+        if log.site.is_shutting_down() {
             let text = "this node is shutting down";
             return Err(failure(Outcome::Retryable, Reason::ShuttingDown, text));
         }

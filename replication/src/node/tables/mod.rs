@@ -44,7 +44,9 @@ use super::{CommittedLogs, Log};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::storage::StorageError;
 use crate::events::{Event, EventKind};
-use crate::producers::{ProducerTable, follow, initial_table, settle_writes, table_for_leader};
+use crate::producers::{
+    ProducerTable, follow, initial_table, table_for_leader, wait_for_pending_writes,
+};
 use crate::transport::{LOGS_VERSION, STREAMS_VERSION};
 
 /// The interval between two updates while the log grows. The new records are then still in memory.
@@ -60,7 +62,7 @@ pub(super) async fn run(log: Arc<Log>) {
     let mut tables = Tables::default();
     let mut upkeep = Upkeep::default();
     loop {
-        let update = log.in_thread(move |log| {
+        let update = log.run_blocking(move |log| {
             let result = tables.update(log);
             (tables, result)
         });
@@ -80,7 +82,7 @@ pub(super) async fn run(log: Arc<Log>) {
         };
         if !is_running {
             // The only possible error is a panic in the thread, which has already been printed.
-            let _ = log.in_thread(move |log| tables.save_at_shutdown(log)).await;
+            let _ = log.run_blocking(move |log| tables.save_at_shutdown(log)).await;
             return;
         }
     }
@@ -201,7 +203,7 @@ impl Tables {
         if let Some(epoch) = self.leader_epoch
             && streams.led() != epoch
         {
-            settle_writes(log.replica())?;
+            wait_for_pending_writes(log.replica())?;
             streams.lead(epoch)?;
             let (is_expiring, _) = streams.expires();
             if !is_expiring {

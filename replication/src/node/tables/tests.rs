@@ -17,7 +17,7 @@ async fn a_new_table_contains_pending_appends() {
     for producer in 0..50 {
         // Not durable yet, and never settled: its epoch might have ended meanwhile.
         writes.push(start_write(&server, producer).await.expect("the log has capacity"));
-        let led = log(&server).in_thread(move |log| {
+        let led = log(&server).run_blocking(move |log| {
             let mut tables = Tables::default();
             tables.apply_committed(log).expect("the log can be read");
             tables.change_epoch(log, log.led()).expect("the log can be read");

@@ -190,7 +190,7 @@ impl Log {
                 grant(claims, streams, &options, copy_permit, now_ms)
             });
             let granted = attempt.await?;
-            if granted.is_some() || Instant::now() >= deadline || self.site.is_ending() {
+            if granted.is_some() || Instant::now() >= deadline || self.site.is_shutting_down() {
                 return Ok(granted);
             }
 

@@ -180,7 +180,7 @@ impl Log {
         epoch: Epoch,
         skip: usize,
     ) -> Result<ClaimsPage, Failure> {
-        let page = self.in_thread(move |log| {
+        let page = self.run_blocking(move |log| {
             let mut state = log.claims.lock();
             if state.epoch == Epoch::NONE || state.epoch >= epoch {
                 return Ok(ClaimsPage::default());
@@ -266,7 +266,7 @@ impl Log {
         change: impl FnOnce(&mut LeaderClaims, u64) + Send + 'static,
     ) {
         let changed =
-            self.in_thread(move |log| change(&mut log.claims.lock(), log.handle.now_ms()));
+            self.run_blocking(move |log| change(&mut log.claims.lock(), log.handle.now_ms()));
         // The thread fails only when the runtime ends.
         let _ = changed.await;
     }

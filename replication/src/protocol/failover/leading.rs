@@ -103,7 +103,7 @@ impl Failover {
             return;
         }
         match result {
-            ActivationResult::Noted => {
+            ActivationResult::Active => {
                 self.timeouts.reset_register_timeout();
                 self.active_epoch = epoch;
                 self.next_change_ms = now_ms + CHANGE_AGAIN_MS;
@@ -112,7 +112,7 @@ impl Failover {
                 self.retry_activation(now_ms);
                 self.timeouts.double_register_timeout();
             }
-            ActivationResult::Passed => {
+            ActivationResult::Superseded => {
                 self.retry_activation(now_ms);
                 // The owner of the later epoch has until the retry to depose this leader.
                 let is_second_time = self.superseded_epoch == epoch;

@@ -35,7 +35,7 @@ fn members() -> Members {
 }
 
 fn yours(epoch: u64) -> EpochGrant {
-    EpochGrant::Yours(Epoch::new(epoch), Sets::of(members()))
+    EpochGrant::Granted(Epoch::new(epoch), Sets::of(members()))
 }
 
 fn tasks(failover: &mut Failover) -> Vec<ElectionTask> {
@@ -107,7 +107,7 @@ fn only_a_granted_epoch_is_used() {
     let number = takes(&mut failover, &node, now_ms);
     failover.handle_epoch_response(now_ms, 0, number - 1, yours(5), &node);
     assert_eq!(tasks(&mut failover), [], "response to another request");
-    failover.handle_epoch_response(now_ms, 0, number, EpochGrant::Nothing, &node);
+    failover.handle_epoch_response(now_ms, 0, number, EpochGrant::NoResponse, &node);
     failover.handle_epoch_response(now_ms, 0, number, yours(5), &node);
     assert_eq!(tasks(&mut failover), [], "the request had already failed");
     let now_ms = failover.poll_timeout(&node);
@@ -137,13 +137,7 @@ fn another_grantee_gets_time_to_lead() {
     let number = prevote_number(&tasks(&mut failover));
     failover.handle_message(now_ms, node_id(3), &consent(number, true), &node);
     assert!(matches!(tasks(&mut failover)[..], [ElectionTask::AcquireEpoch { .. }]));
-    failover.handle_epoch_response(
-        now_ms,
-        0,
-        number + 1,
-        EpochGrant::Anothers(Epoch::new(9)),
-        &node,
-    );
+    failover.handle_epoch_response(now_ms, 0, number + 1, EpochGrant::Denied(Epoch::new(9)), &node);
     let due_ms = failover.poll_timeout(&node);
     assert_eq!(due_ms, now_ms + PATIENCE_MS);
     // No node became leader.
@@ -267,7 +261,7 @@ fn a_silent_new_leader_is_missed() {
     let Some(ElectionTask::AcquireEpoch { number, .. }) = failover.poll_task() else {
         panic!("it requests no epoch")
     };
-    failover.handle_epoch_response(20, 0, number, EpochGrant::Anothers(Epoch::new(6)), &node);
+    failover.handle_epoch_response(20, 0, number, EpochGrant::Denied(Epoch::new(6)), &node);
     failover.check_node(30, || 0, &node);
     assert_eq!(failover.poll_timeout(&node), 20 + PATIENCE_MS);
 }
@@ -345,7 +339,7 @@ fn activation_is_retried() {
     assert_eq!(tasks(&mut failover), []);
     failover.check_node(1003 + ACTIVATE_AGAIN_MS, || 0, &node);
     assert_eq!(tasks(&mut failover), [ElectionTask::Activate(Epoch::new(1))]);
-    failover.handle_activated(3000, Epoch::new(1), ActivationResult::Noted, &node);
+    failover.handle_activated(3000, Epoch::new(1), ActivationResult::Active, &node);
     failover.check_node(9000, || 0, &node);
     assert_eq!(tasks(&mut failover), []);
 }
@@ -360,12 +354,12 @@ fn a_lost_grant_is_discovered() {
     let active = [ElectionTask::Activate(Epoch::new(1))];
     failover.check_node(1001, || 0, &node);
     assert_eq!(tasks(&mut failover), active);
-    failover.handle_activated(1002, Epoch::new(1), ActivationResult::Noted, &node);
+    failover.handle_activated(1002, Epoch::new(1), ActivationResult::Active, &node);
     failover.acquire_epoch(2000, &node, CampaignMode::Forced, Some(node.own_directory()));
     let [ElectionTask::AcquireEpoch { number, .. }] = tasks(&mut failover)[..] else {
         panic!("it asks the register")
     };
-    failover.handle_epoch_response(2100, 0, number, EpochGrant::Nothing, &node);
+    failover.handle_epoch_response(2100, 0, number, EpochGrant::NoResponse, &node);
     failover.check_node(2101, || 0, &node);
     assert_eq!(tasks(&mut failover), active);
 }
@@ -401,7 +395,7 @@ fn a_replaced_directory_becomes_a_member() {
     takes_all(&mut node, 2, begun, &mine);
     assert_eq!(at(&mut node, &mut failover, 1020), [ElectionTask::Activate(Epoch::new(1))]);
     assert_eq!(at(&mut node, &mut failover, 1030), [], "FAILOVER-5");
-    failover.handle_activated(1040, Epoch::new(1), ActivationResult::Noted, &node);
+    failover.handle_activated(1040, Epoch::new(1), ActivationResult::Active, &node);
     assert_eq!(at(&mut node, &mut failover, 1050), [], "not immediately");
     let asked = at(&mut node, &mut failover, 1040 + CHANGE_AGAIN_MS);
     let [ElectionTask::AcquireEpoch { number, request: claim }] = &asked[..] else {
@@ -411,7 +405,7 @@ fn a_replaced_directory_becomes_a_member() {
     assert_eq!((claim.insists, claim.wanted.as_ref()), (true, Some(&wanted)));
     let members = Members { since: Epoch::new(2), directories: wanted, ..Members::default() };
     let sets = Sets { members: members.clone(), earlier: vec![self::members()] };
-    let given = EpochGrant::Yours(Epoch::new(2), sets.clone());
+    let given = EpochGrant::Granted(Epoch::new(2), sets.clone());
     failover.handle_epoch_response(2100, 0, *number, given, &node);
     assert_eq!(tasks(&mut failover), [ElectionTask::Campaign(Epoch::new(2), sets.clone())]);
     node.campaign_for(2100, Epoch::new(2), sets);

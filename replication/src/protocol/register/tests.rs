@@ -81,7 +81,7 @@ fn a_removed_member_changes_nothing() {
     for register in [&one, &one.activated()] {
         for wanted in [None, alone(2)] {
             let refused = register.claimed(7, leader(2), &claim(3, wanted));
-            assert_eq!(refused, Err(EpochGrant::Anothers(Epoch::new(3))));
+            assert_eq!(refused, Err(EpochGrant::Denied(Epoch::new(3))));
         }
     }
     let again = one.activated().claimed(7, leader(1), &claim(3, Some(both.directories.clone())));
@@ -104,7 +104,7 @@ fn a_late_request_changes_no_members() {
     let second = first.claimed(7, leader(1), &claim(1, None)).unwrap();
     let alone = Some([(node(2), 12)].into());
     let late = second.claimed(7, leader(2), &claim(1, alone.clone()));
-    assert_eq!(late, Err(EpochGrant::Anothers(Epoch::new(2))));
+    assert_eq!(late, Err(EpochGrant::Denied(Epoch::new(2))));
     assert!(
         second.claimed(7, leader(2), &claim(2, alone)).is_ok(),
         "it knows the epoch and insists"

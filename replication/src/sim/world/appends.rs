@@ -145,7 +145,7 @@ impl Appends {
             && let Poll::Ready(result) = Pin::new(ticket).poll(&mut context)
         {
             let write = self.acknowledger.handle_write_result(result);
-            self.admitter.handle_ended_write(&write);
+            self.admitter.handle_finished_write(&write);
         }
     }
 
@@ -291,6 +291,6 @@ fn first_attempt(
             let target = AckTarget { ack: append.ack, epoch, lsns };
             Decision::Duplicate(PendingAppend::duplicate_in_streams(target, positions))
         }
-        Err(error) => Decision::failed(Rejection::of_stream_table(error)),
+        Err(error) => Decision::failed(Rejection::from_stream_table_error(error)),
     }
 }

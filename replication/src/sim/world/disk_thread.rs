@@ -78,7 +78,7 @@ impl Process {
         let DiskJob::Operation(operation) = job else {
             match self.storage.replica().log().sync() {
                 Err(error) if is_final(&error) => return Err(error.into()),
-                Err(error) => self.storage.note_refused(&error),
+                Err(error) => self.storage.record_refusal(&error),
                 Ok(_) => {}
             }
             return Ok(Done::Durable(self.storage.replica().durable_place()));

@@ -70,7 +70,7 @@ pub(super) struct SimRegisterClient {
 }
 
 impl RegisterClient for SimRegisterClient {
-    fn note_node(&mut self, _: &Node, _: u64) -> bool {
+    fn observe_node(&mut self, _: &Node, _: u64) -> bool {
         false
     }
 
@@ -134,7 +134,7 @@ impl World {
 
         let response = match request {
             RegisterRequest::Read { number, .. } if is_lost => {
-                NodeEvent::EpochResponse { number, grant: EpochGrant::Nothing }
+                NodeEvent::EpochResponse { number, grant: EpochGrant::NoResponse }
             }
             RegisterRequest::Read { number, request, leader } => {
                 let register = self.register_mut();
@@ -153,7 +153,7 @@ impl World {
                 let grant = self.compare_and_set(node, *content, version);
                 NodeEvent::EpochResponse {
                     number,
-                    grant: if is_lost { EpochGrant::Nothing } else { grant },
+                    grant: if is_lost { EpochGrant::NoResponse } else { grant },
                 }
             }
             RegisterRequest::Activate(epoch) => {
@@ -169,7 +169,7 @@ impl World {
     fn compare_and_set(&mut self, node: NodeId, content: Content, version: u64) -> EpochGrant {
         let register = self.register_mut();
         if register.version != version {
-            return EpochGrant::Nothing;
+            return EpochGrant::NoResponse;
         }
         let epoch = content.epoch;
         let sets = content.sets.clone();
@@ -180,19 +180,19 @@ impl World {
         self.report.given += 1;
         self.report.changed += u64::from(sets.members.since == epoch);
         self.later_members.extend(sets.iter().flat_map(|members| members.directories.values()));
-        EpochGrant::Yours(epoch, sets)
+        EpochGrant::Granted(epoch, sets)
     }
 
     fn activate(&mut self, epoch: Epoch) -> ActivationResult {
         let register = self.register_mut();
         if register.content.epoch != epoch {
-            return ActivationResult::Passed;
+            return ActivationResult::Superseded;
         }
         register.version += 1;
         register.content = register.content.activated();
         let members = register.content.sets.members.clone();
         self.handle_active_members(&members);
-        ActivationResult::Noted
+        ActivationResult::Active
     }
 
     /// Without a register, the members change when a leader starts an epoch.

@@ -12,7 +12,7 @@ use cairnlog_engine::replica::Replica;
 use super::{Work, World};
 use crate::admission::Admitter;
 use crate::producers::{
-    ProducerTable, encode, follow, initial_table, settle_writes, table_for_leader,
+    ProducerTable, encode, follow, initial_table, table_for_leader, wait_for_pending_writes,
 };
 use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
@@ -94,7 +94,7 @@ impl Tables {
         if let (Some(epoch), Some(streams)) = (self.led, &self.streams)
             && streams.led() != epoch
         {
-            settle_writes(replica).map_err(|error| error.to_string())?;
+            wait_for_pending_writes(replica).map_err(|error| error.to_string())?;
             streams.lead(epoch).map_err(|error| error.to_string())?;
         }
         Ok(())

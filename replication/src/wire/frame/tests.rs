@@ -173,7 +173,7 @@ fn any_bytes() {
         let frame = encode(&message);
         let body = body(&frame);
         let is_open = matches!(message, Message::Batches { .. } | Message::Range { .. })
-            || message.is_of_control();
+            || message.is_for_register();
         for end in 0..body.len() {
             assert!(decode(&body[..end]).is_err() || is_open, "{message:?} cut at {end}");
         }
