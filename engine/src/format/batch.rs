@@ -4,11 +4,12 @@
 //! and verifies their checksums. `recovery` and `wal::scan` decide whether a batch continues the
 //! log.
 //!
-//! A batch is a header, its records, its runs, and padding to a block boundary. A *run* is an entry
-//! at the end of a batch that assigns consecutive records to one producer or stream. An epoch is
-//! the term of one leader, and an *epoch start* is the batch without records that opens it. A *lost
-//! range* is a marker batch that a repair writes in place of records that it cannot recover. A
-//! log's *level* is the set of format features that it may use.
+//! A batch is a header, its records, its runs, and padding to a block boundary.
+//!
+//! - A *run* assigns consecutive records to one producer or stream.
+//! - An *epoch start* is a batch without records that opens an epoch (a leader's term).
+//! - A *lost range* is a marker batch that stands in for records that a repair could not recover.
+//! - A log's *level* is a number that determines which format features the log may use.
 //!
 //! Invariants
 //!  BATCH-1. In a header that decodes, `length` is a multiple of 512, is at most `LENGTH_MAX`, and
@@ -36,9 +37,12 @@ pub const RECORD_PREFIX_BYTES: usize = 4;
 /// Maximum length of a batch. The largest record fits with its prefix and header.
 pub const LENGTH_MAX: usize = 32 << 20;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
+/// Offset of the version field. In a log whose level is above [`LEVEL_STREAMS`], the field holds
+/// that level instead of a version, except in a lost range.
 const VERSION_AT: usize = 4;
 /// Offset of a byte that is zero, after the kind.
 const RESERVED_AT: usize = 7;
+/// Encoded size of a run. All its fields have a fixed size, so the minimum is the exact size.
 const RUN_BYTES: usize = ProducerRun::BYTES_MIN;
 
 layout! {
@@ -56,7 +60,7 @@ layout! {
 }
 
 layout! {
-    /// The range that a lost range replaces, and the start of the next batch.
+    /// Where the log resumes after the records that a [`Kind::LostRange`] batch stands in for.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Lost {
         /// The first LSN after the lost records.
@@ -74,7 +78,8 @@ layout! {
     pub struct BatchHeader {
         /// The kind of the batch.
         pub kind: Kind,
-        /// The log that it belongs to.
+        /// The log that the batch belongs to.
+        // `After<1>`: one reserved byte precedes this field.
         pub log_id: u128 as After<1>,
         /// The segment that it was written to.
         pub segment: u64,
@@ -97,9 +102,9 @@ layout! {
         /// Wall clock when the batch was closed, in milliseconds since 1970. Never less than in the
         /// previous batch, unless that is a lost range.
         pub time_ms: u64,
-        /// Bytes of the records and producer runs.
+        /// Bytes of the records and runs.
         pub payload_bytes: u32,
-        /// Number of producer runs after the records.
+        /// Number of runs after the records, including stream runs.
         pub producer_run_count: u32,
         /// [`BatchHeader::link`] of the previous batch; 0 in the first batch of a log.
         pub prev_checksum: u32,
@@ -107,8 +112,9 @@ layout! {
         pub body_checksum: u32,
         /// Checksum over the header. It covers the whole batch, because the header contains
         /// `body_checksum`.
+        // `Apart`: `layout!` skips the field, and `encode` and `decode` handle it by hand.
         pub checksum: u32 as Apart,
-        /// In a lost range, the range that it replaces.
+        /// Where the log resumes, if this batch is a lost range.
         pub lost: Option<Lost> as Apart,
     }
 }
@@ -126,7 +132,8 @@ impl BatchHeader {
         self.lost.map_or(self.bytes_end(), |lost| lost.end_offset)
     }
 
-    /// The first offset after the bytes of this batch.
+    /// The offset just past this batch's own bytes. It differs from [`BatchHeader::end_offset`]
+    /// only for a lost range, which may be followed by a gap.
     #[must_use]
     pub fn bytes_end(&self) -> u64 {
         self.offset + u64::from(self.length)
@@ -174,21 +181,36 @@ impl BatchHeader {
         if reserved_is_zero && header.fields_are_valid() { Ok(header) } else { Err(Fault::Field) }
     }
 
+    /// Bytes of the records and runs.
+    fn payload_len(&self) -> usize {
+        to_usize(u64::from(self.payload_bytes))
+    }
+
+    /// Bytes of the runs, which end the payload.
+    fn runs_len(&self) -> usize {
+        to_usize(u64::from(self.producer_run_count)) * RUN_BYTES
+    }
+
     fn fields_are_valid(&self) -> bool {
         let length = to_usize(u64::from(self.length));
-        let payload_bytes = to_usize(u64::from(self.payload_bytes));
+        let payload_bytes = self.payload_len();
         let prefix_bytes = to_usize(u64::from(self.record_count)) * RECORD_PREFIX_BYTES;
-        let run_bytes = to_usize(u64::from(self.producer_run_count)) * RUN_BYTES;
-        self.length.is_multiple_of(BLOCK_BYTES_MIN)
+        let sizes_are_valid = self.length.is_multiple_of(BLOCK_BYTES_MIN)
             && length <= LENGTH_MAX
             && HEADER_BYTES + payload_bytes <= length
-            && prefix_bytes + run_bytes <= payload_bytes
-            && self.base_lsn >= Lsn::FIRST
+            && prefix_bytes + self.runs_len() <= payload_bytes;
+        let position_is_valid = self.base_lsn >= Lsn::FIRST
             && all_below_count_max([self.base_lsn.get(), self.offset, self.segment])
-            && (1..COUNT_MAX).contains(&self.epoch.get())
-            && self.durable_lsn <= self.base_lsn
-            && self.commit_lsn <= self.base_lsn
-            && (self.kind == Kind::Records) == (self.record_count > 0)
+            && (1..COUNT_MAX).contains(&self.epoch.get());
+        let progress_is_valid =
+            self.durable_lsn <= self.base_lsn && self.commit_lsn <= self.base_lsn;
+        let count_matches_kind =
+            if self.kind == Kind::Records { self.record_count > 0 } else { self.record_count == 0 };
+
+        sizes_are_valid
+            && position_is_valid
+            && progress_is_valid
+            && count_matches_kind
             && self.lost.is_none_or(|lost| {
                 lost.end_lsn >= self.base_lsn
                     && lost.end_offset >= self.bytes_end()
@@ -196,8 +218,8 @@ impl BatchHeader {
             })
     }
 
-    /// Whether `batch`, which starts with this header, has the length that the header states, and
-    /// its body matches the checksum.
+    /// Whether the body is intact: `batch`, which starts with this header, has the stated length
+    /// and matches the body checksum.
     #[must_use]
     pub fn body_is_whole(&self, batch: &[u8]) -> bool {
         batch.len() == to_usize(u64::from(self.length))
@@ -230,8 +252,8 @@ pub fn batch_bytes(payload_bytes: usize, block_bytes: usize) -> usize {
     round_up(HEADER_BYTES + payload_bytes, block_bytes)
 }
 
-/// The level of an intact batch. Only levels above [`LEVEL_STREAMS`] are stored, in the version
-/// field, so this returns [`LEVEL_MIN`] for all other batches.
+/// The level in the version field of an intact batch, or [`LEVEL_MIN`] if the field holds an
+/// ordinary version. Only levels above [`LEVEL_STREAMS`] are stored.
 pub(crate) fn level_of(batch: &[u8]) -> u8 {
     batch.get(VERSION_AT).copied().filter(|version| *version > LEVEL_STREAMS).unwrap_or(LEVEL_MIN)
 }
@@ -260,6 +282,8 @@ pub(crate) fn finish_for(
 
 layout! {
     /// Consecutive records of one producer in a batch. Used to detect a retried append.
+    ///
+    /// Stream runs use the same structure, with a reserved `producer_id` that no producer can have.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct ProducerRun {
         /// The producer.
@@ -277,7 +301,7 @@ impl ProducerRun {
     /// Bytes of a run in a batch.
     pub const BYTES: usize = RUN_BYTES;
 
-    /// The run of all records of an append.
+    /// A single run that covers all records of an append.
     pub(crate) fn all(producer_id: u128, first_sequence: u64, records: usize) -> ProducerRun {
         // An append with more records than this exceeds every limit, and is refused later.
         let record_count = u32::try_from(records).unwrap_or(u32::MAX);
@@ -307,8 +331,8 @@ pub(crate) fn runs<'a>(
     header: &BatchHeader,
     batch: &'a [u8],
 ) -> impl Iterator<Item = ProducerRun> + use<'a> {
-    let end = HEADER_BYTES + to_usize(u64::from(header.payload_bytes));
-    let run_bytes = to_usize(u64::from(header.producer_run_count)) * RUN_BYTES;
+    let end = HEADER_BYTES + header.payload_len();
+    let run_bytes = header.runs_len();
     let bytes = match end.checked_sub(run_bytes) {
         Some(start) => batch.get(start..end).unwrap_or_default(),
         None => &[],
@@ -322,15 +346,14 @@ pub(crate) fn runs<'a>(
         })
 }
 
-/// The runs of the records `within` a batch, clipped to that range, with record indexes relative to
-/// its start.
+/// The runs that overlap the index range `records`, clipped to it and rebased to its start.
 pub(crate) fn runs_within(
     header: &BatchHeader,
     batch: &[u8],
-    within: Range<usize>,
+    records: Range<usize>,
 ) -> Vec<ProducerRun> {
-    let start = to_u32(within.start);
-    let end = to_u32(within.end);
+    let start = to_u32(records.start);
+    let end = to_u32(records.end);
     let mut clipped_runs = Vec::new();
     for run in runs(header, batch) {
         let clipped_start = run.first_record.max(start);
@@ -352,11 +375,11 @@ layout! {
     /// The identity of an epoch, stored in its first batch.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct EpochStart {
-        /// The lineage that the epoch continues.
+        /// Identifies an unbroken succession of leaders. A forced promotion starts a new lineage.
         pub lineage_id: u128,
-        /// The incarnation of the leader's directory.
+        /// The random id of the leader's data directory. A recreated directory gets a new id.
         pub incarnation: u128,
-        /// The nonce of the leader's process.
+        /// A random value that distinguishes the leader's process from others on that directory.
         pub nonce: u128,
     }
 }
@@ -382,7 +405,7 @@ impl EpochStart {
 #[derive(Clone, Debug)]
 pub struct Records {
     /// The offset of the next record's length prefix.
-    at: usize,
+    offset: usize,
     /// The end of the last record.
     end: usize,
     /// Number of records that were not returned yet.
@@ -393,10 +416,10 @@ impl Records {
     /// The records of an intact batch with this header.
     #[must_use]
     pub fn new(header: &BatchHeader) -> Records {
-        let payload_bytes = to_usize(u64::from(header.payload_bytes));
-        let run_bytes = to_usize(u64::from(header.producer_run_count)) * RUN_BYTES;
+        let payload_bytes = header.payload_len();
+        let run_bytes = header.runs_len();
         let end = HEADER_BYTES + payload_bytes.saturating_sub(run_bytes);
-        Records { at: HEADER_BYTES, end, remaining: header.record_count }
+        Records { offset: HEADER_BYTES, end, remaining: header.record_count }
     }
 
     /// The byte range of the next record in `batch`; `None` after the last.
@@ -406,20 +429,20 @@ impl Records {
     /// too short. No writer produces such a batch.
     pub fn next_in(&mut self, batch: &[u8]) -> Result<Option<Range<usize>>, Fault> {
         if self.remaining == 0 {
-            return if self.at == self.end { Ok(None) } else { Err(Fault::Field) };
+            return if self.offset == self.end { Ok(None) } else { Err(Fault::Field) };
         }
-        let start = self.at + RECORD_PREFIX_BYTES;
+        let start = self.offset + RECORD_PREFIX_BYTES;
         if start > self.end || self.end > batch.len() {
             return Err(Fault::Field);
         }
-        let length: u32 = Decoder::new(&batch[self.at..start]).take()?;
+        let length: u32 = Decoder::new(&batch[self.offset..start]).take()?;
         let end = to_u64(start).saturating_add(u64::from(length));
         if end > to_u64(self.end) {
             return Err(Fault::Field);
         }
-        self.at = to_usize(end);
+        self.offset = to_usize(end);
         self.remaining -= 1;
-        Ok(Some(start..self.at))
+        Ok(Some(start..self.offset))
     }
 }
 

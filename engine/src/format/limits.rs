@@ -7,8 +7,8 @@ pub(crate) const BLOCK_BYTES_MIN: u32 = 512;
 /// Smallest and largest segment.
 pub(crate) const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = (64 << 10)..=(4 << 30);
 
-/// Every counter, LSN, offset and segment number is below this limit, so the sum of two of them
-/// cannot overflow.
+/// Exclusive upper bound of every counter, LSN, offset and segment number. The sum of two such
+/// values cannot overflow.
 pub(crate) const COUNT_MAX: u64 = u64::MAX / 2;
 
 /// Whether all numbers are below [`COUNT_MAX`].
