@@ -1,4 +1,4 @@
-//! The files with the positions of consumers.
+//! Consumer position files.
 //!
 //! Each consumer has one `*.consumer` file with two blocks, which are written alternately. Readers
 //! in any process write these files. The log's writer reads them before it trims old segments, so
@@ -29,20 +29,20 @@ pub(crate) struct PositionFile {
     pub(crate) position: ConsumerPosition,
 }
 
-/// The result of opening the file of a consumer.
+/// The result of opening a consumer file.
 #[derive(Debug)]
 pub(crate) enum Opened {
     File(PositionFile),
-    /// Another reader has it open.
+    /// Another reader has the file open.
     InUse,
     Damaged(Fault),
 }
 
-/// The content of the file of a consumer.
+/// The content of a consumer file.
 #[derive(Debug)]
 pub(crate) enum Stored {
     Position(ConsumerPosition),
-    /// The file is being created, or a crash has interrupted that.
+    /// The file is being created, or a crash interrupted its creation.
     Unfinished,
     Damaged(Fault),
 }
@@ -78,8 +78,8 @@ impl PositionFile {
             // numbers, so that the new position counts as the newer block.
             Stored::Position(old) => initial.sequence = old.sequence,
             Stored::Unfinished => {
-                // Sectors of an earlier attempt, mixed with those of this one, would look like
-                // damage. The zeros also make the length durable.
+                // Zero the file first: a mix of sectors from an earlier attempt and from this
+                // attempt would look like corruption. The write also persists the file length.
                 file.write_durable_at(&Aligned::zeroed(2 * BLOCK_BYTES), 0)?;
                 // Sync first, so that a file with a position always has a durable directory entry.
                 sync_directory(disk)?;
@@ -118,6 +118,7 @@ fn read(file: &dyn DiskFile) -> io::Result<Stored> {
     for block in blocks {
         match block {
             Ok(Some(position)) => positions.push(position),
+            // This block was never written.
             Ok(None) => {}
             Err(fault) => last_fault = Some(fault),
         }

@@ -83,7 +83,7 @@ impl<'a> NewFile<'a> {
         Ok(NewFile { disk, file, name: name.to_owned(), temporary_name, is_temporary: true })
     }
 
-    /// Turns the open file `old_name` into the new file, which takes over its disk space.
+    /// Recycles the open file `old_name` as the new file, to reuse its disk space.
     pub(crate) fn reuse(
         disk: &'a dyn Disk,
         old_name: &str,
@@ -172,14 +172,14 @@ pub(crate) fn preserve_original(disk: &dyn Disk, name: &str) -> io::Result<()> {
     }
 }
 
-/// Renames a file to an unused name for old versions, and returns that name. The caller syncs the
-/// directory.
+/// Renames a file to an unused backup name (`NAME.replaced-N`), and returns that name. The caller
+/// syncs the directory.
 pub(crate) fn rename_aside(disk: &dyn Disk, name: &str) -> io::Result<String> {
     let new_name = unused_copy_name(disk, name)?;
     disk.rename(name, &new_name).map(|()| new_name)
 }
 
-/// The first unused name for a copy of the file.
+/// The first unused name for a backup copy of the file.
 fn unused_copy_name(disk: &dyn Disk, name: &str) -> io::Result<String> {
     let existing: BTreeSet<String> = disk.list()?.into_iter().map(|entry| entry.name).collect();
     let mut names = (1..).map(|nth| replaced_name(name, nth));

@@ -32,7 +32,7 @@ pub(crate) struct WatermarkStore {
 }
 
 impl WatermarkStore {
-    /// Opens the file, or replaces it by a new one.
+    /// Opens the file, or recreates it.
     ///
     /// The file is replaced if it is missing or too short, if reads may return stale content, or if
     /// it has an unreadable block, which may not accept writes either.
@@ -76,7 +76,7 @@ impl WatermarkStore {
         }
     }
 
-    /// Writes the next block. It is durable when this returns.
+    /// Writes the next block, and waits until it is durable.
     pub(crate) fn write_durably(&mut self, watermark: Watermark) -> io::Result<()> {
         let (block, offset) = self.next_block(watermark);
         self.file.write_durable_at(&block, offset)?;
@@ -84,7 +84,7 @@ impl WatermarkStore {
         Ok(())
     }
 
-    /// Writes the next block. It becomes durable with a later sync of the device.
+    /// Writes the next block without waiting for durability, which a later sync provides.
     pub(crate) fn write_lazily(&mut self, watermark: Watermark) -> io::Result<()> {
         let (block, offset) = self.next_block(watermark);
         self.file.write_at(&block, offset)?;

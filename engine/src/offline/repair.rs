@@ -43,7 +43,7 @@ pub use salvage::{Salvage, Salvaged};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RepairStep {
-    /// Make a new superblock from the segments, because both copies are damaged. The user cell is
+    /// Rebuild the superblock from the segments, because both copies are damaged. The user cell is
     /// lost, the directory gets a new incarnation, and its promised epoch is set above every epoch
     /// that was found.
     RebuildSuperblock,
@@ -52,13 +52,13 @@ pub enum RepairStep {
         /// The segment.
         segment: u64,
     },
-    /// Rewrite a segment whose header or footer is damaged, or in whose file the log cannot
-    /// continue. No known record is lost.
+    /// Rewrite a segment whose header or footer is damaged, or whose file cannot be appended
+    /// to. No known record is lost.
     RewriteSegment {
         /// The segment.
         segment: u64,
     },
-    /// Replace damaged records by a batch that marks them as lost. Readers get an error for them.
+    /// Replace damaged records with a batch that marks them as lost. Readers get an error for them.
     GiveUp {
         /// The segment they were in.
         segment: u64,
@@ -74,8 +74,9 @@ pub enum RepairStep {
         /// The file.
         name: String,
     },
-    /// Accept that a replica has lost records which it did not fetch from others. The replica then
-    /// counts towards quorums again. Records that it acknowledged may be on no other replica.
+    /// Accept that a replica has lost records and has not recovered them from its peers. The
+    /// replica then counts towards quorums again. Records that it acknowledged may be on no other
+    /// replica.
     AcceptLoss {
         /// Records below this LSN had been durable.
         end_lsn: Lsn,
@@ -197,7 +198,7 @@ pub fn repair(directory: &Path, confirmed: bool) -> Result<RepairReport, RepairE
 /// # Errors
 /// As for [`repair`].
 pub fn repair_on(disk: &dyn Disk, confirmed: bool) -> Result<RepairReport, RepairError> {
-    run(disk, DirectoryKind::Original, Mode::of(confirmed))
+    run(disk, DirectoryKind::Original, Mode::from_confirmed(confirmed))
 }
 
 /// Like [`repair`], for a directory that was copied while its log was written. Such a copy lacks
@@ -232,7 +233,7 @@ pub fn repair_copy_on(
 ) -> Result<RepairReport, RepairError> {
     let kind =
         if has_others { DirectoryKind::CopyOfReplica } else { DirectoryKind::CopyOfStandaloneLog };
-    run(disk, kind, Mode::of(confirmed))
+    run(disk, kind, Mode::from_confirmed(confirmed))
 }
 
 /// The kind of directory that is repaired.
@@ -253,7 +254,7 @@ enum Mode {
 }
 
 impl Mode {
-    fn of(is_confirmed: bool) -> Mode {
+    fn from_confirmed(is_confirmed: bool) -> Mode {
         if is_confirmed { Mode::CarryOut } else { Mode::PlanOnly }
     }
 }

@@ -8,7 +8,7 @@
 //! summarizes a segment's batches: where they end, their count and their times.
 //!
 //! [`verify`] reads every batch of every segment, bypassing the page cache. It checks the batch's
-//! checksums, its link to the previous batch, and that it lies at the address that it states. It
+//! checksums, its link to the previous batch, and its stored segment number and offset. It
 //! compares footers with batches, reports the verdict of recovery, and continues after damage as
 //! far as it can.
 //!
@@ -89,8 +89,8 @@ impl VerifyReport {
     /// Whether everything that was durable is valid, except for records that a repair marked lost.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        let is_torn_at_worst = matches!(self.verdict, Verdict::Clean | Verdict::TornTail { .. });
-        is_torn_at_worst && self.damage.is_empty() && self.damaged_files.is_empty()
+        let has_no_loss = matches!(self.verdict, Verdict::Clean | Verdict::TornTail { .. });
+        has_no_loss && self.damage.is_empty() && self.damaged_files.is_empty()
     }
 }
 
@@ -159,7 +159,7 @@ pub fn verify_on(
     }
 
     verify_files(disk, &superblock, &entries, &found.segments, &mut report);
-    count_records_after_damage(disk, &superblock, &entries, &mut report)
+    report_records_after_damage(disk, &superblock, &entries, &mut report)
         .map_err(|error| IoFailure::new("verify", &disk.describe(), error))?;
     Ok(report)
 }
@@ -177,7 +177,7 @@ fn check_superblock_copies(disk: &dyn Disk, report: &mut VerifyReport) -> Result
     Ok(())
 }
 
-/// Reads every batch of a segment, and compares its footer with them.
+/// Reads every batch of a segment, and checks the footer against the batches.
 fn verify_segment(
     disk: &dyn Disk,
     segment: &Segment,
@@ -196,7 +196,7 @@ fn verify_segment(
     let on_batch = |batch: &BatchHeader, bytes: &[u8]| {
         extent.extend(batch);
         // This fails only if the record lengths in a batch with valid checksums are inconsistent,
-        // which would take a bug in its writer.
+        // which only a bug in the writer could cause.
         let _ = digest.add(batch, bytes);
         report.lost.extend(batch.lost.map(|lost| batch.base_lsn..lost.end_lsn));
         report.batches += 1;
@@ -288,7 +288,7 @@ fn check_parity(disk: &dyn Disk, segment: &Segment) -> std::io::Result<()> {
     if matches && parity.is_intact() { Ok(()) } else { Err(Fault::Checksum.into()) }
 }
 
-/// Compares the header and the footer of a sealed segment with the `scanned` extent of its batches.
+/// Checks a sealed segment's header and footer. `scanned` summarizes the batches actually read.
 fn check_footer(
     file: &dyn DiskFile,
     segment: &Segment,
@@ -319,7 +319,7 @@ fn check_footer(
 
 /// Recovery stops at the damage in its verdict. This adds a note for each segment with valid
 /// records after that point.
-fn count_records_after_damage(
+fn report_records_after_damage(
     disk: &dyn Disk,
     superblock: &Superblock,
     entries: &[Entry],
@@ -334,8 +334,8 @@ fn count_records_after_damage(
         let block_bytes = to_usize(u64::from(superblock.block_bytes));
         let file: Arc<dyn DiskFile> = Arc::new(LenientFile::new(file, block_bytes));
         let Ok(header) = read_header(&*file, superblock.block_bytes)? else { continue };
-        let is_own = header.log_id == superblock.log_id && header.segment == *number;
-        if !is_own || header.segment_bytes != bytes {
+        let belongs_here = header.log_id == superblock.log_id && header.segment == *number;
+        if !belongs_here || header.segment_bytes != bytes {
             continue;
         }
 

@@ -45,8 +45,8 @@ use crate::format::SegmentHeader;
 use crate::segment::open_segment;
 use crate::{IoFailure, Lsn};
 
-/// Zeros are written and compared in pieces of this size.
-const ZERO_BYTES: usize = 1 << 20;
+/// Zeros are written and compared in chunks of this size.
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Removes everything after the end of the log.
 ///
@@ -105,16 +105,16 @@ fn rename_after_cut(
     found: &Examined,
     entries: &[Entry],
 ) -> Result<(), IoFailure> {
-    let last = found.end.segment;
+    let last_segment = found.end.segment;
     for entry in entries {
         let name = &entry.name;
         let result = match classify(name) {
             // The renamed files and the fresh segment need this disk space.
             Name::Spare(_) | Name::Reserve => remove_if_exists(disk, name),
-            Name::Segment(number) if number > last && is_zeroed_file(disk, name) => {
+            Name::Segment(number) if number > last_segment && is_zeroed_file(disk, name) => {
                 remove_if_exists(disk, name)
             }
-            Name::Segment(number) if number > last => rename_aside(disk, name).map(drop),
+            Name::Segment(number) if number > last_segment => rename_aside(disk, name).map(drop),
             // The checkpoint of an installed snapshot keeps its name: it covers records that this
             // log does not have yet.
             Name::Checkpoint(Kind::State, lsn)
@@ -134,7 +134,7 @@ fn is_zeroed_file(disk: &dyn Disk, name: &str) -> bool {
     let Ok(file) = disk.open(name, Access::Read) else { return false };
     let mut offset = 0;
     loop {
-        match read_blocks(&*file, offset, ZERO_BYTES) {
+        match read_blocks(&*file, offset, CHUNK_BYTES) {
             Ok(bytes) if bytes.is_empty() => return true,
             Ok(bytes) if is_all_zeros(&bytes) => offset += to_u64(bytes.len()),
             _ => return false,
@@ -149,16 +149,18 @@ fn remove_after_cut(
     found: &Examined,
     entries: &[Entry],
 ) -> Result<(), IoFailure> {
-    let last = found.end.segment;
-    let is_sealed = found.segments.last().is_some_and(|segment| segment.is_sealed());
+    let last_segment = found.end.segment;
+    let last_is_sealed = found.segments.last().is_some_and(|segment| segment.is_sealed());
     // Records below `restore.end_lsn` are appended again, so checkpoints that contain them stay
     // valid.
     let kept_lsn = superblock.cut.lsn.max(superblock.restore.end_lsn);
     let installs_snapshot = superblock.cut.installs_snapshot();
     for entry in entries {
         let is_void = match classify(&entry.name) {
-            Name::Segment(number) => number > last,
-            Name::Parity(number) => number > last || (number == last && !is_sealed),
+            Name::Segment(number) => number > last_segment,
+            Name::Parity(number) => {
+                number > last_segment || (number == last_segment && !last_is_sealed)
+            }
             // A checkpoint of the segment list at or after the cut may describe segments whose
             // numbers will be reused.
             Name::Checkpoint(Kind::Segments, lsn) => lsn >= superblock.cut.lsn || installs_snapshot,
@@ -176,7 +178,8 @@ fn remove_after_cut(
 }
 
 /// Whether a reader has the file open. Readers hold a shared lock, so this tries the exclusive
-/// lock. It unlocks immediately: new readers only read what is before the cut, and must not wait.
+/// lock. The lock is released immediately: new readers only read what is before the cut, and must
+/// not wait.
 fn has_readers(file: &dyn DiskFile) -> io::Result<bool> {
     if !file.try_lock_exclusive()? {
         return Ok(true);
@@ -218,8 +221,8 @@ fn zero_after_cut(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure
 
     assert!(found.end.offset == last.extent().end_offset, "CUT-2: zeros follow the last batch");
     let file_bytes = last.header.segment_bytes;
-    let zeros = Aligned::zeroed(to_usize(file_bytes).min(ZERO_BYTES));
-    for (offset, length) in pieces(found.end.offset..file_bytes, ZERO_BYTES) {
+    let zeros = Aligned::zeroed(to_usize(file_bytes).min(CHUNK_BYTES));
+    for (offset, length) in pieces(found.end.offset..file_bytes, CHUNK_BYTES) {
         file.write_at(&zeros[..length], offset).map_err(failed)?;
     }
     file.sync().map_err(failed)
@@ -300,8 +303,8 @@ pub(crate) fn read_back(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailu
     Ok(())
 }
 
-/// Syncs all unsealed segments. The last writes of an earlier process may not be durable, and no
-/// record after them may be acknowledged before they are.
+/// Syncs all unsealed segments. The last writes of an earlier process may not be durable, and they
+/// must be before any later record is acknowledged.
 pub(crate) fn sync_tail(found: &Examined) -> Result<(), IoFailure> {
     for segment in &found.segments {
         if let Some(file) = segment.writer() {

@@ -11,7 +11,7 @@
 //! watermark). A segment file is *started* once a header or a batch has been written to it. The
 //! *decision table* in `recovery` turns the facts collected here into a verdict.
 //!
-//! [`examine`] takes the sealed segments from the engine's checkpoint (`sealed`). For the other
+//! [`examine`] loads the sealed segments from the engine's checkpoint (`sealed`). For the other
 //! segments it reads the header and the footer (`ends`), and it scans the batches only if there is
 //! no valid footer. Then it searches the blocks after the end (`search`, `unreadable`).
 //!
@@ -59,7 +59,7 @@ struct Examiner<'a> {
     access: Access,
     /// See [`Examination::is_only_copy`].
     is_only_copy: bool,
-    /// The length of each segment file that is not trimmed, by its number.
+    /// Maps the number of each untrimmed segment to its file length.
     files: BTreeMap<u64, u64>,
     found: Examined,
     /// The last file after the end that was started and is not void.
@@ -147,7 +147,7 @@ pub(crate) fn examine(
     Ok(examiner.found)
 }
 
-/// Asserts the invariants of the result. They hold for every content of the files, because a
+/// Asserts the invariants of the result. They hold whatever the files contain, because a
 /// segment is added only after `Examiner::continues_in` has accepted its header, and because the
 /// search starts at the end of the last segment that was added.
 fn assert_consistent(found: &Examined, superblock: &Superblock) {
@@ -185,7 +185,7 @@ fn assert_consistent(found: &Examined, superblock: &Superblock) {
     );
 }
 
-/// The length of each segment file in a listing, by the number of the segment.
+/// Maps segment numbers to file lengths, for the segment files in a directory listing.
 pub(crate) fn segment_files(entries: &[Entry]) -> BTreeMap<u64, u64> {
     let segment = |entry: &Entry| match entry.kind {
         EntryKind::File(bytes) => parse_file_name(&entry.name).map(|number| (number, bytes)),
@@ -236,7 +236,8 @@ impl Examiner<'_> {
                     break;
                 }
                 Err(error) => {
-                    // An unreadable file may simply end the log. Otherwise the error comes back.
+                    // The log may legitimately end before an unreadable file. If it cannot,
+                    // `end_before_unreadable` returns the error.
                     if let Err(error) = self.end_before_unreadable(number, 0, error) {
                         self.fail_or_record_damage(number, error)?;
                         return Ok(None);
@@ -254,9 +255,9 @@ impl Examiner<'_> {
     /// the log is known to have continued.
     fn check_missing(&mut self, next_segment: u64) {
         let has_gap = !self.files.contains_key(&next_segment) && !self.found.unused.is_empty();
-        let is_later_started = self.last_started.is_some_and(|number| number > next_segment);
+        let later_file_is_started = self.last_started.is_some_and(|number| number > next_segment);
         let has_evidence = self.found.facts.evidence_lsn > self.found.end.lsn;
-        if has_gap && (is_later_started || has_evidence) && self.found.corruption.is_none() {
+        if has_gap && (later_file_is_started || has_evidence) && self.found.corruption.is_none() {
             self.record_damage(next_segment, Fault::Missing);
         }
     }

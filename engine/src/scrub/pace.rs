@@ -39,9 +39,10 @@ pub(super) struct PacedFile<'a> {
     segment: &'a Arc<Segment>,
     file: &'a dyn DiskFile,
     /// When the next piece may be read.
-    due: Cell<Instant>,
-    /// The log's number of batches at the last piece. If it grows, records are being appended.
-    batches: Cell<u64>,
+    next_read_at: Cell<Instant>,
+    /// The log's batch count at the previous read. If the count has grown, records are being
+    /// appended.
+    last_batch_count: Cell<u64>,
 }
 
 impl PacedFile<'_> {
@@ -69,7 +70,7 @@ impl PacedFile<'_> {
         let bytes_per_second = self.update_rate(batches).max(1);
         let duration =
             Duration::from_micros(read_bytes.saturating_mul(1_000_000) / bytes_per_second);
-        self.due.set(self.due.get().max(Instant::now()) + duration);
+        self.next_read_at.set(self.next_read_at.get().max(Instant::now()) + duration);
         self.wait_until_due();
     }
 
@@ -77,15 +78,15 @@ impl PacedFile<'_> {
     /// batch count, which is stored so that the next call can detect appends.
     fn update_rate(&self, batches: u64) -> u64 {
         let full_rate = self.shared.config.scrub_bytes_per_second;
-        let is_appending = self.batches.replace(batches) != batches;
+        let is_appending = self.last_batch_count.replace(batches) != batches;
         let waiting_for_packing = self.shared.scrub.waiting.load(Ordering::Relaxed);
         let backlog = self.shared.segments.unprotected_count() + waiting_for_packing;
         // On a full disk, packing frees space, so it should not be slowed down.
         if !is_appending || self.shared.lacks_space.load(Ordering::Acquire) {
             return full_rate;
         }
-        // The rate is proportional to the backlog, between `1 / BUSY_DIVISOR` and all of the full
-        // rate.
+        // The rate is proportional to the backlog, from `full_rate / BUSY_DIVISOR` up to
+        // `full_rate`.
         let backlog = backlog.clamp(BACKLOG_SEGMENTS / BUSY_DIVISOR, BACKLOG_SEGMENTS);
         full_rate / BACKLOG_SEGMENTS * backlog
     }
@@ -94,7 +95,7 @@ impl PacedFile<'_> {
     fn wait_until_due(&self) {
         while !self.shared.threads.is_stopping()
             && self.shared.scrub.wanted.load(Ordering::SeqCst) == 0
-            && let Some(remaining) = self.due.get().checked_duration_since(Instant::now())
+            && let Some(remaining) = self.next_read_at.get().checked_duration_since(Instant::now())
             && !remaining.is_zero()
         {
             self.shared.threads.stopping.wait_timeout(remaining.min(WAIT_MAX));
@@ -118,8 +119,14 @@ impl LogShared {
         segment: &'a Arc<Segment>,
         file: &'a dyn DiskFile,
     ) -> PacedFile<'a> {
-        let batches = Cell::new(self.counters.lock().batches);
-        PacedFile { shared: self, segment, file, due: Cell::new(Instant::now()), batches }
+        let last_batch_count = Cell::new(self.counters.lock().batches);
+        PacedFile {
+            shared: self,
+            segment,
+            file,
+            next_read_at: Cell::new(Instant::now()),
+            last_batch_count,
+        }
     }
 
     /// Sleeps for the time that reading `read_bytes` takes at the scrub's rate.

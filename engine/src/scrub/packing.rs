@@ -43,8 +43,8 @@ use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 use crate::{Archive, ChangeError, IoFailure, Log};
 
-/// A segment that could not be packed is tried again after this time.
-const RETRY_MS: u64 = 60_000;
+/// A segment that could not be packed is retried after this delay.
+const RETRY_DELAY_MS: u64 = 60_000;
 
 /// An estimate compresses one in this many frames of a segment.
 const SAMPLE_INTERVAL_FRAMES: usize = 16;
@@ -79,8 +79,8 @@ impl Log {
     }
 
     /// Makes all packed segments plain, so that versions without packing can open the log again.
-    /// Open it without [`Config::pack`](crate::Config::pack). If the log is closed or fails
-    /// meanwhile, call this again.
+    /// The log must have been opened without [`Config::pack`](crate::Config::pack). If the log is
+    /// closed or fails meanwhile, call this again.
     ///
     /// # Errors
     /// [`ChangeError::NotTaken`] if the disk has no free space for a plain segment, or if a segment
@@ -114,12 +114,12 @@ impl LogShared {
     fn is_packing_postponed(&self, segment: &Segment, now_ms: u64) -> bool {
         // A full disk postpones all segments: the next one would only use up the space that a
         // checkpoint needs.
-        let has_failed =
+        let failed_recently =
             self.scrub.pack_errors.lock().iter().any(|(number, (failed_ms, error))| {
-                now_ms.saturating_sub(*failed_ms) < RETRY_MS
+                now_ms.saturating_sub(*failed_ms) < RETRY_DELAY_MS
                     && (*number == segment.number() || is_full(error))
             });
-        has_failed || self.scrub.fault_of(segment.number()).is_some()
+        failed_recently || self.scrub.fault_of(segment.number()).is_some()
     }
 
     /// Packs the oldest segment that is ready. Returns false if there is none, if packing is off,
@@ -246,7 +246,7 @@ impl LogShared {
         unpack().map_err(|error| IoFailure::new("unpack", &file_name(segment.number()), error))
     }
 
-    /// Writes a packed segment again, from a view that rebuilds its damaged units.
+    /// Rewrites a packed segment from a view that rebuilds its damaged units.
     pub(super) fn repair_packed(
         &self,
         segment: &Arc<Segment>,

@@ -69,7 +69,9 @@ impl LogShared {
         let paced = self.paced(segment, parity.protected_file(&*file));
         let damaged_units = match compare_with_parity(&paced, &*file, &parity) {
             Comparison::Repairable { damaged_units } => damaged_units,
-            Comparison::Unrepairable => return self.check_batches(segment, &file, &parity),
+            Comparison::Unrepairable => {
+                return self.diagnose_parity_mismatch(segment, &file, &parity);
+            }
             Comparison::Interrupted => return Ok(Some(Outcome::Interrupted)),
         };
 
@@ -95,7 +97,7 @@ impl LogShared {
     /// For a segment that differs too much from its parity to be rebuilt: verifies the batches, to
     /// find out whether the segment or the parity is wrong. Returns `None` if the segment is intact
     /// and needs new parity.
-    fn check_batches(
+    fn diagnose_parity_mismatch(
         &self,
         segment: &Arc<Segment>,
         file: &Arc<dyn DiskFile>,
@@ -105,7 +107,7 @@ impl LogShared {
             // The records are unchanged, so the parity is stale and must be rewritten.
             Scan::Intact(digest) if digest == parity.header.digest => None,
             // The records have changed although their checksums are valid. Keep the parity, because
-            // it is the only proof of that.
+            // it is the only evidence of the change.
             Scan::Intact(_) => Some(digest_mismatch(segment)),
             Scan::Damaged(corruption) => Some(Outcome::Damaged(corruption)),
             Scan::Interrupted => Some(Outcome::Interrupted),
@@ -185,7 +187,7 @@ impl LogShared {
         let layout = Layout::of(segment.header.segment_bytes);
         let paced = self.paced(segment, &**file);
         let mut piece = Aligned::zeroed(PIECE_BYTES);
-        for (offset, bytes) in (0..layout.slabs()).flat_map(|slab| pieces_of(layout, slab)) {
+        for (offset, bytes) in (0..layout.slabs()).flat_map(|slab| slab_pieces(layout, slab)) {
             if paced.read(&mut piece, offset).is_err() {
                 // Retry once: the path to the disk may be failing over.
                 self.disk.pause(POLL_INTERVAL);
@@ -221,7 +223,7 @@ impl LogShared {
         Ok(Scan::Intact(assembled.digest))
     }
 
-    /// Replaces a damaged segment by a file that was rebuilt from parity.
+    /// Replaces a damaged segment with a file that was rebuilt from parity.
     fn replace_damaged(
         &self,
         segment: &Arc<Segment>,
@@ -234,6 +236,7 @@ impl LogShared {
         parity.restore(&**damaged, &**file, &|| self.report_scrub_progress())?;
         let _maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
         if !self.segments.has(segment) {
+            // The segment was dropped or truncated meanwhile, so discard the rebuilt file.
             return Ok(());
         }
         file.rename()?;
@@ -242,6 +245,7 @@ impl LogShared {
         Ok(())
     }
 }
+
 /// Compares a segment with the checksums in its parity, slab by slab. `paced` reads the bytes that
 /// the parity protects.
 fn compare_with_parity(
@@ -253,7 +257,7 @@ fn compare_with_parity(
     let mut piece = Aligned::zeroed(PIECE_BYTES);
     for slab in 0..parity.layout.slabs() {
         let mut is_intact = true;
-        for (offset, bytes) in pieces_of(parity.layout, slab) {
+        for (offset, bytes) in slab_pieces(parity.layout, slab) {
             let read = paced.read(&mut piece, offset);
             is_intact &= read.is_ok() && parity.matches_at(offset, &piece[..bytes]);
             if !paced.should_continue() {
@@ -271,7 +275,7 @@ fn compare_with_parity(
 }
 
 /// Offset and length of each piece of a slab. Each piece consists of complete units.
-fn pieces_of(layout: Layout, slab: usize) -> impl Iterator<Item = (u64, usize)> {
+fn slab_pieces(layout: Layout, slab: usize) -> impl Iterator<Item = (u64, usize)> {
     let start = to_u64(slab * SLAB_BYTES);
     pieces(start..start + to_u64(layout.data_units(slab) * UNIT_BYTES), PIECE_BYTES)
 }

@@ -42,7 +42,8 @@ pub(crate) fn open_segment(
     }
 }
 
-/// Opens a packed file through its parity; `None` if that cannot rebuild header and table.
+/// Opens a packed file through its parity; `None` if the header and the frame table
+/// cannot be rebuilt.
 fn open_with_parity(raw: &Arc<dyn DiskFile>, parity_offset: u64) -> Option<PackedFile> {
     let parity = Parity::load_embedded(Arc::clone(raw), parity_offset).ok()?;
     PackedFile::open(Arc::new(RebuiltFile::new(Arc::clone(raw), parity)))

@@ -44,7 +44,7 @@ struct CachedFrame {
 }
 
 impl PackedFile {
-    /// Opens a packed file; `None` if each copy of its header or table is damaged.
+    /// Opens a packed file; `None` if every copy of its header or table is damaged.
     pub(crate) fn open(raw: Arc<dyn DiskFile>) -> Option<PackedFile> {
         let offsets = header_offsets(raw.len().ok()?);
         offsets.into_iter().find_map(|offset| PackedFile::open_at(&raw, offset))
@@ -64,10 +64,10 @@ impl PackedFile {
         let table_offset = if header_offset == 0 { header.table_at } else { header.tail_at() };
         // Reads must be aligned, but the first copy of the table may start in the middle of a
         // block.
-        let blocks_offset = table_offset / to_u64(HEADER_BYTES) * to_u64(HEADER_BYTES);
-        let skipped_bytes = to_usize(table_offset - blocks_offset);
-        let blocks_bytes = (skipped_bytes + header.table_bytes()).next_multiple_of(HEADER_BYTES);
-        let blocks = read_blocks(&**raw, blocks_offset, blocks_bytes).ok()?;
+        let aligned_offset = table_offset / to_u64(HEADER_BYTES) * to_u64(HEADER_BYTES);
+        let skipped_bytes = to_usize(table_offset - aligned_offset);
+        let aligned_bytes = (skipped_bytes + header.table_bytes()).next_multiple_of(HEADER_BYTES);
+        let blocks = read_blocks(&**raw, aligned_offset, aligned_bytes).ok()?;
         let frames = header.decode_table(blocks.get(skipped_bytes..)?).ok()?.into();
         Some(PackedFile { raw: Arc::clone(raw), header, frames, cache: Mutex::new(None) })
     }
@@ -77,7 +77,7 @@ impl PackedFile {
         &self.raw
     }
 
-    /// Whether the copies of header and table after the parity are intact.
+    /// Whether the spare copies of the header and the frame table are intact.
     pub(crate) fn is_tail_intact(&self) -> bool {
         let tail = self.header.tail(&self.frames);
         let read = read_blocks(&*self.raw, self.header.tail_at(), tail.len());

@@ -46,7 +46,7 @@ pub(crate) struct Rewriter {
     pub(crate) chain: Chain,
     pub(crate) extent: Extent,
     pub(crate) index: Index,
-    /// Batches that are not yet written. They belong at `buffer_offset`.
+    /// Batches waiting to be written at `buffer_offset`.
     buffer: Vec<u8>,
     buffer_offset: u64,
     /// Compresses what is written; `None` for a plain file.
@@ -136,14 +136,14 @@ impl Rewriter {
         self.extent.extend(header);
         self.chain.advance(header);
 
-        let mut piece_bytes = WRITE_BUFFER_BYTES;
+        let mut flush_threshold = WRITE_BUFFER_BYTES;
         if let Some(packer) = &mut self.packer {
             packer.add_to_digest(header, bytes)?;
             // Flush at most one compression frame at a time, so that a short batch never spans two
             // frames and a reader has to decompress only one.
-            piece_bytes = FRAME_BYTES;
+            flush_threshold = FRAME_BYTES;
         }
-        if self.buffer.len() + bytes.len() > piece_bytes {
+        if self.buffer.len() + bytes.len() > flush_threshold {
             self.flush()?;
         }
         if self.buffer.is_empty() {
@@ -221,8 +221,8 @@ impl Rewriter {
     }
 }
 
-/// Builds the control batch that marks the next records of a chain as lost. Returns its header and
-/// its bytes.
+/// Builds the control batch that marks the records from the position `chain` on as lost. Returns
+/// its header and its bytes.
 pub(crate) fn lost_range(chain: &Chain, lost: Lost) -> (BatchHeader, Vec<u8>) {
     let mut header = BatchHeader { lost: Some(lost), ..chain.batch_header(Kind::LostRange) };
     let mut block = vec![0; to_usize(u64::from(chain.block_bytes))];

@@ -29,7 +29,7 @@ pub enum ForkError {
     /// A system call failed, or there is no such fork.
     #[error(transparent)]
     Io(#[from] IoFailure),
-    /// The file is damaged. The records that were returned before are intact.
+    /// The file is damaged. The records returned so far are intact.
     #[error("{name} is damaged at offset {offset}: {fault}")]
     Damaged {
         /// The file.
@@ -115,7 +115,7 @@ impl ForkReader {
     /// The next record, or `None` after the last one.
     ///
     /// # Errors
-    /// See [`ForkError`]. No record follows after an error.
+    /// See [`ForkError`]. After an error, further calls return `None`.
     pub fn next_record(&mut self) -> Result<Option<Record>, ForkError> {
         loop {
             if let Some(batch) = &mut self.batch {
