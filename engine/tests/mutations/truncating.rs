@@ -39,14 +39,16 @@ pub(super) const TRUNCATING: &[Mutation] = &[
     },
     Mutation {
         what: "segments after a cut are not removed",
-        edits: &[("recovery/cut.rs", "Name::Segment(number) => number > last,", "")],
+        edits: &[("recovery/cut.rs", "Name::Segment(number) => number > last_segment,", "")],
         test: TRUNCATE,
     },
     Mutation {
         what: "the parity of truncated segments is not removed",
         edits: &[(
             "recovery/cut.rs",
-            "Name::Parity(number) => number > last || (number == last && !is_sealed),",
+            "Name::Parity(number) => {
+                number > last_segment || (number == last_segment && !last_is_sealed)
+            }",
             "",
         )],
         test: TRUNCATE,
