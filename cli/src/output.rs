@@ -26,7 +26,7 @@ pub(crate) fn print_message(message: impl Display) {
     let _ = writeln!(io::stderr(), "cairnlog: {message}");
 }
 
-/// The text with its control characters escaped, except line ends.
+/// The text with its control characters escaped, except newlines.
 pub(crate) fn without_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {

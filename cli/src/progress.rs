@@ -15,10 +15,11 @@ const LINE_INTERVAL: Duration = Duration::from_secs(10);
 /// The progress of a command. Clones share the bar.
 #[derive(Clone)]
 pub(crate) struct Progress {
-    /// `None` if standard error is not a terminal. Hidden for [`BAR_DELAY`], but counts from the
-    /// start.
+    /// `None` if standard error is not a terminal. The bar is hidden for [`BAR_DELAY`], but
+    /// tracks progress from the start.
     bar: Option<ProgressBar>,
-    /// The first word of the lines that replace the bar, such as "copied". `None`: no lines.
+    /// Without a terminal, progress is printed as lines that start with this word, such as
+    /// "copied". `None` disables those lines.
     verb: Option<&'static str>,
     started_at: Instant,
     last_line_at: Instant,

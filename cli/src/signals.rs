@@ -8,7 +8,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{Context, Failure};
 
-/// Signals within this time count as one.
+/// Signals that arrive within this window count as a single signal.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 
 /// Whether this process inherited the signal as ignored, as it does under `nohup` or as a
@@ -24,7 +24,7 @@ fn ignored_mask() -> Option<u64> {
     u64::from_str_radix(mask.trim(), 16).ok()
 }
 
-/// Listens for SIGTERM, SIGINT, and SIGHUP, which a closed terminal sends.
+/// Listens for SIGTERM, SIGINT and SIGHUP. SIGHUP arrives when the terminal is closed.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,

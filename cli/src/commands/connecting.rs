@@ -1,4 +1,4 @@
-//! Connects to servers, and runs the asynchronous client inside of a synchronous command.
+//! Connects to servers, and runs the asynchronous client inside a synchronous command.
 
 pub(super) mod outage;
 
@@ -92,7 +92,7 @@ pub(super) async fn connect(cluster: &Cluster) -> Result<Client, Failure> {
 
 pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure> {
     let has_certificates = config.tls_folder.is_some();
-    // A common mistake is to give the output directory of `cert`, not its subdirectory `client`.
+    // A common mistake is to pass the output directory of `cert`, not its subdirectory `client`.
     let client_folder = config.tls_folder.as_ref().map(|folder| folder.join("client"));
     let client_folder = client_folder.filter(|folder| folder.join("ca.pem").exists());
     Client::connect(config).await.map_err(|error| {

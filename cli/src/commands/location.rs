@@ -10,14 +10,14 @@ use crate::exit::Failure;
 use crate::health::replicas_of;
 use crate::output::print_message;
 
-/// One of the logs of a server, and the location that addresses this log alone.
+/// A log's number, and a location that addresses only that log.
 pub(super) struct LogLocation {
     pub(super) number: u32,
     pub(super) location: Location,
 }
 
-/// The locations of all logs, with log 1 first. A log that the user has chosen with `--log` is the
-/// only one, and gets the number 1.
+/// The locations of all logs, with log 1 first. If the user chose a log with `--log`, only that
+/// log is returned, and it is numbered 1.
 pub(super) fn of_all_logs(location: &Location) -> Result<Vec<LogLocation>, Failure> {
     let mut logs = Vec::new();
     match location {

@@ -39,15 +39,15 @@ pub(super) fn log_reader(directory: &Path) -> Result<LogReader, Failure> {
 /// Opens the streams in a directory for writing.
 pub(super) fn stream_log(directory: &Path, config: Config) -> Result<StreamLog, Failure> {
     create_for_owner_of(directory);
-    StreamLog::open(directory, config).map_err(|error| failure_of(directory, error))
+    StreamLog::open(directory, config).map_err(|error| to_failure(directory, error))
 }
 
 /// Opens the streams in a directory for reading, also while another process writes to them.
 pub(super) fn stream_reader(directory: &Path) -> Result<StreamReader, Failure> {
-    StreamReader::open(directory).map_err(|error| failure_of(directory, error))
+    StreamReader::open(directory).map_err(|error| to_failure(directory, error))
 }
 
-fn failure_of(directory: &Path, error: StreamError) -> Failure {
+fn to_failure(directory: &Path, error: StreamError) -> Failure {
     match error {
         StreamError::Open(error) => Failure::open(directory, &error),
         error => Failure::from(error),

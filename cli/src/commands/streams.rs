@@ -63,7 +63,7 @@ pub(super) enum ReadEvent<'a> {
     Idle,
 }
 
-/// The result of the handler of a read. `Break` ends the read without an error.
+/// What a read's callback returns. `Break` ends the read without an error.
 pub(super) type HandlerResult = Result<ControlFlow<()>, Failure>;
 
 impl Streams<'_> {

@@ -38,13 +38,13 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     };
     // The slowest consumer limits the trim, if it still needs records before `--before`.
     let slowest = consumers.iter().min_by_key(|consumer| consumer.next);
-    let blocking = slowest.filter(|consumer| consumer.next < args.before.get());
+    let limiting_consumer = slowest.filter(|consumer| consumer.next < args.before.get());
     // `max(1)`, because LSNs start at 1.
-    let before = blocking.map_or(args.before, |consumer| Lsn::new(consumer.next.max(1)));
+    let before = limiting_consumer.map_or(args.before, |consumer| Lsn::new(consumer.next.max(1)));
     let first_lsn = log.trim(before)?;
     log.close()?;
 
-    if let Some(ConsumerInfo { name, next, .. }) = blocking {
+    if let Some(ConsumerInfo { name, next, .. }) = limiting_consumer {
         print_message(format_args!(
             "records from LSN {next} on stay: consumer {name:?} needs them. Store a later position \
              with `stream commit-log`, or remove it with `stream remove-consumer`"

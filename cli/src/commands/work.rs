@@ -7,20 +7,23 @@
 //! This file connects to the servers and requests claims. The submodules do the rest:
 //! - `processing` handles one claim, up to its commit.
 //! - `run` executes the command once, with `input` and `output` as its standard streams.
-//! - `supervisor` is the command's parent process, and `supervised` is the worker's handle to it.
+//! - `supervisor` is the command's parent process.
+//! - `command_handle` lets the worker start, watch and terminate the command.
 //! - `descendants` finds the processes that have left the command's process group.
 //! - `results` stores the outcome of a run, and `stop` tracks the signals to the worker.
 //!
 //! Invariants, with their tests in tests/work/
-//!  WORKCMD-1. A run that was ended or signalled is never committed, whatever its exit code.
+//!  WORKCMD-1. If the command is killed or signalled, its run is not committed, even if the exit
+//!             code is 0.
 //!             Test: `a_signalled_run_is_not_committed`.
 //!  WORKCMD-2. No process of a command, except a daemon, outlives a worker that dies during the
 //!             run. Test: `a_command_dies_with_its_worker`.
-//!  WORKCMD-3. Only a record that has failed alone goes to `--failed`.
+//!  WORKCMD-3. A record goes to `--failed` only after a run with just that record has failed.
 //!             Test: `only_the_bad_record_is_a_dead_letter`.
 //!
-//! Bounds: memory holds two copies of the records of one claim, and the output of one run.
+//! Bounds: memory holds two copies of one claim's records, and one run's output.
 
+mod command_handle;
 mod descendants;
 mod input;
 mod output;
@@ -28,7 +31,6 @@ mod processing;
 mod results;
 mod run;
 mod stop;
-mod supervised;
 pub(crate) mod supervisor;
 
 use std::time::Duration;
@@ -37,19 +39,19 @@ use cairnlog_replication::{ClaimOptions, ClientError};
 use tokio::time::sleep;
 
 use super::connecting;
-use super::connecting::outage::{OutageReporter, Wording};
+use super::connecting::outage::{OutageMessages, OutageReporter};
 use crate::args::WorkArgs;
 use crate::exit::Failure;
 use processing::{CLAIM_SECONDS, Worker};
-use stop::{Stop, Stopping};
+use stop::{StopLevel, StopListener};
 
 /// How long a claim request waits for records. This also bounds the delay before the end of an
 /// outage is reported.
 const CLAIM_WAIT: Duration = Duration::from_secs(5);
 /// Pause after a claim has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const OUTAGE: Wording =
-    Wording { began: "no leader has responded", ended: "the servers respond again" };
+const OUTAGE_MESSAGES: OutageMessages =
+    OutageMessages { on_start: "no leader has responded", on_end: "the servers respond again" };
 
 pub(crate) fn run(args: &WorkArgs) -> Result<(), Failure> {
     let mut outputs = args.results.iter().chain(&args.failed);
@@ -64,27 +66,32 @@ pub(crate) fn run(args: &WorkArgs) -> Result<(), Failure> {
 }
 
 async fn work(args: &WorkArgs) -> Result<(), Failure> {
-    let stopping = Stopping::listen()?;
+    let stop = StopListener::listen()?;
     let mut cluster = args.cluster.clone();
+    // `work` has its own `--log` argument, but `connecting::config` reads the log from `cluster`.
     cluster.log = args.log.number;
     let mut config = connecting::config(&cluster);
-    let outage = OutageReporter::new(OUTAGE, config.deadline);
+    let outage = OutageReporter::new(OUTAGE_MESSAGES, config.deadline);
     // With `--once`, the client's deadline applies. Otherwise the worker retries indefinitely.
     if !args.once {
         let outage = outage.clone();
-        config = config.on_slow_connect(|_| ()).on_failed_attempt(move |error| {
+        // The outage reporter replaces the default warning about slow connections.
+        config = config.on_slow_connect(|_| ());
+        config = config.on_failed_attempt(move |error| {
             outage.record_error(error);
+            // Returning `true` restarts the client's deadline, so the client keeps retrying.
             true
         });
     }
     let client = tokio::select! {
-        () = stopping.reached(Stop::AfterRun) => return Ok(()),
+        () = stop.wait_for(StopLevel::Graceful) => return Ok(()),
         client = connecting::connect_with(config) => client?,
     };
-    let worker = Worker { args, client: &client, stopping: &stopping };
+    let worker = Worker { args, client: &client, stop: &stop };
     let result = claim_until_stopped(&worker, &outage).await;
-    // Closing the connection keeps the leader from assigning more records to this worker.
-    stopping.await_with_grace(Stop::AfterRun, client.clone().close()).await;
+    // Closing the connection keeps the leader from assigning more records to this worker. If a
+    // stop was requested, closing gets only a short grace period.
+    stop.await_with_grace(StopLevel::Graceful, client.clone().close()).await;
     result
 }
 
@@ -92,6 +99,7 @@ async fn claim_until_stopped(worker: &Worker<'_>, outage: &OutageReporter) -> Re
     let args = worker.args;
     let options = match &args.stream {
         Some(stream) => ClaimOptions::of_stream(&args.consumer, stream),
+        // A folder is the set of streams that share a name prefix.
         None => ClaimOptions::of_folder(&args.consumer, args.prefix.as_deref().unwrap_or_default()),
     };
     let wait = if args.once { Duration::ZERO } else { CLAIM_WAIT };
@@ -99,19 +107,21 @@ async fn claim_until_stopped(worker: &Worker<'_>, outage: &OutageReporter) -> Re
     loop {
         let claimed = tokio::select! {
             biased;
-            () = worker.stopping.reached(Stop::AfterRun) => return Ok(()),
+            () = worker.stop.wait_for(StopLevel::Graceful) => return Ok(()),
             claimed = worker.client.claim(&options) => claimed,
         };
         match claimed {
             Ok(Some((claim, records))) => {
                 outage.end();
                 worker.process(&claim, &records).await?;
+                // The requests made during processing may have recorded a new outage.
                 outage.end();
             }
             Ok(None) if args.once => return Ok(()),
             Ok(None) => outage.end(),
             // The response was lost. If it contained a claim, that claim expires and its records
-            // are redelivered.
+            // are redelivered. Even `--once` retries, because it has not learned whether there is
+            // work.
             Err(ClientError::Unknown(_)) => sleep(RETRY_PAUSE).await,
             Err(error @ ClientError::Retryable(_)) if !args.once => {
                 outage.record_error(&error);

@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// The sum of a field; `None` if no status has it.
+/// The sum of a field; `None` if no status contains the field.
 pub(crate) fn sum(statuses: &[&Value], field: &str) -> Option<u64> {
     statuses.iter().filter_map(|status| status[field].as_u64()).reduce(u64::saturating_add)
 }
 
-/// The highest value of a field; `None` if no status has it. Latencies cannot be added up.
+/// The highest value of a field; `None` if no status contains the field. Latencies cannot be added
+/// up.
 pub(crate) fn highest(statuses: &[&Value], field: &str) -> Option<f64> {
     statuses.iter().filter_map(|status| status[field].as_f64()).reduce(f64::max)
 }
 
-/// The growth of a counter that each log has, such as its commit LSN.
+/// Tracks the increase of a per-log counter, such as the commit LSN.
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
-    last: BTreeMap<u32, u64>,
+    previous_by_log: BTreeMap<u32, u64>,
 }
 
 impl Growth {
@@ -26,11 +27,11 @@ impl Growth {
     pub(crate) fn advance(&mut self, by_log: BTreeMap<u32, u64>) -> u64 {
         let mut growth: u64 = 0;
         for (log, current) in &by_log {
-            if let Some(previous) = self.last.get(log) {
+            if let Some(previous) = self.previous_by_log.get(log) {
                 growth = growth.saturating_add(current.saturating_sub(*previous));
             }
         }
-        self.last = by_log;
+        self.previous_by_log = by_log;
         growth
     }
 }

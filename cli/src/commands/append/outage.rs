@@ -10,10 +10,12 @@ use std::time::Duration;
 use cairnlog_replication::ClientError;
 
 use super::source::Source;
-use crate::commands::connecting::outage::{OutageReporter, Wording};
+use crate::commands::connecting::outage::{OutageMessages, OutageReporter};
 
-const WORDING: Wording =
-    Wording { began: "no server has taken lines", ended: "the servers take lines again" };
+const OUTAGE_MESSAGES: OutageMessages = OutageMessages {
+    on_start: "no server has taken lines",
+    on_end: "the servers take lines again",
+};
 
 #[derive(Clone)]
 pub(super) struct Outage {
@@ -23,7 +25,7 @@ pub(super) struct Outage {
 
 impl Outage {
     pub(super) fn new(source: Source, timeout: Duration) -> Outage {
-        Outage { source, reporter: OutageReporter::new(WORDING, timeout) }
+        Outage { source, reporter: OutageReporter::new(OUTAGE_MESSAGES, timeout) }
     }
 
     /// Records an attempt that has failed for `reason`. Returns whether to keep waiting.
@@ -35,7 +37,7 @@ impl Outage {
         is_open
     }
 
-    /// Records an attempt of the client that has failed. Returns whether to keep waiting.
+    /// Records a failed client request. Returns whether to keep waiting.
     pub(super) fn retry_after_error(&self, error: &ClientError) -> bool {
         let is_open = self.source.is_open();
         if is_open {

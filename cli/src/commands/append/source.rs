@@ -1,4 +1,4 @@
-//! The file, pipe or terminal from which the lines of `append` come.
+//! The file, pipe or terminal from which `append` reads lines.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Seek};
@@ -29,14 +29,14 @@ pub(super) struct Source {
     name: String,
     is_pipe: bool,
     has_ended: Arc<AtomicBool>,
-    /// The length, if this is a regular file.
+    /// The file size, if the input is a regular file.
     file_bytes: Option<u64>,
     progress: Progress,
     rejected: Arc<Mutex<Rejected>>,
 }
 
 impl Source {
-    /// Opens the file of `--input`, or standard input.
+    /// Opens the file given by `--input`, or standard input.
     pub(super) fn open(args: &AppendArgs) -> Result<Source, Failure> {
         let path = args.input.as_deref().filter(|path| *path != Path::new("-"));
         let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());

@@ -1,7 +1,7 @@
 //! A histogram of latencies with logarithmic buckets.
 //!
-//! The bucket of a latency is the exponent and the first 6 bits of the mantissa of its nanoseconds
-//! as an `f32`. So there are 64 buckets for each power of two, and a percentile is at most 1/64 too
+//! A latency in nanoseconds is converted to an `f32`, whose exponent and top 6 mantissa bits select
+//! the bucket. So there are 64 buckets for each power of two, and a percentile is at most 1/64 too
 //! high.
 
 use std::time::Duration;

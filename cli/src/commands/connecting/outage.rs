@@ -16,18 +16,18 @@ const REMIND_INTERVAL: Duration = Duration::from_secs(600);
 
 /// How a command describes the start and the end of an outage.
 #[derive(Clone, Copy)]
-pub(in crate::commands) struct Wording {
+pub(in crate::commands) struct OutageMessages {
     /// For example "no server has taken lines".
-    pub(in crate::commands) began: &'static str,
+    pub(in crate::commands) on_start: &'static str,
     /// For example "the servers take lines again".
-    pub(in crate::commands) ended: &'static str,
+    pub(in crate::commands) on_end: &'static str,
 }
 
 /// Tracks failed attempts, and reports an outage if they persist. Clones share their state.
 #[derive(Clone)]
 pub(in crate::commands) struct OutageReporter {
-    wording: Wording,
-    quiet_time: Duration,
+    messages: OutageMessages,
+    first_report_delay: Duration,
     state: Arc<Mutex<State>>,
 }
 
@@ -39,8 +39,12 @@ struct State {
 
 impl OutageReporter {
     /// `timeout` is the time limit of a request.
-    pub(in crate::commands) fn new(wording: Wording, timeout: Duration) -> OutageReporter {
-        OutageReporter { wording, quiet_time: timeout / QUIET_DIVISOR, state: Arc::default() }
+    pub(in crate::commands) fn new(messages: OutageMessages, timeout: Duration) -> OutageReporter {
+        OutageReporter {
+            messages,
+            first_report_delay: timeout / QUIET_DIVISOR,
+            state: Arc::default(),
+        }
     }
 
     /// Records a failed attempt, and reports the outage if that is due.
@@ -49,17 +53,17 @@ impl OutageReporter {
         let began_at = *state.began_at.get_or_insert_with(Instant::now);
         let due = match state.reported_at {
             Some(reported_at) => reported_at + REMIND_INTERVAL,
-            None => began_at + self.quiet_time,
+            None => began_at + self.first_report_delay,
         };
         if Instant::now() >= due {
             state.reported_at = Some(Instant::now());
-            let began = self.wording.began;
+            let message = self.messages.on_start;
             let seconds = began_at.elapsed().as_secs();
-            print_message(format_args!("{began} for {seconds} s, waiting for one: {reason}"));
+            print_message(format_args!("{message} for {seconds} s, waiting for one: {reason}"));
         }
     }
 
-    /// Records an attempt of the client that has failed with `error`.
+    /// Records a failed client request, unless `error` is only a redirect.
     pub(in crate::commands) fn record_error(&self, error: &ClientError) {
         match error {
             // A redirect to a known leader is not an outage.
@@ -80,7 +84,7 @@ impl OutageReporter {
             && reported_at.is_some()
         {
             let seconds = began_at.elapsed().as_secs();
-            print_message(format_args!("{}, after {seconds} s", self.wording.ended));
+            print_message(format_args!("{}, after {seconds} s", self.messages.on_end));
         }
     }
 }

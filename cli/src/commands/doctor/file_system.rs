@@ -23,7 +23,7 @@ pub(super) fn type_of(directory: &Path) -> io::Result<String> {
     Ok(mount.map_or("unknown", |(_, kind)| kind).to_owned())
 }
 
-/// Mount point and type of a line of `mountinfo`, see proc(5).
+/// Parses the mount point and file system type from a `mountinfo` line. See proc(5).
 fn parse_mount(line: &str) -> Option<(PathBuf, &str)> {
     let (front, back) = line.split_once(" - ")?;
     let point = front.split(' ').nth(4)?;

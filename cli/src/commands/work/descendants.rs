@@ -8,7 +8,7 @@ use std::fs;
 
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
-/// What `/proc/PID/stat` says about a process. An id outside of this PID namespace is 0.
+/// Fields from `/proc/PID/stat`. The kernel reports ids outside this PID namespace as 0.
 struct Process {
     pid: Pid,
     is_zombie: bool,
@@ -37,8 +37,8 @@ impl Process {
 
 /// Whether `/proc` belongs to the PID namespace of this process. If not, its ids are unusable.
 fn proc_matches_pid_namespace() -> bool {
-    let own = getpid().as_raw_pid().to_string();
-    fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str())
+    let own_pid = getpid().as_raw_pid().to_string();
+    fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own_pid.as_str())
 }
 
 fn all_processes() -> Vec<Process> {
@@ -50,8 +50,8 @@ fn all_processes() -> Vec<Process> {
     pids.filter_map(Process::read).collect()
 }
 
-/// The running descendants of `supervisor` outside of `group`. A daemon, which has a session of
-/// its own, is not among them.
+/// The running descendants of `supervisor` outside of `group`. Daemons, which run in their own
+/// sessions, are excluded.
 pub(super) fn outside_of_group(supervisor: Pid, group: Pid) -> Vec<Pid> {
     let mut unvisited = all_processes();
     let root = unvisited.iter().find(|process| process.pid == supervisor);
@@ -70,10 +70,10 @@ pub(super) fn outside_of_group(supervisor: Pid, group: Pid) -> Vec<Pid> {
     found
 }
 
-/// Sends a signal to the processes of [`outside_of_group`].
+/// Sends a signal to the processes that [`outside_of_group`] returns.
 pub(super) fn signal_outside_of_group(supervisor: Pid, group: Pid, signal: Signal) {
     for pid in outside_of_group(supervisor, group) {
-        // This fails if the process has just ended.
+        // This fails if the process has just exited.
         let _ = kill_process(pid, signal);
     }
 }

@@ -1,6 +1,6 @@
 //! Processes one claim: runs the user's command on its records, and commits them or releases them.
 //!
-//! A *claim* is a lease on a range of records of a stream; it is renewed in the background. A *run*
+//! A *claim* is a lease on a range of records in a stream; it is renewed in the background. A *run*
 //! is one execution of the command. A claim usually needs one run. If its records do not fit into
 //! one input (see [`first_run`]), it is split into *parts*, each with its own run and commit. A
 //! record that keeps failing goes to the dead-letter stream, `--failed`.
@@ -16,7 +16,7 @@ use super::input::{first_run, has_several_lines};
 use super::output::lines;
 use super::results::{self, DeadLetter};
 use super::run::{Run, Verdict};
-use super::stop::{Stop, Stopping};
+use super::stop::{StopLevel, StopListener};
 use crate::args::WorkArgs;
 use crate::exit::Failure;
 use crate::output::print_message;
@@ -26,16 +26,16 @@ pub(super) const CLAIM_SECONDS: u64 = 30;
 /// Longest pause before failed records are tried again.
 const PAUSE_SECONDS_MAX: u64 = 60;
 /// Attempt 1 may batch several records, and attempt 2 runs one record alone. So from attempt 3 on,
-/// the record is known to have failed alone.
+/// the record is known to have failed in a run with no other records.
 const FIRST_ATTEMPT_AFTER_FAILING_ALONE: u32 = 3;
 
 pub(super) struct Worker<'a> {
     pub(super) args: &'a WorkArgs,
     pub(super) client: &'a Client,
-    pub(super) stopping: &'a Stopping,
+    pub(super) stop: &'a StopListener,
 }
 
-/// Why the rest of a claim is not processed.
+/// Why processing stopped before the end of a claim.
 enum Halt {
     /// The attempt failed, for this reason. The records are redelivered after a backoff.
     Failed(String),
@@ -108,7 +108,7 @@ impl Worker<'_> {
         {
             return self.store_dead_letter(letter).await;
         }
-        let result = self.attempt(part, records, renewal).await;
+        let result = self.run_and_commit(part, records, renewal).await;
         let is_last_attempt = part.attempt >= self.args.attempts;
         if is_last_attempt
             && let Err(Halt::Failed(reason)) = &result
@@ -121,7 +121,7 @@ impl Worker<'_> {
     }
 
     /// Runs the command, and commits its result.
-    async fn attempt(
+    async fn run_and_commit(
         &self,
         part: &Claim,
         records: &[StreamRecord],
@@ -134,10 +134,10 @@ impl Worker<'_> {
                     checked.map_err(halt_for_rejected_result)?;
                 }
                 // A stop request cancels the check, and is handled below.
-                () = self.stopping.reached(Stop::AfterRun) => {}
+                () = self.stop.wait_for(StopLevel::Graceful) => {}
             }
         }
-        if self.stopping.is_requested() {
+        if self.stop.is_requested() {
             return Err(Halt::Stopped);
         }
         if records.iter().any(|record| has_several_lines(record, self.args.format)) {
@@ -146,12 +146,12 @@ impl Worker<'_> {
                  alone, as several lines. With --format json, each record is one line"
             ));
         }
-        let run = Run { args: self.args, stopping: self.stopping, claim: part, records };
-        match run.execute(renewal.lost()).await.map_err(Halt::Fatal)? {
+        let run = Run { args: self.args, stop: self.stop, claim: part, records };
+        match run.execute(renewal.wait_until_lost()).await.map_err(Halt::Fatal)? {
             Verdict::Succeeded(printed) => {
                 let name = self.args.results.as_deref().unwrap_or_default();
                 let lines = lines(&printed);
-                self.store(
+                self.await_commit(
                     results::commit(self.client, part, name, &lines),
                     halt_for_rejected_result,
                 )
@@ -169,23 +169,23 @@ impl Worker<'_> {
     }
 
     async fn store_dead_letter(&self, letter: &DeadLetter<'_>) -> Result<(), Halt> {
-        let refused = |error| match error {
+        let halt_for_rejection = |error| match error {
             ClientError::Stream(StreamError::SeveralLogs(_)) => wrong_log_halt("--failed", &error),
             _ => Halt::Failed(format!("--failed cannot store the record: {error}")),
         };
-        self.store(letter.store(self.client, self.args), refused).await
+        self.await_commit(letter.store(self.client, self.args), halt_for_rejection).await
     }
 
-    /// Waits for an append that contains a commit. `refused` converts a permanent error.
+    /// Awaits an append that commits records. `halt_for_rejection` handles a permanent error.
     ///
     /// The wait continues after the first Ctrl-C or SIGTERM, so that finished work is not lost. It
     /// is abandoned shortly after the second signal.
-    async fn store(
+    async fn await_commit(
         &self,
         append: impl Future<Output = Result<(), ClientError>>,
-        refused: impl FnOnce(ClientError) -> Halt,
+        halt_for_rejection: impl FnOnce(ClientError) -> Halt,
     ) -> Result<(), Halt> {
-        let Some(appended) = self.stopping.await_with_grace(Stop::Now, append).await else {
+        let Some(appended) = self.stop.await_with_grace(StopLevel::Immediate, append).await else {
             print_message("the servers have not confirmed the last run: it may be repeated");
             return Err(Halt::Abandoned);
         };
@@ -197,7 +197,7 @@ impl Worker<'_> {
                 print_message(format_args!("the result was dropped: {error}"));
                 Err(Halt::Abandoned)
             }
-            Err(error) if error.outcome() == Outcome::Final => Err(refused(error)),
+            Err(error) if error.outcome() == Outcome::Final => Err(halt_for_rejection(error)),
             Err(error) if self.args.once => Err(Halt::Unreachable(error.into())),
             Err(error) => {
                 print_message(format_args!("the last run may be repeated: {error}"));
@@ -233,7 +233,7 @@ impl Worker<'_> {
     async fn release_after(&self, claim: &Claim, seconds: u64) {
         // If the request is lost, the claim expires by itself.
         let request = self.client.keep_claim(claim, seconds);
-        let _ = self.stopping.await_with_grace(Stop::AfterRun, request).await;
+        let _ = self.stop.await_with_grace(StopLevel::Graceful, request).await;
     }
 }
 
@@ -272,6 +272,7 @@ impl Renewal {
         let mut task = JoinSet::new();
         task.spawn(async move {
             loop {
+                // Renew three times per lease, so that one failed renewal does not lose the claim.
                 sleep(Duration::from_secs(CLAIM_SECONDS / 3)).await;
                 // Errors are ignored: the lease may still be valid, and the commit fails if it is
                 // not.
@@ -284,8 +285,8 @@ impl Renewal {
         Renewal { is_lost, _task: task }
     }
 
-    /// Returns when the leader has refused a renewal.
-    async fn lost(&self) {
+    /// Waits until the leader rejects a renewal.
+    async fn wait_until_lost(&self) {
         // The sender is dropped only after it has sent `true`, so the wait cannot fail.
         let _ = self.is_lost.clone().wait_for(|is_lost| *is_lost).await;
     }

@@ -11,10 +11,10 @@ use cairnlog_replication::{Claim, StreamRecord};
 use signal_hook::low_level::signal_name;
 use tokio::time::sleep;
 
+use super::command_handle::CommandHandle;
 use super::input::Input;
 use super::output::Output;
-use super::stop::{Stop, Stopping};
-use super::supervised::Supervised;
+use super::stop::{StopLevel, StopListener};
 use super::supervisor::{Ended, Report};
 use crate::args::WorkArgs;
 use crate::exit::{Context, Failure};
@@ -26,7 +26,7 @@ pub(super) enum Verdict {
     Succeeded(Vec<u8>),
     /// The run is a failed attempt, for this reason.
     Failed(String),
-    /// The run was ended together with the worker, which is not the fault of its records.
+    /// The run was cut short because the worker is stopping. The records are not to blame.
     Interrupted,
     /// Another worker has claimed the records.
     ClaimLost,
@@ -35,14 +35,14 @@ pub(super) enum Verdict {
 /// One run of the command.
 pub(super) struct Run<'a> {
     pub(super) args: &'a WorkArgs,
-    pub(super) stopping: &'a Stopping,
+    pub(super) stop: &'a StopListener,
     /// The part of the claim that covers exactly `records`.
     pub(super) claim: &'a Claim,
     pub(super) records: &'a [StreamRecord],
 }
 
 impl Run<'_> {
-    /// Runs the command until it ends, or `claim_lost` returns.
+    /// Runs the command until it exits or `claim_lost` completes.
     ///
     /// # Errors
     /// The command cannot be started.
@@ -59,7 +59,7 @@ impl Run<'_> {
         let attempt = self.claim.attempt.to_string();
         let variables = [("WORK_STREAM", &*self.claim.stream), ("WORK_ATTEMPT", &*attempt)];
         let command =
-            Supervised::start(&self.args.command, &variables, [input.as_fd(), stdout.as_fd()]);
+            CommandHandle::start(&self.args.command, &variables, [input.as_fd(), stdout.as_fd()]);
         let mut command = command.context("cannot start a process")?;
         // Close this process's copy of the write end, or the pipe would never reach end of file.
         drop(stdout);
@@ -92,16 +92,16 @@ impl Run<'_> {
         };
         // The records will be redelivered, so no process may still be working on them.
         tokio::select! {
-            () = command.end_group() => {}
+            () = command.terminate() => {}
             () = output.discard() => {}
         }
         Ok(verdict)
     }
 
     async fn wait_for_second_signal(&self) {
-        self.stopping.reached(Stop::AfterRun).await;
+        self.stop.wait_for(StopLevel::Graceful).await;
         print_message("ends after this run: another signal ends the command");
-        self.stopping.reached(Stop::Now).await;
+        self.stop.wait_for(StopLevel::Immediate).await;
     }
 
     /// Returns the verdict for a command that has exited, or `None` if the command succeeded.
@@ -122,9 +122,9 @@ impl Run<'_> {
         }
         // The supervisor cannot see a signal that is sent to the command's process rather than to
         // its group. The only evidence is that the command has not read all of its input.
-        let may_be_signalled = self.stopping.is_requested() || ended.signal_from_inside.is_some();
-        let has_read_partly = (1..self.records.len()).contains(&input.records_read());
-        if may_be_signalled && has_read_partly {
+        let may_be_signalled = self.stop.is_requested() || ended.signal_from_inside.is_some();
+        let has_read_only_some_records = (1..self.records.len()).contains(&input.records_read());
+        if may_be_signalled && has_read_only_some_records {
             return Some(
                 self.verdict_after_signal("it has stopped reading its input after a signal"),
             );
@@ -132,10 +132,10 @@ impl Run<'_> {
         None
     }
 
-    /// The verdict on a command that got a signal. A service manager may signal worker and command
+    /// The verdict for a signalled command. A service manager may signal worker and command
     /// together, which is not a failed attempt.
     fn verdict_after_signal(&self, reason: &str) -> Verdict {
-        if self.stopping.is_requested() { Verdict::Interrupted } else { failed(reason) }
+        if self.stop.is_requested() { Verdict::Interrupted } else { failed(reason) }
     }
 
     /// Collects the remaining output of a successful command, and warns if it left records unread.

@@ -93,6 +93,7 @@ impl Saved {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(&(&self.mark, &self.destination)).expect("it has numbers and texts")
+        serde_json::to_vec(&(&self.mark, &self.destination))
+            .expect("numbers and strings always serialize")
     }
 }

@@ -17,34 +17,34 @@ use tokio::time::{sleep, timeout};
 use super::descendants::{outside_of_group, signal_outside_of_group};
 use super::supervisor::{ARGUMENT, Report};
 
-/// A process group that has received SIGTERM gets this time before it is killed.
+/// The grace period between SIGTERM and SIGKILL.
 const TERMINATE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running command. Dropping the handle kills the supervisor. It also kills the command's
 /// processes, unless the command has already exited.
-pub(super) struct Supervised {
+pub(super) struct CommandHandle {
     supervisor: Child,
     socket: tokio::net::UnixStream,
-    /// Bytes of reports that were not returned yet.
+    /// Bytes read from the socket but not yet parsed. Each report is one line of JSON.
     received: Vec<u8>,
     /// The process group of the command, once it has started.
     group: Option<Pid>,
-    has_ended: bool,
+    has_exited: bool,
 }
 
-impl Supervised {
-    /// Starts a command with these variables, and with `files` as its standard input and output.
+impl CommandHandle {
+    /// Starts a command with extra environment variables. `files` are its stdin and stdout.
     pub(super) fn start(
         command: &[String],
         variables: &[(&str, &str)],
         files: [BorrowedFd<'_>; 2],
-    ) -> io::Result<Supervised> {
+    ) -> io::Result<CommandHandle> {
         let (socket, other_end) = UnixStream::pair()?;
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
         let mut attached = SendAncillaryBuffer::new(&mut space);
         let has_space = attached.push(SendAncillaryMessage::ScmRights(&files));
-        assert!(has_space, "the space is made for two files");
+        assert!(has_space, "the buffer is sized for two file descriptors");
         // File descriptors can only be sent along with data, so send one dummy byte.
         sendmsg(&socket, &[IoSlice::new(&[0])], &mut attached, SendFlags::empty())?;
         socket.set_nonblocking(true)?;
@@ -55,7 +55,13 @@ impl Supervised {
         supervisor.stdin(OwnedFd::from(other_end)).stdout(Stdio::null());
         // In its own process group, the supervisor does not receive the terminal's Ctrl-C.
         let supervisor = supervisor.process_group(0).spawn()?;
-        Ok(Supervised { supervisor, socket, received: Vec::new(), group: None, has_ended: false })
+        Ok(CommandHandle {
+            supervisor,
+            socket,
+            received: Vec::new(),
+            group: None,
+            has_exited: false,
+        })
     }
 
     /// The next report, or `None` if the supervisor has died. Cancel safe.
@@ -64,7 +70,7 @@ impl Supervised {
         match &report {
             Some(Report::Started { pid }) => self.group = Pid::from_raw(*pid),
             Some(Report::NeedsTerminal) => {}
-            Some(Report::NotStarted { .. } | Report::Ended(_)) | None => self.has_ended = true,
+            Some(Report::NotStarted { .. } | Report::Ended(_)) | None => self.has_exited = true,
         }
         report
     }
@@ -86,39 +92,42 @@ impl Supervised {
         }
     }
 
-    /// Ends all processes of the command: with SIGTERM, and after [`TERMINATE_TIMEOUT`] with
-    /// SIGKILL.
-    pub(super) async fn end_group(&mut self) {
+    /// Sends SIGTERM to all of the command's processes, and SIGKILL to any that are still running
+    /// after [`TERMINATE_TIMEOUT`].
+    pub(super) async fn terminate(&mut self) {
         let Some(group) = self.group else { return };
         let supervisor = Pid::from_child(&self.supervisor);
         self.signal(group, Signal::TERM);
         // A stopped process handles SIGTERM only after it has been continued.
         self.signal(group, Signal::CONT);
-        let ended = async {
-            while !self.has_ended {
+        let all_exited = async {
+            while !self.has_exited {
                 self.next_report().await;
             }
+            // The command has exited, but processes that it started may still be running.
             while test_kill_process_group(group).is_ok()
                 || !outside_of_group(supervisor, group).is_empty()
             {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(TERMINATE_TIMEOUT, ended).await.is_err() {
+        if timeout(TERMINATE_TIMEOUT, all_exited).await.is_err() {
             self.signal(group, Signal::KILL);
         }
     }
 
     fn signal(&self, group: Pid, signal: Signal) {
         signal_outside_of_group(Pid::from_child(&self.supervisor), group, signal);
-        // This fails if the group has just ended.
+        // This fails if the group has just exited.
         let _ = kill_process_group(group, signal);
     }
 }
 
-impl Drop for Supervised {
+impl Drop for CommandHandle {
     fn drop(&mut self) {
-        if let Some(group) = self.group.filter(|_| !self.has_ended) {
+        if let Some(group) = self.group
+            && !self.has_exited
+        {
             self.signal(group, Signal::KILL);
         }
         // The supervisor is killed before the socket closes, which it would mistake for the death
