@@ -244,7 +244,8 @@ impl Copier {
     /// Reports how far the backup of this log extends, without copying anything.
     ///
     /// # Errors
-    /// [`BackupError::Missing`] if there is no backup yet, and others if it is of another log.
+    /// [`BackupError::Missing`] if there is no backup yet. Other errors if the backup belongs to a
+    /// different log.
     pub fn look(&mut self, source: &mut dyn Source) -> Result<Copied, BackupError> {
         self.cached = None;
         self.load(&source.state()?)?;

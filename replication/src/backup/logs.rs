@@ -29,7 +29,7 @@ impl<S> LogStore<S> {
         LogStore { store, folder }
     }
 
-    /// The name of an object in the whole backup.
+    /// The full name of an object in the underlying store.
     pub(super) fn path(&self, name: &str) -> String {
         format!("{}{name}", self.folder)
     }
@@ -95,15 +95,15 @@ pub fn directory_of(directory: &Path, log: u32) -> PathBuf {
     }
 }
 
-/// The numbers and directories of the logs of a server. Log 1 is the first. A directory without a
-/// superblock does not count, because a new disk may have other files.
+/// Lists a server's logs as (number, directory), starting with log 1. Other logs are listed only if
+/// they have a superblock (the log's metadata file), because a new disk may hold unrelated files.
 #[must_use]
 pub fn directories(directory: &Path) -> Vec<(u32, PathBuf)> {
     let logs = (1..=LOG_MAX).map(|log| (log, directory_of(directory, log)));
     logs.filter(|(log, path)| *log == 1 || has_log(path)).collect()
 }
 
-/// Whether a directory has a log, which may be damaged.
+/// Whether a directory contains a log, which may be damaged.
 pub(crate) fn has_log(directory: &Path) -> bool {
     directory.join("superblock").exists()
 }

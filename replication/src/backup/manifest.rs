@@ -1,4 +1,4 @@
-//! The manifest of a backup: the one object that lists all others. `encoding` has its bytes.
+//! The manifest of a backup: the one object that lists all others. `encoding` serializes it.
 //!
 //! The copied log is a chain of *objects*, each a run of whole batches from one segment, as on
 //! disk. A *span* is a part of the log without gaps. There is more than one span if the log deleted
@@ -8,10 +8,10 @@
 //! in the manifest are those of the uncompressed content.
 //!
 //! Invariants
-//!  MANIFEST-1. Whatever the bytes are, decoding gives an error or a manifest whose objects
-//!              continue each other. Test: `a_damaged_manifest_is_refused`.
+//!  MANIFEST-1. For any input, decoding returns either an error or a manifest whose objects are
+//!              contiguous. Test: `a_damaged_manifest_is_refused`.
 //!  MANIFEST-2. The name of an object follows from its position in the log and its last checksum,
-//!              so that a node that continues the work of another one writes the same bytes under
+//!              so a node that takes over the backup from another node writes the same bytes under
 //!              the same name.
 
 mod encoding;
@@ -55,26 +55,26 @@ pub struct Manifest {
 /// A part of the log without gaps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Where it starts; `None` for the start of the log.
+    /// Where the span starts; `None` if it starts at the beginning of the log.
     pub start: Option<LogStart>,
     /// The log's batches.
     pub objects: Vec<Object>,
     /// Checkpoints of the log, oldest first.
     pub checkpoints: Vec<Checkpoint>,
-    /// The epochs that start in it.
+    /// The epochs that start in this span.
     pub epochs: Vec<EpochEntry>,
 }
 
-/// A run of whole batches of one segment.
+/// Consecutive complete batches from one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Object {
-    /// The end of the batch before it.
+    /// The position where the preceding batch ends.
     pub start: LogPosition,
     /// The end of its last batch.
     pub end: LogPosition,
     /// Time of its last batch, in milliseconds since 1970.
     pub last_ms: u64,
-    /// Its length.
+    /// The uncompressed size of the object.
     pub bytes: u64,
     /// The first half of its BLAKE3 hash, in hexadecimal digits.
     pub digest: String,
@@ -85,11 +85,11 @@ pub struct Object {
 pub struct Checkpoint {
     /// The state contains every record below this LSN.
     pub lsn: u64,
-    /// When it was taken, in milliseconds since 1970.
+    /// When the snapshot was taken, in milliseconds since 1970.
     pub time_ms: u64,
     /// The oldest record that the log kept when the checkpoint was copied.
     pub first_lsn: u64,
-    /// Length and digest of its parts.
+    /// The size in bytes and the digest of each part. A part is stored as one object.
     pub parts: Vec<(u64, String)>,
 }
 
@@ -146,7 +146,7 @@ impl Checkpoint {
         })
     }
 
-    /// Its length.
+    /// The uncompressed size of the object.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.parts.iter().map(|(bytes, _)| bytes).sum()

@@ -8,7 +8,7 @@
 //!
 //! A server with several logs has a backup for each, all at one address: see [`LogStore`].
 //!
-//! All calls block: in an async program, give them a thread of their own.
+//! All calls block: in an async program, run them on a dedicated thread.
 
 mod addresses;
 mod copy;
@@ -44,7 +44,7 @@ pub(crate) use source::{Reading, state_of};
 pub use store::{BackupUrl, Replaced, Store, StoreError, Version, open_store};
 pub use verify::{DamagedObject, Verified, verify};
 
-/// Why a backup was not made or not used.
+/// Why a backup could not be written or read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
@@ -54,7 +54,7 @@ pub enum BackupError {
     /// The log cannot be read.
     #[error(transparent)]
     Source(#[from] SourceError),
-    /// The manifest is damaged, or of a newer version.
+    /// The manifest is damaged, or was written by a newer version.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     /// There is no backup at this address.

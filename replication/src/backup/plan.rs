@@ -48,8 +48,8 @@ impl Span {
         before.chain(&self.epochs).find(|entry| entry.epoch == epoch).copied()
     }
 
-    /// The start of a log that begins with the object at `index`, which is not the first one of the
-    /// span. `None` if no log can start there.
+    /// Where a log would start if the object at `index` were its first. `index` must be greater
+    /// than 0. `None` if no log can start there.
     fn start_at(&self, index: usize) -> Option<LogStart> {
         let object = &self.objects[index];
         // A log starts with the header of a segment.

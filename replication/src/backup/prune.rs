@@ -10,14 +10,14 @@ use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
 
-/// Attempts of one prune, if other processes replace the manifest meanwhile.
+/// How often a prune is attempted if other processes keep replacing the manifest.
 const ATTEMPTS_MAX: usize = 20;
 
 /// The retention policy of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// The newest checkpoints, at least one. The log can be restored to each of them, and to every
-    /// later moment.
+    /// How many of the newest checkpoints to keep; 0 is treated as 1. The log can be restored to
+    /// each kept checkpoint, and to any later time.
     pub checkpoints: usize,
     /// How far back from now a point-in-time restore must remain possible.
     pub time: Option<Duration>,
@@ -27,9 +27,9 @@ pub struct Kept {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pruned {
-    /// Their names and lengths.
+    /// The name and size in bytes of each object.
     pub objects: Vec<(String, u64)>,
-    /// The backup as it is without them.
+    /// The manifest after these objects are removed.
     pub manifest: Option<Manifest>,
 }
 
@@ -51,8 +51,8 @@ pub fn prune(
         total.objects.extend(objects.into_iter().map(|(name, bytes)| (store.path(&name), bytes)));
         total.manifest = total.manifest.or(manifest);
 
-        // The other logs keep the time since the oldest checkpoint of log 1, so that all can be
-        // restored to the same moments.
+        // The other logs retain everything since log 1's oldest checkpoint, so that all logs can be
+        // restored to the same points in time.
         let spans = total.manifest.iter().flat_map(|manifest| &manifest.spans);
         if let Some(oldest) = spans.flat_map(|span| &span.checkpoints).next() {
             let age_ms = now_ms().saturating_sub(oldest.time_ms);
@@ -78,10 +78,10 @@ fn prune_log(
         let (bytes, version) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
         let (mut manifest, format) = Manifest::decode_with_format(&bytes)?;
         let now_ms = now_ms();
-        let kept_ms = kept
+        let keep_since_ms = kept
             .time
             .map(|time| now_ms.saturating_sub(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)));
-        let objects = manifest.prune(kept_ms, kept.checkpoints.max(1));
+        let objects = manifest.prune(keep_since_ms, kept.checkpoints.max(1));
         if mode == Mode::DryRun || objects.is_empty() {
             return Ok(Pruned { objects, manifest: Some(manifest) });
         }

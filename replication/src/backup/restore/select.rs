@@ -49,7 +49,7 @@ pub(super) fn select_logs(
             target => (target, None),
         };
         let end_lsn = resolve_end_lsn(&store, manifest, target)?;
-        // A further log without records is built later, and only if another log lists it.
+        // An additional log without records is built later, and only if another log lists it.
         if log == 1 || end_lsn > Lsn::FIRST {
             selected.push(SelectedLog { log, end_lsn, complete_ms });
         }
@@ -72,7 +72,7 @@ fn resolve_end_lsn(
     let Some(object) = manifest.object_at(time_ms) else { return Ok(end_lsn) };
     let Some(batch) = first_batch_since(store, object, time_ms)? else { return Ok(object.end.lsn) };
 
-    // If a gap ends at this batch, the requested time may be inside of the gap.
+    // If a gap ends at this batch, the requested time may be inside the gap.
     let mut starts = manifest.spans.iter().filter_map(|span| span.start);
     if starts.any(|start| start.at.lsn == batch.base_lsn && start.time_ms >= time_ms) {
         return Err(RestoreError::Unavailable(format!(
@@ -84,7 +84,7 @@ fn resolve_end_lsn(
     Ok(batch.base_lsn)
 }
 
-/// The time of the first record of the log, in milliseconds since 1970. `None` if the backup has
+/// The timestamp of the log's first record, in milliseconds since 1970. `None` if the backup has
 /// no record, or does not reach back to the start of the log.
 ///
 /// # Errors
@@ -101,7 +101,7 @@ pub fn first_record_ms(store: &dyn Store) -> Result<Option<u64>, RestoreError> {
     Ok(first_batch_since(store, object, 0)?.map(|batch| batch.time_ms))
 }
 
-/// The first batch of an object that has records, and was appended at or after `time_ms`.
+/// Finds the first non-empty batch in `object` that was appended at or after `time_ms`.
 fn first_batch_since(
     store: &dyn Store,
     object: &Object,
