@@ -22,8 +22,8 @@ use tokio_util::io::{ReaderStream, StreamReader};
 use super::HttpError;
 use super::request::header;
 
-/// Allows one member for each record of a request. Each member costs a new decoder, even if it has
-/// no content.
+/// High enough for a client that gzips each record separately. A limit is needed because each
+/// member costs a new decoder, even if the member is empty.
 const MEMBERS_MAX: usize = 65_536;
 /// An empty member results only from compressing an empty file, so few are expected.
 const EMPTY_MEMBERS_MAX: usize = 1024;
@@ -86,7 +86,7 @@ fn gunzip<R: AsyncBufRead + Unpin + Send>(
     stream::try_unfold(members, GzipMembers::next_output)
 }
 
-/// Decompresses the members of a gzip body: files that were compressed one by one, and joined.
+/// Decodes the consecutive members of a gzip body.
 struct GzipMembers<R> {
     /// The decoder of the current member.
     decoder: GzipDecoder<R>,
@@ -111,7 +111,8 @@ impl<R: AsyncBufRead + Unpin> GzipMembers<R> {
 
             let finished_members = self.finished_members + 1;
             let empty_members = self.empty_members + usize::from(!self.has_content);
-            if finished_members >= MEMBERS_MAX || empty_members > EMPTY_MEMBERS_MAX {
+            let started_members = finished_members + 1;
+            if started_members > MEMBERS_MAX || empty_members > EMPTY_MEMBERS_MAX {
                 return Err(TooManyMembers.into());
             }
             let decoder = GzipDecoder::new(rest);

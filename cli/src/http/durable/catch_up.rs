@@ -87,17 +87,22 @@ pub(super) struct CatchUp {
 }
 
 impl CatchUp {
-    /// Responds with the records, or with 304 if the `request` headers show that the client has
+    /// Responds with the records, or with 304 if `request_headers` show that the client has
     /// cached this response.
-    pub(super) async fn respond(&self, context: &Context<'_>, request: &HeaderMap) -> Reply {
-        let end = self.continuation_at(self.end_of_response(context.streams).await?);
+    pub(super) async fn respond(
+        &self,
+        context: &Context<'_>,
+        request_headers: &HeaderMap,
+    ) -> Reply {
+        let end = self.continuation_at(self.choose_end_offset(context.streams).await?);
         let etag = condition::etag(&self.info, self.start, end);
 
         let mut response = end.into_response(StatusCode::OK);
-        if condition::is_cached(request, &etag) {
+        if condition::is_cached(request_headers, &etag) {
             *response.status_mut() = StatusCode::NOT_MODIFIED;
         } else {
-            let ResponseBody { body, length } = self.body(context, end.offset.sequence()).await?;
+            let ResponseBody { body, length } =
+                self.build_body(context, end.offset.sequence()).await?;
             if let Some(length) = length {
                 response.headers_mut().insert(CONTENT_LENGTH, header_value(length));
             }
@@ -107,8 +112,8 @@ impl CatchUp {
         Ok(response)
     }
 
-    /// Responds with a `body` that the caller has read, and that reaches the end of the stream.
-    pub(super) fn respond_with(&self, streams: &NodeStreams, body: Bytes) -> Response<Body> {
+    /// Responds with a `body` that the caller has already read up to the end of the stream.
+    pub(super) fn respond_with_body(&self, streams: &NodeStreams, body: Bytes) -> Response<Body> {
         let end = self.continuation_at(Offset::end_of(streams, &self.info));
         let etag = condition::etag(&self.info, self.start, end);
 
@@ -122,6 +127,7 @@ impl CatchUp {
         offset.sequence() == self.info.sequences.end
     }
 
+    /// Where the client's next read starts, and whether the stream is closed at that offset.
     fn continuation_at(&self, offset: Offset) -> Continuation {
         Continuation { offset, is_closed: self.is_end_of_stream(offset) && self.info.is_closed }
     }
@@ -142,7 +148,7 @@ impl CatchUp {
     /// The end of the stream, or an earlier offset if records of average length would exceed
     /// [`RESPONSE_BYTES`]. The headers report this offset, so it is fixed before any record is
     /// read.
-    async fn end_of_response(&self, streams: &NodeStreams) -> Result<Offset, HttpError> {
+    async fn choose_end_offset(&self, streams: &NodeStreams) -> Result<Offset, HttpError> {
         let info = &self.info;
         let records = info.sequences.end - info.sequences.start;
         // The first two `max(1)` avoid a division by zero. The third allows at least one record.
@@ -157,7 +163,7 @@ impl CatchUp {
     }
 
     /// Builds the body from the records before the sequence number `end`.
-    async fn body(&self, context: &Context<'_>, end: u64) -> Result<ResponseBody, HttpError> {
+    async fn build_body(&self, context: &Context<'_>, end: u64) -> Result<ResponseBody, HttpError> {
         let format = BodyFormat::of(&self.info);
         let start = self.start.sequence();
         if start >= end {

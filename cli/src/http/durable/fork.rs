@@ -87,7 +87,7 @@ impl Fork {
             .expire_idle_seconds(source.expire_idle_seconds))
     }
 
-    /// Turns the creation of a stream into the creation of this fork.
+    /// Extends `create`, a request to create a stream, so that it creates this fork.
     pub(super) fn apply_to<'a>(&'a self, create: StreamAppend<'a>) -> StreamAppend<'a> {
         // The second call adds to the first: it requires the source to still have this id, and
         // records how many bytes were copied from the partial record.
@@ -127,7 +127,7 @@ async fn look_up_source(context: &Context<'_>, path: &str) -> Result<StreamInfo,
     }
 }
 
-/// The number of the record after the `offset` from `Stream-Fork-Offset`.
+/// Converts `offset`, the value of `Stream-Fork-Offset`, to the next record's sequence number.
 async fn sequence_at(
     streams: &NodeStreams,
     source: &StreamInfo,

@@ -31,7 +31,7 @@ const FIRST_WAIT_MAX: Duration = Duration::from_millis(800);
 /// catch-up read, which streams it in chunks.
 const RECORD_BYTES_MAX: usize = 64 << 10;
 
-/// How the wait of a poll has ended.
+/// Why a poll stopped waiting.
 enum Wakeup {
     /// New records have arrived. If the chunk does not reach the end of the stream, it contains
     /// only some of them, or none.
@@ -75,8 +75,8 @@ async fn wait_for_records(
     let request = ChunkRequest::new(MemoryBudget::UNCOUNTED_BYTES_MAX)
         .with_header(reader.encoder().opening());
     loop {
-        let renewal = Instant::now() + renewal_interval(reader.info());
-        let chunk = reader.follow(request, deadline.min(renewal)).await?;
+        let renew_at = Instant::now() + renewal_interval(reader.info());
+        let chunk = reader.follow(request, deadline.min(renew_at)).await?;
         // The token may have been revoked during the wait.
         context.permissions.check(Permission::Read, &reader.info().name)?;
 
@@ -91,7 +91,7 @@ async fn wait_for_records(
         if Instant::now() >= deadline {
             return Ok(Wakeup::NoRecords { is_closed: false });
         }
-        // The lookup restarts the idle timeout of the stream.
+        // A waiting reader counts as use of the stream: the lookup postpones its idle expiry.
         context.streams.look_again(reader.info(), StreamUse::Read).await?;
     }
 }
@@ -106,6 +106,7 @@ async fn respond_with_records(
 ) -> Reply {
     if !chunk.is_at_end {
         read.info = context.streams.look_again(&read.info, StreamUse::Look).await?;
+        // Passing no request headers rules out a 304 response.
         return read.respond(context, &HeaderMap::new()).await;
     }
 
@@ -116,7 +117,7 @@ async fn respond_with_records(
         read.info.last_lsn = last.lsn;
     }
     let body = reader.with_trailer(chunk, reader.encoder().closing()).await?;
-    Ok(read.respond_with(context.streams, body))
+    Ok(read.respond_with_body(context.streams, body))
 }
 
 fn with_poll_headers(

@@ -21,7 +21,7 @@ const DEFAULT_CLAIM_SECONDS: u64 = 30;
 const CLAIM_SECONDS_MAX: u64 = 3600;
 /// The maximum number of records in a claim, which is also the default.
 const CLAIM_RECORDS_MAX: u64 = 1000;
-/// Renewing a claim for this time releases it.
+/// Renewing a claim for zero seconds releases it.
 const RELEASE_SECONDS: u64 = 0;
 const NO_RECORDS: &str = r#"{"records":[]}"#;
 
@@ -70,10 +70,10 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
             ));
         }
     };
-    let options = request.add_limits(options)?;
+    let options = request.apply_limits(options)?;
 
     match context.streams.claim_with_records(&options).await? {
-        Some(claimed) => deliver(context, claimed, format).await,
+        Some(claimed) => respond_with_claim(context, claimed, format).await,
         None => Ok(response::json(StatusCode::OK, NO_RECORDS)),
     }
 }
@@ -88,7 +88,7 @@ fn check_permissions(context: &Context<'_>, stream_or_prefix: &str) -> Result<()
 
 impl ClaimRequest {
     /// Validates the other fields of a request for a new claim, and adds them to `options`.
-    fn add_limits(&self, options: ClaimOptions) -> Result<ClaimOptions, HttpError> {
+    fn apply_limits(&self, options: ClaimOptions) -> Result<ClaimOptions, HttpError> {
         let seconds = self.seconds.unwrap_or(DEFAULT_CLAIM_SECONDS);
         check_range("seconds", seconds, 1..=CLAIM_SECONDS_MAX)?;
         if self.consumer.is_empty() {
@@ -125,7 +125,11 @@ async fn renew(context: &Context<'_>, claim: &Claim, seconds: Option<u64>) -> Re
 
 /// Responds with the claimed records. If no memory is available for the response, releases the
 /// claim, so that another worker can claim the records immediately.
-async fn deliver(context: &Context<'_>, claimed: ClaimedRecords, format: Format) -> Reply {
+async fn respond_with_claim(
+    context: &Context<'_>,
+    claimed: ClaimedRecords,
+    format: Format,
+) -> Reply {
     let ClaimedRecords { claim, records, .. } = claimed;
     let mut json = format.begin_response(records.iter().map(|record| JsonRecord {
         stream: None,

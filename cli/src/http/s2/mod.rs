@@ -1,24 +1,26 @@
-//! Version 1 of the API of S2 (s2.dev), a hosted stream store whose clients can use this server. It
+//! The S2-compatible HTTP API (version 1). S2 (s2.dev) is a hosted stream store. This API
 //! exposes streams as JSON, with sequence numbers, timestamps, conditional appends and settings.
-//! The routes below `/v1/log` are extensions of this server.
+//! The routes below `/v1/log` are Cairnlog's extensions. The server's other API, Durable Streams,
+//! is at the similar path `/v1/stream/NAME` (singular).
 //!
 //! | path | module |
 //! | --- | --- |
 //! | `/v1/streams`, `/v1/streams/NAME` | `streams` |
 //! | `/v1/streams/NAME/records` | `append`, `read` |
 //! | `/v1/log/append`, for several streams | `append` |
-//! | `/v1/log/claim` | `claim` |
+//! | `/v1/log/claim` | `claim`, which leases records to workers |
 //! | `/v1/log/records`, for a prefix | `prefix` |
 //!
-//! S2 groups streams into *basins*, which map to prefixes of stream names here. A request with data
-//! that this server cannot store is rejected: the data is never silently dropped. A *claim* is a
-//! worker's lease on a range of records.
+//! S2 groups streams into *basins*, which map to prefixes of stream names here.
+//!
+//! A request that uses an unsupported S2 feature, such as an encryption key, is rejected, so that
+//! no data is silently dropped.
 //!
 //! Invariants
 //!  S2API-1. A mutating request either honors all of its conditions, or is rejected. Test:
 //!      `changes_refuse_conditions_of_the_other_door` in tests/s2.rs.
-//!  S2API-2. A response describes one state of its stream: the state at the commit of a change, or
-//!      at one lookup of a read. Nothing fails after a commit. Tests: tests/s2/responses.rs.
+//!  S2API-2. A response reflects a single snapshot of its stream. A committed change is never
+//!      reported as an error. Tests: tests/s2/responses.rs.
 
 mod append;
 mod claim;
@@ -37,13 +39,13 @@ use axum::http::{Method, Request, StatusCode};
 
 pub(super) use self::errors::{error_response, response_to_event};
 use self::errors::{method_not_allowed, unknown_path};
-use self::request::Basin;
+use self::request::{Basin, check_media_types, check_no_unsupported_options};
 use super::common::request::percent_decode;
 use super::common::{Context, HttpError, Reply};
 
 const STREAMS_PATH: &str = "/v1/streams";
 const LOG_PATH: &str = "/v1/log";
-/// The routes of S2 for accounts, which this server does not have.
+/// S2's account management routes, which this server does not implement.
 const ACCOUNT_PATHS: [&str; 4] =
     ["/v1/basins", "/v1/access-tokens", "/v1/metrics", "/v1/locations"];
 
@@ -70,9 +72,9 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
         Method::GET => {}
         // HEAD is handled as GET, and the router strips the body from the response.
         Method::HEAD => *request.method_mut() = Method::GET,
-        _ => request::check_no_unsupported_options(&request)?,
+        _ => check_no_unsupported_options(&request)?,
     }
-    request::check_media_types(request.headers())?;
+    check_media_types(request.headers())?;
 
     let path = request.uri().path().to_owned();
     if let Some(rest) = path.strip_prefix(STREAMS_PATH) {
@@ -85,6 +87,7 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
         _ if path.starts_with(LOG_PATH) => Err(unknown_path(
             "there is nothing here: use /v1/log/append, /v1/log/claim or /v1/log/records",
         )),
+        // Only `ACCOUNT_PATHS` remain, because the caller has checked `handles_path`.
         _ => Err(HttpError::new(
             StatusCode::NOT_IMPLEMENTED,
             "this server has no accounts: basins are folders of names, and need no creation",
@@ -124,7 +127,10 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
             let http_error = HttpError::new(StatusCode::METHOD_NOT_ALLOWED, message);
             Err(http_error.with_header("allow", "GET, HEAD, PUT, PATCH, DELETE"))
         }
-        (["records"], Method::GET) => read::get(context, &name, &request.into_parts().0).await,
+        (["records"], Method::GET) => {
+            let (head, _body) = request.into_parts();
+            read::get(context, &name, &head).await
+        }
         (["records"], Method::POST) => append::to_one_stream(context, &name, request).await,
         (["records"], _) => Err(method_not_allowed("GET, HEAD, POST")),
         (["records", "tail"], Method::GET) => read::get_tail(context, &name).await,

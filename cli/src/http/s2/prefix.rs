@@ -88,7 +88,7 @@ impl PrefixRead {
         Ok(response::json(StatusCode::OK, self.memory.charge(json).await?))
     }
 
-    /// Sends events until the client leaves, or until an error, which is the last event.
+    /// Sends events until the client disconnects. An error is sent as a final event.
     fn respond_with_events(self) -> Response<Body> {
         // The state becomes `None` after an error, which ends the stream.
         response::events(stream::unfold(Some(self), |read| async move {
@@ -100,7 +100,8 @@ impl PrefixRead {
         }))
     }
 
-    /// One event for each of the next records, or a ping if none arrive in time.
+    /// One event for each of the next records, or a ping if no record arrives within
+    /// [`PING_INTERVAL`].
     async fn next_events(&mut self) -> Result<Bytes, HttpError> {
         let records = self.next_batch(PING_INTERVAL).await?.records;
         if records.is_empty() {

@@ -9,10 +9,10 @@ use crate::http::common::HttpError;
 /// The maximum length of any string other than the body of a record. A name is at most 1,024 bytes
 /// long, and a JSON escape can expand each byte to 6 bytes.
 const STRING_BYTES_MAX: usize = 8192;
-/// The error message quotes an oversized string up to this index.
+/// The error message quotes an oversized string up to this byte offset.
 const QUOTED_BYTES: usize = 32;
 
-/// Refuses JSON with a string over the limit. Invalid JSON is left to the parser.
+/// Rejects JSON that contains a string over the limit. Invalid JSON is left to the parser.
 pub(super) fn check(json: &[u8]) -> Result<(), HttpError> {
     let mut rest = json;
     // Both `previous_string` and `string` include their quotes.
@@ -35,7 +35,7 @@ pub(super) fn check(json: &[u8]) -> Result<(), HttpError> {
     Ok(())
 }
 
-/// The length of the string with which `json` begins, including both quotes.
+/// The length of the string at the start of `json`, including both quotes.
 fn string_length(json: &[u8]) -> usize {
     let mut index = 1;
     while index < json.len() {

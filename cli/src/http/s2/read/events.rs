@@ -55,7 +55,7 @@ pub(super) async fn respond(
     }
     let from = query.first_sequence(context.streams, info).await?;
 
-    let mut reader = context.reader(info, from, BatchEvent(format));
+    let mut reader = context.reader(info, from, BatchEncoder(format));
     reader.limits_mut().until_ms = query.until_ms;
     reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
     let events = EventStream {
@@ -146,9 +146,9 @@ impl fmt::Display for EventId {
 
 /// Encodes the data of a batch event. The id differs between clients, and is added afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct BatchEvent(Format);
+struct BatchEncoder(Format);
 
-impl Encoder for BatchEvent {
+impl Encoder for BatchEncoder {
     fn encode(&self, record: RecordView<'_>, output: &mut Vec<u8>) {
         self.0.encode(record, output);
     }
@@ -174,17 +174,17 @@ impl Encoder for BatchEvent {
     }
 }
 
-/// The body of one response.
+/// Produces the events of one response.
 struct EventStream {
     permissions: Permissions,
-    reader: ChunkReader<BatchEvent>,
+    reader: ChunkReader<BatchEncoder>,
     query: Query,
     delivered: Delivered,
-    /// The events end if no record arrives for this time.
+    /// The response ends if no record arrives for this long.
     idle_timeout: Option<Duration>,
     /// When the last batch was read, or the response began.
     idle_since: Instant,
-    /// The time of the record before the reader's position, if it is known.
+    /// The timestamp of the record just before the reader's position, if known.
     last_time_ms: Option<u64>,
     has_ended: bool,
 }
@@ -249,18 +249,18 @@ impl EventStream {
         Ok(self.reader.follow(request, deadline).await?)
     }
 
-    /// The event for a chunk that has records.
+    /// Builds the event for a non-empty chunk, and counts its records as delivered.
     async fn batch_event(&mut self, chunk: Arc<Chunk>) -> Result<Bytes, HttpError> {
         self.idle_since = Instant::now();
         self.last_time_ms = chunk.last_record.map(|last| last.time_ms);
         self.delivered.records += chunk.records as u64;
         self.delivered.metered_bytes += chunk.metered_bytes;
 
-        let trailer = format!("id: {}\n\n", self.id_before(chunk.next_sequence));
+        let trailer = format!("id: {}\n\n", self.resume_id(chunk.next_sequence));
         Ok(self.reader.with_trailer(chunk, trailer.as_bytes()).await?)
     }
 
-    /// Builds a ping event. Looking up the stream also restarts its idle timeout.
+    /// Builds a ping event. Looking up the stream also postpones the stream's idle expiry.
     async fn ping(&mut self) -> Result<Bytes, HttpError> {
         let streams = self.reader.streams();
         let info = streams.look_again(self.reader.info(), StreamUse::Read).await?;
@@ -287,14 +287,14 @@ impl EventStream {
         let error = error_json(http_error);
         // After a record that is too long, the id lets the client skip it (S2EVENTS-2).
         let id_line = match error["next_seq_num"].as_u64() {
-            Some(next_sequence) => format!("id: {}\n", self.id_before(next_sequence)),
+            Some(next_sequence) => format!("id: {}\n", self.resume_id(next_sequence)),
             None => String::new(),
         };
         error_event(error, &id_line).into()
     }
 
-    /// The id with which a client continues at the record `next_sequence`.
-    fn id_before(&self, next_sequence: u64) -> EventId {
+    /// The event id that makes a reconnecting client resume at record `next_sequence`.
+    fn resume_id(&self, next_sequence: u64) -> EventId {
         EventId {
             last_sequence: next_sequence.saturating_sub(1),
             delivered: self.delivered,
@@ -302,6 +302,7 @@ impl EventStream {
         }
     }
 
+    /// `u64::MAX` if the client has set no limit.
     fn remaining_records(&self) -> u64 {
         let Some(limit) = self.query.records_max else { return u64::MAX };
         limit.saturating_sub(self.delivered.records)
