@@ -203,13 +203,13 @@ fn is_datagram(message: &Message) -> bool {
 }
 
 /// A short text for a message, without its payload.
-pub(super) fn brief(message: &Message) -> String {
+pub(super) fn describe_message(message: &Message) -> String {
     match message {
         Message::Batches { flow, after, end, bytes, .. } => {
             format!("Batches {flow} {after:?} to {end:?}, {} bytes", bytes.len())
         }
         Message::Hello { summary, .. } => {
-            let epochs: Vec<String> = summary.epochs.iter().map(brief_epoch).collect();
+            let epochs: Vec<String> = summary.epochs.iter().map(describe_epoch).collect();
             format!("Hello {:?} {:?} [{}]", summary.promised, summary.end, epochs.join(", "))
         }
         other => format!("{other:?}"),
@@ -217,7 +217,7 @@ pub(super) fn brief(message: &Message) -> String {
 }
 
 /// The epoch, the last digits of its leader's incarnation, and where it starts.
-fn brief_epoch(boundary: &EpochBoundary) -> String {
+fn describe_epoch(boundary: &EpochBoundary) -> String {
     let leader = boundary.start.incarnation % 10_000;
     format!("{} of {leader} after {:?}", boundary.epoch, boundary.after)
 }

@@ -34,9 +34,9 @@ impl Random {
         choices[self.index(choices.len())]
     }
 
-    /// An index into a list of this length, which is above 0.
+    /// A random index into a list of `length` items. `length` must not be 0.
     pub(super) fn index(&mut self, length: usize) -> usize {
-        usize::try_from(self.below(length as u64)).expect("it is below a length")
+        usize::try_from(self.below(length as u64)).expect("the index is less than a usize length")
     }
 
     /// Picks one of the choices, each with a probability in proportion to its weight.

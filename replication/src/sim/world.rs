@@ -1,14 +1,17 @@
-//! Runs a simulated cluster: the order of events, and the state that all of them share.
+//! The core of the deterministic cluster simulation: the event queue and the shared state.
+//!
+//! The *register* is an external compare-and-set store that grants epochs (Raft's terms) to
+//! candidates. An *incarnation* identifies one data directory, and changes when it is wiped.
 //!
 //! | module | simulates |
 //! | --- | --- |
 //! | `process`, `machine` | the process of a node, and the disk that survives it |
 //! | `event_loop`, `disk_thread` | the threads of a node |
-//! | `connections`, `register` | the network between the nodes, and the register of epochs |
-//! | `appends`, `tables` | the admission of appends, and the tables that it needs |
+//! | `connections`, `register` | the network between the nodes, and the epoch register |
+//! | `appends`, `tables` | append admission, and the stream and producer tables |
 //! | `clients`, `request` | the clients |
 //! | `faults`, `damage`, `lineages` | crashes, partitions, bad disks, and operators |
-//! | `responses`, `notices`, `streams`, `recovered` | nothing: they check promises |
+//! | `responses`, `notices`, `streams`, `recovered` | nothing: these modules check guarantees |
 //!
 //! Invariant WORLD-1. The same seed gives the same run. Test: `the_same_seed_gives_the_same_run`.
 //!
@@ -56,16 +59,15 @@ const FAULTS_START_MS: u64 = 1000;
 const FAULTS_END_MS: u64 = 20_000;
 /// The clients append until this time.
 const APPENDS_END_MS: u64 = 24_000;
-/// The cluster must have recovered by this time. A wiped replica has to fetch the whole log with a
-/// small window.
+/// The cluster must have recovered by this time. A wiped replica has to fetch the whole log through
+/// a small flow-control window.
 const RECOVERY_END_MS: u64 = 54_000;
-/// The interval of the checks whether it has recovered.
+/// How often the simulation checks whether the cluster has recovered.
 const RECOVERY_CHECK_MS: u64 = 250;
 
 const HEARTBEAT_MS: u64 = 50;
 const LEASE_MS: u64 = 250;
-/// The share of runs in which nodes campaign by themselves. In the others, an operator promotes
-/// them.
+/// The share of runs with automatic elections. In the other runs, an operator promotes the leader.
 const AUTOMATIC_PER_MILLE: u64 = 500;
 
 /// Something that happens at a certain time.
@@ -77,7 +79,7 @@ enum Event {
         connection: u64,
         frame: Vec<u8>,
     },
-    /// Work is due in a process, unless that has ended.
+    /// Work is due in a process, unless that process has exited.
     Work {
         node: NodeId,
         process: u64,
@@ -93,7 +95,7 @@ enum Event {
         node: NodeId,
         peer: NodeId,
     },
-    /// A node closes its side of a connection if that is dead.
+    /// A node closes its side of a connection if the connection is dead.
     CloseIfStale {
         node: NodeId,
         peer: NodeId,
@@ -125,7 +127,7 @@ enum Work {
     Receive(Box<NodeEvent>),
     /// The event loop handles its events and timeouts.
     RunLoop,
-    /// The requests of a client arrive.
+    /// A client opens a *lane*: an ordered sequence of append requests.
     OpenLane(Vec<Request>),
     UpdateTables,
     /// The disk finishes the first job in its queue.
@@ -154,7 +156,7 @@ pub struct World {
     last_process_number: u64,
     network: Network,
     machines: BTreeMap<NodeId, Machine>,
-    /// The register, if nodes campaign by themselves.
+    /// `None` if this run has no automatic elections.
     register: Option<Register>,
     clients: Clients,
     checker: Checker,
@@ -173,19 +175,19 @@ pub struct World {
     degrade_after_ms: Option<u64>,
     out_of_service_ms: u64,
     /// Whether directories may be restored from older copies.
-    has_older_copies: bool,
+    may_restore_older_copies: bool,
 
     // What the faults have done so far.
     first_members: Members,
-    /// The incarnations of all directories that have become members since.
+    /// The incarnations of all directories that became members after `first_members`.
     later_members: BTreeSet<u128>,
-    /// The nodes whose directories were wiped or restored from an older copy, and do not count
-    /// again yet. They are so few that the others can still commit.
+    /// The nodes whose directories were wiped or restored from an older copy, and are not voters
+    /// again yet. Enough other nodes always remain to form a quorum.
     lost: BTreeSet<NodeId>,
     /// The nodes that have lost durable records at any time.
     ever_lost_data: BTreeSet<NodeId>,
-    /// The nodes with an older copy of their directory, each with the incarnation under which the
-    /// newest membership knew it.
+    /// The nodes with an older copy of their directory, each with its incarnation in the
+    /// newest membership.
     restored: BTreeMap<NodeId, u128>,
     /// The node that an operator removes and adds again. The others must work without it.
     removable: Option<NodeId>,
@@ -195,12 +197,13 @@ pub struct World {
     last_repair_ms: Option<u64>,
     /// The nodes that have lost the end of their log, until they have the records again.
     tail_losses: BTreeMap<NodeId, TailLoss>,
-    /// Set when an operator has continued the log in a new lineage.
+    /// Set when an operator has continued the log in a new *lineage*: a history that diverges from
+    /// the old cluster's.
     split: Option<Split>,
 }
 
 impl World {
-    /// A new cluster with this number of nodes.
+    /// Creates a cluster of `nodes` nodes. `seed` determines all parameters and faults.
     #[must_use]
     pub fn new(seed: u64, nodes: u64) -> World {
         let mut random = Random::new(seed);
@@ -236,7 +239,7 @@ impl World {
             log_settings,
             degrade_after_ms: random.pick(&[None, None, Some(200)]),
             out_of_service_ms: random.pick(&[u64::MAX, 1000]),
-            has_older_copies: false,
+            may_restore_older_copies: false,
             first_members: machines
                 .iter()
                 .map(|(id, machine)| (*id, machine.incarnation))
@@ -253,7 +256,7 @@ impl World {
             machines,
             random,
         };
-        for node in world.ids() {
+        for node in world.node_ids() {
             world.schedule(0, Event::Start { node });
         }
         world.schedule(CLIENTS_START_MS, Event::Append);
@@ -268,7 +271,7 @@ impl World {
     /// acknowledged records.
     #[must_use]
     pub fn with_older_copies(mut self) -> World {
-        self.has_older_copies = true;
+        self.may_restore_older_copies = true;
         self
     }
 
@@ -282,7 +285,7 @@ impl World {
     /// Runs the cluster to the end.
     ///
     /// # Errors
-    /// The first promise that was violated.
+    /// Returns the first guarantee that was violated.
     pub fn run(self) -> Result<Report, Broken> {
         let (report, _) = self.run_with_append_report()?;
         Ok(report)
@@ -291,7 +294,7 @@ impl World {
     /// Runs the cluster to the end, and also returns the statistics of its appends.
     ///
     /// # Errors
-    /// The first promise that was violated.
+    /// Returns the first guarantee that was violated.
     pub fn run_with_append_report(mut self) -> Result<(Report, AppendReport), Broken> {
         while let Some((key, event)) = self.events.pop_first() {
             self.now_ms = key.time_ms;
@@ -308,6 +311,7 @@ impl World {
         self.report.milliseconds = self.now_ms;
         self.report.acknowledged = self.checker.quorum_count();
         self.report.local = self.checker.local_count();
+        // The trace is a fingerprint of the run. A final draw makes it depend on all earlier draws.
         self.report.trace ^= self.random.number();
         Ok((self.report, self.append_report))
     }
@@ -350,8 +354,8 @@ impl World {
             process.inbox.push_back(*event);
             work = Work::RunLoop;
         }
-        // After a pause, the threads of clients run before the event loop. So they see a leader
-        // that has not noticed yet that it is deposed.
+        // After a pause, client threads resume 1 ms before the event loop, so that they see a
+        // leader that has not yet noticed that it was deposed.
         let head_start_ms = u64::from(matches!(work, Work::OpenLane(_)));
         let resume_ms = process.paused_until_ms.saturating_sub(head_start_ms);
         if resume_ms > now_ms {
@@ -395,7 +399,7 @@ impl World {
         self.now_ms >= FAULTS_END_MS
     }
 
-    fn ids(&self) -> Vec<NodeId> {
+    fn node_ids(&self) -> Vec<NodeId> {
         self.machines.keys().copied().collect()
     }
 
@@ -412,16 +416,16 @@ impl World {
         self.machines.get_mut(&id)?.process.as_mut()
     }
 
-    /// The process of a node that is known to run.
+    /// The process of a node that must be running. Panics if the node is down.
     fn running(&self, id: NodeId) -> &Process {
-        self.process(id).expect("the node runs")
+        self.process(id).expect("the node is running")
     }
 
     fn running_mut(&mut self, id: NodeId) -> &mut Process {
-        self.process_mut(id).expect("the node runs")
+        self.process_mut(id).expect("the node is running")
     }
 
-    /// The nodes that run, with their processes.
+    /// The running nodes, with their processes.
     fn processes(&self) -> impl Iterator<Item = (NodeId, &Process)> + Clone {
         self.machines.iter().filter_map(|(id, machine)| Some((*id, machine.process.as_ref()?)))
     }

@@ -167,7 +167,7 @@ impl Clients {
 
 impl Process {
     /// Whether clients send appends here: the node claims to lead, and keeps up with them.
-    fn attracts_appends(&self) -> bool {
+    fn is_append_target(&self) -> bool {
         let progress = self.progress();
         let uncommitted = self.storage.replica().log().end_lsn().since(progress.commit_lsn);
         let uncommitted_max = if progress.degraded { DEGRADED_BACKLOG_MAX } else { BACKLOG_MAX };
@@ -183,7 +183,7 @@ impl World {
         if self.now_ms > APPENDS_END_MS && self.split.is_none() {
             return Ok(());
         }
-        let attractive = self.processes().filter(|(_, process)| process.attracts_appends());
+        let attractive = self.processes().filter(|(_, process)| process.is_append_target());
         let leaders: Vec<NodeId> = attractive.map(|(id, _)| id).collect();
         for leader in &leaders {
             self.append_anonymously(*leader)?;
@@ -244,7 +244,7 @@ impl World {
         let next_ms = self.now_ms + 1 + self.random.below(READ_INTERVAL_MS_MAX);
         self.schedule(next_ms, Event::Read);
 
-        let ids = self.ids();
+        let ids = self.node_ids();
         let id = self.random.pick(&ids);
         let disk = self.disk_state(id);
         let Some(process) = &self.machines[&id].process else { return Ok(()) };

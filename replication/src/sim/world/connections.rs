@@ -8,7 +8,7 @@ use crate::driver::event::Link;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
-use crate::sim::network::{Direction, brief};
+use crate::sim::network::{Direction, describe_message};
 use crate::wire::frame::{LENGTH_BYTES, decode, encode};
 
 /// A node closes a connection that delivers nothing after this time, or up to twice as long.
@@ -122,7 +122,7 @@ impl World {
             self.schedule_idle_timeouts(from, to);
             return Ok(());
         }
-        self.trace(to, || format!("gets from {from}: {}", brief(&message)));
+        self.trace(to, || format!("gets from {from}: {}", describe_message(&message)));
         self.send_to_loop(to, NodeEvent::Message { peer: from, number: connection, message })
     }
 

@@ -250,7 +250,7 @@ impl World {
     }
 
     fn update_retention_everywhere(&mut self) {
-        for id in self.ids() {
+        for id in self.node_ids() {
             self.update_retention(id);
         }
     }

@@ -1,4 +1,4 @@
-//! Runs the event loop of a simulated node, and passes on what it requests.
+//! Runs the event loop of a simulated node, and performs the I/O that the loop requests.
 
 use super::disk_thread::DiskJob;
 use super::{NodeEvent, Work, World};
@@ -6,7 +6,7 @@ use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 
 impl World {
-    /// Passes an event to the loop of a node, if the node runs.
+    /// Passes an event to a node's event loop, unless the node is down.
     pub(super) fn send_to_loop(&mut self, id: NodeId, event: NodeEvent) -> Result<(), Broken> {
         self.do_work(id, Work::Receive(Box::new(event)))
     }
@@ -79,6 +79,7 @@ impl World {
         let process = self.running_mut(id);
         let due_ms = process.node_loop.poll_timeout();
         if process.timeout_ms.is_some_and(|scheduled_ms| scheduled_ms <= due_ms) {
+            // A wakeup is already scheduled early enough.
             return;
         }
         process.timeout_ms = Some(due_ms);

@@ -99,7 +99,7 @@ impl World {
         let next_ms = self.now_ms + 1 + self.random.below(self.fault_interval_ms_max);
         self.schedule(next_ms, Event::Fault);
 
-        let ids = self.ids();
+        let ids = self.node_ids();
         let id = self.random.pick(&ids);
         let is_promotion = match &self.register {
             Some(_) => self.random.per_mille(PROMOTIONS_PER_MILLE),
@@ -126,7 +126,7 @@ impl World {
     }
 
     fn apply_fault(&mut self, id: NodeId, fault: Fault) {
-        let ids = self.ids();
+        let ids = self.node_ids();
         match fault {
             Fault::Kill => self.kill(id),
             Fault::CutPower => self.cut_power(id),
@@ -144,7 +144,7 @@ impl World {
             }
             Fault::Isolate => {
                 let id = self.prefer_leader(id);
-                self.separate(id, &ids);
+                self.partition(id, &ids);
             }
             Fault::HealNetwork => self.network.heal(),
             Fault::Pause => {
@@ -177,7 +177,7 @@ impl World {
     }
 
     /// Cuts the links between a node and others, in both directions.
-    pub(super) fn separate(&mut self, node: NodeId, others: &[NodeId]) {
+    pub(super) fn partition(&mut self, node: NodeId, others: &[NodeId]) {
         for other in others {
             let direction = Direction { from: node, to: *other };
             self.network.cut(direction);
@@ -185,7 +185,7 @@ impl World {
         }
     }
 
-    /// Mostly the leader instead of this node, so that another node has to take over.
+    /// Usually returns the leader instead of the given node, so that a fault forces a failover.
     fn prefer_leader(&mut self, id: NodeId) -> NodeId {
         match self.leader() {
             Some(leader) if self.random.per_mille(LEADER_PER_MILLE) => leader,
@@ -227,7 +227,7 @@ impl World {
         let incarnation = self.machines[&id].incarnation;
         let seed = self.random.number();
         // Only intact directories are copied. The others may have trimmed what a damaged one needs.
-        let uses_older_copy = self.has_older_copies
+        let uses_older_copy = self.may_restore_older_copies
             && self.random.per_mille(OLDER_COPY_PER_MILLE)
             && !self.damaged_segments.contains_key(&id);
         if uses_older_copy {
@@ -326,7 +326,7 @@ impl World {
 
     /// Ends the connections of a node that is down, and schedules its start.
     fn handle_crash(&mut self, id: NodeId) {
-        for peer in self.ids() {
+        for peer in self.node_ids() {
             self.network.disconnect(Direction { from: id, to: peer });
             let notice_ms = self.now_ms + self.random.below(IDLE_TIMEOUT_MS);
             self.schedule(notice_ms, Event::CloseIfStale { node: peer, peer: id });
@@ -347,10 +347,10 @@ impl World {
         if let Some(register) = &mut self.register {
             register.reconnect_all();
         }
-        for node in self.ids() {
+        for node in self.node_ids() {
             self.free_space(node);
             self.start(node)?;
-            for peer in self.ids() {
+            for peer in self.node_ids() {
                 let timeout_ms = self.now_ms + 2 * IDLE_TIMEOUT_MS;
                 self.schedule(timeout_ms, Event::CloseIfStale { node, peer });
             }
@@ -362,7 +362,7 @@ impl World {
         });
         let needs_promotion = !has_leader_or_candidate || self.now_ms == LAST_PROMOTION_MS;
         if self.register.is_none() && needs_promotion {
-            let mut voters = self.ids();
+            let mut voters = self.node_ids();
             voters.retain(|id| !self.lost.contains(id));
             let id = self.random.pick(&voters);
             self.promote(id)?;

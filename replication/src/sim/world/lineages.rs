@@ -60,19 +60,19 @@ impl World {
     pub fn run_with_new_lineage(mut self) -> Result<Report, Broken> {
         // An operator chooses the leaders.
         self.register = None;
-        let mut old_cluster = self.ids();
+        let mut old_cluster = self.node_ids();
         let survivor = old_cluster.remove(self.random.index(old_cluster.len()));
         self.run_phase(PHASE_MS)?;
 
-        for id in self.ids() {
+        for id in self.node_ids() {
             self.cut_power(id);
         }
         self.events.clear();
         self.continue_alone(survivor)?;
 
         // The lost nodes return, and cannot reach the new cluster.
-        self.separate(survivor, &old_cluster);
-        for node in self.ids() {
+        self.partition(survivor, &old_cluster);
+        for node in self.node_ids() {
             self.schedule(self.now_ms, Event::Start { node });
         }
         self.run_phase(PHASE_MS)?;
@@ -81,13 +81,13 @@ impl World {
         let mut still_separated = old_cluster.clone();
         still_separated.remove(self.random.index(old_cluster.len()));
         self.network.heal();
-        self.separate(survivor, &still_separated);
+        self.partition(survivor, &still_separated);
         self.run_phase(SPREAD_MS)?;
         let old_acks_when_informed = self.split().old_cluster_acks.len();
         self.run_phase(PHASE_MS)?;
 
         // They restart while the new cluster is unreachable.
-        self.separate(survivor, &old_cluster);
+        self.partition(survivor, &old_cluster);
         for id in &old_cluster {
             self.cut_power(*id);
         }
@@ -118,7 +118,7 @@ impl World {
     /// Runs the cluster without faults. At each step the clients append, and a node without a
     /// leader may be promoted.
     fn run_phase(&mut self, length_ms: u64) -> Result<(), Broken> {
-        let ids = self.ids();
+        let ids = self.node_ids();
         let end_ms = self.now_ms + length_ms;
         while self.now_ms < end_ms {
             self.run_nodes_until(self.now_ms + STEP_MS)?;

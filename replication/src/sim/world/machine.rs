@@ -18,11 +18,11 @@ const LOG_ID: u128 = 0xca1;
 
 pub(super) struct Machine {
     pub(super) disk: SimDisk,
-    /// The incarnation of the directory on the disk.
+    /// Identifies the data directory. A wiped directory gets a new incarnation.
     pub(super) incarnation: u128,
     /// Whether the free space of the disk is limited.
     pub(super) is_full: bool,
-    /// What the node has stored about the lineages of the log.
+    /// What the node has stored about the log's lineages (its diverging histories).
     pub(super) lineages: Lineages,
     /// Segments before this one may have been trimmed.
     pub(super) first_segment: u64,
@@ -49,7 +49,7 @@ impl Machine {
         }
     }
 
-    /// Remembers what the node has trimmed, for the time when it is down.
+    /// Records how far the node has trimmed its log, so that this is known while the node is down.
     pub(super) fn update_first_segment(&mut self) {
         if let Some(process) = &self.process {
             self.first_segment = self.first_segment.max(process.storage.replica().first_segment());
@@ -57,14 +57,14 @@ impl Machine {
     }
 }
 
-/// The settings of the logs that differ between runs.
+/// The log settings that vary between runs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogSettings {
     pub(super) retain_bytes: Option<u64>,
     pub(super) retain_for_followers_bytes: u64,
-    /// Whether sealed segments have parity.
+    /// Whether sealed segments have parity data for repairing corruption.
     pub(super) has_parity: bool,
-    /// Whether a scrub packs old segments.
+    /// Whether a scrub packs (compresses) old segments.
     pub(super) packs: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Checks what the event loop of a node reports: its notices, its commit LSN, and its lease.
+//! Checks what a simulated node reports: its notices (status events, such as becoming leader), its
+//! commit LSN, and its lease.
 
 use cairnlog_engine::answers::Epoch;
 
@@ -12,7 +13,7 @@ impl World {
     /// Checks the records that a node has reported as committed since the last call.
     pub(super) fn check_committed(&mut self, id: NodeId) -> Result<(), Broken> {
         if self.split.is_some() {
-            // Two clusters commit different records.
+            // The cluster was split in two, and the halves legitimately commit different records.
             return Ok(());
         }
         let process = self.running_mut(id);
@@ -32,6 +33,7 @@ impl World {
         if is_checkpoint_due {
             self.checkpoint_tables(id)?;
         }
+        // Mix the commit into the run's fingerprint, which detects nondeterminism.
         self.report.trace = self.report.trace.rotate_left(5) ^ commit_lsn.get() ^ (id.get() << 40);
         Ok(())
     }
@@ -71,7 +73,7 @@ impl World {
 
         let process = self.running(id);
         let storage = process.storage.clone();
-        // With a register, the changes of the members are counted there.
+        // With a register, the `register` module counts the membership changes instead.
         if self.register.is_none() && process.node().settings.members.since == epoch {
             self.report.changed += 1;
         }
@@ -92,11 +94,11 @@ impl World {
             || self.lost.contains(&peer)
     }
 
-    /// While a leader holds a lease, no other node leads a later epoch of the same lineage. All
+    /// Checks that no node leads a later epoch while an earlier leader still holds its lease. All
     /// simulated nodes share one clock.
     pub(super) fn check_leases(&self) -> Result<(), Broken> {
         if self.split.is_some() {
-            // Two clusters have leaders of their own.
+            // The cluster was split in two, and each half has its own leader.
             return Ok(());
         }
         let nodes = self.processes().map(|(_, process)| process.node());

@@ -115,7 +115,7 @@ impl World {
         let scrub_ms = self.now_ms + self.random.below(SCRUB_INTERVAL_MS_MAX);
         self.schedule_work(id, scrub_ms, Work::Scrub);
         self.update_retention(id);
-        for peer in self.ids().into_iter().filter(|peer| *peer != id) {
+        for peer in self.node_ids().into_iter().filter(|peer| *peer != id) {
             let connect_ms = self.now_ms + 1 + self.random.below(CONNECT_DELAY_MS_MAX);
             self.schedule(connect_ms, Event::Connect { node: id, peer });
         }

@@ -18,7 +18,7 @@ impl World {
         };
 
         let leader_lsn = self.running(leader).node().commit_lsn();
-        for id in self.ids() {
+        for id in self.node_ids() {
             let Some(process) = self.process(id) else {
                 return Err(Broken(format!("node {id} has not started again")));
             };
@@ -39,17 +39,17 @@ impl World {
     pub(super) fn check_end(&mut self) -> Result<(), Broken> {
         self.check_recovered()?;
         self.check_segments_are_identical()?;
-        for id in self.ids() {
+        for id in self.node_ids() {
             let storage = self.running(id).storage.clone();
             let commit_lsn = self.running(id).node().commit_lsn();
             self.checker.handle_commit(id, storage.replica(), DiskState::Intact, commit_lsn)?;
         }
-        for id in self.ids() {
+        for id in self.node_ids() {
             self.checkpoint_tables(id)?;
         }
         self.check_streams()?;
 
-        for id in self.ids() {
+        for id in self.node_ids() {
             let storage = self.running(id).storage.clone();
             let replica = storage.replica();
             if self.running(id).node().leads() {

@@ -27,7 +27,7 @@ struct StreamState {
 impl World {
     pub(super) fn check_streams(&mut self) -> Result<(), Broken> {
         let mut previous: Option<Vec<StreamState>> = None;
-        for id in self.ids() {
+        for id in self.node_ids() {
             let states = self.check_streams_of(id)?;
             if previous.as_ref().is_some_and(|previous| *previous != states) {
                 let text = format!("node {id} has other streams: {states:?}, not {previous:?}");

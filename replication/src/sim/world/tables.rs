@@ -154,7 +154,7 @@ impl World {
         let led = process.progress().led;
         let replica = process.storage.replica();
         let result = process.tables.handle_epoch(replica, led, &mut process.appends.admitter);
-        self.unless_damaged(id, result)?;
+        self.check_table_result(id, result)?;
         self.process_outputs(id)
     }
 
@@ -174,7 +174,7 @@ impl World {
             checked.map_err(|text| Broken(format!("node {id} {text}")))?;
         }
         let checkpoint = process.tables.checkpoint_if_due(replica);
-        self.unless_damaged(id, update.and(checkpoint))
+        self.check_table_result(id, update.and(checkpoint))
     }
 
     /// Checks that the table of a new leader is not ahead of its log.
@@ -190,8 +190,8 @@ impl World {
         }
     }
 
-    /// Only a node with a damaged disk may fail to read its tables.
-    fn unless_damaged(&self, id: NodeId, result: Result<(), String>) -> Result<(), Broken> {
+    /// Treats an error in `result` as a violation, unless the node's disk is damaged.
+    fn check_table_result(&self, id: NodeId, result: Result<(), String>) -> Result<(), Broken> {
         match result {
             Err(text) if self.disk_state(id) == DiskState::Intact => {
                 Err(Broken(format!("the tables of node {id}: {text}")))
