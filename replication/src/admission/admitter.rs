@@ -22,7 +22,7 @@
 //!      Asserted in [`Admitter::handle_producer_table`].
 //!  ADMITTER-3. After the log has refused records, no idempotent append gets LSNs until the results
 //!      of all pending ones are known. Otherwise a producer could leave a gap. Asserted in
-//!      `Numbering::admit`. Test: `a_full_disk_stores_no_refused_records`.
+//!      `Deduplicator::admit`. Test: `a_full_disk_stores_no_refused_records`.
 //!  ADMITTER-4. A duplicate is detected before any condition is checked, so a retry gets the
 //!      response of the first attempt. Test: `a_retry_gets_the_first_answer`.
 //!
@@ -39,7 +39,7 @@ use super::acknowledger::FinishedWrite;
 use super::append::{Append, Basis, Content, Effect, PendingAppend, Write};
 use super::level::AckTarget;
 use super::rejection::Rejection;
-use crate::producers::{Admitted, Numbering, ProducerTable, Run, Verdict};
+use crate::producers::{Admitted, Deduplicator, ProducerTable, Run, Verdict};
 use crate::wire::request::{Ack, Sequence};
 
 /// The log to which an append is admitted.
@@ -126,7 +126,7 @@ pub(crate) struct Admitter {
 /// The idempotent appends of one epoch.
 #[derive(Debug)]
 struct Producers {
-    numbering: Numbering,
+    numbering: Deduplicator,
     /// Fails once the log has refused records. All idempotent appends are submitted through clones
     /// of this handle, which ensures ADMITTER-3.
     appender: OrderedAppender,
@@ -152,7 +152,7 @@ impl Admitter {
     pub(crate) fn handle_producer_table(&mut self, table: ProducerTable, log: &Log) {
         assert!(self.epoch.is_some(), "ADMITTER-2: only a leader has a table");
         assert!(self.producers.is_none(), "ADMITTER-2: an epoch has one table");
-        let numbering = Numbering::new(table);
+        let numbering = Deduplicator::new(table);
         self.producers = Some(Producers { numbering, appender: log.in_order() });
     }
 

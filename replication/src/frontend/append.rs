@@ -177,7 +177,7 @@ impl LogHandle {
             let responder = self.appends.responder(log);
             let TimedResponse { response, time_ms } = log.append(&responder, append).await;
             let attempt = appended_from_response(response)
-                .map(|plain| AppendedToStreams { time_ms, ..plain });
+                .map(|appended| AppendedToStreams { time_ms, ..appended });
 
             let is_unknown =
                 attempt.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);

@@ -41,8 +41,8 @@ use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
 /// The maximum number of requests that wait for records at the same time. Further workers take
 /// turns.
 const WAITING_REQUESTS_MAX: usize = 64;
-/// The maximum number of claims of one log whose records the leader has copied, and has not
-/// returned yet. For additional claims, the records are read from the log again, as on a follower.
+/// The maximum number of claims per log for which the leader holds copied records in memory. For
+/// additional claims, the records are read from the log again, as on a follower.
 const COPIED_CLAIMS_MAX: usize = 16;
 /// The longest time for which one request waits for records.
 const REQUEST_WAIT: Duration = Duration::from_secs(1);
@@ -78,7 +78,7 @@ pub struct OpenClaim {
 pub(super) struct WaitingWorkers {
     turns: Turns,
     /// One permit for each request that waits.
-    request_permits: Semaphore,
+    wait_permits: Semaphore,
     /// One permit for each claim that holds copies of its records.
     copy_permits: Arc<Semaphore>,
 }
@@ -87,22 +87,22 @@ impl WaitingWorkers {
     pub(super) fn new() -> WaitingWorkers {
         WaitingWorkers {
             turns: Turns::default(),
-            request_permits: Semaphore::new(WAITING_REQUESTS_MAX),
+            wait_permits: Semaphore::new(WAITING_REQUESTS_MAX),
             copy_permits: Arc::new(Semaphore::new(COPIED_CLAIMS_MAX)),
         }
     }
 
     /// How long a request with a permit may wait for records.
     fn wait_max(&self) -> Duration {
-        if self.request_permits.available_permits() == 0 { BUSY_REQUEST_WAIT } else { REQUEST_WAIT }
+        if self.wait_permits.available_permits() == 0 { BUSY_REQUEST_WAIT } else { REQUEST_WAIT }
     }
 }
 
 /// The logs that may have records for a worker.
 struct WorkLogs {
-    open: Vec<WorkLog>,
+    available: Vec<WorkLog>,
     /// The error of a log that is not available, if there is such a log.
-    closed: Option<ClientError>,
+    unavailable_error: Option<ClientError>,
 }
 
 /// One log from which a worker claims records.
@@ -128,7 +128,7 @@ impl NodeStreams {
         let Some(grant) = self.wait_for_grant(wanted, RecordCopies::Include).await? else {
             return Ok(None);
         };
-        match self.records_of(&grant.claim, grant.records).await {
+        match self.read_claimed_records(&grant.claim, grant.records).await {
             Ok(records) => Ok(Some(ClaimedRecords { claim: grant.claim, records })),
             Err(error) => {
                 // Release the claim (a renewal for 0 s), so that another worker gets the records
@@ -194,22 +194,23 @@ impl NodeStreams {
         // only while this worker has the turn and a permit.
         let mut turn = None;
         loop {
-            let logs = self.logs_with_work(&wanted, copies).await?;
+            let logs = self.candidate_logs(&wanted, copies).await?;
             let mut permit = None;
             if turn.is_some() {
-                permit = timeout_at(deadline, workers.request_permits.acquire()).await.ok();
+                // If the deadline passes first, send one last request, which does not wait.
+                permit = timeout_at(deadline, workers.wait_permits.acquire()).await.ok();
             }
             let wait_max = if permit.is_some() { workers.wait_max() } else { Duration::ZERO };
             let wait = deadline.saturating_duration_since(Instant::now()).min(wait_max);
 
-            let failure = match Client::claim_from(&logs.open, &wanted, wait).await {
+            let failure = match Client::claim_from(&logs.available, &wanted, wait).await {
                 Ok(Some(claimed)) => {
                     return Ok(Some(self.strip_holder_if_unsupported(claimed.claim)));
                 }
-                Ok(None) => logs.closed,
+                Ok(None) => logs.unavailable_error,
                 Err(error @ ClientError::Stream(_)) => return Err(error),
                 // With several logs, another log may still have work, so the loop continues.
-                Err(error) if error.outcome() == Outcome::Final && logs.open.len() == 1 => {
+                Err(error) if error.outcome() == Outcome::Final && logs.available.len() == 1 => {
                     return Err(error);
                 }
                 Err(error) => Some(error),
@@ -228,7 +229,8 @@ impl NodeStreams {
         }
     }
 
-    async fn logs_with_work(
+    /// The logs that may contain the requested streams. Fails if none of these logs is available.
+    async fn candidate_logs(
         &self,
         wanted: &ClaimOptions,
         copies: RecordCopies,
@@ -242,21 +244,22 @@ impl NodeStreams {
         let first = now_ms() % numbers.len() as u64;
         numbers.rotate_left(usize::try_from(first).unwrap_or(0));
 
-        let mut logs = WorkLogs { open: Vec::new(), closed: None };
+        let mut logs = WorkLogs { available: Vec::new(), unavailable_error: None };
         for number in numbers {
             match self.running_log(number) {
-                Ok(handle) => logs.open.push(WorkLog { handle, copies }),
-                Err(error) => logs.closed = Some(error),
+                Ok(handle) => logs.available.push(WorkLog { handle, copies }),
+                Err(error) => logs.unavailable_error = Some(error),
             }
         }
-        match logs.closed {
-            Some(error) if logs.open.is_empty() => Err(error),
+        match logs.unavailable_error {
+            Some(error) if logs.available.is_empty() => Err(error),
             _ => Ok(logs),
         }
     }
 
     fn running_log(&self, number: u32) -> Result<Arc<LogHandle>, ClientError> {
         let handle = self.log(number)?;
+        // Called only for its error, which reports that the node is shutting down.
         handle.node()?;
         Ok(handle)
     }
@@ -276,7 +279,7 @@ impl NodeStreams {
 
     /// Returns the claimed records, and counts that as a read of the stream. A leader may already
     /// have `copies` of the records, because it read them to determine the size of the claim.
-    async fn records_of(
+    async fn read_claimed_records(
         &self,
         claim: &Claim,
         copies: Option<CopiedRecords>,

@@ -4,7 +4,6 @@
 //! Terms
 //! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
 //!   server.
-//! - *Copy*: the replica of a log that is stored on this node.
 //! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
 //!   lineage, which may have other records at the same LSNs.
 //! - *Use of a stream*: a read or other access, which postpones the expiry of an idle stream.
@@ -43,14 +42,15 @@ use crate::wire::streams::{Committed, StreamRequest};
 /// The maximum number of concurrent reads of one log.
 const READS_MAX: usize = 16;
 /// The pause before a follower subscribes to the commits of its leader again.
-const SUBSCRIBE_PAUSE: Duration = Duration::from_millis(200);
+const RESUBSCRIBE_DELAY: Duration = Duration::from_millis(200);
 
-/// One log, as the operations of a front end reach it.
+/// A front end's access to one log, shared by all of its operations.
 #[derive(Debug)]
 pub(super) struct LogHandle {
     /// Weak, so that the server can close the log.
     node: Weak<LocalNode>,
-    /// The client of the node, for requests that must not keep the node from closing its log.
+    /// A clone of the node's client. It lets a request run without holding an `Arc<LocalNode>`,
+    /// which would keep the log open.
     pub(super) client: Client,
     pub(super) appends: AppendState,
     /// One permit for each read of the log.
@@ -61,8 +61,8 @@ pub(super) struct LogHandle {
     last_response: tokio::sync::Mutex<Option<CommitResponse>>,
     watches: Arc<StreamWatches>,
     /// Caches the digest of the lineage, which cannot change while the log is open.
-    lineage: OnceLock<u32>,
-    /// Runs [`follow_commits`] until the handle is dropped.
+    lineage_digest: OnceLock<u32>,
+    /// Runs [`subscribe_to_commits`] until the handle is dropped.
     _commit_task: JoinSet<()>,
 }
 
@@ -87,7 +87,7 @@ struct CommitResponse {
 pub(super) struct CatchUp {
     /// What the leader had committed after the read began.
     pub(super) committed: Committed,
-    /// Whether the copy of this node has all of these records.
+    /// Whether the local replica has caught up with `committed`.
     pub(super) is_complete: bool,
 }
 
@@ -97,7 +97,7 @@ impl LogHandle {
         let watches = StreamWatches::spawn(node);
         let mut commit_task = JoinSet::new();
         if !node.site.config.is_witness() {
-            commit_task.spawn(follow_commits(Arc::downgrade(node), watches.has_readers()));
+            commit_task.spawn(subscribe_to_commits(Arc::downgrade(node), watches.has_readers()));
         }
         Arc::new(LogHandle {
             node: Arc::downgrade(node),
@@ -108,7 +108,7 @@ impl LogHandle {
             pending_reads: Mutex::default(),
             last_response: tokio::sync::Mutex::default(),
             watches,
-            lineage: OnceLock::new(),
+            lineage_digest: OnceLock::new(),
             _commit_task: commit_task,
         })
     }
@@ -134,27 +134,29 @@ impl LogHandle {
         self.watches.watch(info)
     }
 
-    /// A digest of the lineage of the log. 0 if this node has no copy.
-    pub(super) fn lineage(&self) -> u32 {
-        if let Some(lineage) = self.lineage.get() {
-            return *lineage;
+    /// A digest of the log's lineage. Returns 0 if no digest is cached and the log is unavailable:
+    /// this node has no replica, or has shut down.
+    pub(super) fn lineage_digest(&self) -> u32 {
+        if let Some(digest) = self.lineage_digest.get() {
+            return *digest;
         }
         let Some(node) = self.node.upgrade() else { return 0 };
         let Some(log) = node.log() else { return 0 };
-        *self.lineage.get_or_init(|| log.lineage())
+        *self.lineage_digest.get_or_init(|| log.lineage())
     }
 
-    /// Requests the commit LSN from the leader, and waits up to 1 s for the local copy to reach
-    /// that LSN. The leader also learns of `stream_use`, because it decides which streams expire.
+    /// Requests the commit LSN from the leader, and waits for the local replica to reach that LSN,
+    /// until [`Log::wait_until_visible`] times out. The request also reports `stream_use`, because
+    /// the leader decides which streams expire.
     pub(super) async fn catch_up(
         &self,
         node: &Arc<LocalNode>,
-        copy: &Log,
+        replica: &Log,
         stream_use: Option<(&str, StreamUse)>,
     ) -> Result<CatchUp, ClientError> {
         let committed = self.request_commit_lsn(node, stream_use).await?;
-        report_leader_commit(copy, committed);
-        let is_complete = copy.wait_until_visible(committed.lsn, Visibility::Committed).await;
+        report_leader_commit(replica, committed);
+        let is_complete = replica.wait_until_visible(committed.lsn, Visibility::Committed).await;
         Ok(CatchUp { committed, is_complete })
     }
 
@@ -190,7 +192,8 @@ impl LogHandle {
         let use_count = uses.len();
         let result = node.client().request_about_streams(&StreamRequest::CommitLsn { uses }).await;
         // Remove the uses only after the response, so that the next request reports them if this
-        // read is cancelled.
+        // read is cancelled. They are removed after an error too: the client has already retried,
+        // and the reads that they belong to receive that error.
         self.pending_reads.lock().uses.drain(..use_count);
         *last_response = Some(CommitResponse { newest_read, result: result.clone() });
         result
@@ -199,6 +202,8 @@ impl LogHandle {
 
 /// Counts an operation as in flight, so that a shutdown waits for it.
 pub(super) fn request_permit(node: &LocalNode) -> Result<SemaphorePermit<'_>, ClientError> {
+    // A shutdown acquires all permits, and then waits for those in use. The same error is returned
+    // if requests in flight hold every permit; it is retryable in both cases.
     node.site.request_permits.try_acquire().map_err(|_| shutting_down())
 }
 
@@ -211,19 +216,22 @@ fn upgrade_if_running(node: &Weak<LocalNode>) -> Option<Arc<LocalNode>> {
     node.upgrade().filter(|node| !node.site.is_shutting_down())
 }
 
-fn report_leader_commit(copy: &Log, committed: Committed) {
+fn report_leader_commit(replica: &Log, committed: Committed) {
+    // The node id comes from the wire as a plain integer. Ignore a report with an invalid id.
     if let Some(leader) = NodeId::new(committed.node) {
-        copy.report_leader_commit(leader, Epoch::new(committed.epoch), committed.lsn);
+        replica.report_leader_commit(leader, Epoch::new(committed.epoch), committed.lsn);
     }
 }
 
-/// Lets a follower learn of each commit at once, as long as readers wait for records. The
-/// heartbeats of the leader would report a commit up to 40 ms later.
-async fn follow_commits(node: Weak<LocalNode>, mut has_readers: watch::Receiver<bool>) {
+/// Lets a follower learn of each commit at once, as long as readers wait for records. Otherwise
+/// the follower might only learn of a commit from the leader's next heartbeat.
+async fn subscribe_to_commits(node: Weak<LocalNode>, mut has_readers: watch::Receiver<bool>) {
     while has_readers.wait_for(|has_readers| *has_readers).await.is_ok() {
         // The subscription is long-lived, so it must not keep a strong reference to the node.
         let leader = {
             let Some(node) = upgrade_if_running(&node) else { return };
+            // Only a follower with a replica subscribes. The route is remote unless this node
+            // leads.
             match route(&node, Need::Leadership) {
                 Route::Remote(client) if node.log().is_some() => Some(client.clone()),
                 _ => None,
@@ -232,9 +240,9 @@ async fn follow_commits(node: Weak<LocalNode>, mut has_readers: watch::Receiver<
         if let Some(leader) = leader {
             let subscription = leader.watch_commits(|committed| {
                 if let Some(node) = node.upgrade()
-                    && let Some(copy) = node.log()
+                    && let Some(replica) = node.log()
                 {
-                    report_leader_commit(copy, committed);
+                    report_leader_commit(replica, committed);
                 }
             });
             tokio::select! {
@@ -243,6 +251,6 @@ async fn follow_commits(node: Weak<LocalNode>, mut has_readers: watch::Receiver<
                 _ = has_readers.wait_for(|has_readers| !*has_readers) => {}
             }
         }
-        sleep(SUBSCRIBE_PAUSE).await;
+        sleep(RESUBSCRIBE_DELAY).await;
     }
 }

@@ -55,6 +55,7 @@ impl MemoryBudget {
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
         match timeout(WAIT_MAX, Arc::clone(&self.free).acquire_many_owned(permits)).await {
             Ok(Ok(permit)) => Ok(Reservation(Some(permit))),
+            // The wait timed out. Acquiring cannot fail, because the semaphore is never closed.
             _ => Err(MemoryExhausted { capacity_bytes: self.capacity_bytes }),
         }
     }

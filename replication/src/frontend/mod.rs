@@ -17,7 +17,7 @@
 //! - **Reads are linearizable.** The description (metadata) of a stream, a list of streams, or a
 //!   read of all streams with a prefix includes every record that was acknowledged at `quorum`
 //!   before it began, on any node. Without a leader it fails.
-//! - **A description stays with its stream.** An operation that gets a
+//! - **A description identifies one stream.** An operation that is given a
 //!   [`StreamInfo`](crate::StreamInfo) never refers to a later stream of the same name. Only a
 //!   committed deletion or trim makes it fail.
 //! - **A waiting reader is woken only by its own stream.**

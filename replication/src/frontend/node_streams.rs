@@ -103,7 +103,7 @@ impl NodeStreams {
     /// log.
     #[must_use]
     pub fn lineage(&self, log: u32) -> u32 {
-        self.log(log).map_or(0, |log| log.lineage())
+        self.log(log).map_or(0, |log| log.lineage_digest())
     }
 
     /// Whether the record that was at `lsn` in `lineage` is still at that LSN, that is, whether it
@@ -111,7 +111,7 @@ impl NodeStreams {
     #[must_use]
     pub fn has_kept(&self, log: u32, lineage: u32, lsn: Lsn) -> bool {
         let Ok(handle) = self.log(log) else { return true };
-        let own_lineage = handle.lineage();
+        let own_lineage = handle.lineage_digest();
         let Ok(node) = handle.node_even_if_stopping() else { return true };
         node.log().is_none_or(|log| log.has_kept(own_lineage, lineage, lsn))
     }

@@ -96,6 +96,7 @@ impl Permissions {
             },
         };
         prefixes.sort_unstable();
+        // After sorting, a prefix directly precedes the longer prefixes that it covers.
         prefixes.dedup_by(|next, kept| next.starts_with(kept.as_str()));
         prefixes
     }

@@ -283,7 +283,8 @@ impl PrefixReader {
         let scanned = async {
             if let Some(copy) = local_log(&node, need) {
                 let permit = Arc::clone(&log.read_permits).acquire_owned().await;
-                if let Some(scanned) = copy.scan(scan.clone(), log.lineage(), permit).await? {
+                if let Some(scanned) = copy.scan(scan.clone(), log.lineage_digest(), permit).await?
+                {
                     return Ok(scanned);
                 }
             }

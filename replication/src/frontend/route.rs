@@ -43,19 +43,20 @@ pub(super) enum Need<'a> {
     Leadership,
     /// This node has a copy of the log, which may lag.
     Copy,
-    /// The copy has streams. It may lag.
+    /// The log stores named streams, according to the local copy, which may lag.
     Streams,
     /// All records before this LSN are committed in the copy.
     RecordsBefore(Lsn),
     /// The copy has the acknowledged record with this LSN.
     Record(Lsn),
-    /// The copy has all records of this description, which may come from another node.
+    /// The copy has every record that this `StreamInfo` covers. The `StreamInfo` may come from
+    /// another node.
     Stream(&'a StreamInfo),
 }
 
 /// Where an operation runs.
 pub(super) enum Route<'a> {
-    /// On the copy of this node.
+    /// On this node's copy of the log.
     Local(&'a Arc<Log>),
     /// On another node. The client sends reads of records to any node that has them, and everything
     /// else to the leader.
@@ -70,7 +71,7 @@ pub(super) fn route<'a>(node: &'a Arc<LocalNode>, need: Need<'_>) -> Route<'a> {
     }
 }
 
-/// The copy of this node, if an operation can run on it. Use this instead of [`route`] unless the
+/// This node's copy of the log, if it meets `need`. Use this instead of [`route`] unless the
 /// client is needed: getting the client takes locks.
 pub(super) fn local_log<'a>(node: &'a LocalNode, need: Need<'_>) -> Option<&'a Arc<Log>> {
     node.log().filter(|log| need.is_met_by(log))
@@ -112,7 +113,7 @@ impl LocalRetry {
         LocalRetry { next_pause: BACKOFF_MIN, ..LocalRetry::start() }
     }
 
-    fn take_pause(&mut self) -> Duration {
+    fn advance_backoff(&mut self) -> Duration {
         let pause = self.next_pause;
         self.next_pause = RETRY_PAUSE.min(2 * pause);
         pause
@@ -131,7 +132,7 @@ impl LocalRetry {
             result => return Some(result),
         };
         if log.leads() {
-            let pause = self.take_pause();
+            let pause = self.advance_backoff();
             if Instant::now() + pause > self.deadline {
                 return Some(Err(error));
             }
@@ -152,8 +153,8 @@ pub(super) async fn with_time_limit<T>(
     })
 }
 
-/// Converts an error about a stream that a log once had. If the log lacks the stream now, it was
-/// deleted: a stream of the same name in another log is another stream.
+/// Turns "unknown stream" and "stream is in another log" into "deleted". Use it for a stream that
+/// is known to have existed in this log: a stream with the same name in another log is unrelated.
 pub(super) fn missing_as_deleted(error: ClientError) -> ClientError {
     match error {
         ClientError::Stream(StreamError::Unknown(name) | StreamError::InLog { name, .. }) => {
@@ -177,7 +178,7 @@ mod tests {
     use super::*;
 
     fn first_pauses_ms(mut retry: LocalRetry) -> [u128; 6] {
-        std::array::from_fn(|_| retry.take_pause().as_millis())
+        std::array::from_fn(|_| retry.advance_backoff().as_millis())
     }
 
     #[tokio::test]

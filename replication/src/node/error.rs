@@ -37,7 +37,7 @@ impl ServerError {
         matches!(self, ServerError::Storage(_))
     }
 
-    /// The error for a task of the node that has ended without an error of its own.
+    /// The error to report if a background task has ended unexpectedly without returning an error.
     pub(super) fn task_ended() -> ServerError {
         ServerError::Storage(StorageError::Append(AppendError::Closed))
     }

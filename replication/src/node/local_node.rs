@@ -1,5 +1,5 @@
 //! [`LocalNode`]: the state that this node keeps for one replicated log, from before the log is
-//! open until the server ends.
+//! open until the server shuts down.
 //!
 //! Terms
 //! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
@@ -45,7 +45,9 @@ pub(crate) struct LocalNode {
 pub(crate) struct Host {
     /// One permit for each request in flight. The nodes of all logs share them.
     pub(crate) request_permits: Arc<Semaphore>,
+    /// Looks up the `LocalNode` of another log in this process.
     pub(crate) siblings: Siblings,
+    /// Sends requests to the other nodes of the cluster.
     pub(crate) other_nodes: Box<dyn OtherNodes>,
 }
 

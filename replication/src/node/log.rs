@@ -113,12 +113,12 @@ impl Log {
         self.storage.replica()
     }
 
-    /// The log of the engine, which has the records of this node.
+    /// The storage engine's log, which holds this node's records.
     pub(crate) fn engine(&self) -> &cairnlog_engine::Log {
         self.replica().log()
     }
 
-    /// The epoch that this node leads, if it does.
+    /// The epoch in which this node is the leader. `None` if it is not the leader.
     pub(crate) fn led(&self) -> Option<Epoch> {
         self.handle.led()
     }
@@ -167,8 +167,8 @@ impl Log {
     }
 
     /// Starts to transfer the leadership to another node, if this node leads and the others can
-    /// continue without it. The returned channel closes when the handover has ended, or if there is
-    /// none.
+    /// continue without it. The returned channel closes when the handover has ended, or immediately
+    /// if no handover starts.
     pub(crate) fn begin_handover(&self) -> oneshot::Receiver<()> {
         let (sender, ended) = oneshot::channel();
         self.handle.send(Event::HandOver(sender));

@@ -73,6 +73,7 @@ impl LocalNode {
         address: &str,
     ) -> Result<Option<u64>, RemoteError> {
         let status = self.other_nodes().status_of(self, address).await?;
+        // Invalid JSON becomes `null`, which is treated as a node without a copy.
         let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
         let Some(mut bytes) = status["log_bytes"].as_u64() else { return Ok(None) };
 

@@ -20,7 +20,7 @@ use crate::wire::request::{Outcome, Reason, Response};
 use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
 
 pub(crate) fn json(value: &impl serde::Serialize) -> String {
-    serde_json::to_string(value).expect("it has only texts and numbers")
+    serde_json::to_string(value).expect("strings and numbers always serialize")
 }
 
 impl Log {
@@ -60,6 +60,7 @@ impl Log {
                 json(&self.keep_claim(claim, seconds).await?)
             }
             StreamRequest::OpenClaims(stream) => json(&self.open_claims(stream).await?),
+            // `server` handles these requests itself, so they are invalid here.
             StreamRequest::Read(_)
             | StreamRequest::WatchCommits
             | StreamRequest::AddLogs(_)

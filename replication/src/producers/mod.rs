@@ -26,5 +26,5 @@ pub(crate) use follow::{
     wait_for_pending_writes,
 };
 pub use history::Verdict;
-pub(crate) use numbering::{Admitted, Numbering};
+pub(crate) use numbering::{Admitted, Deduplicator};
 pub use table::{Limits, ProducerTable, Run};

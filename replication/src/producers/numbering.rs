@@ -1,17 +1,16 @@
-//! The table of producers of a leader, with the idempotent appends that are in flight.
+//! Leader-side deduplication of idempotent appends, including those that are still in flight.
 //!
 //! An append in flight has LSNs, but is not durable yet. The log may still refuse it, for example
 //! if the disk is full, and assign its LSNs to other records. So an append that overlaps it is
 //! neither new nor a duplicate until it is *settled*: known to be durable or refused.
 //!
-//! The caller must call [`Numbering::check`], append to the log, and call [`Numbering::admit`] as
-//! one atomic step. After a refusal, it must settle all appends in flight before another one gets
-//! LSNs. Then the log contains every sequence number of a producer exactly once, from the first one
-//! on.
+//! The caller must call [`Deduplicator::check`], append to the log, and call
+//! [`Deduplicator::admit`] as one atomic step. After a refusal, it must settle all appends in
+//! flight before the next append gets LSNs. These two rules keep each producer's sequence free of
+//! gaps and duplicates.
 //!
 //! Terms
-//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
-//!   are detected.
+//! - *Producer table*: each producer's latest sequence numbers, used to detect retried appends.
 //! - *Run*: records of one producer whose sequence numbers and LSNs are both consecutive.
 //!
 //! Invariants
@@ -26,25 +25,26 @@ use std::collections::{HashMap, VecDeque};
 use super::history::Verdict;
 use super::table::{ProducerTable, Run};
 
-/// Identifies an admitted append in [`Numbering::settle`]. Appends are counted from 0.
+/// Identifies an admitted append in [`Deduplicator::settle`]. Appends are counted from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Admitted(u64);
 
-/// The appends of all producers, as their leader knows them.
+/// Decides whether an idempotent append is new or a retry, from the producer table and the appends
+/// in flight.
 #[derive(Debug)]
-pub(crate) struct Numbering {
+pub(crate) struct Deduplicator {
     table: ProducerTable,
     /// The appends in flight, in the order of their LSNs.
-    pending: VecDeque<Pending>,
-    /// The number of appends that were removed from `pending`. This is also the [`Admitted`] number
-    /// of the append at the front of `pending`.
+    in_flight: VecDeque<InFlightAppend>,
+    /// The number of appends that were removed from `in_flight`. This is also the [`Admitted`]
+    /// number of the append at the front of `in_flight`.
     settled_count: u64,
-    /// The producers with appends in flight.
-    in_flight: HashMap<u128, InFlight>,
+    /// A summary of `in_flight` for each producer that has appends in it, by producer id.
+    in_flight_by_producer: HashMap<u128, ProducerInFlight>,
 }
 
 #[derive(Debug)]
-struct Pending {
+struct InFlightAppend {
     run: Run,
     /// Whether the append became durable; `None` while that is unknown. Results may arrive in any
     /// order, and are applied in the order of the log.
@@ -53,16 +53,21 @@ struct Pending {
 
 /// The appends in flight of one producer.
 #[derive(Clone, Copy, Debug)]
-struct InFlight {
-    /// The next sequence number if all of them become durable.
+struct ProducerInFlight {
+    /// The next sequence number if all of these appends become durable.
     next_sequence: u64,
     appends: u64,
 }
 
-impl Numbering {
-    /// Starts with the table of the whole log.
-    pub(crate) fn new(table: ProducerTable) -> Numbering {
-        Numbering { table, pending: VecDeque::new(), settled_count: 0, in_flight: HashMap::new() }
+impl Deduplicator {
+    /// `table` must cover the entire log.
+    pub(crate) fn new(table: ProducerTable) -> Deduplicator {
+        Deduplicator {
+            table,
+            in_flight: VecDeque::new(),
+            settled_count: 0,
+            in_flight_by_producer: HashMap::new(),
+        }
     }
 
     /// The table of all settled appends that became durable.
@@ -72,12 +77,12 @@ impl Numbering {
 
     /// Whether no append is in flight.
     pub(crate) fn is_settled(&self) -> bool {
-        self.pending.is_empty()
+        self.in_flight.is_empty()
     }
 
     /// Whether no append of this producer is in flight.
     pub(crate) fn is_settled_for(&self, producer_id: u128) -> bool {
-        !self.in_flight.contains_key(&producer_id)
+        !self.in_flight_by_producer.contains_key(&producer_id)
     }
 
     /// Checks an append of `count` records, at least 1. `None` if the result depends on appends in
@@ -88,48 +93,53 @@ impl Numbering {
         first_sequence: u64,
         count: u64,
     ) -> Option<Verdict> {
-        let Some(in_flight) = self.in_flight.get(&producer_id) else {
+        let Some(in_flight) = self.in_flight_by_producer.get(&producer_id) else {
             return Some(self.table.check(producer_id, first_sequence, count));
         };
         if first_sequence == in_flight.next_sequence {
             return Some(Verdict::New);
         }
         match self.table.check(producer_id, first_sequence, count) {
-            // These verdicts concern durable records only, so the appends in flight cannot change
-            // them.
+            // The append repeats durable records: at consecutive LSNs (`Duplicate`), at
+            // non-consecutive LSNs (`Scattered`), or at LSNs that the table no longer stores
+            // (`Forgotten`). The appends in flight cannot change these verdicts.
             verdict @ (Verdict::Duplicate(_) | Verdict::Scattered | Verdict::Forgotten) => {
                 Some(verdict)
             }
+            // `New`, `Partial`, `Gap` and `Unknown` may change once the appends in flight settle.
             _ => None,
         }
     }
 
-    /// Adds an append that was new and got LSNs.
+    /// Starts to track an append that `check` reported as new, and that the log has assigned LSNs.
     pub(crate) fn admit(&mut self, run: Run) -> Admitted {
-        let end_lsn = self.pending.back().map_or(self.table.end_lsn(), |last| last.run.lsns.end);
+        let end_lsn = self.in_flight.back().map_or(self.table.end_lsn(), |last| last.run.lsns.end);
         assert!(end_lsn <= run.lsns.start && run.lsns.start < run.lsns.end, "NUMBERING-1: {run:?}");
 
-        let first = InFlight { next_sequence: run.first_sequence, appends: 0 };
-        let in_flight = self.in_flight.entry(run.producer_id).or_insert(first);
+        let in_flight = self
+            .in_flight_by_producer
+            .entry(run.producer_id)
+            .or_insert(ProducerInFlight { next_sequence: run.first_sequence, appends: 0 });
         assert_eq!(in_flight.next_sequence, run.first_sequence, "only new records are admitted");
         let count = run.lsns.end.since(run.lsns.start);
         in_flight.next_sequence = run.first_sequence.saturating_add(count);
         in_flight.appends += 1;
 
-        let admitted = Admitted(self.settled_count + self.pending.len() as u64);
-        self.pending.push_back(Pending { run, is_durable: None });
+        let admitted = Admitted(self.settled_count + self.in_flight.len() as u64);
+        self.in_flight.push_back(InFlightAppend { run, is_durable: None });
         admitted
     }
 
     /// Reports whether an append became durable or was refused. Call it once for each append.
     pub(crate) fn settle(&mut self, admitted: Admitted, is_durable: bool) {
         let index = admitted.0.checked_sub(self.settled_count).expect("an append is settled once");
-        let pending = &mut self.pending[usize::try_from(index).expect("it is in the queue")];
-        assert_eq!(pending.is_durable, None, "an append is settled once");
-        pending.is_durable = Some(is_durable);
+        let append =
+            &mut self.in_flight[usize::try_from(index).expect("a queue index fits in usize")];
+        assert_eq!(append.is_durable, None, "an append is settled once");
+        append.is_durable = Some(is_durable);
 
-        while let Some(is_durable) = self.pending.front().and_then(|first| first.is_durable) {
-            let Pending { run, .. } = self.pending.pop_front().expect("it has a first append");
+        while let Some(is_durable) = self.in_flight.front().and_then(|first| first.is_durable) {
+            let InFlightAppend { run, .. } = self.in_flight.pop_front().expect("front() was Some");
             self.settled_count += 1;
             self.decrement_in_flight(run.producer_id);
             if is_durable {
@@ -139,10 +149,11 @@ impl Numbering {
     }
 
     fn decrement_in_flight(&mut self, producer_id: u128) {
-        let in_flight = self.in_flight.get_mut(&producer_id).expect("the append was admitted");
+        let in_flight =
+            self.in_flight_by_producer.get_mut(&producer_id).expect("the append was admitted");
         in_flight.appends -= 1;
         if in_flight.appends == 0 {
-            self.in_flight.remove(&producer_id);
+            self.in_flight_by_producer.remove(&producer_id);
         }
     }
 }

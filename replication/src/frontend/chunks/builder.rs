@@ -24,9 +24,9 @@ pub(super) struct ChunkPlan {
     pub(super) may_split: bool,
 }
 
-/// What happened to the last record that was offered to a [`ChunkBuilder`].
+/// Why a [`ChunkBuilder`] stopped: what happened to the last record that it was offered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum StopReason {
     /// The chunk contains every offered record in full.
     Complete,
     /// The record is beyond the reader's limits.
@@ -43,7 +43,7 @@ pub(super) struct ChunkBuilder<E> {
     encoder: E,
     plan: ChunkPlan,
     chunk: Chunk,
-    ending: Ending,
+    stop_reason: StopReason,
 }
 
 impl<E: Encoder> ChunkBuilder<E> {
@@ -59,7 +59,7 @@ impl<E: Encoder> ChunkBuilder<E> {
             cutoff: None,
             reservation,
         };
-        ChunkBuilder { encoder, plan, chunk, ending: Ending::Complete }
+        ChunkBuilder { encoder, plan, chunk, stop_reason: StopReason::Complete }
     }
 
     /// Offers the next record of the stream. Returns `Break` when the chunk accepts no more
@@ -70,7 +70,7 @@ impl<E: Encoder> ChunkBuilder<E> {
         if limits.until_ms.is_some_and(|until_ms| record.time_ms >= until_ms)
             || limits.metered_bytes.is_some_and(|limit| metered_bytes > limit)
         {
-            self.ending = Ending::Limited;
+            self.stop_reason = StopReason::Limited;
             return ControlFlow::Break(());
         }
 
@@ -81,9 +81,10 @@ impl<E: Encoder> ChunkBuilder<E> {
             if is_first && self.plan.may_split {
                 let part = &content[..self.plan.capacity_bytes];
                 self.write(RecordView { bytes: part, ..record });
-                self.ending = Ending::Split { delivered_bytes: delivered_bytes + part.len() };
+                self.stop_reason =
+                    StopReason::Split { delivered_bytes: delivered_bytes + part.len() };
             } else {
-                self.ending = Ending::LeftOut { bytes: content.len() };
+                self.stop_reason = StopReason::LeftOut { bytes: content.len() };
             }
             return ControlFlow::Break(());
         }
@@ -98,11 +99,11 @@ impl<E: Encoder> ChunkBuilder<E> {
     }
 
     /// The chunk, and why it ends.
-    pub(super) fn build(mut self) -> (Chunk, Ending) {
-        if self.ending == Ending::Limited {
+    pub(super) fn build(mut self) -> (Chunk, StopReason) {
+        if self.stop_reason == StopReason::Limited {
             self.chunk.cutoff = Some(Cutoff::Limit);
         }
-        (self.chunk, self.ending)
+        (self.chunk, self.stop_reason)
     }
 
     /// Whether `content` fits into the reserved memory. Content that is too small to be counted
@@ -164,7 +165,7 @@ mod tests {
     }
 
     /// Offers records whose times are their numbers.
-    fn build(plan: ChunkPlan, records: &[&[u8]]) -> (Chunk, Ending) {
+    fn build(plan: ChunkPlan, records: &[&[u8]]) -> (Chunk, StopReason) {
         let mut builder = ChunkBuilder::new(Commas, plan, Reservation::default());
         for (sequence, &bytes) in (0..).zip(records) {
             let lsn = Lsn::new(sequence + 1);
@@ -180,10 +181,10 @@ mod tests {
         let by_length = ChunkRequest::new(4).with_header(b"[");
         let by_number = ChunkRequest::new(CAPACITY).with_header(b"[").with_end_sequence(2);
         for request in [by_length, by_number] {
-            let (chunk, ending) = build(ChunkPlan { request, ..plan() }, &[b"a", b"b", b"c"]);
+            let (chunk, stop_reason) = build(ChunkPlan { request, ..plan() }, &[b"a", b"b", b"c"]);
             assert_eq!(chunk.bytes, b"[a,b");
             assert_eq!(chunk.next_sequence, 2);
-            assert_eq!(ending, Ending::Complete);
+            assert_eq!(stop_reason, StopReason::Complete);
         }
     }
 
@@ -202,12 +203,12 @@ mod tests {
     fn only_a_first_record_is_split() {
         let long = vec![b'x'; CAPACITY + 3];
         let splitting = ChunkPlan { may_split: true, ..plan() };
-        assert_eq!(build(plan(), &[&long]).1, Ending::LeftOut { bytes: long.len() });
-        assert_eq!(build(splitting, &[b"a", &long]).1, Ending::LeftOut { bytes: long.len() });
+        assert_eq!(build(plan(), &[&long]).1, StopReason::LeftOut { bytes: long.len() });
+        assert_eq!(build(splitting, &[b"a", &long]).1, StopReason::LeftOut { bytes: long.len() });
 
-        let (chunk, ending) = build(splitting, &[&long]);
+        let (chunk, stop_reason) = build(splitting, &[&long]);
         assert_eq!(chunk.next_sequence, 0);
-        assert_eq!(ending, Ending::Split { delivered_bytes: CAPACITY });
+        assert_eq!(stop_reason, StopReason::Split { delivered_bytes: CAPACITY });
 
         let (chunk, _) = build(ChunkPlan { delivered_bytes: CAPACITY, ..plan() }, &[&long, b"a"]);
         assert_eq!(chunk.bytes, b"xxx,a");

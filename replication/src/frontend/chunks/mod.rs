@@ -29,7 +29,7 @@ use crate::client::error::ClientError;
 /// Writes records in the format of a protocol.
 ///
 /// Readers whose encoders are equal share their chunks, so the output must depend on nothing but
-/// the value of the encoder and the records. Add what belongs to one client with
+/// the value of the encoder and the records. Add client-specific bytes with
 /// [`ChunkReader::with_trailer`].
 ///
 /// ```
@@ -121,7 +121,7 @@ pub struct Chunk {
     pub records: usize,
     /// The sum of [`Encoder::metered_bytes`] over the records that end in this chunk.
     pub metered_bytes: u64,
-    /// The number of the record with which the next chunk begins.
+    /// The sequence number at which the next chunk begins.
     pub next_sequence: u64,
     /// The last record that ends in this chunk, if there is one.
     pub last_record: Option<LastRecord>,

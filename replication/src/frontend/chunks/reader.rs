@@ -19,7 +19,7 @@ use bytes::Bytes;
 use cairnlog_engine::streams::StreamInfo;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::builder::{ChunkBuilder, ChunkPlan, Ending};
+use super::builder::{ChunkBuilder, ChunkPlan, StopReason};
 use super::shared::{ReadKey, SharedRead, SharedReads};
 use super::{Chunk, ChunkError, ChunkRequest, Cutoff, Encoder, ReadLimits};
 use crate::frontend::memory::{MemoryBudget, MemoryExhausted};
@@ -35,8 +35,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reads the committed records of a stream for one client, in the format of an [`Encoder`].
 ///
-/// [`read`](Self::read) returns what the stream has now. [`follow`](Self::follow) also waits for
-/// new records, and all readers that wait for the same chunk share one read of the log and one
+/// [`read`](Self::read) returns the records that already exist. [`follow`](Self::follow) also waits
+/// for new records, and all readers that wait for the same chunk share one read of the log and one
 /// encoding. Both stay within the response budget of the [`Resources`].
 ///
 /// The reader checks no permissions: [check](crate::frontend::Permissions::check) them before the
@@ -52,7 +52,7 @@ pub struct ChunkReader<E> {
     splits_long_records: bool,
     /// Points at the record with which the next chunk begins.
     cursor: ReadCursor,
-    /// The bytes of that record that earlier chunks have delivered.
+    /// How many bytes of the record at `cursor` were delivered in earlier chunks.
     delivered_bytes: usize,
     /// The longest record that was left out of a chunk since the reader was last at the end of the
     /// stream. Later chunks reserve this much, because long records tend to come in bursts.
@@ -65,7 +65,7 @@ pub struct ChunkReader<E> {
 }
 
 impl<E: Encoder> ChunkReader<E> {
-    /// A reader of the stream that `info` describes, from the record with the number `from` on.
+    /// Creates a reader for the stream that `info` describes, starting at sequence number `from`.
     #[must_use]
     pub fn new(
         streams: &NodeStreams,
@@ -150,7 +150,7 @@ impl<E: Encoder> ChunkReader<E> {
         &mut self.limits
     }
 
-    /// The number of the record with which the next chunk begins.
+    /// The sequence number at which the next chunk begins.
     #[must_use]
     pub fn next_sequence(&self) -> u64 {
         self.cursor.next_sequence()
@@ -246,8 +246,8 @@ impl<E: Encoder> ChunkReader<E> {
     /// Reads a chunk on which [`Encoder::finish`] has not been called yet.
     async fn read_unfinished(&mut self, request: ChunkRequest) -> Result<Chunk, ChunkError> {
         loop {
-            let (mut chunk, ending) = self.fill_chunk(request).await?;
-            if let Ending::LeftOut { bytes } = ending {
+            let (mut chunk, stop_reason) = self.fill_chunk(request).await?;
+            if let StopReason::LeftOut { bytes } = stop_reason {
                 let limit = self.limits.record_bytes.unwrap_or(usize::MAX);
                 self.longest_record_bytes = self.longest_record_bytes.max(bytes).min(limit);
                 if chunk.records == 0 {
@@ -268,7 +268,10 @@ impl<E: Encoder> ChunkReader<E> {
     }
 
     /// Reserves memory, reads the log once, and moves the reader to the end of the chunk.
-    async fn fill_chunk(&mut self, request: ChunkRequest) -> Result<(Chunk, Ending), ChunkError> {
+    async fn fill_chunk(
+        &mut self,
+        request: ChunkRequest,
+    ) -> Result<(Chunk, StopReason), ChunkError> {
         let is_splitting = self.splits_long_records && self.memory.is_scarce();
         let record_bytes_max = if is_splitting { PART_BYTES } else { usize::MAX };
         let record_bytes = self.longest_record_bytes.min(record_bytes_max);
@@ -291,19 +294,19 @@ impl<E: Encoder> ChunkReader<E> {
             .streams
             .read_records(&self.info, &mut self.cursor, builder, ChunkBuilder::add)
             .await?;
-        let (mut chunk, ending) = builder.build();
+        let (mut chunk, stop_reason) = builder.build();
         chunk.set_progress(progress);
 
-        if let Ending::Split { delivered_bytes } = ending {
+        if let StopReason::Split { delivered_bytes } = stop_reason {
             self.delivered_bytes = delivered_bytes;
         } else if chunk.last_record.is_some() {
             self.delivered_bytes = 0;
         }
-        if ending != Ending::Complete {
+        if stop_reason != StopReason::Complete {
             // The cursor has passed a record that the next chunk has to read again.
             self.cursor = ReadCursor::at(chunk.next_sequence);
         }
-        Ok((chunk, ending))
+        Ok((chunk, stop_reason))
     }
 
     /// Joins the read that other readers of the same chunk wait for, or starts it.

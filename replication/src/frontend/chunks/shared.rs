@@ -1,5 +1,5 @@
-//! The reads that readers at the end of a stream wait for. Readers that want the same chunk share
-//! one read, and the chunk.
+//! Coalesces the reads of clients that tail a stream. Readers that wait for the same chunk share
+//! one read of the log, and all receive its result.
 //!
 //! Terms
 //! - *Chunk*: consecutive records of a stream, encoded for one response or event.
@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 use super::{Chunk, Encoder, ReadLimits};
 use crate::frontend::node_streams::ServerId;
 
-/// Resolves to the next chunk with records, or to `None` if each reader has to read itself.
+/// Resolves to the next chunk with records, or to `None` if each reader must do its own read.
 type PendingChunk = BoxFuture<'static, Option<Arc<Chunk>>>;
 
 /// One reader's handle of a shared read.
@@ -86,6 +86,7 @@ impl SharedReads {
             registry.retain(|_, read| read.upgrade().is_some());
             registry.reserve(registry.len());
         }
+        // `downgrade` fails only if this handle was polled to completion, which has not happened.
         if let Some(weak) = read.downgrade() {
             registry.insert(key, weak);
         }

@@ -3,7 +3,7 @@
 //! node with `ServerConfig::adopts` checks whether an operator has recovered the cluster without
 //! it, and if so *adopts* the new lineage.
 //!
-//! This file exchanges the messages. `protocol::bootstrap` and `lineage` decide.
+//! This file only exchanges the messages. The decisions are in `protocol::bootstrap` and `lineage`.
 //!
 //! Terms
 //! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
@@ -42,11 +42,13 @@ const FREE_SPACE_PAUSE: Duration = Duration::from_secs(5);
 const BYTES_PER_MB: u64 = 1_000_000;
 
 impl Opening {
-    /// Creates the log together with the other nodes, or with the ids of the log that they have.
+    /// Creates an empty log: either a new log on which all nodes agree, or a replica of the log
+    /// that the other nodes already have.
     pub(super) async fn bootstrap(&self) -> Result<Storage, ServerError> {
         self.node.report_waiting_for("the other nodes, to form the cluster");
         let mut events = self.receive_peer_events(None);
         let new_log = self.agree_on_log(&mut events).await?;
+        // If this node may not create a new log, it is about to copy an existing log in full.
         if !self.may_begin {
             self.wait_for_free_space().await;
         }
@@ -85,7 +87,10 @@ impl Opening {
                     self.node.report_waiting_for("a node that has this log");
                 }
                 Some(Step::Found) => {
-                    let log_id = site.config.engine.log_id.map_or_else(random, Ok)?;
+                    let log_id = match site.config.engine.log_id {
+                        Some(configured_id) => configured_id,
+                        None => random()?,
+                    };
                     let lineage_id = random()?;
                     site.peers.broadcast(&Message::Found { log_id, lineage_id });
                     return Ok(NewLog { log_id, lineage_id });

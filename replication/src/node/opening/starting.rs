@@ -40,7 +40,8 @@ const OUT_OF_SERVICE_MS: u64 = 10_000;
 const CANDIDATE_MS_MAX: u64 = 5000;
 /// The length of a lease, in heartbeats.
 pub(in crate::node) const LEASE_HEARTBEATS: u64 = 5;
-/// One of two replicas continues alone after this many heartbeats without the other one.
+/// In a cluster of two replicas, a replica continues alone after this many heartbeat intervals
+/// without contact with its peer.
 pub(in crate::node) const ALONE_HEARTBEATS: u64 = 15;
 
 impl Opening {
@@ -57,12 +58,12 @@ impl Opening {
         };
         let settings = protocol_settings(&site.config, leader_id, cluster_state);
         let quorum_store = self.start_quorum_store(identity.incarnation);
-        let setup = self.loop_setup(settings, &storage, quorum_store.as_ref());
+        let setup = self.event_loop_setup(settings, &storage, quorum_store.as_ref());
         self.prepare_storage(&storage);
 
         let (handle, task) = event_loop::start(setup)?;
         *self.task.lock() = Some(task);
-        self.report_end_of_loop(&handle);
+        self.monitor_event_loop(&handle);
         let handler = PeerHandler::Replica { handle: handle.clone(), quorum_store };
         let own_log = LogIdentity { log_id: identity.log_id, directory: identity.incarnation };
         site.peers.set_handler(handler, Some(own_log));
@@ -72,7 +73,7 @@ impl Opening {
         backup::spawn(&log)?;
         self.node.set_log(log);
         tokio::spawn(work::passing::hand_over_on_leader_change(Arc::downgrade(&self.node)));
-        self.report_panic(responder_task);
+        self.monitor_responder(responder_task);
         Ok(())
     }
 
@@ -89,7 +90,7 @@ impl Opening {
         Ok(())
     }
 
-    fn loop_setup(
+    fn event_loop_setup(
         &self,
         settings: Settings,
         storage: &Arc<Storage>,
@@ -159,7 +160,7 @@ impl Opening {
     }
 
     /// Reports a failure when the event loop ends, unless the server shuts down.
-    fn report_end_of_loop(&self, handle: &Handle) {
+    fn monitor_event_loop(&self, handle: &Handle) {
         let mut progress = handle.ack_progress();
         let failing = self.failing.clone();
         let loop_task = Arc::clone(&self.task);
@@ -171,6 +172,7 @@ impl Opening {
                 return;
             }
             let task = loop_task.lock().take();
+            // If another caller has taken the task, that caller receives its result.
             let Some(task) = task else { return };
             let error = match task.await {
                 Ok(Err(error)) => ServerError::Storage(error),
@@ -181,7 +183,7 @@ impl Opening {
     }
 
     /// Reports a failure if the responder panics, because no append would get a response any more.
-    fn report_panic(&self, responder_task: JoinHandle<()>) {
+    fn monitor_responder(&self, responder_task: JoinHandle<()>) {
         let failing = self.failing.clone();
         tokio::spawn(async move {
             if responder_task.await.is_err() {

@@ -19,7 +19,8 @@ pub(super) struct NewLog {
     pub(super) lineage_id: u128,
 }
 
-/// The free bytes on the disk of a directory, which may not exist yet.
+/// The free bytes on the file system of `directory` or, if it does not exist yet, of its nearest
+/// existing ancestor. Returns 0 if no file system can be queried.
 pub(crate) fn free_bytes(directory: &Path) -> u64 {
     let disk = directory.ancestors().find_map(|path| statvfs(path).ok());
     disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
@@ -82,6 +83,7 @@ async fn open(
         let (replica, report) = Replica::open(directory, engine)?;
         Ok::<_, OpenError>((Storage::new(replica), report))
     });
+    // The outer error is a panic of the task, and the inner error is a failure to open the log.
     let (storage, report) = opened.await.map_err(std::io::Error::other)??;
     event_sink.emit(opened_event(&report));
     Ok(storage)

@@ -1,7 +1,8 @@
 //! Copies the log to a backup continuously.
 //!
-//! The leader copies. The other nodes read the manifest, so that each node knows how old the backup
-//! is, and which records the backup still needs. A new leader continues where the last one stopped.
+//! Only the leader writes to the backup. The other nodes read the manifest, so that each node knows
+//! how old the backup is, and which records the backup still needs. A new leader continues where
+//! the last one stopped.
 //!
 //! The *store* is the directory or bucket that holds the backup, and its *address* identifies it.
 //! The *manifest* lists the content of the backup. A *step* is one round of copying, or of reading
@@ -51,11 +52,11 @@ pub(in crate::node) struct BackupState {
     copied: Copied,
     /// When this server began to back up.
     started_ms: u64,
-    /// Why the last step has failed.
+    /// The error of the last step, if that step failed.
     error: Option<String>,
 }
 
-/// Starts the thread, if the server has a backup.
+/// Starts the backup thread, if a backup is configured.
 pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let config = &log.site.config;
     let Some(url) = config.backup.clone() else { return Ok(()) };
@@ -64,11 +65,11 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let weak_log = Arc::downgrade(log);
     let interval = config.backup_interval;
     let log_number = log.number();
-    let packs = config.engine.pack;
+    let is_packed = config.engine.pack;
     let thread = std::thread::Builder::new().name("cairnlog-backup".to_owned());
     thread.spawn(move || {
         let source = ServerSource::new(weak_log);
-        BackupThread { url, interval, log_number, packs, source, copier: None }.run();
+        BackupThread { url, interval, log_number, is_packed, source, copier: None }.run();
     })?;
     Ok(())
 }
@@ -78,7 +79,7 @@ struct BackupThread {
     interval: Duration,
     log_number: u32,
     /// Whether segments are compressed (packed) in the backup.
-    packs: bool,
+    is_packed: bool,
     source: ServerSource,
     /// `None` until the store has been opened.
     copier: Option<Copier>,
@@ -132,7 +133,7 @@ impl BackupThread {
         }
     }
 
-    /// The pause of a leader after a step.
+    /// How long a leader waits between two steps.
     fn pause(&self) -> Duration {
         match &self.copier {
             Some(copier) => copier.pause(self.interval),
@@ -146,10 +147,10 @@ impl BackupThread {
         if is_first_step {
             self.copier = Some(self.open_copier(input)?);
         }
-        let copier = self.copier.as_mut().expect("the first step has opened it");
+        let copier = self.copier.as_mut().expect("the copier is opened in the first step");
 
-        // After its first step, a follower does not insist on the backup: it may learn of the first
-        // copy before that copy is visible to it on a network disk.
+        // After its first step, a follower does not treat a missing backup as an error: it may
+        // hear of a new backup before the files become visible on its network disk.
         if input.expects_backup && (input.leads || is_first_step) {
             copier.expect_backup();
         }
@@ -172,12 +173,12 @@ impl BackupThread {
             first_log.look(&mut self.source.of_first_log())?;
         }
         let store = Arc::new(LogStore::new(store, self.log_number));
-        Ok(Copier::new(store).with_packing(self.packs))
+        Ok(Copier::new(store).with_packing(self.is_packed))
     }
 }
 
 impl Log {
-    /// `None` if the server has no backup.
+    /// The state of the backup for the status report. `None` if no backup is configured.
     pub(super) fn backup_status(&self) -> Option<BackupStatus> {
         let url = self.site.config.backup.as_ref()?.to_string();
         let state = self.backup.lock();

@@ -36,7 +36,7 @@ const STEP_PAUSE: Duration = Duration::from_millis(50);
 const HANDOVER_TURN_SECONDS: u64 = 4;
 
 impl Log {
-    /// Checks that this node leads, and would make this change.
+    /// Checks that this node is the leader, and that `change` is allowed or already in effect.
     pub(crate) fn check_membership_change(&self, change: MembershipChange) -> Result<(), Failure> {
         let status = self.protocol_status();
         if status.role != Role::Leader {
@@ -45,19 +45,22 @@ impl Log {
         if is_in_effect(&status, change) {
             return Ok(());
         }
-        let Some(text) = refusal(&self.site.config, &status, change) else { return Ok(()) };
+        let Some(text) = rejection_reason(&self.site.config, &status, change) else {
+            return Ok(());
+        };
         // A new node opens the other logs only after log 1, so it may not have connected to them
         // yet. For those logs, a retry can succeed.
         let outcome = if self.number() == 1 { Outcome::Final } else { Outcome::Retryable };
         Err(failure(outcome, Reason::Invalid, text))
     }
 
-    /// On the leader: changes the members, and responds with the new ones.
+    /// On the leader: applies `change`, and responds with the new membership.
     pub(crate) async fn change_member(&self, change: MembershipChange) -> Response {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         // `fetch_add` returns the previous number.
         let this_request = self.newest_member_request.fetch_add(1, Ordering::SeqCst) + 1;
         loop {
+            // Only the newest request drives a change. Older requests give up.
             if self.newest_member_request.load(Ordering::SeqCst) != this_request {
                 let text = "another change has replaced this one";
                 return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
@@ -78,7 +81,7 @@ impl Log {
         }
     }
 
-    /// Makes one step of a change. Returns the response if the change is complete.
+    /// Advances a membership change by one step. Returns the response if the change is complete.
     fn advance_change(
         &self,
         change: MembershipChange,
@@ -130,12 +133,17 @@ impl Log {
     }
 }
 
+/// Whether the node is already a member (`change.counts` is true) or already removed (false).
 fn is_in_effect(status: &NodeStatus, change: MembershipChange) -> bool {
     status.members.contains(&change.node) == change.counts
 }
 
 /// Why a leader refuses a change. `None` if it accepts the change.
-fn refusal(config: &ServerConfig, status: &NodeStatus, change: MembershipChange) -> Option<String> {
+fn rejection_reason(
+    config: &ServerConfig,
+    status: &NodeStatus,
+    change: MembershipChange,
+) -> Option<String> {
     if matches!(config.coordination, Coordination::Manual) {
         let text = "members can change only with `--coordination quorum` or --etcd. Restart all \
                     servers with it, and with all of them as --peer. All must be running. If none \
@@ -143,13 +151,13 @@ fn refusal(config: &ServerConfig, status: &NodeStatus, change: MembershipChange)
         return Some(text.to_owned());
     }
     if change.counts {
-        refusal_to_add(config, status, change.node)
+        reason_not_to_add(config, status, change.node)
     } else {
-        refusal_to_remove(config, status, change.node)
+        reason_not_to_remove(config, status, change.node)
     }
 }
 
-fn refusal_to_add(config: &ServerConfig, status: &NodeStatus, node: NodeId) -> Option<String> {
+fn reason_not_to_add(config: &ServerConfig, status: &NodeStatus, node: NodeId) -> Option<String> {
     if !config.peers.contains_key(&node) && !status.connected.contains(&node) {
         return Some(format!(
             "node {node} is not connected: start it with all servers, itself included, as --peer"
@@ -169,7 +177,11 @@ fn refusal_to_add(config: &ServerConfig, status: &NodeStatus, node: NodeId) -> O
     None
 }
 
-fn refusal_to_remove(config: &ServerConfig, status: &NodeStatus, node: NodeId) -> Option<String> {
+fn reason_not_to_remove(
+    config: &ServerConfig,
+    status: &NodeStatus,
+    node: NodeId,
+) -> Option<String> {
     if node == config.node {
         return Some(format!("node {node} leads: make another node lead first (`handover`)"));
     }
@@ -195,7 +207,7 @@ mod tests {
             let connected = vec![node(97), node(99)];
             let foreign = vec![node(97)];
             let status = NodeStatus { members, connected, foreign, ..NodeStatus::default() };
-            refusal(config, &status, MembershipChange { node: node(number), counts })
+            rejection_reason(config, &status, MembershipChange { node: node(number), counts })
                 .unwrap_or_default()
         };
         assert!(refused(&config, 3, 99, true).contains("`--coordination quorum`"));

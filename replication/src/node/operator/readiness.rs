@@ -57,7 +57,7 @@ impl LocalNode {
 
     /// The most important reason why the log is not open.
     pub(super) fn why_not_open(&self, certificates: &[CertificateStatus]) -> String {
-        if let Some(reason) = invalid_certificate(certificates) {
+        if let Some(reason) = own_certificate_warning(certificates) {
             return reason;
         }
         if let Some(reason) = self.closed_reason() {
@@ -85,7 +85,7 @@ impl Site {
         RegisteredLeader { epoch, leader: if is_active { NodeId::new(leader.node) } else { None } }
     }
 
-    /// Adds the configured nodes without a connection to a reason for waiting.
+    /// Returns `reason`, followed by the configured nodes that are not connected, if there are any.
     pub(super) fn with_unreachable_nodes(&self, reason: &str) -> String {
         match &self.unreachable_nodes()[..] {
             [] => reason.to_owned(),
@@ -117,7 +117,7 @@ impl Log {
         status: &NodeStatus,
         certificates: &[CertificateStatus],
     ) -> Option<String> {
-        if let Some(reason) = invalid_certificate(certificates) {
+        if let Some(reason) = own_certificate_warning(certificates) {
             return Some(reason);
         }
         if let Some(reason) = self.site.explain_duplicate_node_id() {
@@ -147,7 +147,7 @@ impl Log {
         }
     }
 
-    /// Whether requests to streams have to wait, after a start. If the table cannot be read, the
+    /// Whether the table of streams is still being loaded after a start. If it cannot be read, the
     /// node counts as ready, because the log itself still works.
     fn is_loading_streams(&self) -> bool {
         self.has_streams() && self.streams.get().is_none() && !self.appends.has_table_error()
@@ -184,7 +184,8 @@ impl Log {
             return Some(self.explain_no_leader(status));
         }
         if status.role == Role::Follower {
-            // Rolling restarts and replacements wait for this.
+            // Rolling restarts and node replacements proceed once a node is ready, so report
+            // readiness only after the set of voters is stable.
             if self.site.are_voters_changing() {
                 return Some("the node cannot vote yet, or removed nodes still can".to_owned());
             }
@@ -263,8 +264,8 @@ pub(super) fn followers_in_service(status: &NodeStatus) -> usize {
     status.followers.values().filter(|follower| follower.connected && follower.in_service).count()
 }
 
-/// The message does not claim that the nodes are down, because they may well be running: a node
-/// that joins a cluster dials the members only after 2 s.
+/// The message for nodes that are not connected. It does not claim that the nodes are down, because
+/// they may well be running: a node that joins a cluster dials the members only after 2 s.
 fn explain_unreachable(nodes: &[NodeId]) -> String {
     let nodes = list_of(nodes);
     format!("there is no connection to {nodes} yet. If this lasts, check the servers and `peer`")
@@ -272,7 +273,7 @@ fn explain_unreachable(nodes: &[NodeId]) -> String {
 
 /// The warning if the certificate of this node is not currently valid. No client or node then
 /// accepts a new connection to it.
-fn invalid_certificate(certificates: &[CertificateStatus]) -> Option<String> {
+fn own_certificate_warning(certificates: &[CertificateStatus]) -> Option<String> {
     let mut own = certificates.iter().filter(|certificate| certificate.is_own());
     own.find(|certificate| !certificate.is_valid())?.warning()
 }

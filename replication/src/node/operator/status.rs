@@ -152,7 +152,8 @@ impl Log {
         }
     }
 
-    /// The event loop knows everything about the followers but their addresses.
+    /// The follower statuses from the event loop, with the addresses, which that loop does not
+    /// know.
     fn follower_statuses(&self, protocol: &NodeStatus) -> Vec<FollowerStatus> {
         let statuses = protocol.followers.iter().map(|(node, follower)| FollowerStatus {
             address: self.site.address_of(*node).unwrap_or_default(),
@@ -196,8 +197,9 @@ impl Log {
 
         let heartbeat_ms = in_ms(config.heartbeat_interval);
         let lease_ms = LEASE_HEARTBEATS * heartbeat_ms;
+        // The safety margin for clocks that run at different rates.
         let drift_ms = lease_ms.div_ceil(DRIFT);
-        // One of two replicas also waits this long before it continues without the other.
+        // In a cluster of two replicas, the survivor also waits this long before it runs alone.
         let alone_ms = if is_one_of_two { ALONE_HEARTBEATS * heartbeat_ms } else { 0 };
         Some(lease_ms + drift_ms + alone_ms + register_ms)
     }

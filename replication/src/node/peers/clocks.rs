@@ -3,16 +3,18 @@
 //! Each node sends its wall clock to the others when they connect, and every [`SEND_INTERVAL`].
 //! Records get their timestamps from the local system clock, unless it differs from the majority by
 //! more than [`DIFFERENCE_MAX_MS`]. In that case the time of the majority is used. If the clocks
-//! are split into two equal halves, the half wins that is closer to the last time on which all
-//! nodes agreed or, failing that, to the timestamp of the newest record.
+//! are split into two equal halves, the tie goes to the half that is closer to the clock on which
+//! all nodes last agreed. If they have never agreed, the timestamp of the newest record is used
+//! instead.
 //!
 //! Invariants
 //!  CLOCKS-1. A clock that differs from the majority timestamps no records. Test:
 //!      `most_clocks_date_records`.
 //!  CLOCKS-2. If all clocks agree, they are used, whatever they showed before. Test:
 //!      `clocks_that_jump_together_count`.
-//!  CLOCKS-3. A node without peers follows a jump of its clock only after [`JUMP_MS`], so that a
-//!      short-lived jump does not affect timestamps. Test: `a_short_jump_dates_no_records`.
+//!  CLOCKS-3. A node without peers follows a jump of its clock only after [`JUMP_DELAY_MS`], so
+//!            that a short-lived jump does not affect timestamps. Test:
+//!            `a_short_jump_dates_no_records`.
 //!
 //! Units: a wall clock is stored as its *offset*: its time minus the time of the monotonic clock of
 //! this node, in milliseconds. An offset stays the same until its clock jumps.
@@ -35,7 +37,7 @@ const SEND_INTERVAL: Duration = Duration::from_secs(5);
 /// Two clocks agree if they differ by no more than this.
 const DIFFERENCE_MAX_MS: u64 = 10_000;
 /// A single node follows a jump of its clock after this time.
-const JUMP_MS: u64 = 10_000;
+const JUMP_DELAY_MS: u64 = 10_000;
 
 /// The clocks of all nodes, as this node knows them.
 pub(crate) struct Clocks {
@@ -58,7 +60,7 @@ struct ClockOffsets {
     /// The monotonic time at which the clock of a single node jumped. `None` once the node has
     /// followed the jump.
     jumped_ms: Option<u64>,
-    /// The nodes whose wrong clocks have been reported.
+    /// The nodes whose clock skew has been reported.
     reported: BTreeSet<NodeId>,
 }
 
@@ -71,7 +73,7 @@ impl ClockOffsets {
         let has_jumped_alone = self.others.is_empty() && differs(majority, self.agreed);
         if has_jumped_alone {
             let jumped_ms = *self.jumped_ms.get_or_insert(monotonic_ms);
-            if monotonic_ms < jumped_ms + JUMP_MS {
+            if monotonic_ms < jumped_ms + JUMP_DELAY_MS {
                 return;
             }
         }
@@ -106,7 +108,7 @@ impl ClockOffsets {
 
     /// Returns the nodes whose clocks have begun to differ from most clocks since the last call,
     /// each with the milliseconds by which it is ahead.
-    fn take_unreported(&mut self, this_node: NodeId) -> Vec<(NodeId, i64)> {
+    fn take_newly_skewed(&mut self, this_node: NodeId) -> Vec<(NodeId, i64)> {
         let mut wrong = BTreeMap::new();
         if !self.others.is_empty() {
             for (node, offset) in self.others.iter().chain([(&this_node, &self.own)]) {
@@ -120,6 +122,7 @@ impl ClockOffsets {
     }
 }
 
+/// Whether two clock offsets are too far apart to count as the same time.
 fn differs(a: i64, b: i64) -> bool {
     a.abs_diff(b) > DIFFERENCE_MAX_MS
 }
@@ -127,7 +130,7 @@ fn differs(a: i64, b: i64) -> bool {
 /// The offset of a wall clock that shows `time_ms` now.
 fn offset_of(monotonic: &Clock, time_ms: u64) -> i64 {
     let monotonic_ms = i64::try_from(monotonic.now_ms()).unwrap_or(i64::MAX);
-    // The clock of another node may show anything.
+    // Saturate, because a peer may send an arbitrary time.
     i64::try_from(time_ms).unwrap_or(i64::MAX).saturating_sub(monotonic_ms)
 }
 
@@ -187,26 +190,26 @@ pub(in crate::node) fn spawn(node: &Arc<LocalNode>) {
     tokio::spawn(async move {
         let site = &node.site;
         let mut ending = site.ending.subscribe();
-        let mut were_dates_ahead = false;
+        let mut were_timestamps_ahead = false;
         // The timeout serves as a sleep that a shutdown interrupts.
         while timeout(SEND_INTERVAL, ending.wait_for(|ending| *ending)).await.is_err() {
             site.peers.broadcast(&Clocks::message());
             site.peers.clocks.update();
-            report_wrong_clocks(site);
+            report_clock_skew(site);
 
             let ahead_ms = node.log().map_or(0, |log| log.dates_ahead_ms());
-            let are_dates_ahead = ahead_ms > DIFFERENCE_MAX_MS;
-            if are_dates_ahead && !were_dates_ahead {
+            let are_timestamps_ahead = ahead_ms > DIFFERENCE_MAX_MS;
+            if are_timestamps_ahead && !were_timestamps_ahead {
                 site.event_sink
                     .emit(Event::new(EventKind::DatesAhead).number("ahead_ms", ahead_ms));
             }
-            were_dates_ahead = are_dates_ahead;
+            were_timestamps_ahead = are_timestamps_ahead;
         }
     });
 }
 
-fn report_wrong_clocks(site: &Site) {
-    let unreported = site.peers.clocks.offsets.lock().take_unreported(site.config.node);
+fn report_clock_skew(site: &Site) {
+    let unreported = site.peers.clocks.offsets.lock().take_newly_skewed(site.config.node);
     for (node, ahead_ms) in unreported {
         let field = if ahead_ms > 0 { "ahead_ms" } else { "behind_ms" };
         let event = Event::new(EventKind::ClockDiffers).node(node);
@@ -261,7 +264,7 @@ mod tests {
         let mut offsets = offsets(&[400 * DAY, 400 * DAY], Some(0));
         offsets.update(400 * DAY + 5, 0);
         assert_eq!(offsets.agreed, 400 * DAY + 5);
-        assert_eq!(offsets.take_unreported(node(1)), []);
+        assert_eq!(offsets.take_newly_skewed(node(1)), []);
     }
 
     #[test]
@@ -284,8 +287,8 @@ mod tests {
             (DAY, 1000, 5),
             (6, 2000, 6),
             (DAY, 3000, 6),
-            (DAY, 3000 + JUMP_MS - 1, 6),
-            (DAY, 3000 + JUMP_MS, DAY),
+            (DAY, 3000 + JUMP_DELAY_MS - 1, 6),
+            (DAY, 3000 + JUMP_DELAY_MS, DAY),
         ] {
             offsets.update(own, monotonic_ms);
             assert_eq!(offsets.agreed, expected, "at {monotonic_ms}");
@@ -297,11 +300,11 @@ mod tests {
         let mut offsets = offsets(&[0, -DAY], None);
         for expected in [&[(node(3), -DAY - 5)][..], &[]] {
             offsets.update(5, 0);
-            assert_eq!(offsets.take_unreported(node(1)), expected);
+            assert_eq!(offsets.take_newly_skewed(node(1)), expected);
         }
         offsets.others.insert(node(3), 0);
-        assert_eq!(offsets.take_unreported(node(1)), []);
+        assert_eq!(offsets.take_newly_skewed(node(1)), []);
         offsets.others.insert(node(3), DAY);
-        assert_eq!(offsets.take_unreported(node(1)), [(node(3), DAY - 5)]);
+        assert_eq!(offsets.take_newly_skewed(node(1)), [(node(3), DAY - 5)]);
     }
 }

@@ -33,8 +33,8 @@ const DIAL_BACK_DELAY: Duration = Duration::from_secs(2);
 /// other, so the first failures are normal.
 const FAILURES_BEFORE_REPORT: u32 = 3;
 
-/// The maximum age of one connection: up to a quarter less than `longest`, chosen at random so that
-/// not all connections expire at once.
+/// The maximum age of one connection: `longest` minus a random jitter of up to 25%, so that
+/// connections do not all expire at once.
 pub(crate) fn lifetime(longest: Duration) -> Duration {
     // A new `RandomState` is a source of randomness. Subtract up to 255/1024 of `longest`.
     let random = u32::try_from(RandomState::new().hash_one(0) % 256).expect("below 256");
@@ -51,20 +51,20 @@ pub(in crate::node) fn spawn(site: &Arc<Site>) {
 }
 
 /// The pauses between the attempts to connect to a peer.
-struct DialPauses {
+struct DialBackoff {
     next: Duration,
     min: Duration,
     max: Duration,
 }
 
-impl DialPauses {
-    fn for_peer(site: &Site, peer: NodeId) -> DialPauses {
+impl DialBackoff {
+    fn for_peer(site: &Site, peer: NodeId) -> DialBackoff {
         if peer < site.config.node {
             // The peer should dial this node, so this node gives it time.
             let pause = DIAL_BACK_DELAY.max(6 * site.config.round_trip);
-            DialPauses { next: pause, min: pause, max: pause }
+            DialBackoff { next: pause, min: pause, max: pause }
         } else {
-            DialPauses { next: Duration::ZERO, min: RETRY_MIN, max: RETRY_MAX }
+            DialBackoff { next: Duration::ZERO, min: RETRY_MIN, max: RETRY_MAX }
         }
     }
 
@@ -84,9 +84,9 @@ impl DialPauses {
 async fn keep_connected(site: Arc<Site>, peer: NodeId) {
     let mut ending = site.ending.subscribe();
     let mut failures = DialFailures::default();
-    let mut pauses = DialPauses::for_peer(&site, peer);
+    let mut backoff = DialBackoff::for_peer(&site, peer);
     // The timeout serves as a sleep that a shutdown interrupts.
-    while timeout(pauses.advance(), ending.wait_for(|ending| *ending)).await.is_err() {
+    while timeout(backoff.advance(), ending.wait_for(|ending| *ending)).await.is_err() {
         if site.peers.is_connected(peer) {
             continue;
         }
@@ -94,7 +94,7 @@ async fn keep_connected(site: Arc<Site>, peer: NodeId) {
             Some(Ok(connection)) => {
                 failures = DialFailures::default();
                 if serve_and_replace(&site, connection).await {
-                    pauses.reset();
+                    backoff.reset();
                 }
             }
             Some(Err(error)) => failures.count_and_report(&site, peer, error.to_string()),
@@ -146,6 +146,7 @@ async fn serve_and_replace(site: &Arc<Site>, connection: PeerConnection) -> bool
     let mut failures = DialFailures::default();
     loop {
         if let Ok(was_admitted) = timeout(until_replacement, &mut session).await {
+            // A session task that panicked or was cancelled counts as not admitted.
             return was_admitted.unwrap_or(false);
         }
         until_replacement = match dial(site, peer).await {
@@ -159,6 +160,7 @@ async fn serve_and_replace(site: &Arc<Site>, connection: PeerConnection) -> bool
                 failures.count_and_report(site, peer, error.to_string());
                 RETRY_MAX
             }
+            // The node is shutting down. Keep waiting for the current session to end.
             None => RETRY_MAX,
         };
     }

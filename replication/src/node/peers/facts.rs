@@ -59,7 +59,7 @@ impl ServerIdentity {
 }
 
 /// The settings that must be the same on all nodes. With different limits, one leader would refuse
-/// records that another one accepts.
+/// records that the next leader accepts.
 pub(super) fn settings_of(config: &ServerConfig) -> Facts {
     let coordination = match config.coordination {
         Coordination::Manual => "manual",

@@ -42,7 +42,7 @@ pub(in crate::node) enum PeerHandler {
         /// external.
         quorum_store: Option<Arc<QuorumStore>>,
     },
-    /// Only the register, because this node or the peer is the witness.
+    /// Only messages for the register are handled, because this node or the peer is the witness.
     RegisterOnly(Arc<QuorumStore>),
 }
 

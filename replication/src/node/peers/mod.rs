@@ -50,6 +50,7 @@ pub(crate) struct Peers {
     connection_lifetime: Duration,
     /// The settings that the other nodes should have too.
     settings: Facts,
+    /// The configured round-trip time between nodes, which scales the timeouts.
     round_trip: Duration,
     pub(crate) clocks: Arc<Clocks>,
     event_sink: Arc<EventSink>,
@@ -72,7 +73,7 @@ struct PeersState {
     identity: ServerIdentity,
 
     connections: BTreeMap<NodeId, AdmittedPeer>,
-    /// The number of the newest connection.
+    /// Connections are numbered as they are admitted. This is the highest number so far.
     connection_number: u64,
     /// The address for clients that each node has reported.
     addresses: BTreeMap<NodeId, String>,
@@ -110,6 +111,7 @@ struct RefusedServer {
 
 impl Peers {
     pub(super) fn new(config: &ServerConfig, event_sink: &Arc<EventSink>) -> Arc<Peers> {
+        // Each `RandomState` has random keys, so hashing a constant yields a random number.
         let random_process = RandomState::new().hash_one(0).into();
         let identity = ServerIdentity { directory: 0, process: random_process };
         Arc::new(Peers {
@@ -191,7 +193,7 @@ impl Peers {
         }
     }
 
-    /// Those of `nodes` that have not reported at least this protocol version yet.
+    /// Returns the `nodes` whose protocol version is unknown or older than `version`.
     pub(super) fn nodes_lacking_version(
         &self,
         version: u8,

@@ -5,14 +5,14 @@
 //! - *Witness*: a node that votes in elections, but stores no log.
 //! - *Foreign node*: a node whose log belongs to another cluster.
 //!
-//! The *incumbent* is the server that is already connected under a node id (its *number*) when a
+//! The *incumbent* is the server that is already connected under a node id when a
 //! *newcomer* connects with the same id. *Facts* are the settings and the identity that a node
 //! reports about itself.
 //!
 //! Invariants
 //!  PEERS-1. A node whose log has a different id cannot replace a connection. Test:
 //!      `s3_a_node_of_another_cluster_is_refused` in tests/callers.rs.
-//!  PEERS-2. Two servers may have the same node number, because a configuration or a whole machine
+//!  PEERS-2. Two servers may have the same node id, because a configuration or a whole machine
 //!      was copied. While one of them is connected, the other one is refused, unless only the
 //!      newcomer has the data directory that is registered for the member. Tests:
 //!      `a_second_server_with_a_number_is_refused` and `a_copied_server_is_refused` in
@@ -63,7 +63,7 @@ struct Session {
     number: u64,
 }
 
-/// Whether the server that is connected under the number of a new peer still sends packets.
+/// Whether the server that is connected under the node id of a new peer still sends packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Incumbent {
     Alive,
@@ -112,7 +112,7 @@ impl Peers {
     }
 
     /// Closes a connection. Reports once if the peer has refused this node, because another server
-    /// with the number of this node is connected there.
+    /// with this node's id is connected to that peer.
     fn close(&self, connection: &PeerConnection) {
         if let Some(address) = connection.number_taken_by() {
             let mut state = self.state.lock();
@@ -131,6 +131,7 @@ impl Peers {
         let peer = connection.peer();
         self.introduce(connection);
         let time_limit = INTRODUCTION_TIMEOUT.max(3 * self.round_trip);
+        // Refuse the peer if it times out, or disconnects before it has introduced itself.
         let introduction = timeout(time_limit, receive_introduction(connection)).await.ok()??;
         let identity = ServerIdentity::of(&introduction.facts);
         let incumbent = match identity {
@@ -147,14 +148,14 @@ impl Peers {
             return None;
         }
         if let Some(identity) = identity
-            && let Some(holder) = state.holder_of_number(peer, identity, &handler, incumbent)
+            && let Some(holder) = state.winning_incumbent(peer, identity, &handler, incumbent)
         {
             let holder_address = holder.address();
-            self.refuse_number(&mut state, connection, identity, holder_address);
+            self.refuse_duplicate_node_id(&mut state, connection, identity, holder_address);
             return None;
         }
 
-        self.compare_settings(&mut state, peer, &introduction.facts);
+        self.report_setting_differences(&mut state, peer, &introduction.facts);
         state.remember_backups(introduction.facts);
         if !introduction.address.is_empty() {
             state.addresses.insert(peer, introduction.address);
@@ -244,10 +245,13 @@ impl Peers {
         nodes.len() <= MEMBERS_MAX
     }
 
-    /// Finds out whether another server with the number of a new peer is alive. Then waits while
-    /// that server holds the number, but no longer than the connection of a dead process lasts.
+    /// Checks whether the incumbent for a new peer's node id is alive. Then waits for the incumbent
+    /// to give up the id, at most until the connection of a dead process would have timed out.
     async fn wait_for_dead_incumbent(&self, peer: NodeId, identity: ServerIdentity) -> Incumbent {
-        let Some(connection) = self.current_holder(peer, identity, Incumbent::Alive) else {
+        // Assume that the incumbent is alive. If it loses even then, there is no need to check.
+        let Some(connection) =
+            self.lock_and_find_winning_incumbent(peer, identity, Incumbent::Alive)
+        else {
             return Incumbent::SilentOrAbsent;
         };
         // Packets of a process that has just died may still be in flight. Let them arrive before
@@ -259,15 +263,16 @@ impl Peers {
         let incumbent = if is_alive { Incumbent::Alive } else { Incumbent::SilentOrAbsent };
 
         let deadline = Instant::now() + DEAD_CONNECTION_MAX.max(4 * self.round_trip);
-        while Instant::now() < deadline && self.current_holder(peer, identity, incumbent).is_some()
+        while Instant::now() < deadline
+            && self.lock_and_find_winning_incumbent(peer, identity, incumbent).is_some()
         {
             sleep(RETRY_MIN).await;
         }
         incumbent
     }
 
-    /// Locks the state, and returns the result of [`PeersState::holder_of_number`].
-    fn current_holder(
+    /// Locks the state, and calls [`PeersState::winning_incumbent`].
+    fn lock_and_find_winning_incumbent(
         &self,
         peer: NodeId,
         identity: ServerIdentity,
@@ -275,11 +280,11 @@ impl Peers {
     ) -> Option<PeerConnection> {
         let state = self.state.lock();
         let handler = self.handler_for(peer, &state);
-        state.holder_of_number(peer, identity, &handler, incumbent).cloned()
+        state.winning_incumbent(peer, identity, &handler, incumbent).cloned()
     }
 
-    /// Refuses a second server with the number of a connected node. Reports each such server once.
-    fn refuse_number(
+    /// Refuses a second server with the id of a connected node. Reports each such server once.
+    fn refuse_duplicate_node_id(
         &self,
         state: &mut PeersState,
         connection: &PeerConnection,
@@ -298,8 +303,9 @@ impl Peers {
         }
     }
 
-    /// Reports each setting that differs although it should not, once until it changes.
-    fn compare_settings(&self, state: &mut PeersState, peer: NodeId, peer_facts: &Facts) {
+    /// Emits an event for each setting that must match but differs on the peer, unless the same
+    /// difference was reported at its previous connection.
+    fn report_setting_differences(&self, state: &mut PeersState, peer: NodeId, peer_facts: &Facts) {
         let differences = facts::differences(&self.settings, peer_facts);
         let reported = state.differences.insert(peer, differences.clone()).unwrap_or_default();
         for difference in differences {
@@ -320,8 +326,8 @@ impl PeersState {
     /// `newcomer` must be refused.
     ///
     /// If only one of the two servers has the data directory that is registered for the member,
-    /// that server wins. Otherwise the connected server keeps it as long as it is alive.
-    fn holder_of_number(
+    /// that server wins. Otherwise the connected server keeps the id as long as it is alive.
+    fn winning_incumbent(
         &self,
         peer: NodeId,
         newcomer: ServerIdentity,
@@ -338,12 +344,12 @@ impl PeersState {
             member_directory.is_some_and(|member| is_same_directory(member, server.directory))
         };
 
-        let keeps_number = if is_member(holder) == is_member(newcomer) {
+        let keeps_node_id = if is_member(holder) == is_member(newcomer) {
             incumbent == Incumbent::Alive && holder.process != newcomer.process
         } else {
             is_member(holder)
         };
-        keeps_number.then_some(&admitted.connection)
+        keeps_node_id.then_some(&admitted.connection)
     }
 }
 

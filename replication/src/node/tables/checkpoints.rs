@@ -14,7 +14,8 @@
 //! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
 //!   are detected.
 //!
-//! Invariant SAVED-TABLES-1. A checkpoint contains only committed records. See `Tables::save_both`.
+//! Invariant SAVED-TABLES-1. A checkpoint contains only committed records. See
+//! `Tables::checkpoint_both_tables`.
 //!
 //! Bounds: the table of producers occupies at most about 20 MiB. Checkpoints take at most
 //! 1/[`PAUSE_FACTOR`] of the time.
@@ -36,14 +37,14 @@ const CHECKPOINT_BYTES: u64 = 16 << 20;
 pub(super) const PAUSE_FACTOR: u64 = 20;
 /// The minimum pause before a checkpoint that only retention needs.
 pub(super) const RETENTION_PAUSE_MS: u64 = 1000;
-/// How long a checkpoint of the streams of a leader waits until their records are committed.
+/// How long a leader waits for the records in its snapshot of the streams to be committed.
 const COMMIT_WAIT: Duration = Duration::from_secs(1);
 
 /// When the next checkpoint is due.
 pub(super) struct Checkpoints {
     clock: Clock,
     schedule: CheckpointSchedule,
-    /// The LSN of the last checkpoint, if that is the first one since the start of a segment.
+    /// The LSN of the latest checkpoint, if it is the first checkpoint in the newest segment.
     first_in_segment: Option<Lsn>,
     /// Whether retention waits for a checkpoint of all committed records.
     is_requested: bool,
@@ -76,6 +77,7 @@ impl Tables {
     pub(super) fn checkpoint_if_due(&mut self, log: &Log) -> Duration {
         let replica = log.replica();
         let durable = replica.durable_place();
+        // The durable end of the log as one byte position, by which the schedule measures growth.
         let log_bytes = durable.segment * log.site.config.engine.segment_bytes + durable.offset;
         let started_ms = self.checkpoints.clock.now_ms();
 
@@ -94,29 +96,29 @@ impl Tables {
         self.next_checkpoint_in(log_bytes)
     }
 
-    /// Takes the last checkpoints, so that the next start reads little of the log.
+    /// Takes the final checkpoints, so that the next start reads little of the log.
     pub(super) fn save_at_shutdown(&mut self, log: &Log) {
         if self.apply_committed(log).is_err() {
             return;
         }
-        // After an error, the next start reads more of the log.
+        // An error is harmless here: the next start only has to replay more of the log.
         let _ = self.update_streams(log);
         if !log.has_streams() {
             save(log, None, self.producers_at_segment.as_ref());
         }
-        self.save_both(log);
+        self.checkpoint_both_tables(log);
     }
 
     fn take_checkpoint(&mut self, log: &Log) -> Attempt {
         let Some(at_segment) = self.producers_at_segment.take() else {
             self.checkpoints.first_in_segment = None;
-            return self.save_both(log);
+            return self.checkpoint_both_tables(log);
         };
         let attempt = if log.has_streams() {
             // No copy of the table of streams was kept at the start of the segment, so save the
             // current state of both tables instead.
             self.checkpoints.first_in_segment = self.producers.as_ref().map(ProducerTable::end_lsn);
-            self.save_both(log)
+            self.checkpoint_both_tables(log)
         } else {
             self.checkpoints.first_in_segment = Some(at_segment.end_lsn());
             save(log, None, Some(&at_segment))
@@ -128,7 +130,7 @@ impl Tables {
     }
 
     /// Takes a checkpoint of both tables as they are now.
-    fn save_both(&mut self, log: &Log) -> Attempt {
+    fn checkpoint_both_tables(&mut self, log: &Log) -> Attempt {
         let Some(streams) = log.streams.get() else {
             if log.has_streams() {
                 // The table of streams is not loaded, and a checkpoint without that table would

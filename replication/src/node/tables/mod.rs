@@ -1,9 +1,9 @@
-//! Keeps the tables of a node up to date: the table of producers and the table of streams.
+//! Keeps a node's two in-memory tables up to date: the table of producers and the table of streams.
 //!
-//! On every node, one task applies the committed records to both tables, so a truncation does not
-//! affect them. When the node starts to lead, the task brings a copy of the table of producers to
-//! the end of the log, and gives it to the admitter. The engine does the same for the table of
-//! streams (`ReplicaStreams`).
+//! On every node, one task applies the committed records to both tables, so a truncation never
+//! affects the tables. When the node becomes leader, the task clones the table of producers,
+//! replays the uncommitted records into the clone, and hands the clone to the admitter. The engine
+//! does the same for the table of streams (`ReplicaStreams`).
 //!
 //! `checkpoints` saves the tables. `upkeep` does the work that may read much of the log, and runs
 //! in a separate thread so that the tables do not wait for it.
@@ -23,8 +23,8 @@
 //! `Appends::handle_epoch`, no append of an earlier epoch is admitted, and those in flight become
 //! durable or are refused before the log is read. Test: `a_new_table_contains_pending_appends`.
 //!
-//! Crash: the tables are read again from the newest checkpoint on. A node that installs a snapshot
-//! gets the tables of the leader as such a checkpoint.
+//! Crash: the tables are rebuilt from the newest checkpoint and the records after it. A node that
+//! installs a snapshot gets the tables of the leader as such a checkpoint.
 
 mod checkpoints;
 #[cfg(test)]
@@ -49,7 +49,7 @@ use crate::producers::{
 };
 use crate::transport::{LOGS_VERSION, STREAMS_VERSION};
 
-/// The interval between two updates while the log grows. The new records are then still in memory.
+/// The interval between updates while the log grows: short, so that new records are still cached.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(10);
 /// The pause after an error. Also the interval of updates in a quiet log with streams or retention.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,6 +72,8 @@ pub(super) async fn run(log: Arc<Log>) {
 
         let led = tables.leader_epoch;
         let next_update_in = result.ok();
+        // A change of leadership triggers an update at once, except after a failed update: that
+        // change may still be unhandled, so the loop would spin.
         let is_running = tokio::select! {
             _ = ending.wait_for(|ending| *ending) => false,
             is_running = wait_for_next_update(&mut progress, next_update_in) => is_running,
@@ -119,8 +121,8 @@ struct Tables {
 }
 
 impl Tables {
-    /// Updates both tables, and takes a checkpoint if one is due. Returns when the next update is
-    /// due if the log does not change.
+    /// Updates both tables, and takes a checkpoint if one is due. Returns the time until the next
+    /// update is due, assuming that the log does not change.
     fn update(&mut self, log: &Log) -> Result<Duration, StorageError> {
         let producers = self.update_producers(log);
         // An error in the table of streams is only recorded, so that appends outside of streams
@@ -176,7 +178,7 @@ impl Tables {
         log.appends.handle_epoch(led);
         if led.is_some() {
             let replica = log.replica();
-            let committed = self.producers.as_ref().expect("`apply_committed` has set it");
+            let committed = self.producers.as_ref().expect("`apply_committed` ran first");
             if let Some(table) = table_for_leader(committed, replica)? {
                 log.appends.handle_producer_table(table, replica.log());
             }

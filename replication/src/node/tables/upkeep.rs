@@ -22,7 +22,7 @@ use crate::events::{Event, EventKind};
 use crate::node::Log;
 use crate::producers::{encode, replayed_table};
 
-/// Starts the rounds of upkeep.
+/// Runs the background maintenance of the tables, one round at a time.
 #[derive(Default)]
 pub(super) struct Upkeep {
     round: Option<JoinHandle<()>>,
@@ -70,8 +70,9 @@ impl EarlierCheckpoints {
             None => log.engine().needs_earlier_checkpoint(),
         };
         let Some(lsn) = needed_lsn else { return };
-        // The log itself reports errors of the disk.
+        // The error can be dropped, because the log reports disk errors itself.
         let is_taken = take_earlier_checkpoint(log, lsn).unwrap_or(false);
+        // The log size is passed as 0, because this schedule is not driven by bytes.
         self.schedule.note(0, started_ms, self.clock.now_ms(), is_taken);
     }
 }

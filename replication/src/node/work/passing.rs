@@ -1,6 +1,6 @@
 //! Hands the claims over from one leader to the next.
 //!
-//! Claims are in the memory of the leader. A new leader fetches them from the node that led before,
+//! Claims exist only in the leader's memory. A new leader fetches them from its predecessor,
 //! and grants no claim until it has them. This covers every change of leader that the old leader
 //! survives, whoever requested the change. A leader that is shutting down waits until its claims
 //! are fetched.
@@ -35,7 +35,7 @@ use crate::protocol::node_id::NodeId;
 use crate::wire::claims::{CLAIMS_VERSION, ClaimsPage};
 use crate::wire::request::{Failure, Outcome, Reason};
 
-/// The longest time for which workers get nothing because the former leader does not respond.
+/// How long a new leader waits for the claims of its predecessor. It grants no claims meanwhile.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// With the longest names, this many claims fill half of a frame.
 const PAGE_CLAIMS: usize = 1024;

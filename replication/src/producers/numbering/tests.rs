@@ -8,7 +8,7 @@ use crate::{Lsn, LsnRange};
 /// A log like that of the engine: if an append is refused, all pending ones after it are too, and
 /// no new one is accepted until all of them are settled.
 struct Log {
-    numbering: Numbering,
+    numbering: Deduplicator,
     durable: Vec<Run>,
     pending: VecDeque<(Admitted, Run)>,
     /// This many pending appends are durable, because a later one is.
@@ -23,7 +23,7 @@ impl Log {
         let table = ProducerTable::new(Limits::default(), Lsn::FIRST);
         let durable = Vec::new();
         let pending = VecDeque::new();
-        let numbering = Numbering::new(table);
+        let numbering = Deduplicator::new(table);
         Log { numbering, durable, pending, known_durable: 0, refused: None, end: 1 }
     }
 
