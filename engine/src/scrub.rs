@@ -16,8 +16,8 @@
 //!      checksums. They get no new parity. Test: `d12_changed_records_are_detected`.
 //!  SCRUB-3. A damaged segment is replaced only by a file that was synced and read back.
 //!      Test: `a_power_cut_while_a_segment_is_repaired`.
-//!  SCRUB-4. A finding counts only if the log still has the segment, which is checked while no file
-//!      changes. The scrub does not keep files from being recycled or cut.
+//!  SCRUB-4. A finding counts only if the log still has the segment, which is checked under the
+//!           maintenance lock. The scrub does not keep files from being recycled or cut.
 //!      Tests: `a_scrubbed_segment_can_be_recycled`, `a_scrub_ignores_truncated_blocks`.
 //!  SCRUB-5. One thread at a time scrubs a segment. Test: `a_power_cut_while_two_scrub_at_once`.
 //!
@@ -60,11 +60,11 @@ impl LogShared {
     /// The scrub thread. Runs until the log stops.
     pub(crate) fn run_scrub_thread(&self) {
         let _guard = self.poison_on_panic();
-        // On Linux this applies to this thread only. If it is refused, the scrub competes with
-        // appends.
+        // On Linux, `nice` affects only the calling thread. A failure is ignored: the scrub then
+        // merely competes with appends for the CPU.
         let _ = rustix::process::nice(NICE);
         let interval = Duration::from_secs(self.config.scrub_interval_seconds);
-        let mut round_ended = Instant::now();
+        let mut last_round_ended_at = Instant::now();
         let mut next_listing_ms = 0;
         while !self.threads.is_stopping() {
             self.protect_sealed_segments();
@@ -75,9 +75,9 @@ impl LogShared {
                 let _ = self.estimate_packing();
                 next_listing_ms = now_ms + LIST_INTERVAL_MS;
             }
-            if round_ended.elapsed() >= interval {
+            if last_round_ended_at.elapsed() >= interval {
                 self.scrub_all();
-                round_ended = Instant::now();
+                last_round_ended_at = Instant::now();
             }
             if self.pack_next_segment() {
                 continue;
@@ -162,8 +162,8 @@ impl LogShared {
         }
     }
 
-    /// Finds sealed segments whose files another program has removed, long before the next round
-    /// would.
+    /// Finds sealed segments whose files another program has removed, without waiting for the next
+    /// round.
     fn detect_missing_files(&self) {
         let Ok(names) = self.disk.names() else { return };
         let present: BTreeSet<u64> =
@@ -212,6 +212,7 @@ impl LogShared {
             ReadError::Missing { .. } if self.is_missing(&segment) => {
                 self.record_missing_file(&segment)
             }
+            // The file exists after all, or the log itself has dropped the segment.
             ReadError::Missing { .. } => {}
             _ => {
                 let damage = segment.damage(0, Fault::Unreadable);
@@ -231,7 +232,8 @@ impl LogShared {
         Ok(turn)
     }
 
-    /// Takes the turn for the scrub itself, after repairs and truncations that wait for it.
+    /// Acquires the turn for the scrub itself. Pauses first if a repair or truncation is waiting,
+    /// so that the waiter can go ahead.
     fn take_turn_after_others(&self) -> Result<MutexGuard<'_, ()>, IoFailure> {
         if self.has_threads && self.scrub.wanted.load(Ordering::SeqCst) > 0 {
             self.threads.stopping.wait_timeout(YIELD_PAUSE);
@@ -279,6 +281,6 @@ enum Outcome {
     Intact,
     /// Damage that parity cannot repair.
     Damaged(Corruption),
-    /// The log stops or has failed, or it dropped the segment.
+    /// The log is stopping, has failed, or has dropped the segment.
     Interrupted,
 }

@@ -2,11 +2,11 @@
 //! as the list of streams. Frequent checkpoints shorten recovery, but take time themselves.
 //!
 //! The schedule does no I/O and reads no clock: the caller reports the length of its log and the
-//! time, and takes the checkpoints. Times are in milliseconds, and only their differences count.
+//! time, and takes the checkpoints. Times are in milliseconds, and only their differences matter.
 
 /// The pause after a failed checkpoint. It doubles with each further failure, because on a full
 /// disk each attempt writes a lot of data only to fail again.
-const RETRY_MS: u64 = 1000;
+const RETRY_MS_MIN: u64 = 1000;
 /// The longest pause after a failed checkpoint.
 const RETRY_MS_MAX: u64 = 600_000;
 
@@ -25,7 +25,7 @@ pub struct CheckpointSchedule {
     last_checkpoint_at_ms: u64,
     /// No checkpoint is taken before this time.
     paused_until_ms: u64,
-    /// The pause after the last attempt if it failed, and otherwise 0.
+    /// The current retry backoff; 0 unless the last attempt failed.
     retry_ms: u64,
 }
 
@@ -61,8 +61,8 @@ impl CheckpointSchedule {
         self.every_ms = every_ms;
     }
 
-    /// How long to wait for the next checkpoint, if the log has this length. Returns `None` if the
-    /// log has not grown enough.
+    /// The time until the next checkpoint is due, given the log's current length in `bytes`.
+    /// Returns `None` if the log has not grown enough.
     #[must_use]
     pub fn due_in_ms(&self, bytes: u64, now_ms: u64) -> Option<u64> {
         // A length below that of the last checkpoint also means that the log has changed.
@@ -96,7 +96,7 @@ impl CheckpointSchedule {
             self.last_checkpoint_at_ms = now_ms;
             self.retry_ms = 0;
         } else {
-            self.retry_ms = (2 * self.retry_ms).clamp(RETRY_MS, RETRY_MS_MAX);
+            self.retry_ms = (2 * self.retry_ms).clamp(RETRY_MS_MIN, RETRY_MS_MAX);
         }
         let pause_ms = self.pause_factor * now_ms.saturating_sub(started_ms);
         self.paused_until_ms = now_ms + pause_ms.max(self.retry_ms);

@@ -23,7 +23,7 @@ pub(crate) fn remove_transfers(disk: &dyn Disk) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether there is a transfer of this LSN, valid or not.
+/// Whether a transfer file exists for this LSN, valid or not.
 pub(crate) fn is_there(disk: &dyn Disk, lsn: Lsn) -> io::Result<bool> {
     Ok(disk.list()?.iter().any(|entry| entry.name == transfer_name(lsn)))
 }
@@ -40,7 +40,8 @@ pub(crate) fn install(disk: &dyn Disk, lsn: Lsn) -> Result<(), IoFailure> {
         if is_there(disk, lsn)? {
             disk.rename(&name, &file_name(Kind::State, lsn))?;
         }
-        // The rename may also have happened before a crash, and may not be durable.
+        // Sync even if nothing was renamed: an earlier process may have crashed between its rename
+        // and its sync.
         disk.sync_directory()
     };
     install().map_err(|error| IoFailure::new("install", &name, error))

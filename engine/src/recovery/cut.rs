@@ -303,8 +303,8 @@ pub(crate) fn read_back(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailu
     Ok(())
 }
 
-/// Syncs all unsealed segments. The last writes of an earlier process may not be durable, and they
-/// must be before any later record is acknowledged.
+/// Syncs all unsealed segments. The last writes of an earlier process may not be durable, and must
+/// be persisted before any later record is acknowledged.
 pub(crate) fn sync_tail(found: &Examined) -> Result<(), IoFailure> {
     for segment in &found.segments {
         if let Some(file) = segment.writer() {

@@ -26,7 +26,7 @@ use crate::segment::batches::Window;
 use crate::wal::scan::Chain;
 use crate::{Fault, IoFailure, OpenError, Verdict};
 
-/// Attempts to read a consistent state while a writer changes the directory.
+/// Maximum attempts to read a consistent state while a writer changes the directory.
 pub(crate) const ATTEMPTS_MAX: usize = 50;
 /// Pause between two attempts.
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_millis(10);
@@ -111,7 +111,7 @@ pub(crate) fn read_superblock(disk: &dyn Disk) -> Result<Superblock, OpenError> 
 fn log_has_grown(disk: &dyn Disk, found: &Examined) -> Result<bool, OpenError> {
     let Some(last) = found.segments.last() else { return Ok(false) };
     let was_unreadable = matches!(&found.corruption, Some(c) if c.fault == Fault::Unreadable);
-    match has_successor(disk, last, &found.end) {
+    match continues_after(disk, last, &found.end) {
         Ok(has_grown) => Ok(has_grown),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         // The block is still unreadable, so the verdict stands.
@@ -121,7 +121,7 @@ fn log_has_grown(disk: &dyn Disk, found: &Examined) -> Result<bool, OpenError> {
 }
 
 /// Whether a batch in the segment `last`, or the header of the next segment, continues `end`.
-fn has_successor(disk: &dyn Disk, last: &Segment, end: &Chain) -> std::io::Result<bool> {
+fn continues_after(disk: &dyn Disk, last: &Segment, end: &Chain) -> std::io::Result<bool> {
     if Window::direct(last.file(disk)?).next_batch(end)?.is_ok() {
         return Ok(true);
     }
@@ -138,7 +138,7 @@ pub(crate) fn observe_idle(disk: &dyn Disk) -> Result<DirectoryState, OpenError>
 fn observe_once(disk: &dyn Disk, superblock: Superblock) -> Result<DirectoryState, OpenError> {
     let failed = |error| IoFailure::new("read", &disk.describe(), error);
     let writer_lives = disk.is_locked().map_err(failed)?;
-    // Read before the segments, so that they contain every record that the watermark covers.
+    // Read the watermark first, so that the segments contain every record that it covers.
     let watermark = WatermarkStore::read(disk).map_err(failed)?;
     let entries = disk.list().map_err(failed)?;
     let found = examine(disk, &superblock, watermark.as_ref(), &entries, Examination::READ)?;

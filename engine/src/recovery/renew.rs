@@ -14,7 +14,7 @@
 //!      and read back. Checked in `Rewriter::copy` and `Rewriter::finish`. A failure is an error
 //!      rather than a panic, because it depends on what the disk returns.
 //!
-//! Crash: the segment has its old or its new file.
+//! Crash: leaves either the old or the new file under the segment's name.
 
 use std::io;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::segment::batches::Window;
 use crate::segment::rewriter::Rewriter;
 use crate::segment::rewriter::Sealing;
 
-/// What happens to the file that a fresh one replaces.
+/// What happens to the old file when a segment is renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OldFile {
     Discard,
@@ -82,7 +82,7 @@ fn renew_selected(
     Ok(())
 }
 
-/// Replaces an unsealed segment by a fresh file with the same batches, followed by zeros. Calls
+/// Replaces an unsealed segment with a fresh file with the same batches, followed by zeros. Calls
 /// `progress` after each piece. The caller syncs the directory.
 pub(crate) fn renew(
     disk: &dyn Disk,
@@ -96,7 +96,7 @@ pub(crate) fn renew(
     let fresh = NewFile::create(disk, name, header.segment_bytes)?;
     let mut rewriter = Rewriter::new(Arc::clone(&fresh), header, Cut::default());
 
-    // Read the way recovery did: the page cache may hold other bytes than the disk.
+    // Read the way recovery did: the page cache may differ from the disk.
     let read_path = if file.reads_medium() { ReadPath::Direct } else { ReadPath::PageCache };
     let mut source = Window::with_path(file, read_path);
     rewriter.copy(&mut source, segment.extent().end_offset, &|_| {

@@ -63,7 +63,7 @@ impl Index {
         Some(self.entries[after.checked_sub(1)?])
     }
 
-    /// The last entry of a batch closed before `time_ms`, if any.
+    /// The last entry whose batch was closed before `time_ms`, if any.
     pub(crate) fn find_before_time(&self, time_ms: u64) -> Option<IndexEntry> {
         let after = self.entries.partition_point(|entry| entry.time_ms < time_ms);
         Some(self.entries[after.checked_sub(1)?])

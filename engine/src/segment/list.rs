@@ -63,7 +63,7 @@ impl Segments {
     }
 
     /// The index of a segment, or `None` if the index is damaged. Indexes of sealed segments are
-    /// kept for the next reader.
+    /// cached for the next reader.
     pub(crate) fn index(
         &self,
         segment: &Segment,
@@ -119,9 +119,8 @@ impl Segments {
         }
     }
 
-    /// Replaces a sealed segment by the one that `entry` describes. Readers that already hold the
-    /// old segment continue to use it. Has no effect if the table holds another segment under this
-    /// number by now.
+    /// Replaces a sealed segment with the one that `entry` describes. Readers that already hold the
+    /// old segment continue to use it. Has no effect if `segment` is no longer in the table.
     pub(crate) fn replace(&self, segment: &Arc<Segment>, entry: TableEntry) {
         let mut table = self.table.write();
         let number = segment.number();
@@ -133,8 +132,8 @@ impl Segments {
         }
     }
 
-    /// Records that the file of a sealed segment was replaced by one that is `bytes` long. A packed
-    /// file contains its parity, so a plain file that replaces it needs new parity.
+    /// Records that the file of a sealed segment was replaced with a file that is `bytes` long. A
+    /// packed file contains its parity, so a plain file that replaces it needs new parity.
     pub(crate) fn handle_new_file(&self, segment: &Segment, bytes: u64) {
         let was_packed = segment.packed_bytes().is_some();
         segment.set_file_bytes(bytes);
@@ -188,7 +187,7 @@ impl Segments {
         self.table.read().get(&number).cloned()
     }
 
-    /// Whether this very segment is still in the table: it was neither dropped nor replaced.
+    /// Whether this exact instance is still in the table: it was neither dropped nor replaced.
     pub(crate) fn has(&self, segment: &Arc<Segment>) -> bool {
         self.get(segment.number()).is_some_and(|current| Arc::ptr_eq(&current, segment))
     }

@@ -30,13 +30,13 @@ use crate::{CheckpointReader, Config, Epoch, IoFailure, Lsn};
 /// Size of each read if part of a file is unreadable.
 const LENIENT_BLOCK_BYTES: usize = 4096;
 
-/// Makes a superblock from the segments, for a directory that has lost both copies.
+/// Builds a superblock from the segments, for a directory that has lost both copies.
 pub(super) fn derive(disk: &dyn Disk) -> Result<Superblock, RepairError> {
     let failed = |error| IoFailure::new("read", &disk.describe(), error);
     let entries = disk.list().map_err(failed)?;
     let mut headers = Vec::new();
     for number in segment_files(&entries).into_keys() {
-        let header = header_of(disk, number);
+        let header = read_valid_header(disk, number);
         headers.extend(header.map_err(|error| IoFailure::new("read", &file_name(number), error))?);
     }
     let Some(first) = headers.first().cloned() else {
@@ -62,7 +62,8 @@ pub(super) fn derive(disk: &dyn Disk) -> Result<Superblock, RepairError> {
     // The earlier leaders are unknown. The superblock gets a new lineage, so that other replicas do
     // not assume that this log has the same history as theirs.
     let fresh = first_superblock(disk, &config)?;
-    // The old promise is lost, so promise an epoch above every epoch that was found.
+    // The promised epoch (like Raft's current term) was lost with the superblock. Choose an epoch
+    // above every epoch that was found.
     let promised_epoch = epoch.next();
     Ok(Superblock { start_counter: 1, promised_epoch, first_lsn, first_segment, ..fresh })
 }
@@ -98,8 +99,8 @@ fn log_start(
         let trailer = open_segment(disk, *number, Access::Read)
             .and_then(|file| read_trailer(&*file, file.len()?, first.block_bytes))
             .map_err(|error| IoFailure::new("read", &file_name(*number), error))?;
-        let is_of_log = |t: &Trailer| t.log_id == first.log_id && t.segment == *number;
-        let Some(trailer) = trailer.filter(is_of_log) else {
+        let belongs_here = |t: &Trailer| t.log_id == first.log_id && t.segment == *number;
+        let Some(trailer) = trailer.filter(belongs_here) else {
             let reason = format!(
                 "segment {number}: header and trailer are damaged, so the start of the log is unknown"
             );
@@ -111,7 +112,7 @@ fn log_start(
 }
 
 /// The header of a segment file, if it is valid and belongs to this segment.
-fn header_of(disk: &dyn Disk, number: u64) -> io::Result<Option<SegmentHeader>> {
+fn read_valid_header(disk: &dyn Disk, number: u64) -> io::Result<Option<SegmentHeader>> {
     let file = LenientFile::new(open_segment(disk, number, Access::Read)?, LENIENT_BLOCK_BYTES);
     // The block size is unknown until the header is decoded.
     let block = read_blocks(&file, 0, to_usize(BLOCK_BYTES_MAX.into()))?;

@@ -29,13 +29,13 @@ pub(super) struct Plan {
     pub(super) segments: Vec<Surveyed>,
     /// Damaged checkpoints, and unusable segment files after the end of the log.
     pub(super) damaged_files: Vec<String>,
-    /// Where the log of a copy is ended.
+    /// Where to truncate the log, if the directory is a copy with missing records.
     pub(super) early_end: Option<EarlyEnd>,
     /// Whether a replica counts towards quorums after the repair, although it has lost records.
     pub(super) accepts_loss: bool,
 }
 
-/// The end of a copied log before its first lost record.
+/// The truncation of a copied log just before its first lost record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EarlyEnd {
     pub(super) cut: Cut,
@@ -84,12 +84,13 @@ impl Plan {
 
         let mut damaged_files = damaged_checkpoints(disk, &entries, superblock.log_id);
         if let Some(Verdict::Damaged(Corruption { segment, .. })) = &verdict {
-            let last = segments.last().map_or(0, |last| last.header.segment);
+            let last_number = segments.last().map_or(0, |last| last.header.segment);
             match segments.iter_mut().find(|surveyed| surveyed.header.segment == *segment) {
                 // Perhaps no record is lost, but the log cannot continue in this file.
                 Some(surveyed) => surveyed.has_damaged_ends = true,
                 None => {
-                    damaged_files.extend(survey.unusable_files(last, *segment).map_err(failed)?);
+                    damaged_files
+                        .extend(survey.unusable_files(last_number, *segment).map_err(failed)?);
                 }
             }
         }
@@ -154,7 +155,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Lists the steps of the plan, in a report that says that they have not been carried out yet.
+    /// A report that lists the planned steps, with `is_done` set to false.
     pub(super) fn report(&self) -> RepairReport {
         let mut steps = Vec::new();
         if self.has_new_superblock() {

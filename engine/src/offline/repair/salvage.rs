@@ -63,7 +63,7 @@ struct IntactRange {
 }
 
 impl Salvage {
-    /// Starts to read at `from`. No other process may have the log open.
+    /// Starts reading at `from`. No other process may have the log open.
     ///
     /// # Errors
     /// As for [`repair`](super::repair).
@@ -120,7 +120,7 @@ impl Salvage {
         if reading.offsets.is_empty() {
             return Ok(None);
         }
-        let batch = reading.next();
+        let batch = reading.read_batch();
         if batch.is_err() {
             // Without this batch, the position of the next one is unknown.
             self.reading = None;
@@ -128,7 +128,7 @@ impl Salvage {
         batch.map(Some)
     }
 
-    /// Makes a batch the current one. If it is a lost range, returns the lost records.
+    /// Starts reading a batch. If the batch is a lost range, returns the lost LSNs.
     fn start_batch(&mut self, header: BatchHeader, bytes: BatchBytes) -> Option<LsnRange> {
         if let Some(lost) = header.lost {
             return Some(header.base_lsn..lost.end_lsn);
@@ -139,7 +139,7 @@ impl Salvage {
         None
     }
 
-    /// Makes a part the current one. If it is lost, returns the lost records.
+    /// Starts reading a part. If the part is lost, returns the lost LSNs.
     fn start_part(&mut self, part: Part) -> Option<LsnRange> {
         let Part { segment, source, piece } = part;
         match piece {
@@ -166,7 +166,7 @@ impl Salvage {
 }
 
 impl IntactRange {
-    fn next(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
+    fn read_batch(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
         let segment = self.segment;
         let offset = self.offsets.start;
         let failed = |error| ReadError::Io(IoFailure::new("read", &file_name(segment), error));

@@ -1,6 +1,6 @@
 //! Walks over one segment, and divides it into intact and lost pieces.
 //!
-//! A repair copies the intact pieces, and replaces each lost piece by a *lost range*: a marker
+//! A repair copies the intact pieces, and replaces each lost piece with a *lost range*: a marker
 //! batch that tells readers which records are gone. Each batch contains the checksum of its
 //! predecessor, so the batches form a *chain*. A `Chain` value is a position in that chain: what
 //! the next batch must match. A batch's *link* is the checksum that the next batch must refer to.
@@ -131,7 +131,7 @@ impl Walk {
         self.push_lost(Lost { end_lsn: lsn, end_offset, link });
     }
 
-    /// Like [`Walk::mark_lost_until`], if only the LSN is known.
+    /// Like [`Walk::mark_lost_until`], for when only the LSN is known.
     pub(super) fn mark_lost_until_lsn(&mut self, lsn: Lsn) -> Result<(), String> {
         self.mark_lost_until(End {
             lsn,
