@@ -65,7 +65,8 @@ impl SuperblockStore {
         Ok(SuperblockStore { file, current: content, is_second_copy_stale: false, requirements })
     }
 
-    /// Opens the file without changing it. Call [`SuperblockStore::repair_copies`] before the first change.
+    /// Opens the file without changing it. Call [`SuperblockStore::repair_copies`] before the first
+    /// change.
     pub(crate) fn open(disk: &dyn Disk) -> Result<SuperblockStore, OpenError> {
         let failed = |error| IoFailure::new("open", FILE_NAME, error);
         let file = disk.open(FILE_NAME, Access::Write).map_err(failed)?;
