@@ -51,19 +51,19 @@ const COMPRESSED_BYTES_MIN: u16 = 1024;
 
 /// The settings of a [`Site`].
 pub(crate) struct SiteConfig {
-    /// Shared with any other front end. The site reloads its token file.
+    /// Shared with the server's other client protocols. The site reloads its token file.
     pub(crate) access: Arc<AccessPolicy>,
-    /// Shared with any other front end.
+    /// Shared with the server's other client protocols.
     pub(crate) resources: Resources,
     /// The directory with the certificate for HTTPS.
     pub(crate) tls_dir: Option<PathBuf>,
 }
 
-/// Everything that a server offers over HTTP.
+/// The HTTP server: both stream APIs, the web UI and the probes.
 pub(crate) struct Site {
     config: SiteConfig,
     monitor: Monitor,
-    /// The last usable content of the TLS directory.
+    /// The TLS configuration that was last loaded successfully from `tls_dir`.
     tls: Mutex<Option<Arc<ServerConfig>>>,
     /// Set when the log is open.
     streams: OnceLock<NodeStreams>,
@@ -78,7 +78,7 @@ struct RouteState {
     caller: Caller,
 }
 
-/// The parts of the site that need permissions.
+/// The APIs whose requests require authorization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Api {
     DurableStreams,
@@ -87,7 +87,7 @@ enum Api {
 }
 
 impl Api {
-    fn at(path: &str) -> Option<Api> {
+    fn for_path(path: &str) -> Option<Api> {
         if durable::handles_path(path) {
             Some(Api::DurableStreams)
         } else if s2::handles_path(path) {
@@ -190,7 +190,7 @@ impl Site {
 
     /// Takes a snapshot of the node, and hides the names of streams unless the client may read all
     /// streams (the empty prefix).
-    fn observe_for(&self, caller: Caller, head: &Parts) -> Observed {
+    fn observe_for_caller(&self, caller: Caller, head: &Parts) -> Observed {
         let mut observed = self.monitor.observe();
         let permissions = authorize(&self.config.access, caller, &head.uri, &head.headers);
         if !permissions.is_ok_and(|permissions| permissions.allows(Permission::Read, "")) {
@@ -204,7 +204,9 @@ impl Site {
         if let Err(http_error) = check_host_header(&request) {
             return http_error.into_response();
         }
-        let Some(api) = Api::at(request.uri().path()) else { return respond_with_file(&request) };
+        let Some(api) = Api::for_path(request.uri().path()) else {
+            return respond_with_file(&request);
+        };
 
         let allowed_origin = cors::allowed_origin(&self.config.access, request.headers());
         let producer = ProducerRequest::of(request.headers());
@@ -264,7 +266,8 @@ impl Handler for Site {
     }
 }
 
-/// Routes the probes itself, leaves everything else to [`Site::route`], and compresses responses.
+/// Builds the router, which serves the probes, passes all other requests to [`Site::route`], and
+/// compresses responses.
 fn router() -> Router {
     let is_compressible = SizeAbove::new(COMPRESSED_BYTES_MIN)
         .and(NotForContentType::IMAGES)
@@ -289,7 +292,7 @@ fn router() -> Router {
 fn probe(report: fn(&Observed) -> Report) -> MethodRouter {
     let methods = MethodFilter::GET.or(MethodFilter::OPTIONS);
     on(methods, async move |Extension(state): Extension<RouteState>, head: Parts| {
-        report(&state.site.observe_for(state.caller, &head))
+        report(&state.site.observe_for_caller(state.caller, &head))
     })
 }
 

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use axum::http::Method;
 use tokio::sync::watch;
 
-/// The state of one connection, shared between its task and the list of all connections. It only
-/// guides which connection is closed, so relaxed atomics suffice.
+/// The state of one connection, shared by its task and the server's connection list. The state
+/// only guides which connection is closed, so relaxed atomics suffice.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
     /// The number of requests whose responses have not been sent yet.
@@ -78,7 +78,7 @@ impl Activity {
     }
 }
 
-/// Counts a request as in flight until it is dropped.
+/// A guard that counts a request as in flight until the guard is dropped.
 #[derive(Debug)]
 pub(super) struct InFlight {
     activity: Arc<Activity>,

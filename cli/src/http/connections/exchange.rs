@@ -98,12 +98,12 @@ impl EventSource {
 /// The body owns the `in_flight` guard, and hyper drops the body as soon as it has fetched the last
 /// frame. The body is therefore split into short frames.
 fn keep_in_flight_until_sent(mut response: Response<Body>, in_flight: InFlight) -> Response<Body> {
-    let length = response.body().size_hint();
-    if length.upper().is_some_and(|bytes| bytes <= FRAME_BYTES_MAX as u64) {
+    let size_hint = response.body().size_hint();
+    if size_hint.upper().is_some_and(|bytes| bytes <= FRAME_BYTES_MAX as u64) {
         return response;
     }
-    // The new body does not know its length.
-    if let Some(bytes) = length.exact() {
+    // A streamed body has no known length, so hyper cannot set this header itself.
+    if let Some(bytes) = size_hint.exact() {
         response.headers_mut().insert(CONTENT_LENGTH, bytes.into());
     }
 
