@@ -1,5 +1,5 @@
-//! Verifies what clients were told, and what nodes reported as committed. The labels are those of
-//! the promises in `cli/tests/FAULTS.md`:
+//! Verifies what clients were told, and what nodes reported as committed. The labels refer to
+//! the guarantees in `cli/tests/FAULTS.md`:
 //!
 //! - P1. A record that was acknowledged at `quorum` is in the log at the end, at its LSN. A record
 //!   that was acknowledged at `local` is in the logs of later leaders, unless another node led in
@@ -22,7 +22,7 @@ pub use super::report::Report;
 use crate::protocol::divergence::EPOCHS_MAX;
 use crate::protocol::node_id::NodeId;
 
-/// A violated promise.
+/// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Broken(pub String);
@@ -56,7 +56,7 @@ struct Leadership {
     incarnation: u128,
 }
 
-/// What clients and nodes know of the log.
+/// Tracks all acknowledgements and commits, and checks them against each other.
 #[derive(Debug, Default)]
 pub(super) struct Checker {
     /// The records that a node has reported as committed.
@@ -77,7 +77,7 @@ impl Checker {
         &self.history
     }
 
-    /// The committed record with an LSN, if a node has been able to read it.
+    /// The committed record at the given LSN, if any node has been able to read it.
     pub(super) fn committed(&self, lsn: Lsn) -> Option<&[u8]> {
         self.committed.get(&lsn).map(Vec::as_slice)
     }

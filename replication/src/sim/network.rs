@@ -1,9 +1,9 @@
 //! The simulated network.
 //!
-//! A connection delivers its messages in order and loses none while it lives, like a QUIC stream.
-//! Heartbeats are datagrams, which may be lost, duplicated and reordered. If a message meets a cut
-//! link, neither it nor a later one arrives over that connection. Each side then closes the
-//! connection at its own time.
+//! A connection delivers its messages in order and loses none while it is open, like a QUIC stream.
+//! Heartbeats are datagrams, which may be lost, duplicated and reordered. Once a message is lost
+//! on a cut link, no later message arrives over that connection. Each side then closes the
+//! connection independently.
 //!
 //! Times are milliseconds of simulated time.
 
@@ -22,7 +22,7 @@ pub struct Weather {
     pub delay_ms_min: u64,
     /// Maximum delay of a message.
     pub delay_ms_max: u64,
-    /// Number of datagrams in 1000 that are lost. The same number is duplicated.
+    /// The datagram loss rate per 1000. Datagrams are duplicated at the same rate.
     pub loss_per_mille: u64,
 }
 
@@ -202,7 +202,7 @@ fn is_datagram(message: &Message) -> bool {
     matches!(message, Message::Heartbeat { .. } | Message::Heard { .. })
 }
 
-/// A short text for a message, without its payload.
+/// Summarizes a message for the trace, without its payload.
 pub(super) fn describe_message(message: &Message) -> String {
     match message {
         Message::Batches { flow, after, end, bytes, .. } => {

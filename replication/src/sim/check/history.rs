@@ -20,7 +20,7 @@ use crate::sim::record::{Condition, RecordHeader};
 #[derive(Debug)]
 pub(in crate::sim) struct History {
     end_lsn: Lsn,
-    /// The numbers of the records so far.
+    /// The unique numbers of all records applied so far.
     stored: BTreeSet<u64>,
     /// The numbers of the records that a node has promised never to store.
     refused: BTreeSet<u64>,
@@ -49,12 +49,12 @@ impl History {
         self.end_lsn
     }
 
-    /// The number of records in the stream of jobs.
+    /// The number of records in the jobs stream, which the simulated workers consume.
     pub(in crate::sim) fn jobs(&self) -> u64 {
         self.jobs
     }
 
-    /// The number of results, which is the position of the workers.
+    /// The number of results, which equals the workers' consumer position.
     pub(in crate::sim) fn results(&self) -> u64 {
         self.results
     }

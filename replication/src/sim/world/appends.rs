@@ -1,7 +1,11 @@
 //! Drives the admission of appends on a simulated node, as `node::append` does in a server.
 //!
-//! The state machines are those of the server. Where a task of the server awaits something, a lane
-//! here stays in the queue, and is tried again after the next event of the node.
+//! *Admission* is the leader's decision to write an append, deduplicate it or reject it. It needs
+//! the *tables*, which hold the state of streams and producers. A *lane* is a sequence of requests
+//! from one client that must be admitted in order.
+//!
+//! The simulation runs the server's own state machines. Where a server task would await, the lane
+//! stays queued instead, and is retried after the node's next event.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -25,7 +29,7 @@ use crate::protocol::node_id::NodeId;
 /// A lane that has waited this long is closed without a response.
 const LANE_TIMEOUT_MS: u64 = 5000;
 
-/// The appends of one process.
+/// The appends in progress in one simulated process.
 pub(super) struct Appends {
     pub(super) admitter: Admitter,
     acknowledger: Acknowledger<Admitted>,
@@ -34,7 +38,7 @@ pub(super) struct Appends {
     rejected: VecDeque<Reply<Admitted>>,
 }
 
-/// The node, as its appends see it at one moment.
+/// A snapshot of the node state that admission depends on.
 pub(super) struct NodeView<'a> {
     pub(super) now_ms: u64,
     pub(super) replica: &'a Replica,
@@ -51,16 +55,16 @@ pub(super) struct Needs {
     pub(super) tables: bool,
 }
 
-/// A request that has passed the admitter, with what the checker wants to know about that.
+/// A request that has passed the admitter, with the details that the checker needs.
 pub(super) struct Admitted {
     pub(super) request: Request,
     pub(super) is_duplicate: bool,
-    /// Whether the leader has run in degraded mode while it decided.
+    /// Whether the leader was in degraded mode (running without a quorum) at admission.
     pub(super) was_degraded: bool,
 }
 
 impl Caller for Admitted {
-    /// The checker verifies also the responses that no client awaits any more.
+    /// Always false, so that the checker also verifies responses that no client is waiting for.
     fn is_gone(&self) -> bool {
         false
     }
@@ -70,9 +74,9 @@ impl Caller for Admitted {
 struct Lane {
     appender: OrderedAppender,
     requests: VecDeque<Request>,
-    /// The epoch in which the first request has reached the admitter.
+    /// The epoch in which the first request reached the admitter.
     epoch: Option<Epoch>,
-    /// The decision about the first request, while it waits for a confirmation of the leadership.
+    /// The decision about the first request, held until the node confirms that it is still leader.
     unconfirmed: Option<Unconfirmed>,
     deadline_ms: u64,
 }
@@ -91,7 +95,7 @@ enum Decision {
 }
 
 impl Decision {
-    /// A failure of the driver, before or after the admitter.
+    /// A rejection that does not come from the admitter, and needs no leadership confirmation.
     fn failed(rejection: Rejection) -> Decision {
         Decision::Rejected(rejection, Confirmation::NotRequired)
     }
@@ -116,7 +120,7 @@ impl Appends {
         }
     }
 
-    /// The number of lanes that wait for their admission.
+    /// The number of lanes that are waiting for admission.
     pub(super) fn waiting_lanes(&self) -> usize {
         self.lanes.len()
     }
@@ -132,10 +136,10 @@ impl Appends {
         });
     }
 
-    /// Reports the results of the writes, if all of them have ended.
+    /// Passes the write results to the acknowledger and the admitter, once all writes are durable.
     ///
     /// A simulated log has no threads, so polling the ticket of a write in flight would run that
-    /// write at once. The simulated disk decides when it runs.
+    /// write immediately, although the simulated disk must decide when the write runs.
     pub(super) fn collect_ended_writes(&mut self, log: &Log) {
         if log.durable_lsn() != log.end_lsn() {
             return;
@@ -149,12 +153,12 @@ impl Appends {
         }
     }
 
-    /// Admits the requests of each lane, until one has to wait.
+    /// Admits the requests of each lane, until a request has to wait.
     pub(super) fn admit(&mut self, node: &NodeView<'_>) -> Needs {
         let mut needs = Needs::default();
         for mut lane in std::mem::take(&mut self.lanes) {
             while let Some(decision) = self.next_decision(&mut lane, node, &mut needs) {
-                self.carry_out(decision, &mut lane, node.progress);
+                self.apply_decision(decision, &mut lane, node.progress);
             }
             if !lane.requests.is_empty() && node.now_ms < lane.deadline_ms {
                 self.lanes.push(lane);
@@ -168,7 +172,8 @@ impl Appends {
         self.rejected.pop_front().or_else(|| self.acknowledger.poll_response(progress))
     }
 
-    /// The decision about the first request of a lane; `None` if it has to wait, or there is none.
+    /// The decision about the first request of a lane; `None` if the request has to wait, or the
+    /// lane is empty.
     fn next_decision(
         &mut self,
         lane: &mut Lane,
@@ -236,7 +241,7 @@ impl Appends {
                     needs.tables = true;
                     return None;
                 };
-                Some(first_attempt(streams, &append, epoch, first_lsn))
+                Some(look_up_first_attempt(streams, &append, epoch, first_lsn))
             }
             Admission::Unchanged(pending, confirmation) => {
                 Some(Decision::Unchanged(pending, confirmation))
@@ -247,15 +252,15 @@ impl Appends {
             }
             Admission::WaitForWrites => None,
             Admission::WaitForCapacity => {
-                // A server would wait for the log, which then writes what it has.
+                // A server would wait for the log, which would write its buffered records.
                 needs.write = node.replica.log().durable_lsn() != node.replica.log().end_lsn();
                 None
             }
         }
     }
 
-    /// Takes the first request from its lane, and queues its response.
-    fn carry_out(&mut self, decision: Decision, lane: &mut Lane, progress: &AckProgress) {
+    /// Removes the first request from `lane`, and queues its response.
+    fn apply_decision(&mut self, decision: Decision, lane: &mut Lane, progress: &AckProgress) {
         let caller = Admitted {
             request: lane.requests.pop_front().expect("the decision is about the first request"),
             is_duplicate: matches!(decision, Decision::Duplicate(_)),
@@ -266,6 +271,7 @@ impl Appends {
             Decision::New(pending)
             | Decision::Duplicate(pending)
             | Decision::Unchanged(pending, _) => {
+                // A refusal ends the lane, as a rejection does.
                 if pending.refusal().is_some() {
                     lane.requests.clear();
                 }
@@ -279,8 +285,8 @@ impl Appends {
     }
 }
 
-/// Reads from the log what the first attempt of an append to streams did.
-fn first_attempt(
+/// For a retried stream append, reads from the log where the first attempt stored its records.
+fn look_up_first_attempt(
     streams: &ReplicaStreams,
     append: &Append<'_>,
     epoch: Epoch,

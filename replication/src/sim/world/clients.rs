@@ -29,11 +29,11 @@ const ANONYMOUS_LEVELS: [Ack; 10] = {
 };
 /// The share of anonymous appends with an expected LSN.
 const EXPECTED_LSN_PER_MILLE: u64 = 200;
-/// The share of those that send the last such append again, perhaps to another leader.
+/// The share of appends with an expected LSN that retry the last one, perhaps at another leader.
 const RESEND_PER_MILLE: u64 = 300;
 /// The share of the other anonymous appends that go to a stream, if the run has streams.
 const STREAM_PER_MILLE: u64 = 660;
-/// The share of those that delete the stream.
+/// The share of anonymous stream appends that delete the stream.
 const DELETE_PER_MILLE: u64 = 25;
 const PADDING_BYTES_MAX: u64 = 3000;
 
@@ -238,7 +238,7 @@ impl World {
         }
     }
 
-    /// A random reader reads committed records from a random node, if that has at least what the
+    /// A random reader reads committed records from a random node, if that node has all that the
     /// reader has seen before.
     pub(super) fn read_as_client(&mut self) -> Result<(), Broken> {
         let next_ms = self.now_ms + 1 + self.random.below(READ_INTERVAL_MS_MAX);

@@ -4,9 +4,9 @@
 //! is not trimmed everywhere keeps an intact copy in a sealed segment, and while a segment is
 //! damaged, no node trims it or later ones.
 //!
-//! A node with a damaged tail opens without the records from the damage on, and does not vote until
-//! it has all of them again. Only records with evidence that they were durable are damaged, because
-//! an open rightly takes other damage for a torn write.
+//! A node with a damaged tail drops all records from the damage onward, and does not vote until it
+//! has fetched them again. The simulation damages only records that are provably durable, because
+//! recovery correctly treats any other damage as a torn write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -31,17 +31,17 @@ pub(super) const SCRUB_INTERVAL_MS_MAX: u64 = 4000;
 const REPAIR_JOB_MS_MAX: u64 = 20;
 /// A node that cannot open its log on a full disk tries again after this time.
 const REOPEN_MS: u64 = 200;
-/// The most bits that are flipped in the batches of a segment.
+/// The maximum number of bits that are flipped in a segment's batches.
 const FLIPPED_BITS_MAX: u64 = 6;
-/// The length of the header of a segment.
+/// The length of a segment header.
 const HEADER_BYTES: u64 = BLOCK_BYTES as u64;
 /// The first bytes of a packed segment.
 const PACKED_MAGIC: &[u8] = b"CLpk";
 /// The suffix of the engine's tables of segments, whose names start with their LSN.
 const TABLE_SUFFIX: &str = ".segments";
 
-/// How a sealed segment is damaged. Header and footer are never both damaged, because an open would
-/// not recognize the segment.
+/// How a sealed segment is damaged. Header and footer are never both damaged, because recovery
+/// would not recognize the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Damage {
     Header,
@@ -228,7 +228,7 @@ impl World {
         self.report.refilled += 1;
     }
 
-    /// The first segment that every node still has, whether it runs or not.
+    /// The first segment that every node still has, including the nodes that are down.
     fn first_segment_of_all(&mut self) -> u64 {
         for machine in self.machines.values_mut() {
             machine.update_first_segment();
@@ -236,8 +236,8 @@ impl World {
         self.machines.values().map(|machine| machine.first_segment).max().unwrap_or(0)
     }
 
-    /// Makes a node keep what others need, up to the configured limit. While any node has a damaged
-    /// segment, it keeps that one and all later ones, as it would for a backup.
+    /// Makes a node retain the segments that its peers need, up to the configured limit. While any
+    /// node has a damaged segment, it keeps that one and all later ones, as it would for a backup.
     pub(super) fn update_retention(&mut self, id: NodeId) {
         let first_damaged = self.damaged_segments.values().flatten().min().copied();
         let bytes_max = match first_damaged {
@@ -346,7 +346,8 @@ impl World {
 }
 
 /// Whether the disk has a table of segments with its LSN in a range. Without a table that lists a
-/// segment, and that no truncation removes, an open cannot know that the segment's file is missing.
+/// segment, and that no truncation removes, recovery cannot know that the segment's file is
+/// missing.
 fn has_table_of_segments(disk: &SimDisk, lsns: Range<Lsn>) -> bool {
     disk.files().iter().any(|file| {
         let lsn = file.strip_suffix(TABLE_SUFFIX).and_then(|lsn| lsn.parse().ok());
@@ -354,7 +355,7 @@ fn has_table_of_segments(disk: &SimDisk, lsns: Range<Lsn>) -> bool {
     })
 }
 
-/// Whether an open would detect a flipped bit, and could continue without the records from there
+/// Whether recovery would detect a flipped bit, and could continue without the records from there
 /// on.
 fn is_detected_as_tail_loss(disk: &SimDisk, name: &str, bit: u64, settings: LogSettings) -> bool {
     let open_damaged_copy = |config| {

@@ -4,7 +4,7 @@
 //! Disks are slow, full, wiped, damaged, or restored from an older copy. An operator promotes a
 //! node, even if another one leads, or removes and adds one.
 //!
-//! So few nodes lose their data that every record on a quorum survives.
+//! Data loss is limited to few enough nodes that every record stored on a quorum survives.
 
 use cairnlog_engine::disk::sim::PowerCut;
 use tokio::sync::oneshot;
@@ -18,7 +18,7 @@ use crate::protocol::view::RoleKind;
 use crate::sim::Broken;
 use crate::sim::network::Direction;
 
-/// If nodes campaign by themselves: the share of faults that are promotions by an operator.
+/// With automatic elections: the share of faults that are promotions by an operator.
 const PROMOTIONS_PER_MILLE: u64 = 40;
 /// With a register and more than three nodes: the share of faults that change the members.
 const MEMBERSHIP_CHANGES_PER_MILLE: u64 = 60;
@@ -61,7 +61,7 @@ enum Fault {
     /// C10: all nodes lose power at the same time.
     CutAllPower,
     CutLink,
-    /// Cuts all links of a node, mostly of the leader.
+    /// Cuts all links of a node, usually the leader.
     Isolate,
     HealNetwork,
     Pause,
@@ -247,8 +247,8 @@ impl World {
         self.handle_crash(id);
     }
 
-    /// Makes a copy of a disk, and restores the disk from the copy before. Returns false if there
-    /// was no such copy, and the node still runs.
+    /// Copies a node's disk, and restores the disk from the previous copy. Returns false, and
+    /// leaves the node running, if there was no previous copy.
     fn swap_with_older_copy(&mut self, id: NodeId, seed: u64) -> bool {
         let memberships = self.processes().map(|(_, process)| &process.node().settings.members);
         let newest_membership = memberships.max_by_key(|members| members.since);
@@ -258,7 +258,7 @@ impl World {
         let machine = self.machine_mut(id);
         let copy = machine.disk.after(PowerCut::KeepingAll);
         let Some(older_copy) = machine.older_copy.replace(copy) else { return false };
-        // The node must draw other random numbers than it did after the copy was made.
+        // The node must not repeat the random numbers that it drew after the copy was made.
         older_copy.set_seed(seed);
         machine.disk = older_copy;
         machine.process = None;
@@ -341,7 +341,8 @@ impl World {
         self.schedule(start_ms, Event::Start { node: id });
     }
 
-    /// Ends all faults, starts all nodes, and makes sure that one leads. Repeats itself.
+    /// Ends all faults, starts all nodes, and makes sure that there is a leader. Reschedules
+    /// itself.
     pub(super) fn heal(&mut self) -> Result<(), Broken> {
         self.network.heal();
         if let Some(register) = &mut self.register {
@@ -356,7 +357,7 @@ impl World {
             }
         }
 
-        // A candidate is left alone: it may need long, because it must first fetch many records.
+        // Do not interrupt a candidate: it may need a long time to fetch its missing records.
         let has_leader_or_candidate = self.processes().any(|(_, process)| {
             matches!(process.node().role(), RoleKind::Leader | RoleKind::Candidate)
         });

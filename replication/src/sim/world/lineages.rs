@@ -1,11 +1,12 @@
 //! A run in which most nodes are lost, an operator continues the log with the survivor, and the
 //! lost nodes return as an old cluster.
 //!
-//! It checks:
+//! A *lineage* is one history of the log. The survivor starts a new lineage, and abandons the old
+//! one. The run checks:
 //!
 //! - A node that knows that its lineage was abandoned acknowledges nothing.
-//! - One returned node that reaches the new cluster is enough to stop all of them, for good.
-//! - What they acknowledged before is still in their directories.
+//! - Once any old node reaches the new cluster, the whole old cluster stops permanently.
+//! - The records that the old cluster acknowledged before then remain in its directories.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::NewLineage;
@@ -19,7 +20,7 @@ use crate::sim::{Broken, Report};
 
 /// The length of each phase of the run.
 const PHASE_MS: u64 = 3000;
-/// Within this time, all nodes of the old cluster learn of the new one from each other.
+/// Within this time, all nodes of the old cluster learn of the new cluster from each other.
 const SPREAD_MS: u64 = 2000;
 /// The interval at which the clients append, and the operator may promote a node.
 const STEP_MS: u64 = 20;
@@ -52,11 +53,11 @@ impl Split {
 }
 
 impl World {
-    /// Runs a cluster whose log is continued in a new lineage. The report has the acknowledgements
-    /// of the new cluster in `acknowledged`, and those of the old one in `local`.
+    /// Runs a cluster whose log is continued in a new lineage. The report counts the new cluster's
+    /// acknowledgements in `acknowledged`, and reuses `local` for the old cluster's.
     ///
     /// # Errors
-    /// The first promise that was violated.
+    /// Returns the first guarantee that was violated.
     pub fn run_with_new_lineage(mut self) -> Result<Report, Broken> {
         // An operator chooses the leaders.
         self.register = None;
@@ -77,16 +78,16 @@ impl World {
         }
         self.run_phase(PHASE_MS)?;
 
-        // One of them can reach it.
-        let mut still_separated = old_cluster.clone();
-        still_separated.remove(self.random.index(old_cluster.len()));
+        // One node of the old cluster can now reach the new cluster.
+        let mut still_partitioned = old_cluster.clone();
+        still_partitioned.remove(self.random.index(old_cluster.len()));
         self.network.heal();
-        self.partition(survivor, &still_separated);
+        self.partition(survivor, &still_partitioned);
         self.run_phase(SPREAD_MS)?;
         let old_acks_when_informed = self.split().old_cluster_acks.len();
         self.run_phase(PHASE_MS)?;
 
-        // They restart while the new cluster is unreachable.
+        // The old nodes restart while the new cluster is unreachable.
         self.partition(survivor, &old_cluster);
         for id in &old_cluster {
             self.cut_power(*id);
@@ -133,7 +134,8 @@ impl World {
         Ok(())
     }
 
-    /// Handles the events of the nodes and the network, and drops those of the usual run.
+    /// Handles the events of the nodes and the network, and discards the client, fault and recovery
+    /// events that drive an ordinary run.
     fn run_nodes_until(&mut self, end_ms: u64) -> Result<(), Broken> {
         while let Some(next) = self.events.first_entry()
             && next.key().time_ms <= end_ms
@@ -176,7 +178,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks a node that acknowledges a record at `quorum`.
+    /// Checks that a node that acknowledges at `quorum` is not aware of a lineage conflict.
     pub(super) fn check_lineage_is_alive(&self, id: NodeId) -> Result<(), Broken> {
         match self.running(id).node().lineage_conflict() {
             Some(_) => Err(Broken("its lineage was abandoned".to_owned())),

@@ -1,7 +1,8 @@
-//! The simulated register of epochs. Its content is always correct. It may be slow or unreachable
+//! The simulated *register*: an external compare-and-set store that grants epochs (Raft's terms)
+//! to candidates. Its content is always correct. It may be slow or unreachable
 //! for some nodes, and its responses may be lost.
 //!
-//! Also tracks which directories are members, which the faults need to know.
+//! Also tracks which directories are members, which fault injection needs to know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::Sender;
@@ -22,7 +23,7 @@ use crate::sim::Broken;
 
 /// The longest usual delay of a request or a response.
 const DELAY_MS_MAX: u64 = 40;
-/// This share of them may take much longer.
+/// The share of requests and responses that may take much longer.
 const SLOW_PER_MILLE: u64 = 50;
 const SLOW_DELAY_MS_MAX: u64 = 3000;
 /// The share of requests whose response is lost.
@@ -228,7 +229,7 @@ impl World {
         self.later_members.contains(&incarnation) || self.first_members.counts(id, incarnation)
     }
 
-    /// With a register, a leader must have got its epoch from it.
+    /// With a register, checks that the register granted the leader's epoch.
     pub(super) fn check_granted(&self, id: NodeId, epoch: Epoch) -> Result<(), Broken> {
         match &self.register {
             Some(register) if register.grants.get(&epoch) != Some(&id) => {

@@ -4,7 +4,7 @@
 //! `check` verifies later that no acknowledged record is lost, and that none is stored twice.
 //!
 //! Invariants
-//!  RESPONSES-1. The LSNs in an acknowledgement are those of the records of the request.
+//!  RESPONSES-1. An acknowledgement reports the LSNs of the request's records.
 //!  RESPONSES-2. The records have reached the level that the acknowledgement reports. That is the
 //!      requested one, unless the configuration allows degraded mode.
 //!  RESPONSES-3. At `quorum` and above, a refusal is linearizable: it reports a state that is
@@ -33,7 +33,7 @@ impl World {
         self.process_outputs(id)
     }
 
-    /// Lets a node admit the requests that wait.
+    /// Lets a node admit its waiting requests.
     pub(super) fn admit_appends(&mut self, id: NodeId) {
         let now_ms = self.now_ms;
         let Some(process) = self.process_mut(id) else { return };

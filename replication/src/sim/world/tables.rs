@@ -1,4 +1,6 @@
 //! The tables of a simulated node, and their checkpoints, as `node::tables` keeps them in a server.
+//! The *tables* are in-memory state that is derived from the log: one for the streams, and one for
+//! the producers' sequence numbers.
 //!
 //! Invariant SIM-TABLES-1. The table of producers of each node matches the committed records, also
 //! after a restart, a trim and the installation of a snapshot. Checked in
@@ -138,7 +140,7 @@ impl World {
         }
     }
 
-    /// The tables of a server are updated by a task of their own, so appends may arrive before.
+    /// A server updates its tables in a separate task, so appends may arrive before the update.
     pub(super) fn schedule_table_update(&mut self, id: NodeId) {
         let Some(process) = self.process_mut(id) else { return };
         if !process.tables.is_update_scheduled {
@@ -167,7 +169,7 @@ impl World {
         // This node may be the first from which the committed records are read.
         self.checker.handle_commit(id, replica, disk, replica.commit_lsn())?;
 
-        // After an error, the table is still right up to its LSN.
+        // After an error, the table is still correct up to its LSN.
         let update = process.tables.update_producers(replica).map(drop);
         if let Some(table) = &process.tables.producers {
             let checked = self.checker.history().check_table(table);
