@@ -24,7 +24,7 @@ use crate::protocol::node_id::NodeId;
 use crate::wire::request::{Reason, Request, Response};
 use crate::wire::request_codec::encode_request;
 
-/// How the client of a node learns of new leaders.
+/// How a client embedded in a node learns of new leaders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaderSource {
     /// The node reports each leader to its client.

@@ -1,5 +1,5 @@
-//! Corrects the responses of leaders of version 0.1.0 to appends to streams. The responses of newer
-//! leaders pass unchanged.
+//! Corrects the responses that version 0.1.0 leaders give to stream appends. Responses from newer
+//! leaders pass through unchanged.
 
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamPlace};
 
@@ -32,8 +32,8 @@ impl Client {
         }
     }
 
-    /// An older leader also reports a producer as unknown if another log has the stream. In that
-    /// case, returns the redirect instead of the refusal.
+    /// An older leader also reports a producer as unknown if the stream lives in another log. In
+    /// that case, returns the redirect to that log instead of `refusal`, the original error.
     async fn verify_unknown_producer(
         &self,
         appends: &[StreamAppend<'_>],

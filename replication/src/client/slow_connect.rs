@@ -46,7 +46,7 @@ pub(super) struct LastAttempt {
     pub(super) failure: Option<String>,
 }
 
-/// Runs the attempts of a call to connect. Calls the handler if they take long.
+/// Awaits the connection `attempts`, and calls the slow-connect handler once if they are slow.
 pub(super) async fn watch<T>(
     config: &ClientConfig,
     last_attempt: &Mutex<LastAttempt>,

@@ -335,7 +335,7 @@ pub(super) fn decode_json<T: for<'a> serde::Deserialize<'a>>(
 
 /// Wraps a request as JSON into a [`Request::Streams`].
 pub(super) fn json_request(request: &impl serde::Serialize) -> Request {
-    Request::Streams(serde_json::to_string(request).expect("it has only texts and numbers"))
+    Request::Streams(serde_json::to_string(request).expect("plain data serializes"))
 }
 
 /// Encodes an append to streams as a frame.

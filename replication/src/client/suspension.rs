@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 const INTERVAL: Duration = Duration::from_millis(200);
 const GAP_MAX: Duration = Duration::from_secs(1);
 
-/// Detects suspensions of the process, for as long as it lives.
+/// Detects suspensions of the process, until this value is dropped.
 #[derive(Debug)]
 pub(super) struct Suspensions {
     checks: Arc<Mutex<Checks>>,
@@ -46,7 +46,7 @@ impl Checks {
 }
 
 impl Suspensions {
-    /// Starts the task.
+    /// Spawns the task that checks the time.
     pub(super) fn watch() -> Suspensions {
         let checks = Arc::new(Mutex::new(Checks { last: Instant::now(), resumed: None }));
         let task = check_regularly(Arc::downgrade(&checks));
@@ -62,6 +62,7 @@ impl Suspensions {
 async fn check_regularly(checks: Weak<Mutex<Checks>>) {
     while let Some(checks) = checks.upgrade() {
         checks.lock().check();
+        // Do not keep the state alive while sleeping.
         drop(checks);
         sleep(INTERVAL).await;
     }

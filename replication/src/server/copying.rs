@@ -1,6 +1,6 @@
 //! Serves clients that copy the log to a backup.
 //!
-//! Bounds: each response reserves memory from the share for responses; see `memory`.
+//! Bounds: each response reserves memory from the server's response budget; see `memory`.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::wire::request::{CopyPart, Outcome, Reason, Response};
 /// contains a long record.
 const RESPONSE_BYTES: usize = 2 << 20;
 
-/// Sends a part of the log.
+/// Reads the requested `part` of the log from storage and sends it to the client.
 pub(super) async fn serve(
     log: &Arc<Log>,
     client: &Arc<Client>,

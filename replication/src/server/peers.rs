@@ -55,7 +55,7 @@ async fn status_of(
     peer: NodeId,
     time_limit: Duration,
 ) -> Result<Value, String> {
-    // A request to a dead node would take the whole time limit.
+    // Fail fast if the peer is not connected: a request to a dead node would only time out.
     let address = match node.site.address_of(peer) {
         Some(address) if node.site.is_connected(peer) => address,
         _ => return Err("it is not connected to this node".to_owned()),

@@ -168,7 +168,7 @@ impl UdpPoller for WritablePoller {
         let socket = Arc::clone(&self.socket);
         let waiting = self.waiting.get_or_insert_with(|| {
             Box::pin(async move {
-                let writer = socket.writer.get().expect("it is never unset");
+                let writer = socket.writer.get().expect("writer stays set");
                 writer.writable().await.map(drop)
             })
         });

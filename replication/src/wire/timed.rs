@@ -114,7 +114,7 @@ impl TimedAppended {
             parts: parts.collect(),
             time_ms,
         };
-        Response::Json(serde_json::to_string(&timed).expect("it has only texts and numbers"))
+        Response::Json(serde_json::to_string(&timed).expect("plain data serializes"))
     }
 
     /// The response that the plain request would have got.
