@@ -21,7 +21,7 @@
 //!  ACKNOWLEDGER-2. For the same reason, a response that depends on earlier records in flight fails
 //!      if the log has refused records since the admission. Test:
 //!      `a_retry_is_not_answered_for_refused_records`.
-//!  ACKNOWLEDGER-3. Each queue of a level is sorted by epoch and LSN, so only its first append has
+//!  ACKNOWLEDGER-3. Each ack level's queue is sorted by epoch and LSN, so only its first append has
 //!      to be checked. Asserted in `Acknowledger::wait_for_level`.
 //!
 //! Bounds: the driver limits the bytes of writes in flight. Appends whose callers are gone are
@@ -175,7 +175,7 @@ impl<C: Caller> Acknowledger<C> {
         self.writes.front_mut().map(|oldest| &mut oldest.write.ticket)
     }
 
-    /// Accepts the result of [`Acknowledger::oldest_write`].
+    /// Handles the result of the ticket that [`Acknowledger::oldest_write`] returned.
     pub(crate) fn handle_write_result(
         &mut self,
         result: Result<Lsn, AppendError>,

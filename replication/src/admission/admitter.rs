@@ -1,7 +1,7 @@
 //! Admits appends to the log of a leader: detects duplicates, checks conditions, and assigns LSNs.
 //!
 //! The records go into the open batch of the log, which is in memory. The table of producers is in
-//! `producers`, and that of streams in the engine.
+//! `producers`, and the table of streams is in the engine.
 //!
 //! The *driver* is the server or simulator that calls this state machine and performs its I/O.
 //!
@@ -132,7 +132,7 @@ struct Producers {
     appender: OrderedAppender,
 }
 
-/// What the sequence numbers of an append say about it.
+/// Whether an append is new or a retry, according to its sequence numbers.
 enum SequenceCheck {
     New,
     Duplicate(LsnRange),
@@ -355,7 +355,7 @@ impl Producers {
         true
     }
 
-    /// Enters a new append into the table. Its write is in flight.
+    /// Registers a new append, whose write is now in flight, with the deduplicator.
     fn add(&mut self, sequence: Sequence, lsns: LsnRange) -> Admitted {
         let run = Run { producer_id: sequence.producer_id, first_sequence: sequence.first, lsns };
         self.numbering.admit(run)

@@ -1,4 +1,4 @@
-//! Why an append is not acknowledged, and what the client may finish_or_back_off from that.
+//! Why an append is not acknowledged, and what the client may conclude from each reason.
 //!
 //! Terms
 //! - *Refused records*: records that had LSNs, but that the log rolled back because their write
@@ -54,7 +54,7 @@ impl From<AppendError> for Rejection {
 }
 
 impl Rejection {
-    /// The rejection for an error of the streams that is not the fault of the request.
+    /// Converts a stream error that the request did not cause, such as an I/O error.
     pub(crate) fn from_stream_table_error(error: StreamError) -> Rejection {
         match error {
             StreamError::Append(error) => error.into(),
@@ -94,7 +94,7 @@ impl Rejection {
             | Rejection::Log(
                 AppendError::Closed | AppendError::Poisoned(_) | AppendError::InDoubt(_),
             ) => Outcome::Unknown,
-            Rejection::Log(error) if is_fault_of_request(error) => Outcome::Final,
+            Rejection::Log(error) if is_caused_by_request(error) => Outcome::Final,
             // After these errors, such as a full disk, nothing was stored.
             Rejection::Log(_)
             | Rejection::NotLeading
@@ -122,7 +122,7 @@ impl Rejection {
             Rejection::Invalid(_) | Rejection::OverlapsEarlierAppend(_) | Rejection::Stream(_) => {
                 Reason::Invalid
             }
-            Rejection::Log(error) if is_fault_of_request(error) => Reason::Invalid,
+            Rejection::Log(error) if is_caused_by_request(error) => Reason::Invalid,
             Rejection::Log(AppendError::Closed) => Reason::ShuttingDown,
             // This log has a stale list of the cluster's logs, and will receive the current one
             // soon.
@@ -151,7 +151,7 @@ impl Rejection {
     }
 }
 
-fn is_fault_of_request(error: &AppendError) -> bool {
+fn is_caused_by_request(error: &AppendError) -> bool {
     matches!(
         error,
         AppendError::Empty

@@ -118,7 +118,7 @@ impl LogHandle {
             let node = self.node()?;
             let _permit = request_permit(&node)?;
             if let Some(copy) = local_log(&node, Need::Streams)
-                && let Some(info) = self.describe_in_copy(&node, copy, stream, kind).await?
+                && let Some(info) = self.describe_locally(&node, copy, stream, kind).await?
             {
                 return Ok(info);
             }
@@ -130,7 +130,7 @@ impl LogHandle {
     }
 
     /// Describes a stream from the copy of this node. `None` if only the leader can describe it.
-    async fn describe_in_copy(
+    async fn describe_locally(
         &self,
         node: &Arc<LocalNode>,
         copy: &Arc<Log>,

@@ -52,12 +52,11 @@ impl Horizon {
 impl NodeStreams {
     /// Requests the horizon of the streams whose names begin with `prefix` from the leaders.
     pub(super) async fn horizon(&self, prefix: &str) -> Result<Horizon, ClientError> {
-        let first_lsn = with_time_limit(self.first_log().horizon_lsn()).await?;
-        let logs = with_time_limit(self.first_log().log_list_at(first_lsn)).await?;
+        let log_1_lsn = with_time_limit(self.first_log().horizon_lsn()).await?;
+        let logs = with_time_limit(self.first_log().log_list_at(log_1_lsn)).await?;
 
-        let mut lsns = BTreeMap::from([(1, first_lsn)]);
-        // `log_numbers_for_prefix` returns the logs of the prefix. Skip log 1, which was handled
-        // above.
+        let mut lsns = BTreeMap::from([(1, log_1_lsn)]);
+        // Skip the first entry: it is log 1, which was handled above.
         for number in log_numbers_for_prefix(&logs, prefix).into_iter().skip(1) {
             let lsn = with_time_limit(self.log(number)?.horizon_lsn()).await?;
             lsns.insert(number, lsn);
@@ -77,7 +76,7 @@ impl LogHandle {
             return Ok(Lsn::MAX);
         };
         if let Some(log) = local_log(&node, Need::Leadership) {
-            match log.wait_for_commit_of_all().await {
+            match log.wait_until_all_committed().await {
                 // This node has just stopped leading. Fall through to the path of a follower.
                 Err(_) if !log.leads() => {}
                 result => return Ok(result?),

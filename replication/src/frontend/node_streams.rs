@@ -144,6 +144,8 @@ impl NodeStreams {
         if number <= 1 {
             return Ok(Arc::clone(&self.0.first));
         }
+        // A new handle spawns tasks, which must run in the stored runtime, not in that of the
+        // caller.
         let _runtime = self.0.runtime.enter();
         let node = self.process()?.node_of(number);
         node.check_open()?;

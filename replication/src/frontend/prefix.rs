@@ -123,7 +123,7 @@ pub struct PrefixReader {
     is_horizon_fresh: bool,
 }
 
-/// What one scan of each log has found.
+/// The combined result of scanning each log once.
 struct Round {
     records: Vec<PrefixRecord>,
     is_at_end: bool,
@@ -203,6 +203,7 @@ impl PrefixReader {
                     return Ok(PrefixBatch { records, may_have_more: true });
                 }
             } else if now < wait_until {
+                // Scan again after the next commit, or when the wait time is over.
                 let _ = timeout_at(wait_until, self.wait_for_commit()).await;
             } else if is_horizon_fresh {
                 return Ok(PrefixBatch { records, may_have_more: false });
@@ -341,6 +342,7 @@ async fn scan_remotely(
     for group in groups.by_ref().take(REMOTE_READS_MAX) {
         fetch_group(client, group, &mut scanned.records).await?;
     }
+    // If the limit on reads left groups unread, the next scan resumes at the first of them.
     if let Some([first_unread, ..]) = groups.next() {
         scanned.next = first_unread.lsn;
         scanned.is_at_end = false;

@@ -264,7 +264,8 @@ async fn read_remotely(
     Ok(progress)
 }
 
-/// Options that read the described stream only, on a node that has all its described records.
+/// Options that pin a read to the stream id in `info`, and to a node that has every record that
+/// `info` covers.
 fn options_for(info: &StreamInfo) -> StreamReadOptions {
     StreamReadOptions::default().identified(info.id).after(info.last_lsn)
 }

@@ -90,7 +90,7 @@ pub struct Tail {
     pub time_ms: Option<u64>,
 }
 
-/// Which time of a record a lookup returns.
+/// Which timestamp a lookup extracts from a record.
 #[derive(Clone, Copy, Debug)]
 enum TimeOf {
     /// When the record was appended.
@@ -135,7 +135,7 @@ impl NodeStreams {
         if appended.time_ms.is_some()
             && let Some(lsn) = newest_tail_to_look_up(&appended)
         {
-            Box::pin(lookup.wait_for_copy_of(lsn)).await;
+            Box::pin(lookup.wait_for_local_replica(lsn)).await;
         }
 
         let mut parts = Vec::with_capacity(appended.places.len());
@@ -216,7 +216,7 @@ impl TimeLookup<'_> {
 
     /// Waits for the local copy to catch up with the append, if the copy does not contain the
     /// earlier record at `lsn` yet. Waiting is cheaper than a read on another node.
-    async fn wait_for_copy_of(&self, lsn: Lsn) {
+    async fn wait_for_local_replica(&self, lsn: Lsn) {
         let Ok(log) = self.streams.log(self.appended.log) else { return };
         let Ok(node) = log.node_even_if_stopping() else { return };
         if local_log(&node, Need::Record(lsn)).is_none() && !self.appended.lsns.is_empty() {

@@ -44,7 +44,7 @@ impl CommittedLogs {
     }
 }
 
-/// The surroundings of the log of a node: its settings, its connections, and its process.
+/// The context in which one log runs on this node: settings, connections and process-wide state.
 pub(crate) struct Site {
     pub(crate) config: ServerConfig,
     pub(crate) endpoint: Endpoint,
@@ -52,7 +52,7 @@ pub(crate) struct Site {
     pub(crate) event_sink: Arc<EventSink>,
     /// One permit for each request in flight, to any log of the process. A shutdown waits for them.
     pub(crate) request_permits: Arc<Semaphore>,
-    /// The list of logs in this log, as soon as its streams are known.
+    /// The list of logs that this log has committed. Updated once its table of streams is loaded.
     pub(crate) logs: watch::Sender<CommittedLogs>,
     /// Becomes true when the node shuts down.
     pub(crate) ending: watch::Sender<bool>,
@@ -131,6 +131,7 @@ impl Site {
 
     /// The numbers of the additional logs, found from the subdirectories of the directory of log 1.
     pub(crate) fn directories(&self) -> Vec<u32> {
+        // Skip the first entry, which is log 1 itself.
         directories(&self.config.directory).into_iter().skip(1).map(|(log, _)| log).collect()
     }
 

@@ -47,7 +47,7 @@ impl Log {
 
     /// Waits until the table is loaded. That happens soon after the log is open, or gets its first
     /// stream.
-    pub(super) async fn loaded_streams(&self) -> Result<&ReplicaStreams, Failure> {
+    pub(super) async fn wait_for_stream_table(&self) -> Result<&ReplicaStreams, Failure> {
         self.wait_until(|| Ok(self.streams.get())).await
     }
 
@@ -71,7 +71,7 @@ impl Log {
         self: &Arc<Self>,
         work: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
     ) -> Result<T, RequestError> {
-        self.loaded_streams().await?;
+        self.wait_for_stream_table().await?;
         let result = self.run_blocking(|log| work(log.streams.get().expect("the table is loaded")));
         result.await?.map_err(|error| self.request_error(error))
     }
@@ -194,13 +194,14 @@ impl Log {
     pub(crate) async fn newest_logs(self: &Arc<Self>) -> Result<CommittedLogs, Failure> {
         let is_newest = self.leader_view(|streams| {
             let is_newest = streams.has_newest_logs();
+            // `expires` is called only for its LSN, which tells `leader_view` what to wait for.
             let (_, changed_lsn) = streams.expires();
             (is_newest, changed_lsn)
         });
         let Some(is_newest) = is_newest.await? else { return Ok(CommittedLogs::of_single_log()) };
-        // The list is read only after the wait. A list that was in flight, also one of the previous
-        // leader, is committed now. That matters to callers, because a change based on an older
-        // list would be refused.
+        // The list is read only after the wait. By then any pending list is committed, even one
+        // that the previous leader wrote. That matters to callers, because a change based on an
+        // older list would be refused.
         let list = self.logs().unwrap_or_default();
         Ok(CommittedLogs { list, is_newest })
     }
@@ -209,7 +210,7 @@ impl Log {
     /// may not know that the newest list is committed.
     pub(crate) async fn committed_logs(self: &Arc<Self>) -> Result<CommittedLogs, Failure> {
         if !self.has_committed() {
-            self.wait_for_commit_of_all().await?;
+            self.wait_until_all_committed().await?;
         }
         self.newest_logs().await
     }
@@ -296,7 +297,7 @@ impl Log {
         };
         if let Some(copy) = older.log()
             && copy.has_streams()
-            && copy.has_ceded_name(name).await
+            && copy.proves_name_moved_to_newer_log(name).await
         {
             return Ok(false);
         }
@@ -315,7 +316,7 @@ impl Log {
 
     /// Whether this copy proves that its log lacks a stream and will never create it, because a
     /// committed list of logs gives the name to a newer log.
-    async fn has_ceded_name(self: &Arc<Self>, name: &str) -> bool {
+    async fn proves_name_moved_to_newer_log(self: &Arc<Self>, name: &str) -> bool {
         let name = name.to_owned();
         let led_before = self.led();
         let lookup = self.with_streams(move |streams| {

@@ -1,4 +1,4 @@
-//! Reads the table of producers of a replica from its checkpoints and its log.
+//! Rebuilds a replica's table of producers from its checkpoints and its log.
 //!
 //! Terms
 //! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
@@ -73,7 +73,7 @@ pub(crate) fn wait_for_pending_writes(replica: &Replica) -> Result<(), AppendErr
     }
 }
 
-/// The table of the records below an LSN that is before the newest checkpoint. `None` without a
+/// Rebuilds the table as of `lsn`, which precedes the newest checkpoint. `None` without a
 /// checkpoint that has a table.
 ///
 /// If the checkpoint no longer remembers a producer's older records, the producer counts as
@@ -95,10 +95,11 @@ pub(crate) fn table_at(replica: &Replica, lsn: Lsn) -> Result<Option<ProducerTab
 /// twice.
 pub(crate) fn stored_table(replica: &Replica) -> Result<Option<ProducerTable>, ReadError> {
     let Some(checkpoint) = replica.log().newest_checkpoint()? else { return Ok(None) };
-    table_in(replica, checkpoint)
+    decode_checkpoint_table(replica, checkpoint)
 }
 
-/// The table of the committed records below an LSN, from the newest checkpoint before them.
+/// Rebuilds the table as of `lsn`, by replaying the log from the last checkpoint at or before
+/// `lsn`.
 /// `None` if the log has neither such a checkpoint nor its first record.
 ///
 /// # Errors
@@ -109,7 +110,7 @@ pub(crate) fn replayed_table(
 ) -> Result<Option<ProducerTable>, ReadError> {
     let log = replica.log();
     let stored = match log.checkpoint_at_or_before(lsn) {
-        Some(checkpoint) => table_in(replica, checkpoint)?,
+        Some(checkpoint) => decode_checkpoint_table(replica, checkpoint)?,
         None => None,
     };
     let mut table = stored.unwrap_or_else(|| ProducerTable::new(Limits::default(), Lsn::FIRST));
@@ -152,7 +153,7 @@ fn apply_batch(table: &mut ProducerTable, header: &BatchHeader, bytes: &[u8]) {
 }
 
 /// The table in a checkpoint, if it has one that belongs to the log as it is now.
-fn table_in(
+fn decode_checkpoint_table(
     replica: &Replica,
     checkpoint: CheckpointReader,
 ) -> Result<Option<ProducerTable>, ReadError> {

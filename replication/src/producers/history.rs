@@ -14,8 +14,8 @@ use crate::layout::layout;
 /// The result of checking the sequence numbers of an append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The records follow the producer's last one. Or they are the first of a producer that the
-    /// table does not contain, which may have been forgotten.
+    /// The records directly follow the producer's last record, or start at sequence number 0 for a
+    /// producer that is not in the table (even if it may have been evicted).
     New,
     /// The log contains the records at these LSNs.
     Duplicate(LsnRange),

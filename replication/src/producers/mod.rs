@@ -6,7 +6,7 @@
 //! | `history` | the newest records of one producer |
 //! | `forgotten` | the producers that the table has dropped |
 //! | `codec` | the table as bytes in a checkpoint |
-//! | `numbering` | the table of a leader, with the appends that are not durable yet |
+//! | `numbering` | deduplication on the leader, including appends that are not durable yet |
 //! | `follow` | reads the table from a checkpoint and the log; the only module with I/O |
 //!
 //! Each idempotent append carries the id of its producer and a sequence number, as in Kafka. The

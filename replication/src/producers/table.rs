@@ -70,9 +70,9 @@ pub struct ProducerTable {
     limits: Limits,
     end_lsn: Lsn,
     producers: HashMap<u128, History>,
-    /// All producers, by the LSN after their last record.
+    /// All producer ids in least-recently-used order, keyed by the LSN after their last record.
     by_age: BTreeMap<Lsn, u128>,
-    /// The producers with more than one stretch, by the same LSN.
+    /// The producers with more than one stretch, keyed like `by_age`.
     with_several_stretches: BTreeMap<Lsn, u128>,
     /// The number of stretches of all producers.
     stretches: usize,
@@ -142,6 +142,7 @@ impl ProducerTable {
         match self.producers.get(&producer_id) {
             Some(history) => history.check(first_sequence, count),
             None if first_sequence == 0 => Verdict::New,
+            // The producer has never appended, so it must start at sequence number 0.
             None if !self.forgotten.may_contain(producer_id) => Verdict::Gap(0),
             None => Verdict::Unknown,
         }

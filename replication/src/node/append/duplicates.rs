@@ -68,7 +68,7 @@ impl Log {
             return Ok(Some(tail));
         }
         // The search finds only committed records, so repeat it when all are committed.
-        self.wait_for_commit_of_all().await?;
+        self.wait_until_all_committed().await?;
         Ok(search().await?)
     }
 }

@@ -210,6 +210,7 @@ impl Log {
         // slow to respond, and the permits would be held all that time.
         let in_another_log = self.prepare_stream_creation(append.content).await?;
         let permits = self.appends.budget.acquire_many(self.appends.permits_for(append.bytes));
+        // The budget is closed only after the event loop has ended, so this node no longer leads.
         let permits = permits.await.map_err(|_| self.not_leading())?;
         let epoch = self.led().ok_or_else(|| self.not_leading())?;
 

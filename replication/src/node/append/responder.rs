@@ -26,7 +26,7 @@ use crate::node::{Log, failure};
 use crate::wire::request::{Failure, Outcome, Reason, Response};
 
 /// The maximum number of appends that the task receives from its queue at once.
-const APPENDS_AT_ONCE: usize = 256;
+const RECEIVE_BATCH_MAX: usize = 256;
 
 /// The handle of a [`ResponderTask`].
 #[derive(Clone, Debug)]
@@ -122,9 +122,9 @@ impl ResponderTask {
     /// Sends responses until the log has ended, or until all [`Responder`]s are dropped and no
     /// write is in flight. The task does not keep the log alive while it waits.
     pub(crate) async fn run(mut self, weak_log: Weak<Log>) {
-        let mut queued = Vec::with_capacity(APPENDS_AT_ONCE);
+        let mut queued = Vec::with_capacity(RECEIVE_BATCH_MAX);
         // Wait for the first append. 0 means that the channel has closed.
-        if self.queue.recv_many(&mut queued, APPENDS_AT_ONCE).await == 0 {
+        if self.queue.recv_many(&mut queued, RECEIVE_BATCH_MAX).await == 0 {
             return;
         }
         let Some(log) = weak_log.upgrade() else { return };
@@ -150,7 +150,7 @@ impl ResponderTask {
             drop(log);
 
             let is_loop_running = tokio::select! {
-                count = self.queue.recv_many(&mut queued, APPENDS_AT_ONCE), if has_responders => {
+                count = self.queue.recv_many(&mut queued, RECEIVE_BATCH_MAX), if has_responders => {
                     has_responders = count > 0;
                     true
                 }

@@ -216,7 +216,7 @@ impl Log {
     ) -> Result<ReadStep<T>, RequestError> {
         let is_of_stream = cursor.is_of_stream();
         if is_of_stream {
-            self.loaded_streams().await?;
+            self.wait_for_stream_table().await?;
         }
         let read = self.run_blocking(move |log| {
             let end = cursor.read(log, |sequence, record| visit(&mut state, sequence, record))?;

@@ -94,7 +94,7 @@ impl Log {
         mut scan: Scan,
         permit: impl Future<Output: Send + 'static>,
     ) -> Result<Scanned<Located>, RequestError> {
-        self.wait_for_commit_of_all().await?;
+        self.wait_until_all_committed().await?;
         scan.records_max = scan.records_max.min(LOCATED_RECORDS_MAX);
         scan.bytes_max = scan.bytes_max.min(LOCATED_BYTES_MAX);
         let lineage = self.run_blocking(Log::lineage).await?;

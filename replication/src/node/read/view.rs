@@ -134,6 +134,7 @@ impl Log {
             // A read stores nothing, so it is always safe to retry.
             return Err(Failure { outcome: Outcome::Retryable, ..failure });
         }
+        // A leader in degraded mode has no quorum that could confirm its leadership.
         if !self.ack_progress().borrow().degraded {
             self.confirm_leadership().await?;
         }
@@ -152,7 +153,7 @@ impl Log {
 
     /// On the leader: waits until all records so far are committed, and returns the commit LSN. No
     /// append that was acknowledged before the call has a record at or after that LSN.
-    pub(crate) async fn wait_for_commit_of_all(self: &Arc<Self>) -> Result<Lsn, Failure> {
+    pub(crate) async fn wait_until_all_committed(self: &Arc<Self>) -> Result<Lsn, Failure> {
         self.leader_view(|streams| ((), streams.table_lsn())).await?;
         Ok(self.committed_lsn())
     }
@@ -165,6 +166,7 @@ impl Log {
     ) -> Result<Option<T>, RequestError> {
         let result = if self.leads() {
             match self.leader_view(|streams| (view(streams), streams.table_lsn())).await {
+                // This node lost the leadership while it waited.
                 Err(_) if !self.leads() => None,
                 viewed => viewed?,
             }

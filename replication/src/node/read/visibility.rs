@@ -74,6 +74,7 @@ impl Log {
             .wait_for(|progress| progress.led.is_some() || progress.leader_commit_lsn.is_some());
         let leader_commit_lsn = match timeout(FIRST_HEARTBEAT_TIMEOUT, has_leader).await {
             Ok(Ok(progress)) => progress.leader_commit_lsn,
+            // No leader is known, so serve the records that this node has.
             _ => return Ok(()),
         };
 
@@ -165,7 +166,8 @@ pub(crate) fn out_of_range(lsn: Lsn, range: LsnRange, cause: &str) -> Failure {
     failure(Outcome::Final, Reason::OutOfRange(range), text)
 }
 
-/// Detects for a waiting reader that this node no longer gets new records.
+/// Detects that this node has stopped receiving records, so that a waiting reader can be
+/// redirected.
 pub(crate) struct StallDetector {
     /// When the node was last able to receive records.
     healthy_at: Instant,

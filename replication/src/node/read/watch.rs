@@ -212,6 +212,7 @@ impl StreamWatches {
         self.table.lock().next_lsn = next_lsn;
     }
 
+    /// Wakes every reader, and resets the position up to which commits were examined.
     fn wake_all(&self) {
         let mut table = self.table.lock();
         for notifier in table.notifiers.values() {

@@ -37,7 +37,7 @@ use crate::wire::streams::{Claim, ClaimOptions};
 /// The maximum number of streams in all queues and claims. Each occupies about 60 bytes.
 const ENTRIES_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 /// An empty queue takes as much memory as this many entries.
-const QUEUE_ENTRIES: usize = 16;
+const QUEUE_OVERHEAD_ENTRIES: usize = 16;
 /// The table of streams is searched until a queue has this many streams.
 const QUEUED_STREAMS_MIN: usize = 256;
 /// The maximum number of pages that one request searches, unless the queue is still empty.
@@ -159,7 +159,7 @@ impl LastClaim {
 
     /// Sets `attempt` and `has_failed_alone` in `next`, the claim that follows this one in the
     /// stream.
-    fn set_attempt_of(&self, next: &mut Claim) {
+    fn set_attempt_count_in(&self, next: &mut Claim) {
         let has_same_start = next.from == self.claim.from && next.first == self.claim.first;
         next.attempt = if has_same_start {
             self.claim.attempt + 1
@@ -178,8 +178,9 @@ impl LastClaim {
 }
 
 impl ConsumerWork {
+    /// The memory use of this consumer, in the unit of [`ENTRIES_MAX`].
     fn entries(&self) -> usize {
-        let queued = self.queues.values().map(|queue| queue.streams.len() + QUEUE_ENTRIES);
+        let queued = self.queues.values().map(|queue| queue.streams.len() + QUEUE_OVERHEAD_ENTRIES);
         self.last_claims.len() + queued.sum::<usize>()
     }
 
@@ -211,7 +212,8 @@ impl Claims {
         self.granted_count = 0;
     }
 
-    /// Gives the next records to a worker. `search` searches the table of streams after a name.
+    /// Grants the next records to a worker. `search` returns the next page of streams with work,
+    /// starting after the given stream name.
     /// `read` returns a claim for at most the given number of records of a stream, if the stream
     /// has work.
     pub(super) fn grant_next<E>(
@@ -257,7 +259,7 @@ impl Claims {
                 continue;
             }
 
-            last.set_attempt_of(&mut claim);
+            last.set_attempt_count_in(&mut claim);
             self.granted_count += 1;
             claim.holder = Some(format!("{}-{}", self.epoch, self.granted_count));
             last.claim = claim.clone();
@@ -332,7 +334,7 @@ impl Claims {
         page
     }
 
-    /// Continues the claims of the previous leader.
+    /// Takes over the claims that the previous leader exported.
     pub(super) fn import(&mut self, passed: Vec<PassedClaim>, now_ms: u64) {
         for PassedClaim { held, left_ms, length_ms, failed_to } in passed {
             let claim = Claim::from(held);
@@ -409,13 +411,15 @@ impl Claims {
     pub(super) fn search_again(&mut self) {
         for consumer in self.consumers.values_mut() {
             for queue in consumer.queues.values_mut() {
-                // A search in progress may have passed the new work, so another one follows it.
+                // A search in progress may have passed the new work, so a second search must
+                // follow.
                 queue.must_search_again = !queue.is_search_done;
                 queue.is_search_done = false;
             }
         }
     }
 
+    /// Frees memory: drops all queues, and all claims that no worker holds.
     fn keep_only_held_claims(&mut self) {
         for consumer in self.consumers.values_mut() {
             consumer.queues.clear();

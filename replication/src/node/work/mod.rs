@@ -41,7 +41,7 @@ const RECORD_OVERHEAD_BYTES: usize = 8;
 /// If more records were committed since the last request, it is cheaper to search the table of
 /// streams for work than to read these records.
 const CATCH_UP_RECORDS_MAX: u64 = 1 << 16;
-/// The streams that one step of a search through the table examines.
+/// The number of streams that one search step examines.
 const SEARCH_PAGE_STREAMS: usize = 1024;
 /// The shortest time between two attempts of a waiting worker.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(5);
@@ -110,18 +110,19 @@ pub(super) struct LeaderClaims {
 }
 
 impl LeaderClaims {
-    /// Whether the next leader would miss claims without this node.
+    /// Whether this node has claims to hand over, or is still fetching them from its predecessor.
     fn may_have_claims(&self) -> bool {
         let is_fetching = self.epoch != Epoch::NONE && !self.is_ready;
         is_fetching || !self.claims.is_empty()
     }
 
-    /// Updates the claims with what was committed since the last call, and with the time.
+    /// Applies the changes committed since the last call, and expires the claims that are due.
     fn catch_up(&mut self, streams: &ReplicaStreams, now_ms: u64) {
         let end_lsn = streams.committed_lsn();
         self.next_lsn = match self.apply_committed_changes(streams, end_lsn, now_ms) {
             Some(next_lsn) if next_lsn >= end_lsn => next_lsn,
             _ => {
+                // Some changes were not applied, so rediscover the work by searching the table.
                 self.claims.search_again();
                 end_lsn
             }

@@ -121,7 +121,7 @@ impl LocalNode {
 
         let mut fetched = ClaimsPage::default();
         if log.has_streams() {
-            for source in log.sources_of_claims(former_leader) {
+            for source in log.nodes_to_fetch_claims_from(former_leader) {
                 tokio::select! {
                     () = self.fetch_claims(source, epoch, &mut fetched) => {}
                     () = log.wait_until_disconnected(source) => {}
@@ -201,7 +201,7 @@ impl Log {
 
     /// The nodes from which a new leader requests the claims, in this order. There are none after a
     /// crash of the former leader: the claims are lost, and workers should not wait for them.
-    fn sources_of_claims(&self, former_leader: Option<NodeId>) -> Vec<NodeId> {
+    fn nodes_to_fetch_claims_from(&self, former_leader: Option<NodeId>) -> Vec<NodeId> {
         let mut sources = Vec::new();
         if let Some(former_leader) = former_leader
             && former_leader != self.site.config.node
@@ -267,7 +267,7 @@ impl Log {
     ) {
         let changed =
             self.run_blocking(move |log| change(&mut log.claims.lock(), log.handle.now_ms()));
-        // The thread fails only when the runtime ends.
+        // The blocking task fails only if it panics or the runtime shuts down.
         let _ = changed.await;
     }
 }

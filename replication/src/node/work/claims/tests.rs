@@ -190,7 +190,7 @@ fn a_bad_record_is_alone() {
 #[test]
 fn many_consumers_take_little_memory() {
     let mut claims = Claims::default();
-    for now_ms in 0..(ENTRIES_MAX / QUEUE_ENTRIES + 10) as u64 {
+    for now_ms in 0..(ENTRIES_MAX / QUEUE_OVERHEAD_ENTRIES + 10) as u64 {
         let wanted = ClaimOptions::of_folder(&now_ms.to_string(), "");
         let none = claims.grant_next(
             &wanted,
