@@ -28,8 +28,9 @@ pub enum Backend {
     Blocking,
 }
 
+/// Returns the backend, and the reason for falling back from io_uring to blocking system calls.
+/// The reason is empty if there was no fallback.
 #[cfg(all(target_os = "linux", feature = "uring"))]
-/// Returns the backend, and the reason if io_uring was wanted but is unavailable.
 pub(super) fn choose_backend(choice: BackendChoice) -> io::Result<(Backend, String)> {
     if choice == BackendChoice::Blocking {
         return Ok((Backend::Blocking, String::new()));
@@ -44,15 +45,16 @@ pub(super) fn choose_backend(choice: BackendChoice) -> io::Result<(Backend, Stri
 }
 
 #[cfg(all(target_os = "linux", feature = "uring"))]
-pub(super) fn new_ring() -> io::Result<Box<dyn WriteQueue>> {
+pub(super) fn new_uring_queue() -> io::Result<Box<dyn WriteQueue>> {
     Ok(Box::new(super::uring::UringQueue::new()?))
 }
 
 #[cfg(not(all(target_os = "linux", feature = "uring")))]
-pub(super) fn new_ring() -> io::Result<Box<dyn WriteQueue>> {
+pub(super) fn new_uring_queue() -> io::Result<Box<dyn WriteQueue>> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
+/// The variant for builds without io_uring. The reason is empty unless `choice` is `Auto`.
 #[cfg(not(all(target_os = "linux", feature = "uring")))]
 pub(super) fn choose_backend(choice: BackendChoice) -> io::Result<(Backend, String)> {
     let reason = "this build has no io_uring";
@@ -64,7 +66,7 @@ pub(super) fn choose_backend(choice: BackendChoice) -> io::Result<(Backend, Stri
 }
 
 /// A write queue that performs each write in `submit`, on the caller's thread, so one write is in
-/// flight at a time. It gives the same guarantees as io_uring.
+/// flight at a time. As with io_uring here, a successful completion means the write is durable.
 #[derive(Default)]
 pub(crate) struct BlockingQueue {
     completed: Vec<Completion>,

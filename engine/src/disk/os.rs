@@ -35,7 +35,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use rustix::fs::{AtFlags, Dir, FallocateFlags, FileType, Mode, OFlags, stat, statat};
 use rustix::io::Errno;
 
-use super::backend::{Backend, BackendChoice, BlockingQueue, choose_backend, new_ring};
+use super::backend::{Backend, BackendChoice, BlockingQueue, choose_backend, new_uring_queue};
 use super::filesystem::{check_locks, choose_copy_on_write, is_same_file, supports_dsync};
 use super::running::running_ms;
 use super::{ALIGNMENT, Access, Aligned, Disk, DiskFile, Entry, EntryKind, WriteQueue};
@@ -390,7 +390,7 @@ impl Disk for OsDisk {
         if self.probe.backend == Backend::Blocking {
             return Ok(Box::new(BlockingQueue::default()));
         }
-        self.queue_of(new_ring())
+        self.queue_of(new_uring_queue())
     }
 
     fn self_test(&self, file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
