@@ -77,7 +77,7 @@ impl LogShared {
         let commit = Arc::clone(state.writer.open_commit());
 
         let needs_wake = should_wake_commit_thread(&state);
-        self.unlock_and_announce(state);
+        self.unlock_and_notify_replication(state);
         if needs_wake {
             self.commit_waker.wake_sleeper();
         }
@@ -100,7 +100,7 @@ impl LogShared {
         let commit = Arc::clone(state.writer.open_commit());
 
         let needs_wake = !defers_writes && should_wake_commit_thread(&state);
-        self.unlock_and_announce(state);
+        self.unlock_and_notify_replication(state);
         if needs_wake {
             self.commit_waker.wake_sleeper();
         }
@@ -169,7 +169,7 @@ impl LogShared {
         state.writer.mark_buffered();
         let needs_wake =
             state.driver != Driver::Appender && state.writer.pending_bytes() >= PIPELINE_BYTES;
-        self.unlock_and_announce(state);
+        self.unlock_and_notify_replication(state);
         if needs_wake {
             self.commit_waker.wake_sleeper();
         }
@@ -179,7 +179,7 @@ impl LogShared {
     /// writes. A woken reader needs this lock at once (REPLICATION-BUFFER-2 in
     /// `replication_buffer`).
     #[inline]
-    pub(super) fn unlock_and_announce(&self, state: StateGuard<'_>) {
+    pub(super) fn unlock_and_notify_replication(&self, state: StateGuard<'_>) {
         drop(state);
         self.replication_buffer.announce();
     }

@@ -10,8 +10,8 @@
 //!  - A *rollback* restores streams to an earlier time, at most `undo_seconds` ago.
 //!
 //! Invariants
-//!  CHECKPOINTS-1. No segment is dropped that has records at or after the oldest checkpoint kept,
-//!      or the one being taken. Tests: `trim_stops_at_the_oldest_checkpoint`,
+//!  CHECKPOINTS-1. A segment is retained if it has records at or after the oldest kept checkpoint,
+//!      or the checkpoint in progress. Tests: `trim_stops_at_the_oldest_checkpoint`,
 //!      `the_records_after_an_unfinished_checkpoint_stay`.
 //!  CHECKPOINTS-2. A checkpoint covers durable records only. Checked in `LogShared::checkpoint`.
 //!  CHECKPOINTS-3. A damaged checkpoint does not count as kept. Taking a checkpoint at its LSN
@@ -152,7 +152,7 @@ impl Log {
                 }
             }
 
-            // There is one note for each damaged checkpoint, from the newest one on.
+            // Checkpoints are tried newest first, and each damaged one produces one note.
             let damaged = &lsns[..damage_notes.len()];
             if !damaged.is_empty() {
                 let mut maintenance = shared.lock_maintenance();
@@ -235,7 +235,7 @@ impl LogShared {
 
         let mut header = self.checkpoint_header(Kind::State, lsn);
         if replaces {
-            header.time_ms = header.time_ms.max(self.time_after_checkpoint_ms(lsn));
+            header.time_ms = header.time_ms.max(self.earliest_replacement_time_ms(lsn));
         }
         let written = checkpoint::write(&*self.disk, header, save);
         written
@@ -298,7 +298,7 @@ impl LogShared {
 
     /// The earliest time for a checkpoint that replaces the one at `lsn`. Backups distinguish
     /// the two by their times.
-    fn time_after_checkpoint_ms(&self, lsn: Lsn) -> u64 {
+    fn earliest_replacement_time_ms(&self, lsn: Lsn) -> u64 {
         let replaced = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id);
         replaced.map_or(0, |replaced| replaced.time_ms().saturating_add(1))
     }

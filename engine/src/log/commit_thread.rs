@@ -1,15 +1,17 @@
 //! The commit thread: writes the batches that no appending thread is blocked on, that is, those
-//! with submitted or buffered records. It keeps several writes in flight.
+//! of non-blocking appends. It keeps several writes in flight.
 //!
-//! Runs the loop around a [`WriteQueue`]. The module `committer` handles completed writes and
-//! chooses the driver. Its invariants apply here too. In a log without threads, the thread that
-//! waits for a ticket runs the loop.
+//! The thread loops: it submits batches to a [`WriteQueue`] and collects the completions. If
+//! background threads are disabled, the caller that waits for a ticket runs this loop instead.
+//! The module `committer` chooses the driver, and the invariants listed there also apply here.
 //!
 //! Terms
 //!  - The *driver* is the one thread that currently submits writes to the disk.
 //!  - A *ticket* is the caller's handle to an append that is not durable yet.
 //!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
 //!    a Raft commit.
+//!  - The *open* batch still accepts records. A *ready* batch is closed but not yet submitted to
+//!    the disk. Both kinds are *pending*.
 //!
 //! Threads: one thread at a time runs the loop.
 
@@ -101,6 +103,8 @@ impl LogShared {
         let mut completions = Vec::new();
         while self.run_round(&mut **queue, &mut completions) {
             if let Err(error) = queue.wait(&mut completions, None) {
+                // No early return: `fail` poisons the log, so the next round gives up the driver
+                // role and ends the loop.
                 self.fail(IoFailure::new("wait for", "write queue", error));
             }
         }
@@ -121,6 +125,8 @@ impl LogShared {
         state = self.drive_queue(state, queue, &mut finished);
 
         let is_driving = state.driver == Driver::CommitThread;
+        // Only the commit thread clears this flag after its wait. `drive_inline` leaves it set,
+        // which is harmless because there is no commit thread to wake.
         self.commit_waker.is_sleeping.store(true, Ordering::SeqCst);
         drop(state);
         finished.finish();
@@ -152,7 +158,7 @@ impl LogShared {
                 Poll::Write(write) => self.submit_write(state, queue, write, finished),
                 // Preparing a segment may take seconds: acknowledge the writes in flight first.
                 Poll::NeedSegment if state.writer.writes_in_flight() > 0 => break,
-                Poll::NeedSegment => self.prepare_or_refuse(state, finished),
+                Poll::NeedSegment => self.prepare_segment_or_fail_appends(state, finished),
                 Poll::Nothing => break,
             };
         }
@@ -173,7 +179,7 @@ impl LogShared {
         finished: &mut FinishedCommits<'_>,
     ) -> StateGuard<'a> {
         let is_retry = state.writer.is_blocked_by_full_disk();
-        self.unlock_and_announce(state);
+        self.unlock_and_notify_replication(state);
         // Commits are finished before any wait for the disk (COMMITTER-3).
         if queue.submit_waits() || is_retry {
             finished.finish();

@@ -76,22 +76,22 @@ impl LogShared {
         }
     }
 
-    /// Drives until `commit` ends, or waits if another thread drives.
+    /// Blocks until `commit` has a result. This thread becomes the driver if there is none.
     pub(crate) fn drive_or_wait<'a>(
         &'a self,
         state: StateGuard<'a>,
         commit: &Arc<Commit>,
     ) -> Result<(), AppendError> {
         if state.has_driver() {
-            self.unlock_and_announce(state);
+            self.unlock_and_notify_replication(state);
         } else {
             self.drive(state, commit);
         }
-        self.wait_or_write(commit)
+        self.wait_or_become_driver(commit)
     }
 
     /// Waits for a commit, and drives if the previous driver asks this thread to take over.
-    pub(super) fn wait_or_write(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
+    pub(super) fn wait_or_become_driver(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
         loop {
             match commit.wait() {
                 Wake::Ended(result) => return result,
@@ -108,7 +108,7 @@ impl LogShared {
         }
     }
 
-    /// Hands writes to the disk in this thread until `commit` has ended.
+    /// Acts as the driver: performs writes in this thread until `commit` has a result.
     fn drive<'a>(&'a self, mut state: StateGuard<'a>, commit: &Arc<Commit>) {
         self.start_driving(&mut state, Driver::Appender);
         state = self.wait_for_more_appenders(state);
@@ -147,7 +147,7 @@ impl LogShared {
     ) -> Step<'a> {
         let state = match state.writer.poll_write(self.now_ms()) {
             Poll::Write(write) => self.write_and_complete(state, &write, finished),
-            Poll::NeedSegment => self.prepare_or_refuse(state, finished),
+            Poll::NeedSegment => self.prepare_segment_or_fail_appends(state, finished),
             Poll::Nothing => return Step { state, made_progress: false },
         };
         Step { state, made_progress: true }
@@ -161,7 +161,7 @@ impl LogShared {
         finished: &mut FinishedCommits<'_>,
     ) -> StateGuard<'a> {
         let is_retry = state.writer.is_blocked_by_full_disk();
-        self.unlock_and_announce(state);
+        self.unlock_and_notify_replication(state);
         finished.finish();
         if is_retry {
             self.disk.pause(DISK_FULL_PAUSE);
@@ -181,7 +181,7 @@ impl LogShared {
 
     /// Prepares a segment. If that fails, the records of the open batch are refused: they were
     /// never assigned a position.
-    pub(super) fn prepare_or_refuse<'a>(
+    pub(super) fn prepare_segment_or_fail_appends<'a>(
         &'a self,
         state: StateGuard<'a>,
         finished: &mut FinishedCommits<'_>,
@@ -303,7 +303,7 @@ impl LogShared {
             self.epochs.lock().note(&header, &batch.bytes);
         }
         if header.lost.is_some() {
-            // The cache must not have gaps, and a lost range is one, so empty the cache.
+            // A lost range is a gap in the LSNs. The cache must be contiguous, so clear it.
             self.tail_cache.truncate(Lsn::NONE);
         }
     }

@@ -194,7 +194,7 @@ impl LogShared {
         Ok(guard.expect("`is_done` never returns true"))
     }
 
-    /// Like `lock_with_stall_timeout`, but stops waiting and returns `None` once `is_done` returns true.
+    /// Like `lock_with_stall_timeout`, but gives up with `None` once `is_done` returns true.
     /// Without a stall deadline it simply blocks, and never calls `is_done`.
     pub(crate) fn lock_or_cancel<'a, T>(
         &self,

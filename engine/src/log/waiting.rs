@@ -149,7 +149,7 @@ impl LogShared {
         let _guard = self.poison_on_panic();
         match commit.ended() {
             Some(result) => result,
-            None if self.has_threads => self.wait_or_write(commit),
+            None if self.has_threads => self.wait_or_become_driver(commit),
             None => self.drive_inline(commit),
         }
     }

@@ -275,7 +275,7 @@ impl Writer {
         self.in_flight.iter().filter(|assigned| assigned.status == WriteStatus::Pending).count()
     }
 
-    /// Whether a closed batch waits to be written.
+    /// Whether a closed batch is waiting to be written.
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
