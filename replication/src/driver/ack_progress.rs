@@ -49,7 +49,7 @@ pub(crate) struct AckProgress {
 }
 
 impl AckProgress {
-    /// Whether all records below an LSN are committed, and the leader knows which replicas have
+    /// Whether all records below `end` are committed, and the leader knows which replicas have
     /// them.
     pub(crate) fn is_on_quorum(&self, end: Lsn) -> bool {
         self.has_committed
@@ -67,7 +67,7 @@ impl AckProgress {
         confirmed_ms >= requested_ms || now_ms < confirmed_ms + lease_ms
     }
 
-    /// The replicas that have all records below an LSN.
+    /// The replicas that store all records below `end`.
     pub(crate) fn having(&self, end: Lsn) -> Vec<NodeId> {
         self.replicas.iter().filter(|(_, lsn)| *lsn >= end).map(|(node, _)| *node).collect()
     }

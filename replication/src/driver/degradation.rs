@@ -61,7 +61,7 @@ impl Degradation {
         self.progress_ms += gap_ms;
     }
 
-    /// Ends the degraded mode, because the node does not lead.
+    /// Ends the degraded mode, when the node is not the leader.
     pub(super) fn reset(&mut self, now_ms: u64) {
         self.target_lsn = None;
         self.progress_ms = now_ms;

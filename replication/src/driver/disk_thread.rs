@@ -17,7 +17,7 @@ use super::event::Event;
 use super::storage::{Done, Storage, StorageError};
 use crate::protocol::action::Operation;
 
-/// Waiting pieces of a leader's log are combined into one write up to this size.
+/// Queued appends are combined into one write up to this size.
 const GATHER_BYTES: usize = 1 << 20;
 
 /// Pause after a failed operation, so that retries do not overload the disk.

@@ -23,7 +23,7 @@ impl Lookup {
         }
     }
 
-    /// Runs the lookup. Chunks of checkpoints have at most `chunk_bytes`. `None` for
+    /// Runs the lookup. `chunk_bytes` limits the size of a checkpoint chunk. Returns `None` for
     /// [`Lookup::SaveLineages`], which the caller carries out, and which has no result.
     pub(crate) fn run(
         &self,

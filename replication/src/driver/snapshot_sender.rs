@@ -3,7 +3,7 @@
 //! Terms
 //!
 //! - A *checkpoint* is a snapshot of the state that the log's records produce.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer.
 //!
 //! Each peer has its own open checkpoint, which stays readable when a newer checkpoint replaces it
 //! on disk. Chunks are read in order; a peer that needs an earlier chunk starts again.

@@ -35,7 +35,7 @@ const STALL_FACTOR: u64 = 5;
 /// The second replica in a cluster of two, also called the partner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OtherReplica {
-    /// The number of the other replica's node.
+    /// The node id of the other replica.
     pub node: NodeId,
     /// The leader continues alone when the other replica has not responded for this time.
     pub alone_after_ms: u64,

@@ -9,9 +9,8 @@
 //!   log.
 //!
 //! Until it has fetched the records again, the replica still makes promises, so that older leaders
-//! stay fenced.
-//! But it does not campaign, and its votes and acknowledgements do not count. Its summary reports
-//! the loss to the other nodes.
+//! stay fenced. But it does not campaign, and its votes and acknowledgements do not count. Its
+//! summary reports the loss to the other nodes.
 //!
 //! A leader has every record that was committed before its epoch. If this replica acknowledged
 //! records in the leader's own epoch, the leader remembers how many. So this replica has recovered

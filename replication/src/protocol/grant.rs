@@ -6,7 +6,7 @@
 //! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
 //!   term) to one node.
 //! - A leader marks its epoch as *active* in the register once it has committed a batch.
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *set* is one version of the membership.
 //! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ pub struct EpochRequest {
     pub insists: bool,
     /// The newest set that the node knows.
     pub members: Members,
-    /// The directories of the new set, if the members change.
+    /// The incarnation of each proposed member. `None` if the membership stays the same.
     pub wanted: Option<BTreeMap<NodeId, u128>>,
 }
 

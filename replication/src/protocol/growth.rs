@@ -5,7 +5,7 @@
 //! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
 //! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
 //!
-//! The set of such a server has one member, so one disk would be a quorum. When every configured
+//! Such a server is the only member, so one disk would be a quorum. When every configured
 //! node has caught up, all of them become members in one change. Until then the leader reports the
 //! nodes that it waits for, and does not report records as stored on a quorum. Exception: an
 //! operator who continued a cluster with one survivor (`promote --force`) wants one disk to be a
@@ -28,7 +28,7 @@ use super::node::Node;
 use super::node_id::NodeId;
 
 impl Node {
-    /// Sets the nodes of the operator's configuration.
+    /// Records which nodes the operator has configured.
     pub(crate) fn set_configured(&mut self, nodes: &BTreeSet<NodeId>) {
         self.configured.clone_from(nodes);
     }
