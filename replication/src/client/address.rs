@@ -8,7 +8,7 @@ const DEFAULT_PORT: u16 = 7400;
 /// Checks that an address has the form `host:port`.
 ///
 /// # Errors
-/// What is wrong, and what to write instead.
+/// A message that describes the mistake and suggests a valid address.
 pub(super) fn check(address: &str) -> Result<(), String> {
     if is_valid(address) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! What a client knows of the log of each server, and of its lineages.
+//! Tracks which log each server stores, and which lineages of that log the server knows.
 //!
 //! A *lineage* is one history of a log; a restore or a forced recovery starts a new one. A server
 //! of the old lineage must stop accepting appends, but it may be unable to reach the nodes of the
@@ -24,19 +24,19 @@ const LOGS_MAX: usize = 16;
 pub(super) struct KnownLogs {
     /// For each log id, the reports of all servers, merged.
     logs: BTreeMap<u128, Lineages>,
-    /// For each server, what it knows.
+    /// For each server address, the lineages that the server is assumed to know.
     servers: BTreeMap<String, Lineages>,
 }
 
 impl KnownLogs {
     /// The lineages to send to a server; `None` if it knows all that the client knows.
     pub(super) fn update_for(&self, server: &str) -> Option<Lineages> {
-        let Some(of_server) = self.servers.get(server) else {
-            // A server that has not responded yet probably has the same log as another one.
+        let Some(known_to_server) = self.servers.get(server) else {
+            // A server that has not responded yet probably has the same log as the other servers.
             return Some(self.log_with_most_lineages());
         };
-        let merged = self.logs.get(&of_server.log_id)?;
-        (merged != of_server).then(|| merged.clone())
+        let merged = self.logs.get(&known_to_server.log_id)?;
+        (merged != known_to_server).then(|| merged.clone())
     }
 
     fn log_with_most_lineages(&self) -> Lineages {
@@ -70,8 +70,8 @@ impl KnownLogs {
 
         // A server ignores lineages that have nothing in common with its log. It counts as knowing
         // them, so that they are not sent again.
-        let of_server = if *sent == *merged { merged.clone() } else { reported };
-        self.servers.insert(server.to_owned(), of_server);
+        let known_to_server = if *sent == *merged { merged.clone() } else { reported };
+        self.servers.insert(server.to_owned(), known_to_server);
         has_learned
     }
 
@@ -81,7 +81,7 @@ impl KnownLogs {
         self.servers.remove(server);
     }
 
-    /// The id of the log that a server has.
+    /// The id of the log that `server` last reported.
     pub(super) fn log_of(&self, server: &str) -> Option<u128> {
         self.servers.get(server).map(|lineages| lineages.log_id)
     }

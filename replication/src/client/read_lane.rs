@@ -1,4 +1,4 @@
-//! The connection handling that readers of logs and of streams share. A reader receives its records
+//! Connection handling shared by log readers and stream readers. A reader receives its records
 //! on a *lane*, a QUIC stream to one server. After a failure, it opens a new lane to the next
 //! server.
 
@@ -13,7 +13,7 @@ use super::retry::Route;
 use crate::wire::request::{Outcome, Request, Response};
 use crate::wire::request_codec::encode_request;
 
-/// What a reader does when it has all records.
+/// What a reader does once it has read all available records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AtEnd {
     Stop,
@@ -48,7 +48,7 @@ impl ReadLane {
         &self.cluster
     }
 
-    /// The server of the open lane, or of the next one.
+    /// The server that the open lane leads to, or that the next lane will be opened to.
     pub(super) fn server(&self) -> &str {
         self.route.target()
     }
@@ -102,10 +102,10 @@ impl ReadLane {
         self.route.reset_backoff();
     }
 
-    /// Closes the lane after a failure, and pauses before the next one.
+    /// Closes the lane after a failure, and backs off before the caller reconnects.
     ///
     /// # Errors
-    /// The failure, if it is final or the deadline comes first.
+    /// Returns `error` if it is final, or if the deadline expires before the retry.
     pub(super) async fn handle_failure(
         &mut self,
         error: ClientError,

@@ -73,8 +73,8 @@ pub(crate) async fn activate(
     })
 }
 
-/// Checks that the register responds, belongs to this log, can be changed, and is not older than
-/// this node's promise. Returns its newest set of members.
+/// Checks that the register responds, belongs to this log, is writable, and is not older than
+/// this node's promise. Returns the newest membership in the register.
 ///
 /// # Errors
 /// [`StoreError`] with the reason.

@@ -21,12 +21,12 @@ pub struct Versioned {
     pub register: Register,
 }
 
-/// The result of a change.
+/// The result of [`ConfigStore::compare_and_set`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The register was changed.
     Set,
-    /// The register had another version: another node changed it, or this change was already made
+    /// The version did not match: another node wrote the register, or this change was already made
     /// and its response was lost. Read the register again.
     Changed,
 }
@@ -52,7 +52,7 @@ pub trait ConfigStore: Debug + Send + Sync {
     /// [`StoreError`] if the current content is unknown. Try again later.
     fn read(&self) -> Answer<'_, Versioned>;
 
-    /// Replaces the content if it still has this version.
+    /// Replaces the content if the register is still at `version`.
     ///
     /// # Errors
     /// [`StoreError`] if the outcome is unknown.

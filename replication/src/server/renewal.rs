@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Time between two warnings about the same certificate.
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Starts the task, if the server has certificates.
+/// Spawns the renewal task, if the server has certificates.
 pub(super) fn spawn(site: &Arc<Site>) {
     if let Some(folder) = site.config.tls_folder.clone() {
         tokio::spawn(check_until_shutdown(Arc::clone(site), folder));
@@ -42,6 +42,7 @@ async fn check_until_shutdown(site: Arc<Site>, folder: PathBuf) {
             }
             Err(error) => {
                 let reason = error.to_string();
+                // Report a persistent failure once, not at every check.
                 if last_failure.as_ref() != Some(&reason) {
                     let event = Event::new(EventKind::CertificatesUnusable);
                     site.event_sink.emit(event.text("reason", reason.clone()));

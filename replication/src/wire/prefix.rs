@@ -14,13 +14,13 @@ pub(crate) enum PrefixRequest {
     ScanPrefix(Scan),
 }
 
-/// Which records to search in one log.
+/// The parameters of a prefix scan over one log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Scan {
     /// The prefix of the stream names.
     pub(crate) prefix: String,
-    /// The first LSN. 0: the oldest one of the log.
+    /// The LSN at which the scan starts. 0 means the oldest retained LSN.
     pub(crate) from: Lsn,
     /// A short id of the log's history (lineage) at the time the reader got `from`, to detect a
     /// restore or rollback since then. 0 if unknown.
@@ -39,7 +39,7 @@ pub(crate) struct Scanned<R> {
     pub(crate) is_kept: bool,
     /// A short id of the log's current history.
     pub(crate) lineage: u32,
-    /// Committed records, in the order of the log.
+    /// Committed records, in log order.
     pub(crate) records: Vec<R>,
     /// Where the next scan begins.
     pub(crate) next: Lsn,

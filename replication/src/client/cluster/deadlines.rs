@@ -8,7 +8,7 @@ use super::Cluster;
 use crate::client::error::ClientError;
 use crate::client::options::Handler;
 
-/// About 34 years. It replaces a time limit that is beyond the range of the clock.
+/// About 34 years. Used instead of a time limit that would overflow `Instant`.
 const NO_LIMIT: Duration = Duration::from_secs(1 << 30);
 
 impl Cluster {
@@ -28,7 +28,7 @@ impl Cluster {
         }
     }
 
-    /// Passes a failure to the program's handler of failed attempts. If the program wants to keep
+    /// Passes a failure to the application's failed-attempt handler. If the handler wants to keep
     /// waiting, returns the new deadline of a call that is retried after `pause`.
     pub(in crate::client) fn extended_deadline(
         &self,

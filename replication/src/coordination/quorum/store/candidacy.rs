@@ -20,10 +20,10 @@ use crate::protocol::members::Members;
 /// After this time without a leader, the voter campaigns only if enough others could vote for
 /// it.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
-/// Interval of the checks whether enough others could vote for the voter.
+/// How often a leaderless voter checks whether it could win an election.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Whether this node's voter may campaign.
+/// Schedules the checks that decide whether this node's voter may campaign.
 #[derive(Debug)]
 pub(super) struct Candidacy {
     next_check_at: Instant,
@@ -91,7 +91,7 @@ impl Shared {
             }
             match self.exchange.request(*elector, &VoterRequest::Read, self.request_timeout()).await
             {
-                // A voter that follows a leader votes for no other.
+                // A voter that follows a leader rejects other candidates.
                 Ok(VoterResponse::Led) | Err(RequestError::Disconnected | RequestError::Late) => {}
                 _ => votes += 1,
             }

@@ -53,7 +53,7 @@ impl Intervals {
     }
 }
 
-/// Measures for how long a running voter has had no leader.
+/// Measures how long a running voter has been without a leader.
 #[derive(Debug)]
 pub(super) struct Timing {
     checked_at: Instant,
