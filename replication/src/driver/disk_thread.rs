@@ -82,7 +82,7 @@ fn run_with_retries(
 
 /// Combines an append with the appends that were queued during the last write. `next` removes the
 /// next operation from the queue. Returns the operation to run now, and the following operation if
-/// that one was removed from the queue but could not be combined.
+/// it was already dequeued but could not be combined.
 pub(crate) fn gather(
     first: Operation,
     mut next: impl FnMut() -> Option<Operation>,

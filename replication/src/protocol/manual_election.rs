@@ -1,12 +1,13 @@
 //! In manual mode, an operator chooses the leader by promoting a node. This module decides when a
-//! node campaigns by itself nevertheless.
+//! node campaigns automatically, without a promotion.
 //!
 //! Terms
 //!
 //! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
 //!   fences off all earlier epochs.
-//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
-//!   the members.
+//! - A *vote quorum*, which elects a leader, is at least half of the members.
+//!
+//! Rules
 //!
 //! - The node that the operator chose last campaigns after a restart, unless another node was
 //!   promised a later epoch.
@@ -31,14 +32,14 @@ use super::node::Node;
 use super::node_id::NodeId;
 use super::view::RoleKind;
 
-/// Pause between two attempts.
+/// Minimum interval between automatic campaigns.
 const RETRY_MS: u64 = 2000;
 /// A deposed leader gives the other candidate this time to become leader.
 const DEPOSED_MS: u64 = 1000;
 /// The other candidate gets this longer time if the deposed leader promised the epoch to it.
 const FAILED_MS: u64 = 15_000;
 
-/// When a node campaigns by itself.
+/// The state that decides when a node campaigns automatically.
 #[derive(Debug, Default)]
 pub(crate) struct ManualElection {
     /// The next attempt does not start before this time.

@@ -1,4 +1,4 @@
-//! Decides which change of the members a leader should make next. `failover` requests the epoch
+//! Decides which membership change a leader should make next. `failover` requests the epoch
 //! for the change from the register, and `election` campaigns for it.
 //!
 //! Terms
@@ -20,8 +20,8 @@ use super::peer::Peer;
 use super::quorum::{commit_quorum, vote_quorum};
 
 impl Node {
-    /// Requests a change of the members. The leader makes it as soon as it can, and forgets it if
-    /// its epoch ends first. Does nothing if this node does not lead.
+    /// Requests a membership change. The leader applies the change as soon as it can, or drops it
+    /// if the epoch ends first. Does nothing if this node does not lead.
     pub fn request_change(&mut self, change: MembershipChange) {
         if let Role::Leader(leader) = &mut self.role {
             leader.requested_change = Some(change);

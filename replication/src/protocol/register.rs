@@ -46,7 +46,7 @@ pub struct Register {
 }
 
 impl Register {
-    /// The new content when a process requests an epoch. The request is denied in two cases:
+    /// Returns the register after granting an epoch. The request is denied in two cases:
     ///
     /// - The process is not a member of the newest set.
     /// - The register has granted a later epoch than the process knows. `request.insists` overrides
@@ -118,7 +118,7 @@ impl Register {
         Register { lineage_id, epoch, leader, is_active: false, sets }
     }
 
-    /// The new content when the epoch is active. Earlier sets no longer matter.
+    /// Returns the register with its epoch marked as active, and the earlier sets dropped.
     #[must_use]
     pub fn activated(&self) -> Register {
         let sets = Sets::of(self.sets.members.clone());

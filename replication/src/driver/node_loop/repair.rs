@@ -42,8 +42,9 @@ impl NodeLoop {
         peer_digests: Vec<SealedDigest>,
     ) -> Vec<(SealedDigest, OwnDigest)> {
         let replica = self.storage.replica();
-        let first_sent = peer_digests.first().map_or(first_segment, |digest| digest.segment);
-        let own_digests = replica.digests(first_sent, DIGESTS_MAX);
+        let first_peer_segment =
+            peer_digests.first().map_or(first_segment, |digest| digest.segment);
+        let own_digests = replica.digests(first_peer_segment, DIGESTS_MAX);
         let first_kept = replica.first_segment();
 
         let mut pairs = Vec::with_capacity(peer_digests.len());

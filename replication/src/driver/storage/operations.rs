@@ -87,7 +87,7 @@ impl Storage {
     }
 
     /// Makes a promise durable. The first attempt may return an earlier append error, for example
-    /// of a full disk. That is no reason to refuse the promise, so there is a second attempt.
+    /// from a full disk. Such an error must not fail the promise, so the call is retried once.
     fn promise(&self, promise: Promise) -> Result<(), PromiseError> {
         match self.replica.promise(promise) {
             Err(PromiseError::Append(error)) if !is_final(&error) => {

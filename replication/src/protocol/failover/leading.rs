@@ -20,10 +20,10 @@ use crate::protocol::node::Node;
 use crate::protocol::node_id::NodeId;
 
 impl Failover {
-    /// When this leader steps down, activates its epoch, or changes the members.
+    /// The leader's next deadline: to step down, activate its epoch, or change the membership.
     pub(super) fn leader_due_ms(&self, node: &Node) -> u64 {
         let mut due_ms = self.step_down_at_ms(node).min(self.continue_alone_at_ms(node));
-        if self.inactive_epoch(node).is_some() {
+        if self.epoch_to_activate(node).is_some() {
             due_ms = due_ms.min(self.next_activation_ms);
         }
         if self.wanted_directories(node).is_some() {
@@ -40,12 +40,12 @@ impl Failover {
         node.step_down_at_ms().saturating_add(delays_ms)
     }
 
-    /// Does what is due for a leader: a handover, the activation of its epoch, a change of members.
+    /// Starts the leader's tasks that are due: handover, epoch activation and membership change.
     pub(super) fn check_leader(&mut self, now_ms: u64, node: &Node) {
         if let Some(successor) = self.handover.successor(now_ms, node) {
             self.tasks.push_back(ElectionTask::Send(successor, Message::HandOver));
         }
-        if let Some(epoch) = self.inactive_epoch(node)
+        if let Some(epoch) = self.epoch_to_activate(node)
             && now_ms >= self.next_activation_ms
         {
             self.activation_requested = epoch;
@@ -83,7 +83,7 @@ impl Failover {
 
     /// The epoch of this leader, if that epoch has a committed batch and its activation has not
     /// been requested yet.
-    fn inactive_epoch(&self, node: &Node) -> Option<Epoch> {
+    fn epoch_to_activate(&self, node: &Node) -> Option<Epoch> {
         let epoch = node.led_epoch()?;
         let is_due = node.has_committed() && epoch != self.activation_requested;
         is_due.then_some(epoch)
