@@ -83,8 +83,8 @@ impl LogEnd {
         })
     }
 
-    /// The end of the log. An earlier end may be returned if it is at least `wanted_lsn`: finding
-    /// the current one in a directory means scanning the newest segment.
+    /// The end of the log. If the log is not open in this process, returns the cached end if that
+    /// reaches `wanted_lsn`, and otherwise scans the newest segment.
     pub(super) fn end_lsn(&self, state: &LogState, wanted_lsn: Lsn) -> Result<Lsn, IoFailure> {
         if let Some(durable_lsn) = state.durable_lsn {
             return Ok(durable_lsn);
@@ -104,6 +104,8 @@ impl LogEnd {
         let mut forks = ForkReader::list_on(&*self.disk).ok()?;
         forks.retain(|(lsn, _)| *lsn >= cut_lsn);
         let (lowest_lsn, _) = *forks.first()?;
+        // A fork is missing if none starts at the lowest cut, or if there are fewer forks than
+        // truncations.
         if lowest_lsn != cut_lsn || (forks.len() as u64) < truncations {
             return None;
         }

@@ -1,12 +1,10 @@
 //! The committed positions of the consumers of one stream, or of the whole log.
 //!
-//! Applying a commit evicts all consumers that have not committed for [`CONSUMER_IDLE_MS`]. While
-//! there is capacity, the leader prevents that: it adds commits for the idle consumers to the same
-//! append. See [`Positions::idle_to_renew`].
+//! A consumer *commits* by storing its position, as with an offset commit in Kafka.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
+//! Consumers that have been idle for [`CONSUMER_IDLE_MS`] are kept until the limit is reached.
+//! Applying any commit evicts them, so below the limit the leader renews them in the same append.
+//! See [`Positions::idle_to_renew`].
 //!
 //! Bounds: [`CONSUMERS_MAX`] consumers for each stream, and for the log.
 
@@ -20,7 +18,8 @@ use super::info::ConsumerInfo;
 
 /// The maximum number of consumers of a stream, and of the log.
 pub(super) const CONSUMERS_MAX: usize = 1000;
-/// One append renews at most this many idle consumers, so that it fits into the shortest segment.
+/// One append renews at most this many idle consumers, so that the append fits into a segment of
+/// the minimum size.
 const RENEWALS_MAX: usize = 500;
 /// A consumer is idle after 30 days without a commit.
 const CONSUMER_IDLE_MS: u64 = 30 * 24 * 3600 * 1000;
@@ -85,7 +84,8 @@ pub(in crate::streams) struct ConsumerEntry {
 /// The idle consumers that an append commits again.
 pub(in crate::streams) struct Renewal<'a> {
     pub(in crate::streams) consumers: Vec<&'a ConsumerEntry>,
-    /// The time for the commits of the append. At this time, no other consumer is idle.
+    /// The timestamp for the commits. It is backdated if that is needed to keep the idle consumers
+    /// that do not fit into this append from being evicted.
     pub(in crate::streams) time_ms: u64,
 }
 
@@ -107,7 +107,7 @@ impl Positions {
         Some(self.0[index].position)
     }
 
-    /// Describes the consumers. `retained` has the numbers of the records that still exist.
+    /// Describes the consumers. `retained` is the range of sequence numbers that are still stored.
     pub(super) fn describe(&self, retained: &Range<u64>) -> Vec<ConsumerInfo> {
         self.iter()
             .map(|consumer| ConsumerInfo {
@@ -155,10 +155,9 @@ impl Positions {
         self.edit(|entries| entries.retain(|consumer| !consumer.position.is_idle(now_ms)));
     }
 
-    /// The other consumers that a commit of `committer` at `now_ms` would make the table forget.
-    /// At most [`RENEWALS_MAX`] are returned, those that were idle longest. None are returned if
-    /// the maximum number of consumers is reached, so that idle consumers are evicted to free
-    /// capacity.
+    /// The idle consumers to renew along with a commit by `committer`, oldest first and at most
+    /// [`RENEWALS_MAX`]. The list is empty at the limit of [`CONSUMERS_MAX`], so that the commit
+    /// evicts the idle consumers and frees capacity.
     pub(in crate::streams) fn idle_to_renew(&self, committer: &str, now_ms: u64) -> Renewal<'_> {
         if self.0.len() >= CONSUMERS_MAX {
             return Renewal { consumers: Vec::new(), time_ms: now_ms };
@@ -187,6 +186,7 @@ impl Positions {
         if self.0.len() + pending < CONSUMERS_MAX || self.get(name).is_some() {
             return true;
         }
+        // Idle consumers do not count, because a commit evicts them unless they are renewed.
         let active = self.iter().filter(|consumer| !consumer.position.is_idle(now_ms)).count();
         active + pending < CONSUMERS_MAX
     }
