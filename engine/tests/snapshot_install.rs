@@ -337,8 +337,8 @@ fn a_refused_snapshot_changes_nothing() {
     assert!(matches!(error, ChangeError::NoSuchPlace { .. }), "it goes through it: {error}");
 }
 
-/// REPLICA-SNAPSHOT-2: diverged records are kept in a fork, even if they extend past the start of the
-/// installed log.
+/// REPLICA-SNAPSHOT-2: diverged records are kept in a fork, even if they extend past the start of
+/// the installed log.
 #[test]
 fn diverged_records_are_kept_in_a_fork() {
     for seed in 0..4 {

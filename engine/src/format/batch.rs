@@ -258,15 +258,15 @@ pub(crate) fn level_of(batch: &[u8]) -> u8 {
     batch.get(VERSION_AT).copied().filter(|version| *version > LEVEL_STREAMS).unwrap_or(LEVEL_MIN)
 }
 
-/// Completes a batch in place, for a log of the lowest level; see [`finish_for`].
+/// Completes a batch in place, for a log of the lowest level; see [`finish_at_level`].
 pub(crate) fn finish(batch: &mut [u8], payload_bytes: usize, header: &mut BatchHeader) -> u32 {
-    finish_for(LEVEL_MIN, batch, payload_bytes, header)
+    finish_at_level(LEVEL_MIN, batch, payload_bytes, header)
 }
 
 /// Completes a batch in place. `batch` consists of [`HEADER_BYTES`] reserved for the header, the
 /// payload, and zeros up to whole blocks. Sets the lengths and checksums in `header`, writes it,
 /// and returns its checksum.
-pub(crate) fn finish_for(
+pub(crate) fn finish_at_level(
     level: u8,
     batch: &mut [u8],
     payload_bytes: usize,

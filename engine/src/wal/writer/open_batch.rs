@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::Writer;
 use crate::Lsn;
 use crate::disk::Appendable;
-use crate::format::batch::{HEADER_BYTES, Kind, RECORD_PREFIX_BYTES, batch_bytes, finish_for};
+use crate::format::batch::{HEADER_BYTES, Kind, RECORD_PREFIX_BYTES, batch_bytes, finish_at_level};
 use crate::format::bytes::to_u32;
 use crate::format::stream_runs::{is_stream_run, resolve_stream_id};
 use crate::format::{BatchHeader, EpochStart, ProducerRun, to_usize};
@@ -143,7 +143,7 @@ impl Writer {
         let mut header = self.batch_header(Kind::Records, &target);
         header.record_count = open.record_count;
         header.producer_run_count = to_u32(open.runs.len());
-        finish_for(self.level, self.buffer.open_mut(), payload, &mut header);
+        finish_at_level(self.level, self.buffer.open_mut(), payload, &mut header);
         let bytes = self.buffer.freeze();
         open.commit.set_time_ms(header.time_ms);
 
@@ -174,7 +174,7 @@ impl Writer {
         buffer.push(&epoch_start.encode());
         buffer.pad_to(length);
         let mut header = self.batch_header(Kind::EpochStart, &target);
-        finish_for(self.level, buffer.open_mut(), EpochStart::BYTES, &mut header);
+        finish_at_level(self.level, buffer.open_mut(), EpochStart::BYTES, &mut header);
 
         self.queue_batch(&target, &header, buffer.freeze());
         self.epoch_start = None;
