@@ -14,9 +14,9 @@
 //!  EPOCHS-1. Epochs and LSNs increase, even in a forged log. Test: `only_growing_epochs`.
 //!  EPOCHS-2. No epoch between the oldest and the newest known one is missing. Otherwise an epoch
 //!      would seem to last until the start of a later one, and two replicas would conclude that
-//!      they diverge there. One exception: an epoch that started and ended in records that a repair
-//!      marked as lost may be missing, and there the checksums distinguish the logs.
-//!      Test: `nothing_is_known_in_front_of_a_gap`.
+//!      they diverge there. Exception: an epoch that lies entirely within a lost range may be
+//!      missing. Replicas compare batch checksums there instead. Test:
+//!      `nothing_is_known_in_front_of_a_gap`.
 //!
 //! Bounds: [`EPOCHS_MAX`] epochs; the oldest are removed first.
 
@@ -45,8 +45,8 @@ pub(crate) struct EpochHistory {
 }
 
 impl EpochHistory {
-    /// The history that a table of segments gives: its epochs that started before the end of
-    /// `segments`, without those that `cut` made void.
+    /// Builds the history from the epochs `listed` in a table of segments. Keeps those that started
+    /// before the end of `segments` and that `cut` did not discard.
     ///
     /// `first` is the epoch in which the log starts. If the table lists segments but not `first`,
     /// some epochs were unknown when it was written, and `first` is left out (EPOCHS-2).
@@ -83,9 +83,9 @@ impl EpochHistory {
         self.entries.iter().rev().find(|entry| entry.epoch == epoch)
     }
 
-    /// Adds a batch that continues the log. If an ordinary batch has a newer epoch, the start of
-    /// that epoch was lost. The epoch of a lost range is ignored, because a repair wrote that batch
-    /// later.
+    /// Updates the history with the next batch of the log. An epoch start adds an entry. If an
+    /// ordinary batch belongs to a newer epoch, the start of that epoch was lost, and the history
+    /// is cleared. The epoch of a lost range is ignored, because a repair wrote that batch later.
     pub(crate) fn note(&mut self, header: &BatchHeader, batch: &[u8]) {
         let Some(start) = EpochStart::decode(header, batch) else {
             if header.lost.is_none() && header.epoch > self.last() {
@@ -106,7 +106,8 @@ impl EpochHistory {
     }
 
     /// Adds the epochs that start in a segment, and calls `progress` after each batch. Returns
-    /// false if the segment is unreadable, even with parity. No epoch before its end is known then.
+    /// false if the segment is unreadable, even with parity. In that case, all epochs up to the end
+    /// of the segment become unknown.
     pub(crate) fn read_segment(
         &mut self,
         disk: &dyn Disk,
@@ -134,8 +135,8 @@ impl EpochHistory {
         false
     }
 
-    /// Reads the header of each batch, until the last epoch of the segment has started. Only
-    /// batches without records are verified, because only epoch starts matter.
+    /// Reads batch headers until it finds the start of the segment's last epoch. Only batches
+    /// without records are verified, because only epoch starts matter.
     fn scan_epoch_starts(
         &mut self,
         header: &SegmentHeader,
@@ -173,8 +174,8 @@ impl EpochHistory {
         self.entries.clear();
     }
 
-    /// Adds older epochs from a second examination of the log, in which more of it was readable.
-    /// The entries already known are kept, because some may be newer than that examination.
+    /// Merges in the older epochs from `found`, the result of a later scan that could read more of
+    /// the log. The entries already known are kept, because some may be newer than that scan.
     pub(crate) fn complete(&mut self, found: EpochHistory) {
         let Some(oldest) = self.entries.front() else {
             if found.last() >= self.newest_unknown {
@@ -182,16 +183,18 @@ impl EpochHistory {
             }
             return;
         };
-        let Some(common) = found.entries.iter().position(|entry| entry == oldest) else { return };
+        let Some(overlap_index) = found.entries.iter().position(|entry| entry == oldest) else {
+            return;
+        };
 
         self.newest_unknown = found.newest_unknown;
-        let capacity = EPOCHS_MAX.saturating_sub(self.entries.len());
-        for entry in found.entries.range(..common).rev().take(capacity) {
+        let free_slots = EPOCHS_MAX.saturating_sub(self.entries.len());
+        for entry in found.entries.range(..overlap_index).rev().take(free_slots) {
             self.entries.push_front(*entry);
         }
     }
 
-    /// Whether epochs before the known ones are unreadable.
+    /// Whether older epochs are missing from the history because part of the log was unreadable.
     pub(crate) fn has_gap(&self) -> bool {
         self.newest_unknown > Epoch::NONE
     }

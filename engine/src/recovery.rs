@@ -3,10 +3,10 @@
 //! The *verdict* is recovery's conclusion: the log is clean, has a torn tail, is damaged, or has
 //! lost durable records. Each batch contains the checksum of its predecessor, so the batches form a
 //! *chain*. A `Chain` value is a position in that chain: what the next batch must match. *Evidence*
-//! is anything on disk that proves that records were once durable. A header after the end is
-//! *recognized* if it is valid and belongs to this log at that address. A *cut* is a truncation
-//! point, which the superblock records until the truncation is finished. Old data after the cut is
-//! *void*: it is ignored even if its checksums are valid.
+//! is anything on disk that proves that records were once durable. A header found beyond the end of
+//! the chain is *recognized* if it is valid, and its log id, segment and offset match where it was
+//! found. A *cut* is a truncation point, which the superblock records until the truncation is
+//! finished. Old data after the cut is *void*: it is ignored even if its checksums are valid.
 //!
 //! This file holds the decision table ([`decide`], RECOVERY.md), which yields the verdict.
 //! `recovery::examine` reads the directory, and `recovery::cut` removes what follows the end of the
@@ -112,7 +112,8 @@ pub(crate) struct Examined {
     pub(crate) end: Chain,
     /// If the log ends in records that a repair marked as lost: the position before them.
     pub(crate) before_loss: Option<LogPosition>,
-    /// Damage that is certain without the decision table.
+    /// Definite corruption, which makes the verdict `Damaged` without consulting the decision
+    /// table.
     pub(crate) corruption: Option<Corruption>,
     /// The highest `durable_lsn` in any scanned batch, or the end of the last sealed segment if
     /// that is higher.
@@ -125,18 +126,18 @@ pub(crate) struct Examined {
     /// Unreadable blocks after the end: in an unused segment, in `leftovers`, or after an
     /// unfinished cut.
     unreadable: Vec<BlockAddress>,
-    /// Whether a replica would discard data because a block was unreadable. A later read may
-    /// succeed.
+    /// Whether a replica would discard data only because a block was unreadable, although a later
+    /// read of that block may succeed.
     pub(crate) is_in_doubt: bool,
     /// Segment files older than the oldest segment of the log.
     pub(crate) trimmed: Vec<u64>,
     /// Segment files after the last segment of the log.
     pub(crate) unused: Vec<u64>,
-    /// Segments taken from the engine's checkpoint without opening their files.
+    /// The number of segments taken from the engine's checkpoint without opening their files.
     pub(crate) segments_listed: u64,
-    /// Segments without a valid footer, whose batches were read.
+    /// The number of segments whose batches were read because they have no valid footer.
     pub(crate) segments_scanned: u64,
-    /// The valid batches in the scanned segments.
+    /// The number of valid batches in the scanned segments.
     pub(crate) batches_scanned: u64,
     /// Findings for the operator that do not affect the verdict.
     pub(crate) notes: Vec<String>,
@@ -167,11 +168,11 @@ impl Examined {
 }
 
 /// The verdict on an examined directory.
-pub(crate) fn verdict_of(found: &Examined) -> Verdict {
-    if let Some(corruption) = &found.corruption {
+pub(crate) fn verdict_of(examined: &Examined) -> Verdict {
+    if let Some(corruption) = &examined.corruption {
         return Verdict::Damaged(corruption.clone());
     }
-    let facts = &found.facts;
+    let facts = &examined.facts;
     let verdict = decide(facts);
 
     if matches!(verdict, Verdict::TornTail { .. }) {

@@ -1,5 +1,5 @@
-//! Scrubs sealed segments: gives each a digest and parity, and later finds and repairs damage
-//! before a reader does. The scrub thread also packs old segments (`packing`).
+//! Scrubs sealed segments: computes a digest and parity for each, and later finds and repairs
+//! damage before a reader runs into it. The scrub thread also packs old segments (`packing`).
 //!
 //! A *sealed* segment is complete, and no longer written to. A segment's *digest* is a hash of its
 //! records. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A
@@ -16,7 +16,8 @@
 //!      checksums. They get no new parity. Test: `d12_changed_records_are_detected`.
 //!  SCRUB-3. A damaged segment is replaced only by a file that was synced and read back.
 //!      Test: `a_power_cut_while_a_segment_is_repaired`.
-//!  SCRUB-4. A finding counts only if the log still has the segment, which is checked under the
+//!  SCRUB-4. A result is recorded only if the segment is still in the log, which is checked under
+//!  the
 //!           maintenance lock. The scrub does not keep files from being recycled or cut.
 //!      Tests: `a_scrubbed_segment_can_be_recycled`, `a_scrub_ignores_truncated_blocks`.
 //!  SCRUB-5. One thread at a time scrubs a segment. Test: `a_power_cut_while_two_scrub_at_once`.
@@ -46,14 +47,14 @@ use crate::{ChangeError, Corruption, Fault, IoFailure, Log, Lsn, ReadError};
 
 /// The lowest priority, so that the scrub does not delay other threads.
 const NICE: i32 = 19;
-/// Bytes that the scrub reads at once.
+/// The size of each read (a *piece*).
 const PIECE_BYTES: usize = 32 << 10;
-/// How long the scrub holds back when a repair or a truncation is waiting for the turn.
+/// How long the scrub yields when a repair or a truncation is waiting for the turn.
 const YIELD_PAUSE: Duration = Duration::from_millis(10);
 /// Pause between two checks for work.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two searches for missing files. Listing the 32,768 files of a log of 1 TiB takes
-/// about 20 ms.
+/// The interval between checks for missing segment files. Listing the 32,768 files of a log of 1
+/// TiB takes about 20 ms.
 const LIST_INTERVAL_MS: u64 = 10_000;
 
 impl LogShared {
@@ -89,7 +90,7 @@ impl LogShared {
     }
 
     /// Protects every sealed segment that is not protected yet, except those with known damage. On
-    /// a full disk, they only get the digests that they need to be packed.
+    /// a full disk, no parity is written, and digests are computed only if packing needs them.
     pub(crate) fn protect_sealed_segments(&self) {
         for segment in self.segments.unprotected() {
             let is_known_damaged = self.scrub.damage.lock().contains_key(&segment.number());
@@ -105,7 +106,7 @@ impl LogShared {
         }
     }
 
-    /// One round over every sealed segment.
+    /// Runs one round: scrubs every sealed segment.
     pub(crate) fn scrub_all(&self) {
         for segment in self.segments.all() {
             // A round can take days, so newly sealed segments must not wait for its end.
@@ -166,11 +167,11 @@ impl LogShared {
     /// round.
     fn detect_missing_files(&self) {
         let Ok(names) = self.disk.names() else { return };
-        let present: BTreeSet<u64> =
+        let segments_on_disk: BTreeSet<u64> =
             names.iter().filter_map(|name| parse_file_name(name)).collect();
         for segment in self.segments.all() {
             let number = segment.number();
-            if present.contains(&number) || self.scrub.fault_of(number).is_some() {
+            if segments_on_disk.contains(&number) || self.scrub.fault_of(number).is_some() {
                 continue;
             }
             if segment.is_sealed() && self.is_missing(&segment) {
@@ -243,10 +244,12 @@ impl LogShared {
         Ok(turn)
     }
 
-    /// Opens a separate handle, which does not keep the file from being recycled.
+    /// Opens a private handle that, unlike a reader's handle, does not prevent the file from being
+    /// recycled.
     ///
-    /// The scrub is slow, and the log may drop the segment meanwhile. Without a file to recycle,
-    /// the next segment would be written twice: first with zeros, then with batches.
+    /// The scrub is slow, and the log may drop the segment meanwhile. If the scrub blocked
+    /// recycling, the log would need a new file, which is written twice: first with zeros, then
+    /// with batches.
     fn open_for_scrub(&self, segment: &Segment) -> io::Result<Arc<dyn DiskFile>> {
         open_segment(&*self.disk, segment.number(), Access::Read)
     }

@@ -15,8 +15,8 @@
 //!      removed.
 //!      Test: `a_power_cut_leaves_the_old_or_the_new`.
 //!  CHECKPOINT-2. Content is returned only after its checksum was verified.
-//!  CHECKPOINT-3. If a write of the content failed, there is no checkpoint, even if `save` returns
-//!      success. Test: `an_error_that_nobody_heard_counts`.
+//!  CHECKPOINT-3. If a write of the content failed, no checkpoint is created, even if the caller's
+//!  `save` callback ignores the error. Test: `an_error_that_nobody_heard_counts`.
 //!
 //! Crash: may leave a temporary file, which the next open removes, or one checkpoint more than
 //! configured.
@@ -64,7 +64,8 @@ pub(crate) struct Table {
 }
 
 /// Reads the newest valid table of segments, and finds the highest LSN that any checkpoint proves
-/// to have been durable. Ignores checkpoints that a cut made void.
+/// to have been durable. Ignores checkpoints that cover records which an unfinished truncation
+/// discarded.
 pub(crate) fn newest_table(
     disk: &dyn Disk,
     entries: &[Entry],
@@ -83,8 +84,8 @@ pub(crate) fn newest_table(
             }
             // A checkpoint that came from another replica with a snapshot proves nothing about this
             // disk.
-            let is_own = kind != Kind::State || lsn > superblock.beginning.state_lsn;
-            if opened.is_some() && is_own {
+            let was_written_locally = kind != Kind::State || lsn > superblock.beginning.state_lsn;
+            if opened.is_some() && was_written_locally {
                 table.evidence_lsn = table.evidence_lsn.max(lsn);
             }
             if kind == Kind::Segments {
@@ -127,7 +128,7 @@ fn lsns_of_kind(entries: &[Entry], kind: Kind) -> Vec<Lsn> {
 /// Removes old checkpoints of a kind, and returns those that remain, newest first.
 ///
 /// These checkpoints remain:
-/// - The newest `kept`, but at least [`CHECKPOINTS_KEPT_MIN`].
+/// - The newest `kept` checkpoints, but at least [`CHECKPOINTS_KEPT_MIN`].
 /// - The newest one at or below `committed_lsn`, because a replica may truncate its log down to
 ///   that LSN. If there is no such checkpoint, the oldest one stays instead, because the known
 ///   commit LSN may be lower after a restart.

@@ -15,10 +15,11 @@ use crate::format::checkpoint::{
 use crate::format::{CheckpointHeader, to_usize};
 use crate::{Fault, Lsn};
 
-/// How often to open a checkpoint whose file keeps being replaced during the open.
+/// How many times to open a checkpoint whose file keeps being replaced during the open.
 const OPEN_ATTEMPTS_MAX: u32 = 4;
 
-/// An open checkpoint, as [`Read`]. Every piece is verified before it is returned.
+/// An open checkpoint, whose content is read through [`Read`]. Every piece is verified before it is
+/// returned.
 #[derive(Debug)]
 pub struct CheckpointReader {
     file: Arc<dyn DiskFile>,
@@ -81,7 +82,7 @@ impl CheckpointReader {
         self.header.lsn
     }
 
-    /// Bytes of the content.
+    /// The length of the content, in bytes.
     #[must_use]
     pub fn content_bytes(&self) -> u64 {
         self.header.content_bytes
@@ -103,7 +104,7 @@ impl CheckpointReader {
     /// Verifies all of the content. If it is valid, the reader goes back to its start. Calls
     /// `progress` for each piece.
     pub(crate) fn check(&mut self, progress: &dyn Fn()) -> io::Result<()> {
-        while self.next_piece()? {
+        while self.load_next_piece()? {
             progress();
         }
         self.next_piece_number = 0;
@@ -111,8 +112,8 @@ impl CheckpointReader {
         Ok(())
     }
 
-    /// Reads the next piece; false after the last one.
-    fn next_piece(&mut self) -> io::Result<bool> {
+    /// Reads and verifies the next piece. Returns false if no piece is left.
+    fn load_next_piece(&mut self) -> io::Result<bool> {
         let content_bytes = self.header.piece_content_bytes(self.next_piece_number);
         if content_bytes == 0 {
             return Ok(false);
@@ -138,7 +139,7 @@ impl CheckpointReader {
 impl Read for CheckpointReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() {
-            let has_piece = self.next_piece().map_err(|error| self.describe_fault(error))?;
+            let has_piece = self.load_next_piece().map_err(|error| self.describe_fault(error))?;
             if !has_piece {
                 return Ok(0);
             }

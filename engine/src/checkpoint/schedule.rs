@@ -65,7 +65,7 @@ impl CheckpointSchedule {
     /// Returns `None` if the log has not grown enough.
     #[must_use]
     pub fn due_in_ms(&self, bytes: u64, now_ms: u64) -> Option<u64> {
-        // A length below that of the last checkpoint also means that the log has changed.
+        // `abs_diff`, because a log that has shrunk since the last checkpoint has changed too.
         let changed_bytes = bytes.abs_diff(self.log_bytes_at_last_checkpoint);
         if self.every_bytes.is_some_and(|every_bytes| changed_bytes >= every_bytes) {
             return Some(self.pause_ms(0, now_ms));
@@ -88,7 +88,7 @@ impl CheckpointSchedule {
         remaining_pause_ms.max(remaining_interval_ms)
     }
 
-    /// Records an attempt that began at `started_ms`, when the log had `bytes` bytes. A failed
+    /// Records an attempt that began at `started_ms`, when the log was `bytes` long. A failed
     /// attempt starts or doubles the pause before a retry.
     pub fn note(&mut self, bytes: u64, started_ms: u64, now_ms: u64, succeeded: bool) {
         if succeeded {

@@ -20,8 +20,8 @@ use crate::format::{CheckpointHeader, to_u64};
 /// length of the file.
 ///
 /// # Errors
-/// The errors of `save` and the disk. At most a temporary file is left. After a failed sync of the
-/// directory, marked by [`DirectoryInDoubt`], the checkpoint may exist or not.
+/// If `save` or the disk fails. At most a temporary file is left behind. After a failed sync of the
+/// directory, marked by [`DirectoryInDoubt`], the checkpoint may or may not exist.
 pub(crate) fn write(
     disk: &dyn Disk,
     mut header: CheckpointHeader,
@@ -51,7 +51,8 @@ impl<W: Write> Strict<W> {
         Strict { out, failed: None }
     }
 
-    /// The error of the first failed write, or `saved` if no write failed.
+    /// Returns the error of the first failed write. If no write failed, returns `saved`, the result
+    /// that the caller's `save` callback reported.
     pub(crate) fn end(self, saved: io::Result<()>) -> io::Result<()> {
         match self.failed {
             Some(error) => Err(error),

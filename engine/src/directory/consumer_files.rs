@@ -2,8 +2,8 @@
 //!
 //! Each consumer has one `*.consumer` file with two blocks, which are written alternately. Readers
 //! in any process write these files. The log's writer reads them before it trims old segments, so
-//! that it keeps the records that are still needed. What a position means is in `consumer`. Layout:
-//! FORMAT.md, "Consumers".
+//! that it keeps the records that are still needed. The `consumer` module defines what a position
+//! means. Layout: FORMAT.md, "Consumers".
 //!
 //! Crash: the block that was being written may be torn; the other block holds the previous
 //! position. A file whose first write did not finish is not a consumer yet: it is not listed, does
@@ -111,7 +111,7 @@ fn sync_directory(disk: &dyn Disk) -> io::Result<()> {
 /// The newest valid block, or why there is none.
 fn read(file: &dyn DiskFile) -> io::Result<Stored> {
     let blocks = read_both(file, BLOCK_BYTES, decode_block)?;
-    let is_readable = !blocks.contains(&Err(Fault::Unreadable));
+    let both_blocks_readable = !blocks.contains(&Err(Fault::Unreadable));
 
     let mut positions = Vec::new();
     let mut last_fault = None;
@@ -127,7 +127,7 @@ fn read(file: &dyn DiskFile) -> io::Result<Stored> {
         return Ok(Stored::Position(newest));
     }
     match last_fault {
-        Some(fault) if !is_readable || !is_unfinished(file)? => Ok(Stored::Damaged(fault)),
+        Some(fault) if !both_blocks_readable || !is_unfinished(file)? => Ok(Stored::Damaged(fault)),
         _ => Ok(Stored::Unfinished),
     }
 }

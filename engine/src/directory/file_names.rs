@@ -1,11 +1,9 @@
 //! Builds and classifies the names of the files in a log's directory. Files with other names are
 //! reported and left alone. No name is taken from a record or from user input.
 //!
-//! The *superblock* is the file with the log's identity and durable metadata. The *watermark* is a
-//! small file that records up to which LSN the log was durable (it is not Kafka's high watermark).
-//! A *fork* is a file that preserves the records that a truncation removed from the log. *Parity*
-//! is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A *lineage*
-//! identifies an unbroken succession of leaders; a forced promotion starts a new one.
+//! The *superblock* holds the log's identity and durable metadata. The *watermark* file records up
+//! to which LSN the log was durable. A *fork* file preserves the records that a truncation removed.
+//! *Parity* is Reed-Solomon data for repairing a segment.
 
 use crate::format::bytes::parse_number;
 use crate::format::checkpoint::{self, Kind};
@@ -28,13 +26,13 @@ pub(crate) enum Name {
     Parity(u64),
     /// The old version of a replaced file. Only operators remove it.
     Replaced,
-    /// Records from this LSN on that a truncation removed. Only operators remove it.
+    /// The records that a truncation removed, starting at this LSN. Only operators delete the file.
     Fork(Lsn, Epoch),
-    /// Reserved space for a fork.
+    /// Preallocated disk space for writing a fork file.
     Reserve,
     /// The position of a consumer. The number is a hash of the consumer's name.
     Consumer(u128),
-    /// The index of the streams in this part of the log.
+    /// The stream index for the LSN range from the first value to the second.
     StreamIndex(Lsn, Lsn),
     /// An unfinished file of an interrupted operation.
     Temporary,
@@ -46,7 +44,7 @@ pub(crate) const SUPERBLOCK_FILE_NAME: &str = "superblock";
 pub(crate) const WATERMARK_FILE_NAME: &str = "watermark";
 /// The file that reserves space for a fork.
 pub(crate) const RESERVE_FILE_NAME: &str = "fork.reserve";
-/// The file in which a server records the lineages of the log.
+/// The file in which a server records the log's lineages (a forced promotion starts a new one).
 const LINEAGES_FILE_NAME: &str = "lineages";
 /// The file in which a server records the addresses of its backups.
 const BACKUPS_FILE_NAME: &str = "backups.json";
@@ -71,9 +69,9 @@ pub(crate) fn replaced_name(name: &str, nth: u32) -> String {
 
 /// Whether `candidate` is the name of an old version of the file `name`.
 pub(crate) fn is_replaced(candidate: &str, name: &str) -> bool {
-    let is_of_file =
+    let extends_name =
         candidate.strip_prefix(name).is_some_and(|rest| rest.starts_with(REPLACED_INFIX));
-    is_of_file && classify(candidate) == Name::Replaced
+    extends_name && classify(candidate) == Name::Replaced
 }
 
 pub(crate) fn spare_name(number: u64) -> String {
@@ -102,8 +100,8 @@ pub(crate) fn classify(name: &str) -> Name {
     }
 }
 
-/// Whether a file belongs neither to the log nor to its server. The engine leaves the files of a
-/// server alone, like foreign ones, but does not report them.
+/// Whether a file belongs neither to the log nor to its server, and should be reported. A server's
+/// own files are classified as [`Name::Foreign`] too, but are expected.
 pub(crate) fn is_unknown(name: &str) -> bool {
     let is_lineages = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name) == LINEAGES_FILE_NAME;
     classify(name) == Name::Foreign && !is_lineages && !is_backup_list(name)
@@ -133,7 +131,8 @@ fn classify_by_suffix(name: &str) -> Option<Name> {
         TRANSFER_SUFFIX => lsn(stem).map(Name::Transfer),
         CONSUMER_SUFFIX => {
             let number = u128::from_str_radix(stem, 16).ok()?;
-            // The parser also accepts other spellings, such as upper case. Only ours counts.
+            // The parser also accepts other spellings, such as upper case. Accept only the
+            // canonical spelling.
             (consumer_name(number) == name).then_some(Name::Consumer(number))
         }
         STREAM_INDEX_SUFFIX => {
@@ -176,7 +175,8 @@ fn classify_derived(name: &str) -> Option<Name> {
         Some(number) => Name::Segment(number),
         None => classify(name.strip_suffix(TEMPORARY_SUFFIX)?),
     };
-    // The engine never creates temporary versions of the kinds in the first arm.
+    // The engine never creates temporary files of the kinds in the first arm, so such a name is
+    // foreign.
     match unfinished {
         Name::Spare(_) | Name::Reserve | Name::Consumer(_) | Name::Temporary | Name::Foreign => {
             None

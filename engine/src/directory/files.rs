@@ -19,7 +19,7 @@ use crate::directory::file_names::{TEMPORARY_SUFFIX, replaced_name};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::format::{to_u64, to_usize};
 
-/// Bytes that [`copy`] reads and writes at once.
+/// The buffer size of [`copy`].
 const COPY_BYTES: usize = 1 << 20;
 /// Size of each read if part of the file is unreadable.
 const FALLBACK_BLOCK_BYTES: usize = 4096;
@@ -129,8 +129,8 @@ impl Drop for NewFile<'_> {
     }
 }
 
-/// Copies a file that is about to be replaced, and adds the name of the copy to `kept`. Does
-/// nothing if there is no file.
+/// Saves a backup copy of a file that is about to be replaced, and adds the name of the copy to
+/// `kept`. Does nothing if there is no file.
 pub(crate) fn keep(disk: &dyn Disk, name: &str, kept: &mut Vec<String>) -> io::Result<()> {
     let file = match disk.open(name, Access::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -138,9 +138,9 @@ pub(crate) fn keep(disk: &dyn Disk, name: &str, kept: &mut Vec<String>) -> io::R
     };
     let copy_name = unused_copy_name(disk, name)?;
     // Allocate at least one byte, even if the original is empty.
-    let new = NewFile::create(disk, &copy_name, file.len()?.max(1))?;
-    copy(&file, &**new)?;
-    new.publish()?;
+    let backup = NewFile::create(disk, &copy_name, file.len()?.max(1))?;
+    copy(&file, &**backup)?;
+    backup.publish()?;
     kept.push(copy_name);
     Ok(())
 }
@@ -183,12 +183,14 @@ pub(crate) fn rename_aside(disk: &dyn Disk, name: &str) -> io::Result<String> {
 fn unused_copy_name(disk: &dyn Disk, name: &str) -> io::Result<String> {
     let existing: BTreeSet<String> = disk.list()?.into_iter().map(|entry| entry.name).collect();
     let mut names = (1..).map(|nth| replaced_name(name, nth));
-    Ok(names.find(|name| !existing.contains(name)).expect("names do not run out"))
+    Ok(names
+        .find(|name| !existing.contains(name))
+        .expect("the sequence of candidate names is endless"))
 }
 
 /// A view of a file in which `read_direct_at` returns zeros for unreadable blocks. `read_at` still
-/// returns the error. Zeros are never mistaken for data, because no structure of the format
-/// consists of zeros.
+/// returns the error. Zeros are never mistaken for data, because no valid on-disk structure is all
+/// zeros.
 #[derive(Debug)]
 pub(crate) struct LenientFile {
     file: Arc<dyn DiskFile>,

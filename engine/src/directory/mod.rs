@@ -1,4 +1,4 @@
-//! The directory of a log: its file names, and its small files.
+//! The directory of a log: file names, atomic file operations, and the metadata files.
 //!
 //! Segments are in `segment`, and checkpoints in `checkpoint`.
 

@@ -1,8 +1,8 @@
 //! The superblock file, which holds the log's identity and the metadata that must survive any
 //! crash. It contains two copies, so that a torn write cannot destroy both.
 //!
-//! The *requirements* are the format features that an engine must support to open the log: a
-//! feature *level*, and whether segments may be compressed (*packed*).
+//! The file also stores the *requirements*, which an engine must support to open the log: a feature
+//! *level*, and whether segments may be compressed (*packed*).
 //!
 //! This module fixes the order of the writes. A change writes copy 0, syncs, writes copy 1, syncs,
 //! and is acknowledged after both. At open the newer valid copy wins, and the other one is
@@ -114,7 +114,7 @@ impl SuperblockStore {
             .map_or(Requirements::NONE, |file| requirements_in(&*file))
     }
 
-    /// The level of the log: what it may contain (`format::version`).
+    /// The log's feature level, which determines what the log may contain (`format::version`).
     pub(crate) fn level(&self) -> u8 {
         self.requirements.level
     }
@@ -140,7 +140,7 @@ impl SuperblockStore {
         // No field changes, but rewriting both copies stores the new requirements.
         let written = self.change(|_| ());
         if written.is_err() {
-            // This matters if the disk is full. After other errors, the store is not used again.
+            // Roll back, because the store remains in use after a disk-full error.
             self.requirements = previous;
         }
         written
@@ -159,7 +159,7 @@ impl SuperblockStore {
     ///
     /// # Errors
     /// The first failed write. If the disk is full, nothing was changed. After any other error the
-    /// change may be durable or not, and the store must not be used again.
+    /// change may or may not be durable, and the store must not be used again.
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut Superblock)) -> Result<(), IoFailure> {
         let failed = |error| IoFailure::new("write", FILE_NAME, error);
         if self.is_second_copy_stale {

@@ -30,9 +30,9 @@ use super::version::{
 };
 use crate::{Epoch, Lsn, layout};
 
-/// Bytes of the header of a batch.
+/// The size of a batch header, in bytes.
 pub const HEADER_BYTES: usize = 128;
-/// Bytes before each record: its length.
+/// The size of the length prefix before each record.
 pub const RECORD_PREFIX_BYTES: usize = 4;
 /// Maximum length of a batch. The largest record fits with its prefix and header.
 pub const LENGTH_MAX: usize = 32 << 20;
@@ -40,7 +40,7 @@ const CHECKSUM_AT: usize = HEADER_BYTES - 4;
 /// Offset of the version field. In a log whose level is above [`LEVEL_STREAMS`], the field holds
 /// that level instead of a version, except in a lost range.
 const VERSION_AT: usize = 4;
-/// Offset of a byte that is zero, after the kind.
+/// Offset of the reserved byte after the kind, which must be zero.
 const RESERVED_AT: usize = 7;
 /// Encoded size of a run. All its fields have a fixed size, so the minimum is the exact size.
 const RUN_BYTES: usize = ProducerRun::BYTES_MIN;
@@ -90,12 +90,12 @@ layout! {
         pub base_lsn: Lsn,
         /// Number of records; 0 in an epoch start and in a lost range.
         pub record_count: u32,
-        /// Bytes of the whole batch, with padding.
+        /// The length of the batch in bytes, including header and padding.
         pub length: u32,
         /// The epoch of the leader that wrote it.
         pub epoch: Epoch,
-        /// The writer's durable LSN when it closed the batch. For recovery it is evidence that the
-        /// records below it were durable.
+        /// The writer's durable LSN when it closed the batch. Recovery takes this as proof that the
+        /// records below that LSN were durable.
         pub durable_lsn: Lsn,
         /// The writer's commit LSN when it closed the batch.
         pub commit_lsn: Lsn,
@@ -186,7 +186,7 @@ impl BatchHeader {
         to_usize(u64::from(self.payload_bytes))
     }
 
-    /// Bytes of the runs, which end the payload.
+    /// The combined length of the runs, which are stored at the end of the payload.
     fn runs_len(&self) -> usize {
         to_usize(u64::from(self.producer_run_count)) * RUN_BYTES
     }
@@ -246,7 +246,7 @@ impl BatchHeader {
     }
 }
 
-/// Bytes of a batch with this payload, rounded up to whole blocks.
+/// The length of a batch with this payload, rounded up to whole blocks.
 #[must_use]
 pub fn batch_bytes(payload_bytes: usize, block_bytes: usize) -> usize {
     round_up(HEADER_BYTES + payload_bytes, block_bytes)
@@ -298,7 +298,7 @@ layout! {
 }
 
 impl ProducerRun {
-    /// Bytes of a run in a batch.
+    /// The encoded size of a run.
     pub const BYTES: usize = RUN_BYTES;
 
     /// A single run that covers all records of an append.

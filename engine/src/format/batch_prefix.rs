@@ -11,10 +11,10 @@ use crate::Lsn;
 
 /// Returns the batch with only its records below `lsn`, padded to complete blocks.
 ///
-/// The records keep their position, epoch, time, producers and streams. An append to streams that
-/// the cut would split is left out, so the batch may end before `lsn`. The result is empty if no
-/// record is left. The checksum changes, so the batches that followed the original batch do not
-/// continue the shorter one.
+/// The records keep their position, epoch, time, producers and streams. An atomic append to streams
+/// that straddles `lsn` is dropped entirely, so the batch may end before `lsn`. The result is empty
+/// if no record is left. The checksum changes, so the batches that followed the original no longer
+/// chain to the result.
 ///
 /// # Errors
 /// If the batch is damaged, has no record below `lsn`, or has no record from `lsn` on.

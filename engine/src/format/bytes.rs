@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::layout::{Decoder, Layout, put};
 use super::version::{Fault, VERSION};
 
-/// Bytes of a checksum.
+/// The size of a checksum, in bytes.
 pub(crate) const CHECKSUM_BYTES: usize = 4;
 /// Digits of a number in a file name.
 const NAME_DIGITS: usize = 20;
@@ -52,8 +52,8 @@ pub(crate) fn block_is_valid(block: &[u8], checksum_at: usize) -> bool {
         == block_checksum(block, checksum_at).to_le_bytes()
 }
 
-/// Decodes a structure from a block. The checksum is in the last four bytes. It is checked before
-/// the version, so that damage is not reported as a newer version.
+/// Verifies and decodes a block that is `bytes` long. The checksum is in the last four bytes, and
+/// is checked before the version, so that damage is not reported as a newer version.
 pub(crate) fn open_block<T: Layout>(block: &[u8], bytes: usize, magic: u32) -> Result<T, Fault> {
     open_block_of(&[VERSION], block, bytes, magic)
 }
@@ -101,7 +101,7 @@ pub(crate) fn to_usize(bytes: u64) -> usize {
     usize::try_from(bytes).expect("the engine runs on 64-bit targets")
 }
 
-/// The offset and the length of each piece of a range, in pieces of at most `bytes_max`.
+/// Splits a range into pieces of at most `bytes_max`, and yields each piece's offset and length.
 pub(crate) fn pieces(range: Range<u64>, bytes_max: usize) -> impl Iterator<Item = (u64, usize)> {
     let end = range.end;
     range.step_by(bytes_max).map(move |offset| (offset, to_usize(end - offset).min(bytes_max)))

@@ -7,7 +7,7 @@
 //! records. A checksum for each *piece* of 64 KiB lets a reader verify the content as it streams.
 //!
 //! Invariants
-//!  PIECE-1. A piece of another checkpoint, or from another position in this one, is refused. Its
+//!  PIECE-1. A piece is rejected if it comes from another checkpoint or another position. Its
 //!      checksum covers the identity of the checkpoint and the number of the piece.
 //!      Test: `a_piece_from_another_place_is_refused`.
 
@@ -19,11 +19,11 @@ use super::limits::COUNT_MAX;
 use super::version::{Fault, MAGIC_CHECKPOINT, VERSION};
 use crate::{Epoch, Lsn, layout};
 
-/// Bytes of the header block.
+/// The size of the header block.
 pub const HEADER_BYTES: usize = 4096;
-/// Bytes of a piece in the file. The last piece can be shorter.
+/// The size of a piece on disk. The last piece can be shorter.
 pub const PIECE_BYTES: usize = 64 << 10;
-/// Bytes of content in a full piece.
+/// How much content a full piece holds.
 pub const PIECE_CONTENT_BYTES: usize = PIECE_BYTES - PIECE_TAIL_BYTES;
 /// Each piece ends with the length of its content and its checksum.
 const PIECE_TAIL_BYTES: usize = 8;
@@ -78,7 +78,7 @@ layout! {
         pub lsn: Lsn,
         /// The epoch of the writer.
         pub epoch: Epoch,
-        /// Wall clock when it was taken.
+        /// When the checkpoint was taken, in milliseconds since 1970.
         pub time_ms: u64,
         /// Bytes of content.
         pub content_bytes: u64,
@@ -93,8 +93,8 @@ impl CheckpointHeader {
     }
 
     /// The start value for the checksums of the pieces. It differs between checkpoints, so a piece
-    /// of another one is refused. It does not cover `content_bytes`, which is unknown until all
-    /// pieces are written.
+    /// from another checkpoint fails verification. It does not cover `content_bytes`, which is
+    /// unknown until all pieces are written.
     pub(crate) fn seed(&self) -> u32 {
         let mut bytes = Vec::new();
         put(&(self.kind, self.log_id, self.lsn, self.epoch, self.time_ms), &mut bytes);

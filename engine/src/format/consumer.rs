@@ -7,7 +7,7 @@ use super::limits::all_below_count_max;
 use super::version::{Fault, MAGIC_CONSUMER, VERSION};
 use crate::{Lsn, layout};
 
-/// Bytes of one block, and the distance between the blocks.
+/// The size of each of the two blocks.
 pub const BLOCK_BYTES: usize = 4096;
 /// The longest name, in bytes.
 pub const NAME_BYTES_MAX: usize = 1024;
@@ -15,14 +15,14 @@ const CHECKSUM_OFFSET: usize = BLOCK_BYTES - 4;
 const NAME_LEN_OFFSET: usize = 6;
 const SEQUENCE_OFFSET: usize = 8;
 const NAME_OFFSET: usize = 56;
-/// A disk writes this many bytes completely or not at all.
+/// The sector size: a disk writes a sector atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// One block of the file of a consumer.
+/// A consumer's position, as stored in one block of its file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerPosition {
-    /// Number of writes. The valid block with the greater value is current.
+    /// Incremented by each write. The valid block with the higher sequence number is current.
     pub sequence: u64,
     /// The log that it belongs to.
     pub log_id: u128,
@@ -30,7 +30,8 @@ pub struct ConsumerPosition {
     pub next_lsn: Lsn,
     /// When the position was written, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Number of truncations of the log that this position takes into account.
+    /// The log's truncation count when the position was written. A higher count in the log means
+    /// that the position may need rewinding.
     pub truncations: u64,
     /// The name: 1 to 1024 bytes without control characters.
     pub name: String,
@@ -47,7 +48,7 @@ layout! {
     }
 }
 
-/// Whether a consumer can have this name.
+/// Whether `name` is a valid consumer name.
 pub(crate) fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
 }
@@ -57,6 +58,7 @@ pub(crate) fn is_name(name: &str) -> bool {
 /// missing.
 pub(crate) fn is_torn_first_write(block: &[u8]) -> bool {
     let is_blank = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
+    // A short block means that the file's length was not persisted yet.
     let Some(header) = block.get(..NAME_OFFSET) else { return true };
     if is_blank(header) {
         return true;
@@ -77,7 +79,7 @@ impl ConsumerPosition {
     /// Encodes the block.
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_BYTES && is_name(&self.name));
-        let name_len = u16::try_from(self.name.len()).expect("a name has at most 1024 bytes");
+        let name_len = u16::try_from(self.name.len()).expect("the name's length was checked above");
         let numbers = StoredNumbers {
             sequence: self.sequence,
             log_id: self.log_id,

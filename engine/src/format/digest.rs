@@ -1,5 +1,4 @@
-//! The digest over the records of a segment. It does not depend on how they are divided into
-//! batches.
+//! Computes a segment's digest, which is independent of how its records are divided into batches.
 //!
 //! Layout: FORMAT.md, "Digest and parity".
 //!
@@ -17,11 +16,12 @@ use super::version::Fault;
 #[derive(Debug)]
 pub(crate) struct DigestWriter {
     hasher: blake3::Hasher,
-    /// Bytes that are not hashed yet. BLAKE3 hashes long inputs several times faster.
+    /// Bytes that are not hashed yet. They are buffered because BLAKE3 is several times faster on
+    /// long inputs.
     buffer: Vec<u8>,
 }
 
-/// The buffer is hashed as soon as it has this many bytes.
+/// The buffer is hashed as soon as it reaches this size.
 const BUFFER_BYTES: usize = 128 << 10;
 
 impl DigestWriter {
@@ -29,7 +29,7 @@ impl DigestWriter {
         DigestWriter { hasher: blake3::Hasher::new(), buffer: Vec::new() }
     }
 
-    /// Adds an intact batch. Batches without records do not count.
+    /// Adds an intact batch. Batches without records are skipped.
     pub(crate) fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), Fault> {
         if header.record_count == 0 {
             return Ok(());
@@ -42,7 +42,7 @@ impl DigestWriter {
         let mut index = 0;
         while let Some(range) = records.next_in(batch)? {
             // Zeros stand for a record without a producer.
-            let (producer_id, sequence) = producers.at(index).unwrap_or((0, 0));
+            let (producer_id, sequence) = producers.advance_to(index).unwrap_or((0, 0));
             for part in [
                 &header.base_lsn.plus(u64::from(index)).get().to_le_bytes()[..],
                 &header.epoch.get().to_le_bytes(),
@@ -54,7 +54,7 @@ impl DigestWriter {
             ] {
                 self.buffer.extend_from_slice(part);
             }
-            if let Some((stream_id, sequence)) = streams.at(index) {
+            if let Some((stream_id, sequence)) = streams.advance_to(index) {
                 self.buffer.extend_from_slice(&stream_id.to_le_bytes());
                 self.buffer.extend_from_slice(&sequence.to_le_bytes());
             }
@@ -86,9 +86,9 @@ impl RunsByRecord {
         RunsByRecord { remaining: runs }
     }
 
-    /// The id of the run that contains the record `index`, and the record's sequence number. The
-    /// index must not be less than in the previous call.
-    fn at(&mut self, index: u32) -> Option<(u128, u64)> {
+    /// Advances to the record `index`, and returns its producer or stream id and its sequence
+    /// number. Returns `None` if no run covers the record. `index` must not decrease between calls.
+    fn advance_to(&mut self, index: u32) -> Option<(u128, u64)> {
         // Drop the runs that end before this record.
         while self.remaining.pop_if(|run| run.first_record + run.record_count <= index).is_some() {}
         let run = self.remaining.last().filter(|run| run.first_record <= index)?;

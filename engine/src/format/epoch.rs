@@ -1,4 +1,4 @@
-//! An epoch of the log, as checkpoints and the superblock list it.
+//! The entry with which checkpoints and the superblock record where an epoch started.
 //!
 //! An epoch is the term of one leader, and an *epoch start* is the batch without records that opens
 //! it. Replicas compare their lists of epochs to find where their logs diverge.
@@ -40,7 +40,7 @@ impl EpochEntry {
         EpochEntry { epoch, lsn, segment, offset, start }
     }
 
-    /// Whether all fields have possible values.
+    /// Whether all fields are within their valid ranges.
     pub(crate) fn is_valid(&self) -> bool {
         all_below_count_max([self.epoch.get(), self.lsn.get(), self.segment, self.offset])
             && self.epoch > Epoch::NONE

@@ -4,9 +4,8 @@
 //! A fork has a header block and then the batches exactly as they were in the segments. Layout:
 //! FORMAT.md, "Forks".
 //!
-//! The *cut* is the truncation point; it *voids* the batches after it, up to a given epoch. A
-//! *lineage* identifies an unbroken succession of leaders; a forced promotion starts a new one. An
-//! *incarnation* is the random id of one replica's directory.
+//! A *lineage* identifies an unbroken succession of leaders; a forced promotion starts a new one.
+//! An *incarnation* is the random id of one replica's directory.
 
 use super::bytes::{open_block, parse_number, put_block};
 use super::limits::{COUNT_MAX, block_bytes_are_possible};
@@ -41,14 +40,16 @@ layout! {
         pub log_id: u128 as After<2>,
         /// The lineage that the records belonged to.
         pub lineage_id: u128,
-        /// The directory in which the fork was written.
+        /// The incarnation of the directory in which the fork was written.
         pub incarnation: u128,
-        /// The first discarded LSN. Records below it in the first batch were kept.
+        /// The first discarded LSN. The fork's first batch may start earlier; its records below
+        /// this LSN remained in the log.
         pub lsn: Lsn,
         /// The first LSN after the discarded records.
         pub end_lsn: Lsn,
-        /// The newest epoch that the cut made void. If a fork with this LSN and epoch already
-        /// exists, the next unused epoch is stored instead, so that the file name is unique.
+        /// The newest epoch whose batches the truncation discarded. If a fork with this LSN and
+        /// epoch already exists, the next unused epoch is stored instead, so that the file name is
+        /// unique.
         pub epoch: Epoch,
         /// The segment that contained the first batch.
         pub segment: u64,
@@ -56,7 +57,7 @@ layout! {
         pub offset: u64,
         /// Wall clock when it was written, milliseconds since 1970.
         pub time_ms: u64,
-        /// Bytes of batches after the header.
+        /// The total length of the batches after the header.
         pub content_bytes: u64,
         /// CRC-32 of those bytes.
         pub content_checksum: u32,

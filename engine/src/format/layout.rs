@@ -1,9 +1,9 @@
-//! Declares structures once: [`layout!`](crate::layout) makes a type, its bytes, and its JSON in
-//! `cairnlog inspect`.
+//! Binary serialization. From one declaration, [`layout!`](crate::layout) generates a type, its
+//! encoding, and its JSON form for `cairnlog inspect`.
 //!
-//! Numbers are little-endian, and fields follow each other in the order of their declaration. Files
-//! and messages between nodes have these bytes, so the order of released fields never changes. No
-//! input causes a panic.
+//! Numbers are little-endian, and fields follow each other in the order of their declaration. Both
+//! files and network messages use this encoding, so the order of released fields never changes.
+//! Decoding never panics.
 
 use crate::{Epoch, Lsn, LsnRange};
 
@@ -40,13 +40,13 @@ impl From<Malformed> for std::io::Error {
 /// How values of the type `T` are encoded. Most types implement this for themselves. Codecs such as
 /// [`After`] implement it for other types.
 pub trait Layout<T = Self> {
-    /// Length of the shortest value.
+    /// The minimum encoded size of a value.
     const BYTES_MIN: usize;
 
     /// Appends a value.
     fn put(value: &T, out: &mut impl Sink);
 
-    /// Takes a value from the front.
+    /// Decodes the next value, and advances `from` past it.
     ///
     /// # Errors
     /// If the bytes are not a valid value.
@@ -58,7 +58,7 @@ pub trait Layout<T = Self> {
     }
 }
 
-/// Receives encoded values: a growing buffer, or a block from its start.
+/// The destination of encoded values: a `Vec` that grows, or a slice that is filled from its start.
 pub trait Sink {
     /// Appends bytes.
     fn put_slice(&mut self, bytes: &[u8]);
@@ -78,7 +78,7 @@ impl Sink for &mut [u8] {
     }
 }
 
-/// Appends a value of a type that lays out itself.
+/// Appends a value in its type's own encoding.
 pub fn put<T: Layout>(value: &T, out: &mut impl Sink) {
     T::put(value, out);
 }
@@ -88,15 +88,15 @@ pub fn to_json<T: Layout>(value: &T) -> Value {
     T::json(value)
 }
 
-/// The bytes of a value that always has `N` of them.
+/// Encodes a value whose encoded size is always `N`.
 pub fn encode<T: Layout, const N: usize>(value: &T) -> [u8; N] {
     let mut bytes = [0; N];
     put(value, &mut &mut bytes[..]);
     bytes
 }
 
-/// Declares types, each with its [`Layout`](crate::format::layout::Layout). `as` names the codec of
-/// a field whose type does not lay out itself.
+/// Declares types, each with its [`Layout`](crate::format::layout::Layout). `as` selects a codec
+/// for a field, in place of the type's own encoding.
 ///
 /// ```text
 /// layout! {
@@ -110,7 +110,7 @@ pub fn encode<T: Layout, const N: usize>(value: &T) -> [u8; N] {
 ///         2 => Bye,
 ///     }
 ///
-///     impl Layout<NodeId> for NodeId as u64 {                   // has the bytes of another type
+///     impl Layout<NodeId> for NodeId as u64 {                   // encoded as another type
 ///         |node| node.get(),
 ///         |number| NodeId::new(number).ok_or(Malformed::Field)
 ///     }
@@ -205,13 +205,14 @@ macro_rules! layout {
     () => {};
 }
 
-/// Calls a closure, which learns its types here.
+/// Calls a closure. Passing the closure through this function lets the compiler infer its parameter
+/// type, so users of `layout!` need no annotations.
 pub fn apply<A, B>(function: impl FnOnce(A) -> B, value: A) -> B {
     function(value)
 }
 
-/// The fault of an unknown variant. Kinds of messages have four bytes, of which the last three are
-/// zeros.
+/// The error for an unknown enum tag, given in little-endian bytes. A four-byte tag below 256 is
+/// reported as an unknown message kind, and any other tag as an invalid field.
 #[must_use]
 pub fn unknown(number: &[u8]) -> Malformed {
     match number {
@@ -220,16 +221,16 @@ pub fn unknown(number: &[u8]) -> Malformed {
     }
 }
 
-/// Takes values from the front of a byte slice. It never reads past the end.
+/// Decodes consecutive values from a byte slice. It never reads past the end.
 #[derive(Clone, Debug)]
 pub struct Decoder<'a> {
     left: &'a [u8],
-    /// What owns the bytes, for values that share its memory.
+    /// The buffer that owns the bytes, so that decoded values can share it instead of copying.
     pub owner: Option<&'a dyn std::any::Any>,
 }
 
 impl<'a> Decoder<'a> {
-    /// Reads these bytes.
+    /// Creates a decoder at the start of `bytes`.
     #[must_use]
     pub fn new(bytes: &'a [u8]) -> Decoder<'a> {
         Decoder { left: bytes, owner: None }
@@ -247,7 +248,7 @@ impl<'a> Decoder<'a> {
     /// The next `count` bytes.
     ///
     /// # Errors
-    /// There are fewer.
+    /// [`Malformed::Short`] if fewer than `count` bytes remain.
     #[inline]
     pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], Malformed> {
         let (taken, left) = self.left.split_at_checked(count).ok_or(Malformed::Short)?;
@@ -316,7 +317,7 @@ layout! {
         |(start, end)| if start > end { Err(Malformed::Field) } else { Ok(start..end) }
     }
 
-    // A candidate takes the next epoch after all that it knows, which must exist.
+    // A candidate increments the highest epoch that it knows, so leave headroom against overflow.
     impl Layout<Epoch> for PromisedEpoch as Epoch {
         |epoch| *epoch,
         |epoch| if epoch.get() > u64::MAX / 4 { Err(Malformed::Field) } else { Ok(epoch) }
@@ -339,7 +340,7 @@ impl<const N: usize> Layout for [u8; N] {
     }
 }
 
-/// One byte states whether a value follows.
+/// An `Option` is encoded as a presence byte, followed by the value if there is one.
 impl<T, C: Layout<T>> Layout<Option<T>> for Option<C> {
     const BYTES_MIN: usize = 1;
 
@@ -398,7 +399,7 @@ impl<T: Layout> Layout<T> for Same {
     }
 }
 
-/// The codec of a field that follows `N` unused bytes.
+/// The codec for a field that is preceded by `N` bytes of padding.
 #[derive(Debug)]
 pub struct After<const N: usize>;
 
@@ -420,7 +421,8 @@ impl<T: Layout, const N: usize> Layout<T> for After<N> {
     }
 }
 
-/// The codec of a field whose bytes are elsewhere in the structure. The caller handles them.
+/// The codec that skips a field: it encodes nothing, and decodes the default value. The caller
+/// encodes and decodes the field by hand.
 #[derive(Debug)]
 pub struct Apart;
 
@@ -434,6 +436,7 @@ impl<T: Default> Layout<T> for Apart {
     }
 }
 
-/// The codec of an epoch that a node may promise or continue from. It refuses huge epochs.
+/// The codec of an epoch that a node may promise or continue from. It rejects epochs above
+/// `u64::MAX / 4`.
 #[derive(Debug)]
 pub struct PromisedEpoch;

@@ -21,8 +21,8 @@ pub(crate) fn block_bytes_are_possible(block_bytes: u32) -> bool {
     (BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&block_bytes) && block_bytes.is_power_of_two()
 }
 
-/// Whether this segment size is allowed: within the limits, and at least 8 whole blocks. Then a
-/// header, a batch and a footer fit.
+/// Whether this segment size is allowed: within the limits, block-aligned, and at least 8 blocks,
+/// so that a header, a batch and a footer fit.
 pub(crate) fn segment_bytes_are_possible(segment_bytes: u64, block_bytes: u32) -> bool {
     SEGMENT_BYTES.contains(&segment_bytes)
         && segment_bytes.is_multiple_of(u64::from(block_bytes))

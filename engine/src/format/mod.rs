@@ -21,7 +21,7 @@ pub mod table;
 pub mod version;
 pub mod watermark;
 
-// What most modules need.
+// Re-exports of the most widely used items.
 pub(crate) use batch::{BatchHeader, EpochStart, ProducerRun};
 pub(crate) use bytes::{pieces, to_u64, to_usize};
 pub(crate) use checkpoint::CheckpointHeader;

@@ -26,12 +26,12 @@ use super::parity;
 use super::version::{Fault, MAGIC_PACKED, VERSION};
 use crate::layout;
 
-/// Bytes of the header, and the alignment of the parity.
+/// The size of the header, and the alignment of the parity.
 pub const HEADER_BYTES: usize = 4096;
-/// The most bytes of a segment in one frame.
+/// The maximum uncompressed size of a frame.
 pub const FRAME_BYTES: usize = 64 << 10;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
-/// The compression level. Higher levels of zstd take several times as long to save another tenth.
+/// The compression level. Higher levels of zstd take several times as long to save another 10%.
 pub(crate) const LEVEL: i32 = 1;
 
 layout! {
@@ -50,7 +50,7 @@ layout! {
         pub parity_at: u64,
         /// Number of frames.
         pub frame_count: u32,
-        /// Zeros. Other values are for files from which single records were removed.
+        /// Must be zero. Reserved for files from which individual records were removed.
         pub removed: [u8; 40],
     }
 
@@ -59,11 +59,12 @@ layout! {
     pub enum FrameKind: u32 {
         /// Uncompressed, because compression does not make the frame shorter.
         0 => Plain,
-        /// As a frame of zstd.
+        /// Compressed as a zstd frame.
         1 => Zstd,
     }
 
-    /// A part of the segment. The segment has zeros between its frames.
+    /// A table entry that locates one frame. Parts of the segment that no frame covers read as
+    /// zeros.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Frame {
         /// Offset in the segment.
@@ -81,7 +82,7 @@ layout! {
     }
 }
 
-/// Bytes of a table entry.
+/// The encoded size of a [`Frame`].
 const ENTRY_BYTES: usize = 32;
 /// The offset of the first frame in a backup object: after the magic number and the length.
 const OBJECT_FRAMES_AT: u64 = 12;
@@ -95,7 +96,8 @@ pub(crate) fn may_be_packed(bytes: u64) -> bool {
         && !bytes.is_power_of_two()
 }
 
-/// The offsets of the header's copies in a file of this length: the first block, and the last two.
+/// The offsets of the header copies in a file of this length: the first, last and second-to-last
+/// block.
 pub(crate) fn header_offsets(file_bytes: u64) -> [u64; 3] {
     let before_end = |blocks| file_bytes.saturating_sub(blocks * to_u64(HEADER_BYTES));
     [0, before_end(1), before_end(2)]
@@ -129,8 +131,8 @@ impl PackedHeader {
         self.parity_at + parity::Layout::of(self.parity_at).file_bytes()
     }
 
-    /// The bytes after the parity: a second copy of the table, and two copies of the header. A
-    /// third copy is added if the length of the file would otherwise be a power of two.
+    /// Builds the tail, which follows the parity: a second copy of the table, and two copies of the
+    /// header. A third copy is added if the length of the file would otherwise be a power of two.
     pub(crate) fn tail(&self, frames: &[Frame]) -> Vec<u8> {
         let mut tail = Vec::new();
         let mut block = vec![0; HEADER_BYTES];
@@ -144,7 +146,7 @@ impl PackedHeader {
         tail
     }
 
-    /// Bytes of the table, with its checksum.
+    /// The size of the frame table, including its checksum.
     #[must_use]
     pub fn table_bytes(&self) -> usize {
         to_usize(self.frame_count.into()) * ENTRY_BYTES + CHECKSUM_BYTES
@@ -167,8 +169,8 @@ fn decode_frames(
     plain_bytes: u64,
     stored_range: &Range<u64>,
 ) -> Result<Vec<Frame>, Fault> {
-    let (entries, stored) = table.split_at(table.len() - CHECKSUM_BYTES);
-    if checksum(entries).to_le_bytes() != stored {
+    let (entries, stored_checksum) = table.split_at(table.len() - CHECKSUM_BYTES);
+    if checksum(entries).to_le_bytes() != stored_checksum {
         return Err(Fault::Checksum);
     }
     let frames = entries.chunks(ENTRY_BYTES).map(|entry| Decoder::new(entry).take());
@@ -200,10 +202,10 @@ pub fn pack_object(plain: &[u8]) -> io::Result<Vec<u8>> {
     Ok(out)
 }
 
-/// The content of a compressed object, which has `plain_bytes` bytes.
+/// Decompresses a backup object whose uncompressed length is `plain_bytes`.
 ///
 /// # Errors
-/// The [`Fault`] of the object.
+/// If the object is corrupt, or its length differs from `plain_bytes`.
 pub fn unpack_object(bytes: &[u8], plain_bytes: u64) -> Result<Vec<u8>, Fault> {
     if Decoder::new(bytes).take::<(u32, u64)>()? != (MAGIC_PACKED, plain_bytes) {
         return Err(Fault::Field);
@@ -258,7 +260,7 @@ impl Frame {
     /// Verifies and decompresses the stored bytes of this frame.
     ///
     /// # Errors
-    /// The [`Fault`] of these bytes.
+    /// If the checksum does not match, or the bytes do not decompress to the frame's length.
     pub fn unpack(&self, bytes: &[u8]) -> Result<Vec<u8>, Fault> {
         if bytes.len() != to_usize(self.bytes.into()) || checksum(bytes) != self.checksum {
             return Err(Fault::Checksum);

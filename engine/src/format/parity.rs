@@ -9,8 +9,8 @@
 //! file.
 //!
 //! Invariants
-//!  PARITYFILE-1. Header and checksums are stored at both ends of the file, so that damage at one
-//!      position does not make the parity units useless.
+//!  PARITYFILE-1. Header and checksums are stored at both ends of the file, so that damage in one
+//!  place does not make the parity units useless.
 //!      Test: `the_parts_of_a_parity_file_do_not_overlap`.
 
 use super::bytes::{checksum, open_block, parse_number, put_block, to_u32, to_u64, to_usize};
@@ -19,16 +19,15 @@ use super::table::Digest;
 use super::version::{Fault, MAGIC_PARITY, VERSION};
 use crate::{Lsn, layout};
 
-/// Bytes of a unit. Damage is detected and rebuilt in whole units.
+/// The size of a unit. Damage is detected and rebuilt in whole units.
 pub const UNIT_BYTES: usize = 4096;
-/// Data units of a slab; the last slab can have fewer. The data units of a slab share its parity
-/// units.
+/// The number of data units per slab. The last slab can have fewer.
 pub const SLAB_UNITS: usize = 1024;
-/// Data units for each parity unit.
+/// The number of data units per parity unit.
 pub const UNITS_PER_PARITY: usize = 32;
 /// Minimum number of parity units of a slab.
 const PARITY_UNITS_MIN: usize = 2;
-/// Bytes of the header, which is at both ends of the file.
+/// The size of the header, which is stored at both ends of the file.
 pub const HEADER_BYTES: usize = 4096;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
 const CHECKSUM_BYTES: usize = 4;
@@ -67,19 +66,19 @@ impl Layout {
         self.units.div_ceil(SLAB_UNITS)
     }
 
-    /// Data units of a slab.
+    /// The number of data units in `slab`.
     #[must_use]
     pub fn data_units(self, slab: usize) -> usize {
         (self.units - slab * SLAB_UNITS).min(SLAB_UNITS)
     }
 
-    /// Parity units of a slab. Up to this number of damaged units in the slab can be rebuilt.
+    /// The number of parity units of `slab`, which is also how many damaged units it can tolerate.
     #[must_use]
     pub fn parity_units(self, slab: usize) -> usize {
         self.data_units(slab).div_ceil(UNITS_PER_PARITY).max(PARITY_UNITS_MIN)
     }
 
-    /// Number of the first parity unit of a slab.
+    /// The index, among all parity units, of the first one that belongs to `slab`.
     fn first_parity_unit(self, slab: usize) -> usize {
         (0..slab).map(|before| self.parity_units(before)).sum()
     }
@@ -90,7 +89,7 @@ impl Layout {
         self.first_parity_unit(self.slabs())
     }
 
-    /// Bytes of the table of checksums.
+    /// The size of the checksum table, including padding.
     #[must_use]
     pub fn table_bytes(self) -> usize {
         ((self.units + self.all_parity_units()) * CHECKSUM_BYTES).next_multiple_of(HEADER_BYTES)
@@ -103,16 +102,17 @@ impl Layout {
         to_u64(HEADER_BYTES + self.table_bytes() + number * UNIT_BYTES)
     }
 
-    /// The offsets of header and table in both copies. The first copy starts with the header, the
-    /// second ends with it.
+    /// The `(header offset, table offset)` of each of the two copies. The first copy starts with
+    /// the header, the second ends with it.
     #[must_use]
     pub fn copies(self) -> [(u64, u64); 2] {
+        // The second table starts right after the parity units of the last slab.
         let second_table = self.parity_offset(self.slabs(), 0);
         let second_header = second_table + to_u64(self.table_bytes());
         [(0, to_u64(HEADER_BYTES)), (second_header, second_table)]
     }
 
-    /// Bytes of the file.
+    /// The length of the parity file.
     #[must_use]
     pub fn file_bytes(self) -> u64 {
         let [_, (second_header, _)] = self.copies();
@@ -132,7 +132,7 @@ layout! {
         pub base_lsn: Lsn,
         /// The first LSN after the segment.
         pub end_lsn: Lsn,
-        /// Length of the segment file. In a packed one, everything before the parity.
+        /// Length of the segment file. For a packed segment, the length up to its embedded parity.
         pub segment_bytes: u64,
         /// The digest of its records.
         pub digest: Digest,

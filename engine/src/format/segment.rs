@@ -4,7 +4,7 @@
 //!
 //! A segment is *sealed* once it is complete. Its footer then holds a sparse index of its batches,
 //! followed by the *trailer*, a block that summarizes the segment. A batch's *link* is the checksum
-//! that the next batch must refer to.
+//! that the next batch stores as its `prev_checksum`.
 //!
 //! Invariants
 //!  SEGMENTFORMAT-1. The end of the batches (`data_end`) depends only on the segment's length and
@@ -22,7 +22,7 @@ use crate::{Epoch, Lsn, layout};
 const CHECKSUM_AT: usize = 252;
 /// Minimum block length for the header and the trailer.
 const STRUCTURE_BYTES: usize = CHECKSUM_AT + 4;
-/// At most one index entry for this many bytes of a segment.
+/// The index has at most one entry per this many bytes of the segment.
 pub const INDEX_INTERVAL_BYTES: u64 = 64 << 10;
 const INDEX_ENTRY_BYTES: usize = IndexEntry::BYTES_MIN;
 
@@ -55,7 +55,7 @@ layout! {
     pub struct SegmentHeader {
         /// The log that it belongs to.
         pub log_id: u128 as After<2>,
-        /// Its number: without gaps, from 1, never reused.
+        /// The segment number. Numbers are consecutive, start at 1, and are never reused.
         pub segment: u64,
         /// LSN of its first record.
         pub base_lsn: Lsn,
@@ -89,6 +89,7 @@ impl SegmentHeader {
     pub fn decode(block: &[u8]) -> Result<SegmentHeader, Fault> {
         let (version, header): (u16, SegmentHeader) = decode_unverified(block, MAGIC_SEGMENT)?;
         let block_bytes = to_usize(u64::from(header.block_bytes));
+        // The checksum covers the whole block, so the block size is used before it is verified.
         if !super::block_bytes_are_possible(header.block_bytes) {
             return Err(Fault::Field);
         }
@@ -100,7 +101,7 @@ impl SegmentHeader {
         if header.is_valid() { Ok(header) } else { Err(Fault::Field) }
     }
 
-    /// Whether all fields have possible values.
+    /// Whether all fields are within their valid ranges.
     pub(crate) fn is_valid(&self) -> bool {
         (1..COUNT_MAX).contains(&self.segment)
             && (1..COUNT_MAX).contains(&self.base_lsn.get())
@@ -131,9 +132,9 @@ layout! {
         pub end_lsn: Lsn,
         /// The end of its last batch.
         pub end_offset: u64,
-        /// Wall clock of its first batch.
+        /// The timestamp of its first batch.
         pub first_time_ms: u64,
-        /// Wall clock of its last batch.
+        /// The timestamp of its last batch.
         pub last_time_ms: u64,
         /// Epoch of its last batch.
         pub last_epoch: Epoch,
@@ -169,7 +170,7 @@ impl Trailer {
         if trailer.is_valid() { Ok(trailer) } else { Err(Fault::Field) }
     }
 
-    /// Whether all fields have possible values.
+    /// Whether all fields are within their valid ranges.
     pub(crate) fn is_valid(&self) -> bool {
         self.base_lsn >= Lsn::FIRST
             && self.base_lsn <= self.end_lsn
@@ -182,7 +183,7 @@ impl Trailer {
     }
 }
 
-/// Refuses an unsupported version. Called after the checksum was verified, so that damage is not
+/// Rejects an unsupported version. Called after the checksum was verified, so that damage is not
 /// reported as a newer version.
 fn check_version(version: u16) -> Result<(), Fault> {
     if (VERSION_MIN..=VERSION).contains(&version) { Ok(()) } else { Err(Fault::Version(version)) }
@@ -206,7 +207,7 @@ layout! {
         pub lsn: Lsn,
         /// Offset of the batch.
         pub offset: u64,
-        /// Wall clock of the batch.
+        /// The timestamp of the batch.
         pub time_ms: u64,
     }
 }
@@ -219,7 +220,7 @@ pub(crate) fn encode_index(entries: &[IndexEntry], bytes: &mut [u8]) {
     }
 }
 
-/// Bytes of an index with `count` entries.
+/// The size of an index with `count` entries.
 pub(crate) fn index_bytes(count: u32) -> usize {
     to_usize(u64::from(count)) * INDEX_ENTRY_BYTES
 }

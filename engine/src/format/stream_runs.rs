@@ -8,7 +8,7 @@
 use super::batch::{BatchHeader, ProducerRun, runs};
 use crate::{Lsn, LsnRange};
 
-// The upper halves of the reserved ids. The lower half identifies a stream, if there is one.
+// Tags in the upper 64 bits of a reserved id. The lower 64 bits identify the stream, if any.
 const RECORDS: u64 = u64::from_le_bytes(*b"CLstream");
 const OPERATIONS: u64 = u64::from_le_bytes(*b"CLoperat");
 const APPEND: u64 = u64::from_le_bytes(*b"CLappend");
@@ -39,12 +39,12 @@ fn join_id(kind: u64, low: u64) -> u128 {
 
 /// The upper and the lower 64 bits of an id.
 fn split_id(id: u128) -> (u64, u64) {
-    let high = u64::try_from(id >> 64).expect("the upper half");
-    let low = u64::try_from(id & u128::from(u64::MAX)).expect("the lower half");
+    let high = u64::try_from(id >> 64).expect("the shift leaves 64 bits");
+    let low = u64::try_from(id & u128::from(u64::MAX)).expect("the mask leaves 64 bits");
     (high, low)
 }
 
-/// Whether no producer can have this id.
+/// Whether this id is reserved for stream runs, so that producers must not use it.
 #[must_use]
 pub fn is_reserved(producer_id: u128) -> bool {
     let (kind, _) = split_id(producer_id);
@@ -64,11 +64,13 @@ const STREAM_KEY: &[u8] = br#"","stream":"#;
 /// The variants are ordered from least to most helpful for freeing space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SpaceUse {
-    /// Records, or operations that are of neither kind below.
+    /// Consumes space: records, and all operations that are not listed below.
     Takes,
-    /// Positions of consumers in streams. They show an operator what may be trimmed.
+    /// Commits of consumer positions in streams. These positions show an operator what may be
+    /// trimmed.
     Positions,
-    /// Deletions, trims and settings of streams, limits of logs, and positions in the whole log.
+    /// May free space: deleting, trimming or configuring a stream, changing the limits of logs, or
+    /// committing a position in the whole log.
     Frees,
 }
 
@@ -86,9 +88,9 @@ fn space_use_of_operation(record: &[u8]) -> SpaceUse {
     let operation = record.strip_prefix(br#"{"operation":""#).unwrap_or_default();
     let kind = operation.split(|byte| *byte == b'"').next().unwrap_or_default();
     // These bytes cannot occur inside a JSON string, because quotes are escaped there.
-    let is_of_stream = || operation.windows(STREAM_KEY.len()).any(|part| part == STREAM_KEY);
+    let has_stream_key = || operation.windows(STREAM_KEY.len()).any(|part| part == STREAM_KEY);
     match kind {
-        b"commit" if is_of_stream() => SpaceUse::Positions,
+        b"commit" if has_stream_key() => SpaceUse::Positions,
         b"commit" | b"delete" | b"trim" | b"set" | b"logs" => SpaceUse::Frees,
         _ => SpaceUse::Takes,
     }
@@ -149,7 +151,7 @@ pub(crate) fn resolve_stream_id(run: ProducerRun, first_lsn: Lsn) -> ProducerRun
     }
 }
 
-/// The runs of an intact batch that are not those of producers, ordered by their first records.
+/// The runs of an intact batch other than producer runs, ordered by their first records.
 #[must_use]
 pub fn stream_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
     runs(header, batch).filter(is_stream_run).collect()
@@ -158,18 +160,18 @@ pub fn stream_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
 /// The ranges of records in an intact batch that belong to streams, each with the id of its stream,
 /// in the order of the log.
 pub(crate) fn streams_of(header: &BatchHeader, batch: &[u8]) -> Vec<(LsnRange, Lsn)> {
-    let of_stream = |run: ProducerRun| match StreamRun::of(&run)? {
+    let stream_range = |run: ProducerRun| match StreamRun::of(&run)? {
         StreamRun::Records { stream_id, .. } => {
             let first = header.base_lsn.plus(run.first_record.into());
             Some((first..first.plus(run.record_count.into()), stream_id))
         }
         _ => None,
     };
-    runs(header, batch).filter_map(of_stream).collect()
+    runs(header, batch).filter_map(stream_range).collect()
 }
 
 /// Moves a truncation point back so that it splits no append: returns the start of the append that
-/// a cut at `lsn` would split, or else `lsn`.
+/// a truncation at `lsn` would split, or else `lsn`.
 pub(crate) fn align_to_append_start(header: &BatchHeader, batch: &[u8], lsn: Lsn) -> Lsn {
     let split = runs(header, batch).find(|run| {
         let first = header.base_lsn.plus(run.first_record.into());

@@ -23,7 +23,7 @@ use super::version::{
 use crate::format::epoch::EpochEntry;
 use crate::{Epoch, Lsn, layout};
 
-/// Bytes of one copy, and the distance between the copies.
+/// The size of each of the two copies.
 pub const COPY_BYTES: usize = 4096;
 /// Maximum length of the application's durable cell.
 pub const CELL_BYTES_MAX: usize = 1024;
@@ -37,10 +37,11 @@ const FLAG_PACKED: u8 = 1;
 const CELL_LENGTH_AT: usize = 84;
 const CUT_KIND_AT: usize = 1364;
 
-/// What an engine must support to read the log. An engine that lacks it refuses the log.
+/// What an engine must support to read the log. An engine without that support refuses to open the
+/// log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Requirements {
-    /// What the log may contain.
+    /// The feature level, which determines what the log may contain.
     pub(crate) level: u8,
     /// Whether there may be packed segments.
     pub(crate) packing: bool,
@@ -69,13 +70,13 @@ layout! {
         0 => Suffix,
         /// Nothing: an installed snapshot replaces the log.
         1 => BeginsAnew,
-        /// Everything before the cut. The rest is damaged, and all its bytes are kept under other
+        /// Everything before the cut. The rest is damaged, and its files are preserved under other
         /// names.
         2 => Damage,
     }
 
     /// A truncation point. Until the truncation is finished, batches at or after it are void if
-    /// they are of `epoch` or an older one.
+    /// their epoch is at most `epoch`.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Cut {
         /// The first discarded LSN.
@@ -98,7 +99,7 @@ impl Cut {
         self.segment > 0
     }
 
-    /// Whether there is an unfinished cut with which an installed snapshot replaces the log.
+    /// Whether an unfinished cut is replacing the log with a snapshot.
     pub(crate) fn installs_snapshot(&self) -> bool {
         self.is_pending() && self.kind == CutKind::BeginsAnew
     }
@@ -126,12 +127,12 @@ impl Cut {
 }
 
 layout! {
-    /// Records of the batch that a cut split. They are kept, and are appended again from the fork.
+    /// The records to re-append after a cut in the middle of a batch. The cut removes the whole
+    /// batch, so its records before the truncation point are restored from the fork file.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Restore {
-        /// Records below this LSN are appended again, starting at the end of the log; 0 if there
-        /// are none. It is also the first discarded LSN, which names the fork together with the
-        /// epoch.
+        /// The end of the records to re-append; 0 if there are none. This is also the first
+        /// discarded LSN, and with `epoch` it forms the fork's file name.
         pub end_lsn: Lsn,
         /// The epoch of the fork.
         pub epoch: Epoch,
@@ -144,7 +145,7 @@ layout! {
     pub struct Missing {
         /// The first LSN after the lost records; 0 if there is no data loss.
         pub end_lsn: Lsn,
-        /// The promised epoch when the loss was found. The lost records are of this epoch or an
+        /// The promised epoch when the loss was found. The lost records belong to this epoch or an
         /// older one.
         pub epoch: Epoch,
     }
@@ -185,7 +186,7 @@ layout! {
 }
 
 layout! {
-    /// The identity of a leader: one run of one replica.
+    /// The identity of a leader: one process on one replica's directory.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
     pub struct LeaderId {
         /// Its node; 0 if there is none.
@@ -201,7 +202,7 @@ layout! {
     /// One copy of the superblock.
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct Superblock {
-        /// Number of changes. The valid copy with the greater value is current.
+        /// Incremented by each change. The valid copy with the higher sequence number is current.
         pub sequence: u64 as After<2>,
         /// The identity of the log on every replica. It never changes.
         pub log_id: u128,
@@ -209,9 +210,10 @@ layout! {
         pub lineage_id: u128,
         /// The identity of this directory.
         pub incarnation: u128,
-        /// Number of opens for writing.
+        /// How many times the log was opened for writing.
         pub start_counter: u64,
-        /// The greatest promised epoch. It never decreases.
+        /// The highest epoch that this replica has promised, like Raft's current term. It never
+        /// decreases.
         pub promised_epoch: Epoch,
         /// Block size of the directory.
         pub block_bytes: u32,
@@ -278,8 +280,8 @@ impl Superblock {
         self.promised_to.node != 0
     }
 
-    /// Whether everything at a position is discarded, readable or not. That holds at and after an
-    /// unfinished cut, unless the cut has records to append again.
+    /// Whether the data at a position is discarded, even if it is unreadable. That is the case at
+    /// and after an unfinished cut, unless records remain to be re-appended.
     pub(crate) fn is_discarded(&self, segment: u64, offset: u64) -> bool {
         let Superblock { cut, restore, .. } = self;
         cut.is_pending()
@@ -287,8 +289,8 @@ impl Superblock {
             && (segment, offset) >= (cut.segment, cut.offset)
     }
 
-    /// The identity of an epoch that this directory starts. `nonce` is the random number of the
-    /// open.
+    /// The identity of an epoch that this directory starts. `nonce` is the random number that was
+    /// drawn when the log was opened.
     pub(crate) fn epoch_start(&self, nonce: u128) -> EpochStart {
         EpochStart { lineage_id: self.lineage_id, incarnation: self.incarnation, nonce }
     }

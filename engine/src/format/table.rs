@@ -1,10 +1,9 @@
 //! The content of the engine's own checkpoint: the sealed segments and the epochs of the log.
 //!
-//! With this table, an open does not need to read sealed segments. Layout: FORMAT.md,
+//! With this table, the log can be opened without reading its sealed segments. Layout: FORMAT.md,
 //! "Checkpoints".
 //!
-//! A table has 152 bytes for each of at most 2^26 segments, and 80 bytes for each of at most
-//! `EPOCHS_MAX` epochs.
+//! Size: 152 bytes per segment (at most 2^26), and 80 bytes per epoch (at most `EPOCHS_MAX`).
 //!
 //! A *sealed* segment is complete and no longer written to. Its *trailer* is the block at its end
 //! that summarizes it. An epoch is the term of one leader.
@@ -18,7 +17,7 @@ use crate::format::epoch::{EPOCHS_MAX, EpochEntry};
 /// A table starts with the number of its segments and the number of its epochs.
 const COUNTS_BYTES: usize = 16;
 
-/// Bytes of a segment entry.
+/// The encoded size of a segment entry.
 const ENTRY_BYTES: usize = 152;
 /// Maximum number of segments: 4 PiB in segments of 64 MiB.
 const TABLE_ENTRIES_MAX: u64 = 1 << 26;
@@ -109,7 +108,7 @@ fn decode_entry(decoder: &mut Decoder<'_>, log_id: u128) -> Result<TableEntry, F
 ///
 /// # Errors
 /// [`Fault::Short`] or [`Fault::Field`]. The checkpoint's checksums have already been verified, so
-/// such a table is not damaged: this engine did not write it.
+/// an error means that something other than this engine wrote the table.
 pub(crate) fn decode(
     bytes: &[u8],
     log_id: u128,

@@ -1,4 +1,4 @@
-//! Magic numbers, the format version, and the reasons to refuse a structure.
+//! Magic numbers, the format version, and the reasons why an on-disk structure is rejected.
 //!
 //! A *lost range* is a marker batch that a repair writes in place of records that it cannot
 //! recover. A *packed* segment is compressed.
@@ -26,11 +26,11 @@ pub const VERSION_MIN: u16 = 1;
 pub(crate) const LEVEL_MIN: u8 = 1;
 /// The level of a log that contains named streams.
 pub(crate) const LEVEL_STREAMS: u8 = 3;
-/// The level of a log that contains a list of further logs.
+/// The level of a log that contains a list of the node's additional logs.
 pub(crate) const LEVEL_LOGS: u8 = 4;
 
-/// Whether a version of a batch, or of the level in a superblock, is a supported level above
-/// [`LEVEL_STREAMS`].
+/// Whether `version` is a supported level above [`LEVEL_STREAMS`]. The value comes from a batch's
+/// version field or a superblock's level field.
 pub(crate) fn is_high_level(version: u16) -> bool {
     version > LEVEL_STREAMS.into() && version <= LEVEL_LOGS.into()
 }
@@ -47,7 +47,7 @@ pub(crate) const MAGIC_CONSUMER: u32 = u32::from_le_bytes(*b"CLcn");
 pub(crate) const MAGIC_INDEX: u32 = u32::from_le_bytes(*b"CLix");
 pub(crate) const MAGIC_WATERMARK: u32 = u32::from_le_bytes(*b"CLwm");
 
-/// Why a structure was refused.
+/// Why an on-disk structure was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {

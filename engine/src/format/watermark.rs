@@ -9,7 +9,7 @@ use super::limits::all_below_count_max;
 use super::version::{Fault, MAGIC_WATERMARK, VERSION};
 use crate::{Epoch, Lsn, layout};
 
-/// Bytes of one block, and the distance between the blocks.
+/// The size of each of the two blocks.
 pub const BLOCK_BYTES: usize = 4096;
 const CHECKSUM_AT: usize = BLOCK_BYTES - 4;
 
@@ -17,7 +17,7 @@ layout! {
     /// One block of the watermark.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Watermark {
-        /// Number of writes. The valid block with the greater value is current.
+        /// Incremented by each write. The valid block with the higher sequence number is current.
         pub sequence: u64 as After<2>,
         /// The log that it belongs to.
         pub log_id: u128,
@@ -27,7 +27,7 @@ layout! {
         pub durable_lsn: Lsn,
         /// Every record below this LSN was committed.
         pub commit_lsn: Lsn,
-        /// The checksum that the batch after the last durable one must refer to.
+        /// The `prev_checksum` of the batch that follows the last durable batch.
         pub checksum: u32,
     }
 }

@@ -126,7 +126,7 @@ pub fn inspect(
     inspect_on(&open_existing(directory)?, visit)
 }
 
-/// Passes each item on a disk to `visit`; see [`inspect`].
+/// Passes each item on a `Disk` to `visit`; see [`inspect`].
 ///
 /// # Errors
 /// As for [`inspect`].
@@ -156,14 +156,14 @@ pub fn inspect_on(
     Ok(())
 }
 
-/// The caller's function, and whether it returned `Break`.
+/// Wraps the caller's callback, and stops calling it once it has returned `Break`.
 struct Visitor<'a> {
     visit: Visit<'a>,
     is_done: bool,
 }
 
 impl Visitor<'_> {
-    fn show(&mut self, item: Inspected) {
+    fn emit(&mut self, item: Inspected) {
         if !self.is_done {
             self.is_done = (self.visit)(item).is_break();
         }
@@ -173,14 +173,14 @@ impl Visitor<'_> {
 /// Shows both copies of the superblock and both blocks of the watermark.
 fn inspect_superblock_and_watermark(disk: &dyn Disk, visitor: &mut Visitor<'_>) -> io::Result<()> {
     for (copy, content) in (0..).zip(superblock_copies(disk)?) {
-        visitor.show(Inspected::Superblock { copy, content });
+        visitor.emit(Inspected::Superblock { copy, content });
     }
     let blocks = match none_if_missing_or_damaged(disk.open(watermark::FILE_NAME, Access::Read))? {
         Some(file) => watermark::read_blocks(&*file)?,
         None => [Err(Fault::Missing), Err(Fault::Missing)],
     };
     for (block, content) in (0..).zip(blocks) {
-        visitor.show(Inspected::Watermark { block, content });
+        visitor.emit(Inspected::Watermark { block, content });
     }
     Ok(())
 }
@@ -195,7 +195,7 @@ fn superblock_copies(disk: &dyn Disk) -> io::Result<superblock::Copies> {
 fn inspect_entry(disk: &dyn Disk, entry: &Entry, visitor: &mut Visitor<'_>) -> io::Result<()> {
     let name = entry.name.clone();
     let EntryKind::File(bytes) = entry.kind else {
-        visitor.show(Inspected::Other { name });
+        visitor.emit(Inspected::Other { name });
         return Ok(());
     };
     // The headers of checkpoints, parity files and forks all have this length.
@@ -221,7 +221,7 @@ fn inspect_entry(disk: &dyn Disk, entry: &Entry, visitor: &mut Visitor<'_>) -> i
         },
         _ => Inspected::Other { name },
     };
-    visitor.show(content);
+    visitor.emit(content);
     Ok(())
 }
 
@@ -243,14 +243,14 @@ fn inspect_segment(
     let trailer = Trailer::decode(&read_blocks(&*file, last_block_offset, to_usize(block_bytes))?);
     // A file without a valid header for this segment holds stale content, which is not reported as
     // damage.
-    let is_started = header.as_ref().is_ok_and(|header| header.segment == number);
+    let has_own_header = header.as_ref().is_ok_and(|header| header.segment == number);
     let data_end = header.as_ref().map_or(plain_bytes, |header| header.data_end().min(plain_bytes));
-    visitor.show(Inspected::Segment { number, bytes: file_bytes, header, trailer });
+    visitor.emit(Inspected::Segment { number, bytes: file_bytes, header, trailer });
 
     let mut window = Window::direct(file);
     let mut offset = block_bytes;
     let mut lsn = Lsn::NONE;
-    let mut damage = None;
+    let mut pending_damage = None;
     while !visitor.is_done && offset + block_bytes <= data_end {
         let accept = |header: &BatchHeader| {
             let is_at_its_address = header.segment == number && header.offset == offset;
@@ -259,17 +259,17 @@ fn inspect_segment(
         match window.batch_at(offset, ALIGNMENT, accept)? {
             Ok((header, batch)) => {
                 let body_is_whole = header.body_is_whole(batch);
-                if let Some(damage) = damage.take() {
-                    visitor.show(Inspected::Damage(damage));
+                if let Some(pending_damage) = pending_damage.take() {
+                    visitor.emit(Inspected::Damage(pending_damage));
                 }
                 // Advance by at least one block, whatever the header says.
                 offset = header.end_offset().max(offset + block_bytes);
                 lsn = header.end_lsn();
-                visitor.show(Inspected::Batch { header, body_is_whole });
+                visitor.emit(Inspected::Batch { header, body_is_whole });
             }
             Err(fault) => {
-                if is_started && damage.is_none() {
-                    damage = Some(Corruption { segment: number, offset, lsn, fault });
+                if has_own_header && pending_damage.is_none() {
+                    pending_damage = Some(Corruption { segment: number, offset, lsn, fault });
                 }
                 offset += block_bytes;
             }

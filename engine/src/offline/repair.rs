@@ -1,8 +1,8 @@
 //! Repair: makes a damaged log usable again, at an operator's request.
 //!
-//! This file holds the entry points and their report. `survey` finds the valid parts of a log, and
-//! `salvage` reads them. `plan` decides what to do, and `rebuild` writes the new files. A torn tail
-//! needs no repair: the next open removes it.
+//! This file holds the entry points and the report types. `survey` finds the valid parts of a log,
+//! and `salvage` reads them. `plan` decides what to do, and `rebuild` writes the new files. A torn
+//! tail needs no repair: the next open removes it.
 //!
 //! The *superblock* is the file with the log's identity and durable metadata. Its *user cell* is a
 //! small value that the application stores there. An *incarnation* is the random id of one
@@ -13,7 +13,7 @@
 //!
 //! Invariants
 //!  REPAIR-1. Planning changes nothing. A repair keeps a copy of every file that it replaces,
-//!      beside the log. Test: `what_is_replaced_is_kept`.
+//!      in the log's directory. Test: `what_is_replaced_is_kept`.
 //!  REPAIR-2. A repaired segment replaces the damaged one only after it was synced and read back. A
 //!      power cut leaves one of the two. Test: `a_power_cut_during_a_repair`.
 //!  REPAIR-3. LSNs of lost records are never reused. A lost range marks them, and readers get a
@@ -149,8 +149,8 @@ pub struct RepairReport {
     pub steps: Vec<RepairStep>,
     /// Whether the steps were carried out.
     pub is_done: bool,
-    /// Copies of the replaced files, and the files that were renamed, beside the log. Remove them
-    /// when you no longer need them.
+    /// The names of the backup files in the log's directory: copies of replaced files, and files
+    /// that were set aside. Remove them when you no longer need them.
     pub kept: Vec<String>,
 }
 
@@ -208,8 +208,8 @@ pub fn repair_on(disk: &dyn Disk, confirmed: bool) -> Result<RepairReport, Repai
 /// Do not use it for an original: records after the first damage are truncated, and their LSNs are
 /// reused.
 ///
-/// Set `has_others` if the copied log is one of several replicas. The copy then does not count as
-/// the replica that was copied, but as one that has lost records; see
+/// Set `has_others` if the copied log is one of several replicas. The repaired copy may lack
+/// records that the original acknowledged, so it is marked as a replica that has lost records; see
 /// [`Replica::missing`](crate::Replica::missing).
 ///
 /// # Errors

@@ -60,11 +60,11 @@ pub struct VerifyReport {
     pub checkpoints: u64,
     /// Parity files.
     pub parity_files: u64,
-    /// Files with records that truncations discarded. A damaged one affects nothing else: remove
-    /// it.
+    /// Files with records that truncations discarded. A damaged fork file does not affect the log,
+    /// and can be deleted.
     pub forks: u64,
-    /// Damaged checkpoint, parity and fork files. An older checkpoint replaces a damaged one, and
-    /// the scrub of an open log writes parity again.
+    /// Damaged checkpoint, parity and fork files. Recovery falls back from a damaged checkpoint to
+    /// an older one, and the background scrub regenerates parity once the log is open.
     pub damaged_files: Vec<DamagedFile>,
     /// Records that an earlier repair marked as lost.
     pub lost: Vec<LsnRange>,
@@ -76,7 +76,7 @@ pub struct VerifyReport {
     pub writer_lives: bool,
 }
 
-/// A damaged file beside the segments.
+/// A damaged checkpoint, parity file or fork.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamagedFile {
     /// Its name.
@@ -213,9 +213,9 @@ fn verify_segment(
         extent = expected;
     } else if segment.is_sealed() {
         // The engine's checkpoint and the parity each store the digest from the time of sealing.
-        let known = [segment.digest(), segment.digest_in_parity(disk)?];
+        let stored_digests = [segment.digest(), segment.digest_in_parity(disk)?];
         let digest = digest.finish();
-        if known.iter().flatten().any(|known| *known != digest) {
+        if stored_digests.iter().flatten().any(|stored| *stored != digest) {
             damage.push(segment.damage(0, Fault::Digest));
         }
     }

@@ -2,10 +2,9 @@
 //!
 //! A *cut* is a truncation point, which the superblock records until the truncation is finished.
 //! Old data after the cut is *void*: it is ignored even if its checksums are valid. The *watermark*
-//! is a small file that records up to which LSN the log was durable (it is not Kafka's high
-//! watermark). *Leftovers* are blocks after the end of the log that start with a header of this
-//! log. A *sealed* segment is complete and has a footer, whose last block is the *trailer*. In this
-//! file, `found` is the result of examining the directory.
+//! file records up to which LSN the log was durable. *Leftovers* are blocks after the end of the
+//! log that start with a header of this log. A *sealed* segment is complete and has a footer, whose
+//! last block is the *trailer*. To *renew* a segment is to copy it to a fresh file.
 //!
 //! This module performs steps 2 and 3 of a truncation (RECOVERY.md, "Truncate"): record the cut,
 //! remove files, zero blocks, sync. `log::open` records that the cut is finished with its next
@@ -57,11 +56,11 @@ pub(crate) fn finish_cut(
     disk: &dyn Disk,
     superblock: &mut SuperblockStore,
     verdict: &Verdict,
-    found: &mut Examined,
+    examined: &mut Examined,
     entries: &[Entry],
 ) -> Result<(), IoFailure> {
     assert!(
-        !verdict.is_loss() && !verdict_of(found).is_loss(),
+        !verdict.is_loss() && !verdict_of(examined).is_loss(),
         "RECOVERY-3: a damaged log is not cut"
     );
 
@@ -69,7 +68,7 @@ pub(crate) fn finish_cut(
     if let Verdict::TornTail { segment, offset, lsn, .. } = *verdict {
         // No batch has an epoch above the promised one, so the cut voids the whole tail.
         let epoch = superblock.current().promised_epoch;
-        // A torn tail before an unfinished cut keeps the kind of that cut.
+        // If a cut is already pending, the new cut replaces it and must inherit its kind.
         let kind = superblock.current().cut.kind;
         let cut = Cut { lsn, segment, offset, epoch, kind };
         superblock.change(|s| s.cut = cut)?;
@@ -82,30 +81,30 @@ pub(crate) fn finish_cut(
 
     if was_pending {
         if superblock.current().cut.kind == CutKind::Damage {
-            rename_after_cut(disk, superblock.current(), found, entries)?;
+            set_aside_files_after_cut(disk, superblock.current(), examined, entries)?;
         }
-        remove_after_cut(disk, superblock.current(), found, entries)?;
-        return zero_after_cut(disk, found);
+        remove_files_after_cut(disk, superblock.current(), examined, entries)?;
+        return zero_after_cut(disk, examined);
     }
 
-    let last = found.segments.last().map(|segment| segment.number());
-    if last.is_some_and(|last| found.has_unreadable_blocks(last)) {
+    let last = examined.segments.last().map(|segment| segment.number());
+    if last.is_some_and(|last| examined.has_unreadable_blocks(last)) {
         // An unreadable block may not accept writes either.
-        renew_last(disk, found, OldFile::Discard)?;
-        found.leftovers.retain(|block| Some(block.segment) != last);
+        renew_last(disk, examined, OldFile::Discard)?;
+        examined.leftovers.retain(|block| Some(block.segment) != last);
     }
-    zero_leftovers(disk, found)
+    zero_leftovers(disk, examined)
 }
 
-/// Renames the files after the cut instead of letting them be removed, because even a damaged file
-/// may hold the only copy of some records.
-fn rename_after_cut(
+/// Renames the files after the cut instead of deleting them, because even a damaged file may hold
+/// the only copy of some records.
+fn set_aside_files_after_cut(
     disk: &dyn Disk,
     superblock: &Superblock,
-    found: &Examined,
+    examined: &Examined,
     entries: &[Entry],
 ) -> Result<(), IoFailure> {
-    let last_segment = found.end.segment;
+    let last_segment = examined.end.segment;
     for entry in entries {
         let name = &entry.name;
         let result = match classify(name) {
@@ -143,14 +142,14 @@ fn is_zeroed_file(disk: &dyn Disk, name: &str) -> bool {
 }
 
 /// Removes the files that contain only discarded data.
-fn remove_after_cut(
+fn remove_files_after_cut(
     disk: &dyn Disk,
     superblock: &Superblock,
-    found: &Examined,
+    examined: &Examined,
     entries: &[Entry],
 ) -> Result<(), IoFailure> {
-    let last_segment = found.end.segment;
-    let last_is_sealed = found.segments.last().is_some_and(|segment| segment.is_sealed());
+    let last_segment = examined.end.segment;
+    let last_is_sealed = examined.segments.last().is_some_and(|segment| segment.is_sealed());
     // Records below `restore.end_lsn` are appended again, so checkpoints that contain them stay
     // valid.
     let kept_lsn = superblock.cut.lsn.max(superblock.restore.end_lsn);
@@ -178,8 +177,8 @@ fn remove_after_cut(
 }
 
 /// Whether a reader has the file open. Readers hold a shared lock, so this tries the exclusive
-/// lock. The lock is released immediately: new readers only read what is before the cut, and must
-/// not wait.
+/// lock. The lock is released immediately: new readers only read data before the cut, and must not
+/// be blocked.
 fn has_readers(file: &dyn DiskFile) -> io::Result<bool> {
     if !file.try_lock_exclusive()? {
         return Ok(true);
@@ -203,34 +202,34 @@ fn is_sealed_and_being_read(file: &dyn DiskFile, header: &SegmentHeader) -> io::
 /// Zeroes the active segment from the end of the log on, including the footer. Rewrites the segment
 /// to a fresh file instead if the old file must be preserved, is compressed, has an unreadable
 /// block, or was sealed and is still open in a reader.
-fn zero_after_cut(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure> {
-    let Some(last) = found.segments.last() else { return Ok(()) };
+fn zero_after_cut(disk: &dyn Disk, examined: &mut Examined) -> Result<(), IoFailure> {
+    let Some(last) = examined.segments.last() else { return Ok(()) };
     let Some(file) = last.writer() else { return Ok(()) };
     let number = last.number();
     let failed = |error| IoFailure::new("cut", &file_name(number), error);
 
-    if found.end.cut.kind == CutKind::Damage {
-        return renew_last(disk, found, OldFile::Keep);
+    if examined.end.cut.kind == CutKind::Damage {
+        return renew_last(disk, examined, OldFile::Keep);
     }
     if PackedFile::of(&*file).is_some()
-        || found.has_unreadable_blocks(number)
+        || examined.has_unreadable_blocks(number)
         || is_sealed_and_being_read(&*file, &last.header).map_err(failed)?
     {
-        return renew_last(disk, found, OldFile::Discard);
+        return renew_last(disk, examined, OldFile::Discard);
     }
 
-    assert!(found.end.offset == last.extent().end_offset, "CUT-2: zeros follow the last batch");
+    assert!(examined.end.offset == last.extent().end_offset, "CUT-2: zeros follow the last batch");
     let file_bytes = last.header.segment_bytes;
     let zeros = Aligned::zeroed(to_usize(file_bytes).min(CHUNK_BYTES));
-    for (offset, length) in pieces(found.end.offset..file_bytes, CHUNK_BYTES) {
+    for (offset, length) in pieces(examined.end.offset..file_bytes, CHUNK_BYTES) {
         file.write_at(&zeros[..length], offset).map_err(failed)?;
     }
     file.sync().map_err(failed)
 }
 
-/// Writes the end of the log to both blocks of the watermark, after an unfinished cut. Both blocks
-/// are needed because a finished cut no longer voids a stale block. `end_lsn` may be below the cut,
-/// if a power failure removed a torn tail.
+/// Lowers the watermark to the end of the log while a cut is pending. Both of its blocks are
+/// overwritten, because a stale block would be trusted again once the cut is finished. `end_lsn`
+/// may be below the cut, if a power failure removed a torn tail.
 pub(crate) fn lower_watermark(
     disk: &dyn Disk,
     superblock: &Superblock,
@@ -255,12 +254,12 @@ pub(crate) fn lower_watermark(
     Ok(())
 }
 
-/// Zeroes the blocks in `found.leftovers`, and syncs their files.
-fn zero_leftovers(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailure> {
+/// Zeroes the blocks in `examined.leftovers`, and syncs their files.
+fn zero_leftovers(disk: &dyn Disk, examined: &Examined) -> Result<(), IoFailure> {
     let mut files: BTreeMap<u64, Arc<dyn DiskFile>> = BTreeMap::new();
-    let zeros = Aligned::zeroed(to_usize(u64::from(found.end.block_bytes)));
-    for block in &found.leftovers {
-        assert!(*block >= found.end_address(), "CUT-2: no block of the log is zeroed");
+    let zeros = Aligned::zeroed(to_usize(u64::from(examined.end.block_bytes)));
+    for block in &examined.leftovers {
+        assert!(*block >= examined.end_address(), "CUT-2: no block of the log is zeroed");
         let BlockAddress { segment, offset } = block;
         let name = file_name(*segment);
         let failed = |error: io::Error| IoFailure::new("cut", &name, error);
@@ -281,12 +280,12 @@ fn zero_leftovers(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailure> {
     Ok(())
 }
 
-/// Checks that blocks which were unreadable return the zeros written to them. Otherwise nothing may
-/// be appended there. Blocks of unused segments are not checked.
-pub(crate) fn read_back(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailure> {
-    let length = to_usize(u64::from(found.end.block_bytes));
-    for BlockAddress { segment, offset } in &found.unreadable {
-        if found.unused.contains(segment) {
+/// Checks that the previously unreadable blocks now read back as zeros. If they do not, it is
+/// unsafe to append there. Blocks of unused segments are not checked.
+pub(crate) fn read_back(disk: &dyn Disk, examined: &Examined) -> Result<(), IoFailure> {
+    let length = to_usize(u64::from(examined.end.block_bytes));
+    for BlockAddress { segment, offset } in &examined.unreadable {
+        if examined.unused.contains(segment) {
             continue;
         }
         let name = file_name(*segment);
@@ -305,8 +304,8 @@ pub(crate) fn read_back(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailu
 
 /// Syncs all unsealed segments. The last writes of an earlier process may not be durable, and must
 /// be persisted before any later record is acknowledged.
-pub(crate) fn sync_tail(found: &Examined) -> Result<(), IoFailure> {
-    for segment in &found.segments {
+pub(crate) fn sync_tail(examined: &Examined) -> Result<(), IoFailure> {
+    for segment in &examined.segments {
         if let Some(file) = segment.writer() {
             let name = file_name(segment.number());
             file.sync().map_err(|error| IoFailure::new("sync", &name, error))?;

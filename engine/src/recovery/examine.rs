@@ -17,7 +17,7 @@
 //!
 //! Invariants, all asserted in `assert_consistent`
 //!  EXAMINE-1. The segments have consecutive numbers from the first segment of the superblock on.
-//!      The first one starts at the first LSN, and each other one where its predecessor ends.
+//!      The first starts at the log's first LSN, and each later segment where its predecessor ends.
 //!  EXAMINE-2. The end of the log is the end of the last segment. Unless damage is certain, the
 //!      facts for the decision table describe this position.
 //!  EXAMINE-3. Trimmed files precede the log. Unused files, leftovers and unreadable blocks follow
@@ -62,14 +62,14 @@ struct Examiner<'a> {
     /// Maps the number of each untrimmed segment to its file length.
     files: BTreeMap<u64, u64>,
     found: Examined,
-    /// The last file after the end that was started and is not void.
+    /// The highest-numbered segment file after the log's end that was started and is not void.
     last_started: Option<u64>,
     unreadable: UnreadableBlocks,
 }
 
 /// Where and why the sequence of valid segments ends.
 struct ChainEnd {
-    /// The number after the last segment of the log.
+    /// The number of the log's last segment, plus one.
     next_segment: u64,
     /// Why the last scan stopped; `None` if no segment was scanned.
     scan_end: Option<ScanEnd>,
@@ -85,10 +85,10 @@ enum FileOutcome {
     Rejected(Fault),
 }
 
-/// How to examine a directory.
+/// The options of [`examine`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Examination {
-    /// The access with which unsealed segments are opened.
+    /// Whether unsealed segments are opened for reading or for writing.
     pub(crate) access: Access,
     /// Whether unreadable blocks count as damage, rather than as an I/O error. A replica sets this
     /// if it can fetch the records from other replicas.
@@ -211,19 +211,19 @@ pub(crate) fn evidence(superblock: &Superblock, watermark: Option<&Watermark>) -
 impl Examiner<'_> {
     fn run(&mut self, table: Table) -> Result<(), OpenError> {
         self.accept_table(table);
-        let Some(chain_end) = self.accept_files()? else { return Ok(()) };
+        let Some(chain_end) = self.accept_unlisted_segments()? else { return Ok(()) };
 
         if let Err(error) = self.search_after_end(&chain_end) {
             self.fail_or_record_damage(self.found.end.segment, error)?;
         }
         self.check_unreadable()?;
-        self.check_missing(chain_end.next_segment);
+        self.detect_missing_segment(chain_end.next_segment);
         self.check_version(&chain_end)
     }
 
     /// Adds the segments that follow those in the checkpoint, as long as they continue the log.
     /// Returns `None` if a read error has ended the examination, and was recorded as damage.
-    fn accept_files(&mut self) -> Result<Option<ChainEnd>, IoFailure> {
+    fn accept_unlisted_segments(&mut self) -> Result<Option<ChainEnd>, IoFailure> {
         let mut number = self.superblock.first_segment + self.found.segments_listed;
         let mut scan_end = None;
         let mut rejected = None;
@@ -253,7 +253,7 @@ impl Examiner<'_> {
 
     /// Records damage if the file of the next segment is missing, although later files exist and
     /// the log is known to have continued.
-    fn check_missing(&mut self, next_segment: u64) {
+    fn detect_missing_segment(&mut self, next_segment: u64) {
         let has_gap = !self.files.contains_key(&next_segment) && !self.found.unused.is_empty();
         let later_file_is_started = self.last_started.is_some_and(|number| number > next_segment);
         let has_evidence = self.found.facts.evidence_lsn > self.found.end.lsn;
@@ -284,7 +284,7 @@ impl Examiner<'_> {
         Ok(())
     }
 
-    /// Records damage that is certain without the decision table.
+    /// Records definite corruption, which makes the verdict `Damaged` without the decision table.
     fn record_damage(&mut self, segment: u64, fault: Fault) {
         let end = &self.found.end;
         let offset = if segment == end.segment { end.offset } else { 0 };

@@ -49,7 +49,7 @@ pub(crate) struct DirectoryState {
 }
 
 /// Examines a directory. A writer may drop segments and write batches meanwhile, which looks like
-/// damage. So damage is reported only if it persists.
+/// damage. So the examination is retried, and damage is reported only if it persists.
 pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     let mut attempts = 1;
     loop {
@@ -120,7 +120,8 @@ fn log_has_grown(disk: &dyn Disk, found: &Examined) -> Result<bool, OpenError> {
     }
 }
 
-/// Whether a batch in the segment `last`, or the header of the next segment, continues `end`.
+/// Whether the log now continues past `end`, with a batch in the segment `last` or with the header
+/// of the next segment.
 fn continues_after(disk: &dyn Disk, last: &Segment, end: &Chain) -> std::io::Result<bool> {
     if Window::direct(last.file(disk)?).next_batch(end)?.is_ok() {
         return Ok(true);

@@ -4,10 +4,10 @@
 //! because it was still being written.
 //!
 //! A fresh file is needed if readers hold the old file, if the old file must be kept, or if the
-//! disk cannot read or write one of its blocks. Without `O_DIRECT`, an open rewrites all unsealed
-//! segments (RECOVERY.md, the last assumption): after a failed write-back, the page cache may hold
-//! bytes that look clean and are not on disk, and a sync does not report that. Only bytes that are
-//! written again and synced are known to be durable.
+//! disk cannot read or write one of its blocks. Without `O_DIRECT`, opening the log rewrites all
+//! unsealed segments (RECOVERY.md, the last assumption): after a failed write-back, the page cache
+//! may hold bytes that look clean and are not on disk, and a sync does not report that. Only bytes
+//! that are written again and synced are known to be durable.
 //!
 //! Invariants
 //!  RENEW-1. The fresh file replaces the old one only after all batches have been copied, synced
@@ -34,15 +34,15 @@ use crate::segment::rewriter::Sealing;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OldFile {
     Discard,
-    /// The file stays under another name.
+    /// The file is preserved under a backup name.
     Keep,
 }
 
 /// Rewrites each unsealed segment that was read through the page cache, or whose reads may have
 /// returned stale content.
-pub(crate) fn renew_tail(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure> {
-    assert!(!verdict_of(found).is_loss(), "RECOVERY-3: a damaged log is not rewritten");
-    renew_selected(disk, found, OldFile::Discard, |_, file| {
+pub(crate) fn renew_tail(disk: &dyn Disk, examined: &mut Examined) -> Result<(), IoFailure> {
+    assert!(!verdict_of(examined).is_loss(), "RECOVERY-3: a damaged log is not rewritten");
+    renew_selected(disk, examined, OldFile::Discard, |_, file| {
         !file.reads_medium() || file.may_read_old_copies()
     })
 }
@@ -50,30 +50,30 @@ pub(crate) fn renew_tail(disk: &dyn Disk, found: &mut Examined) -> Result<(), Io
 /// Rewrites the last segment up to the end of the log.
 pub(super) fn renew_last(
     disk: &dyn Disk,
-    found: &mut Examined,
+    examined: &mut Examined,
     old_file: OldFile,
 ) -> Result<(), IoFailure> {
-    let last = found.segments.last().map(Segment::number);
-    renew_selected(disk, found, old_file, |segment, _| Some(segment.number()) == last)
+    let last = examined.segments.last().map(Segment::number);
+    renew_selected(disk, examined, old_file, |segment, _| Some(segment.number()) == last)
 }
 
 /// Rewrites the unsealed segments that `is_selected` chooses.
 fn renew_selected(
     disk: &dyn Disk,
-    found: &mut Examined,
+    examined: &mut Examined,
     old_file: OldFile,
     is_selected: impl Fn(&Segment, &dyn DiskFile) -> bool,
 ) -> Result<(), IoFailure> {
     let mut has_renamed = false;
-    for segment in std::mem::take(&mut found.segments) {
+    for segment in std::mem::take(&mut examined.segments) {
         let Some(file) = segment.writer().filter(|file| is_selected(&segment, &**file)) else {
-            found.segments.push(segment);
+            examined.segments.push(segment);
             continue;
         };
         let name = file_name(segment.number());
         let fresh = renew(disk, &segment, file, &name, old_file, &|| ())
             .map_err(|error| IoFailure::new("renew", &name, error))?;
-        found.segments.push(segment.with_file(fresh));
+        examined.segments.push(segment.with_file(fresh));
         has_renamed = true;
     }
     if has_renamed {
@@ -82,8 +82,8 @@ fn renew_selected(
     Ok(())
 }
 
-/// Replaces an unsealed segment with a fresh file with the same batches, followed by zeros. Calls
-/// `progress` after each piece. The caller syncs the directory.
+/// Replaces the file of an unsealed segment with a fresh copy of its batches, followed by zeros.
+/// Calls `progress` after each piece. The caller syncs the directory.
 pub(crate) fn renew(
     disk: &dyn Disk,
     segment: &Segment,

@@ -19,8 +19,8 @@ use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 
 /// While records are appended, the scrub runs at its rate divided by this number. An append may
-/// have to wait while the scrub reads and checks one piece. If 1 in 100 appends waits, the p99
-/// latency rises.
+/// have to wait while the scrub reads and checks one piece. The rate must be low enough that fewer
+/// than 1 in 100 appends wait, or the p99 latency rises.
 const BUSY_DIVISOR: u64 = 32;
 
 /// If this many segments wait for parity or packing, the scrub runs at its full rate even while
@@ -28,8 +28,8 @@ const BUSY_DIVISOR: u64 = 32;
 /// with any append load.
 const BACKLOG_SEGMENTS: u64 = 256;
 
-/// The longest wait within a pause, after which the scrub checks whether another thread is waiting
-/// for the turn.
+/// A pause is split into sleeps of at most this length. Between them, the scrub checks whether
+/// another thread is waiting for the turn.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A file that is read in small pieces at a limited rate, so that other requests do not have to
@@ -70,6 +70,7 @@ impl PacedFile<'_> {
         let bytes_per_second = self.update_rate(batches).max(1);
         let duration =
             Duration::from_micros(read_bytes.saturating_mul(1_000_000) / bytes_per_second);
+        // Start from the current time at the earliest, so that idle time does not allow a burst.
         self.next_read_at.set(self.next_read_at.get().max(Instant::now()) + duration);
         self.wait_until_due();
     }
@@ -104,8 +105,8 @@ impl PacedFile<'_> {
         }
     }
 
-    /// False if the log stops or has failed, or if it dropped the segment, whose file may be
-    /// overwritten by now. Call this after each read, before using the bytes.
+    /// Returns false if the log is stopping, has failed, or has dropped the segment, whose file may
+    /// already be overwritten. Call this after each read, before using the bytes.
     pub(super) fn should_continue(&self) -> bool {
         !self.shared.threads.is_stopping()
             && self.shared.segments.has(self.segment)

@@ -46,7 +46,7 @@ use crate::{Archive, ChangeError, IoFailure, Log};
 /// A segment that could not be packed is retried after this delay.
 const RETRY_DELAY_MS: u64 = 60_000;
 
-/// An estimate compresses one in this many frames of a segment.
+/// The savings estimate samples one in this many frames (compression blocks of 64 KiB).
 const SAMPLE_INTERVAL_FRAMES: usize = 16;
 
 impl Log {
@@ -112,8 +112,8 @@ impl LogShared {
 
     /// Whether packing a segment has to wait, because of a recent failure or of known damage.
     fn is_packing_postponed(&self, segment: &Segment, now_ms: u64) -> bool {
-        // A full disk postpones all segments: the next one would only use up the space that a
-        // checkpoint needs.
+        // A disk-full error postpones all segments, because another attempt would only use up the
+        // space that a checkpoint needs.
         let failed_recently =
             self.scrub.pack_errors.lock().iter().any(|(number, (failed_ms, error))| {
                 now_ms.saturating_sub(*failed_ms) < RETRY_DELAY_MS
@@ -265,8 +265,8 @@ impl LogShared {
         Ok(())
     }
 
-    /// Gives a sealed segment a new file, packed or plain. Does nothing if the log drops the
-    /// segment meanwhile. The caller has the scrub's turn.
+    /// Rewrites a sealed segment to a new file, packed or plain, and renames that file into place.
+    /// Does nothing if the log drops the segment meanwhile. The caller holds the scrub's turn.
     fn replace_file(
         &self,
         segment: &Arc<Segment>,
@@ -290,6 +290,8 @@ impl LogShared {
         if self.lock_state().closed || !self.segments.has(segment) {
             return Ok(());
         }
+        // PACKING-1. When unpacking, the flag stays set until `Log::unpack` has finished
+        // (PACKING-3).
         let flag_result = maintenance.superblock.set_packing(true);
         flag_result.map_err(|failure| io::Error::other(self.handle_superblock_failure(failure)))?;
 

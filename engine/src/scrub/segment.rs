@@ -1,5 +1,5 @@
-//! Scrubs one sealed segment: checks it against its parity and repairs it, or gives it a digest and
-//! parity if it has none.
+//! Scrubs one sealed segment: checks it against its parity and repairs it, or computes its digest
+//! and parity if they are missing.
 //!
 //! The caller holds the scrub's turn. The invariants are listed in `scrub`.
 //!
@@ -39,7 +39,7 @@ enum Scan {
 
 /// The result of comparing a segment with the checksums in its parity.
 enum Comparison {
-    /// Parity can rebuild all damaged units. The number is 0 if the segment is intact.
+    /// Parity can rebuild all damaged units. `damaged_units` is 0 if the segment is intact.
     Repairable {
         damaged_units: u64,
     },
@@ -50,7 +50,7 @@ enum Comparison {
 impl LogShared {
     /// Checks a segment against its parity, or protects it if it has no usable parity.
     pub(super) fn check_or_protect(&self, segment: &Arc<Segment>) -> io::Result<Outcome> {
-        match self.check_parity(segment)? {
+        match self.verify_and_repair_with_parity(segment)? {
             Some(outcome) => Ok(outcome),
             None => self.protect(segment),
         }
@@ -58,7 +58,7 @@ impl LogShared {
 
     /// Compares a segment with its parity, and repairs the segment. Returns `None` if new parity
     /// has to be written, because there is none or it is damaged.
-    fn check_parity(&self, segment: &Arc<Segment>) -> io::Result<Option<Outcome>> {
+    fn verify_and_repair_with_parity(&self, segment: &Arc<Segment>) -> io::Result<Option<Outcome>> {
         if !segment.has_parity() {
             return Ok(None);
         }
@@ -94,9 +94,9 @@ impl LogShared {
         Ok(Some(Outcome::Intact))
     }
 
-    /// For a segment that differs too much from its parity to be rebuilt: verifies the batches, to
-    /// find out whether the segment or the parity is wrong. Returns `None` if the segment is intact
-    /// and needs new parity.
+    /// Handles a segment that differs too much from its parity to be rebuilt. Verifies the batches,
+    /// to find out whether the segment or the parity is wrong. Returns `None` if the segment is
+    /// intact and needs new parity.
     fn diagnose_parity_mismatch(
         &self,
         segment: &Arc<Segment>,
@@ -155,7 +155,8 @@ impl LogShared {
             return Ok(Outcome::Interrupted);
         }
         if is_packed {
-            // A packed file gets new parity only by being written again.
+            // A packed file embeds its parity, so rewrite the file, with 0 units counted as
+            // damaged.
             return self.repair_packed(segment, file, 0);
         }
 

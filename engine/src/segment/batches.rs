@@ -34,19 +34,19 @@ use crate::wal::scan::Chain;
 pub(crate) use assembler::Assembler;
 pub(crate) use cursor::{Cursor, ReadMode, read_batch, segment_open_error};
 
-/// Bytes read at once when the page cache is bypassed.
+/// The read size when the page cache is bypassed.
 const SCAN_BYTES: u64 = 1 << 20;
-/// Bytes read at once through the page cache. This much data stays in the CPU cache until its
-/// batches are verified.
+/// The read size through the page cache. This much data stays in the CPU cache until its batches
+/// are verified.
 const PIECE_BYTES: u64 = 128 << 10;
 /// A read that takes longer than this is assumed to have missed the page cache.
 const CACHED_READ_TIME_MAX: Duration = Duration::from_micros(200);
-/// Bytes requested ahead, to keep the disk busy.
+/// How far to prefetch ahead of a reader, to keep the disk busy.
 const PREFETCH_BYTES: u64 = 16 << 20;
-/// Bytes of each prefetch request.
+/// The size of each prefetch request.
 const PREFETCH_STEP_BYTES: u64 = 2 << 20;
 
-/// How a read reaches the bytes of a file.
+/// Whether a read goes through the page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadPath {
     /// The read bypasses the page cache, and returns what is on the disk.
@@ -74,7 +74,7 @@ impl ReadPath {
 pub(crate) struct Window {
     file: Arc<dyn DiskFile>,
     path: ReadPath,
-    /// Bytes read at once. A larger batch is read with one call.
+    /// The usual read size. A batch that is larger is still read with a single call.
     piece_bytes: usize,
     /// The bytes that were read last. Records that were returned may still share the buffer.
     buffer: Arc<Aligned>,
@@ -270,8 +270,8 @@ impl Window {
         Ok(Ok((header, BatchBytes::Piece(Arc::clone(&self.buffer), range))))
     }
 
-    /// Like [`Window::next_shared_batch`], but reads from the disk, because this window and the
-    /// page cache may be older than the batch.
+    /// Like [`Window::next_shared_batch`], but bypasses the buffer and the page cache, which may
+    /// have been filled before the batch was written.
     fn reread_from_disk(
         &mut self,
         chain: &Chain,

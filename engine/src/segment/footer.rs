@@ -116,11 +116,11 @@ pub(crate) fn read_index(
     Ok(decode_index(trailer, &blocks).ok().map(|entries| Index { entries }))
 }
 
-/// Bytes that [`check_header_and_footer`] reads at once.
+/// The read size of [`check_header_and_footer`].
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Checks the parts of a segment file around its batches. Returns the offset and the fault of the
-/// first difference, or `None`.
+/// Compares the parts of a segment file that surround its batches with what they should contain.
+/// Returns the offset and the fault of the first mismatch, or `None` if all match.
 ///
 /// The header block is always checked. For a sealed segment, the caller passes its `index`. Then
 /// the zeros after the last batch and the footer are checked too.

@@ -33,7 +33,7 @@ use crate::{Epoch, Fault, IoFailure, Lsn};
 
 pub use reader::{ForkError, ForkReader};
 
-/// Bytes that are copied or checked at once.
+/// The buffer size for copying and checking.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// The discarded part of one segment file.
@@ -42,12 +42,12 @@ pub(crate) struct Part {
     pub(crate) offsets: Range<u64>,
 }
 
-/// Writes a fork of these parts, makes it durable, and returns its name. Fills in the content
+/// Writes `parts` to a fork file, makes it durable, and returns its name. Fills in the content
 /// length and the content checksum in the header. Calls `progress` after each piece.
 ///
 /// # Errors
-/// At most a temporary file is left. After a failed sync of the directory, marked by
-/// [`DirectoryInDoubt`], the fork may exist or not.
+/// If the disk fails. At most a temporary file is left behind. After a failed sync of the
+/// directory, marked by [`DirectoryInDoubt`], the fork may or may not exist.
 pub(crate) fn write(
     disk: &dyn Disk,
     mut header: ForkHeader,
@@ -57,7 +57,7 @@ pub(crate) fn write(
     let name = file_name(header.lsn, header.epoch);
     header.content_bytes = parts.iter().map(|part| part.offsets.end - part.offsets.start).sum();
     let bytes = to_u64(HEADER_BYTES) + header.content_bytes;
-    let file = create(disk, &name, bytes)?;
+    let file = create_or_use_reserve(disk, &name, bytes)?;
     write_content(&**file, &mut header, parts, progress)?;
     file.rename()?;
     disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))?;
@@ -65,7 +65,11 @@ pub(crate) fn write(
 }
 
 /// Creates the file. If the disk is full, uses the reserve instead, if that is long enough.
-fn create<'a>(disk: &'a dyn Disk, name: &str, bytes: u64) -> io::Result<NewFile<'a>> {
+fn create_or_use_reserve<'a>(
+    disk: &'a dyn Disk,
+    name: &str,
+    bytes: u64,
+) -> io::Result<NewFile<'a>> {
     match NewFile::create(disk, name, bytes) {
         Err(full) if is_full(&full) => match disk.open(RESERVE_FILE_NAME, Access::Write) {
             Ok(reserve) if reserve.len()? >= bytes => {
@@ -88,7 +92,7 @@ fn write_content(
     let mut piece = Aligned::zeroed(PIECE_BYTES);
     let mut target_offset = to_u64(HEADER_BYTES);
     for part in parts {
-        // Zeros replace unreadable blocks.
+        // Save whatever is readable: `LenientFile` returns zeros for unreadable blocks.
         let block_bytes = to_usize(u64::from(header.block_bytes));
         let source = LenientFile::new(Arc::clone(&part.file), block_bytes);
         for (source_offset, length) in pieces(part.offsets.clone(), PIECE_BYTES) {

@@ -9,8 +9,8 @@
 //! and its file may be recycled for a new segment.
 //!
 //! Invariants
-//!  SEGMENT-1. A retired segment returns no new handle, so its file is reused only after the last
-//!      reader of this process has finished. Test: `retiring_waits_for_readers`.
+//!  SEGMENT-1. A retired segment hands out no new file handles, and its file is reused only after
+//!  the last reader in this process has finished. Test: `retiring_waits_for_readers`.
 //!  SEGMENT-2. Metadata is returned without waiting for the disk, even while another thread opens
 //!      the file, because some callers also send heartbeats, and must not block. Test:
 //!      `a_slow_open_hides_nothing`.
@@ -75,7 +75,7 @@ impl Extent {
         self.checksum = batch.link();
     }
 
-    /// The extent that a footer states.
+    /// The extent of a sealed segment, from its trailer.
     pub(crate) fn sealed(trailer: &Trailer) -> Extent {
         Extent {
             end_lsn: trailer.end_lsn,
@@ -96,13 +96,13 @@ pub(crate) struct Segment {
     /// Whether the header was unreadable and was derived from the footer, so that it may differ
     /// from the header on other replicas.
     pub(crate) header_is_derived: bool,
-    /// Whether packing the segment would save less than a tenth of its length.
+    /// Set once packing was found to save less than 10% of the segment's length.
     stays_plain: AtomicBool,
     metadata: Mutex<Metadata>,
     handles: Mutex<Handles>,
 }
 
-/// What is known about a segment. No thread waits for the disk under this lock.
+/// The mutable metadata of a segment. No disk I/O happens while its lock is held.
 #[derive(Debug, Default)]
 struct Metadata {
     extent: Extent,
@@ -222,7 +222,7 @@ impl Segment {
         Ok(none_if_missing_or_damaged(self.parity(disk))?.map(|parity| parity.header.digest))
     }
 
-    /// Length of the file if it is a packed one.
+    /// The length of the file if it is packed; `None` if it is plain.
     pub(crate) fn packed_bytes(&self) -> Option<u64> {
         self.metadata.lock().packed_bytes
     }
@@ -328,8 +328,8 @@ impl Segment {
         let Some(block) = if_readable(block)? else { return Ok(()) };
         match SegmentHeader::decode(&block) {
             Ok(header) if header.segment != self.number() => Err(io::ErrorKind::NotFound.into()),
-            // A zeroed header means that the file is about to be recycled, or is damaged. It is
-            // only damaged if the segment's name still refers to this file.
+            // A zeroed header means that the file is about to be recycled, or is damaged. If the
+            // segment's name still refers to this file, it is damage, and reading can go ahead.
             Err(_) if is_all_zeros(&block) => {
                 let name = file_name(self.number());
                 // Fails with `NotFound` if the name is gone.
@@ -380,7 +380,7 @@ impl Segment {
 
     /// Rejects new readers from now on. Returns true if no reader of this process is left.
     pub(crate) fn retire(&self) -> bool {
-        // Wait for threads that are opening the file.
+        // Taking this lock waits for threads that are opening the file.
         let handles = self.handles.lock();
         {
             let mut metadata = self.metadata.lock();

@@ -23,7 +23,7 @@ use crate::disk::Disk;
 use crate::format::{Digest, TableEntry, Trailer};
 use crate::sync::{Arc, Mutex, RwLock};
 
-/// Number of indexes of sealed segments kept in memory, for random reads.
+/// How many sealed segments have their index cached in memory, for random reads.
 const INDEXES_MAX: usize = 64;
 
 /// The table of segments.
@@ -32,9 +32,9 @@ pub(crate) struct Segments {
     table: RwLock<BTreeMap<u64, Arc<Segment>>>,
     /// Segments without a footer.
     unsealed: Mutex<BTreeSet<u64>>,
-    /// Sealed segments without digest or parity.
+    /// Sealed segments that may still lack a digest or parity.
     unprotected: Mutex<BTreeSet<u64>>,
-    /// Recently used indexes, newest first.
+    /// An LRU cache of indexes, most recently used first. Segments hold only weak references.
     indexes: Mutex<VecDeque<Arc<Index>>>,
 }
 
@@ -200,7 +200,7 @@ impl Segments {
         self.table.read().values().next_back().cloned()
     }
 
-    /// The total length of all segments as plain files.
+    /// The total uncompressed length of all segments.
     pub(crate) fn bytes(&self) -> u64 {
         self.table.read().values().map(|segment| segment.header.segment_bytes).sum()
     }
@@ -214,7 +214,7 @@ impl Segments {
         self.table.read().values().cloned().collect()
     }
 
-    /// The segments from a number on, oldest first.
+    /// The segments numbered `number` or higher, oldest first.
     pub(crate) fn from(&self, number: u64) -> Vec<Arc<Segment>> {
         self.table.read().range(number..).map(|(_, segment)| Arc::clone(segment)).collect()
     }

@@ -28,13 +28,13 @@ pub(crate) fn open_segment(
     access: Access,
 ) -> io::Result<Arc<dyn DiskFile>> {
     let raw = disk.open(&segment::file_name(number), access)?;
-    let Some(parity_offset) = packed_parity_offset(&*raw)? else { return Ok(raw) };
+    let Some(parity_start) = packed_parity_offset(&*raw)? else { return Ok(raw) };
     if let Some(packed) = PackedFile::open(Arc::clone(&raw)) {
         return Ok(Arc::new(packed));
     }
 
     // Every copy of the header or of the frame table is damaged, so rebuild them from parity.
-    match open_with_parity(&raw, parity_offset) {
+    match open_with_parity(&raw, parity_start) {
         Some(packed) => Ok(Arc::new(packed.with_raw_file(raw))),
         // Parity did not help. Return the compressed file as it is: readers will find no valid
         // batch in it, and will report the damage.
@@ -44,8 +44,8 @@ pub(crate) fn open_segment(
 
 /// Opens a packed file through its parity; `None` if the header and the frame table
 /// cannot be rebuilt.
-fn open_with_parity(raw: &Arc<dyn DiskFile>, parity_offset: u64) -> Option<PackedFile> {
-    let parity = Parity::load_embedded(Arc::clone(raw), parity_offset).ok()?;
+fn open_with_parity(raw: &Arc<dyn DiskFile>, parity_start: u64) -> Option<PackedFile> {
+    let parity = Parity::load_embedded(Arc::clone(raw), parity_start).ok()?;
     PackedFile::open(Arc::new(RebuiltFile::new(Arc::clone(raw), parity)))
 }
 

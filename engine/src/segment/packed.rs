@@ -31,7 +31,7 @@ pub(crate) struct PackedFile {
     raw: Arc<dyn DiskFile>,
     header: PackedHeader,
     frames: Arc<[Frame]>,
-    /// The frame that was last read through the page cache. Most batches are shorter than a frame,
+    /// The decompressed frame from the last non-direct read. Most batches are shorter than a frame,
     /// so the next read often needs it again.
     cache: Mutex<Option<CachedFrame>>,
 }
@@ -95,8 +95,13 @@ impl PackedFile {
         file.as_any().downcast_ref()
     }
 
-    /// The content of a frame; `None` if it is damaged. Direct reads do not use the cache.
-    fn read_frame(&self, index: usize, path: ReadPath) -> io::Result<Option<Arc<[u8]>>> {
+    /// The decompressed content of a frame; `None` if it is damaged. Direct reads do not use the
+    /// cache.
+    fn read_and_decompress_frame(
+        &self,
+        index: usize,
+        path: ReadPath,
+    ) -> io::Result<Option<Arc<[u8]>>> {
         if let Some(cached) = &*self.cache.lock()
             && cached.index == index
             && path == ReadPath::PageCache
@@ -130,7 +135,7 @@ impl PackedFile {
         let ends_before = |frame: &Frame| frame.end().is_some_and(|end| end <= offset);
         let mut index = self.frames.partition_point(ends_before);
         while let Some(frame) = self.frames.get(index).filter(|frame| frame.offset < end) {
-            if let Some(content) = self.read_frame(index, path)? {
+            if let Some(content) = self.read_and_decompress_frame(index, path)? {
                 let from = frame.offset.max(offset);
                 let to = end.min(frame.offset + to_u64(content.len()));
                 let content = &content[to_usize(from - frame.offset)..to_usize(to - frame.offset)];

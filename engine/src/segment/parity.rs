@@ -5,9 +5,9 @@
 //! units. A *packed* segment is stored compressed, and a *plain* one uncompressed. The *scrub* is
 //! the background check of stored segments.
 //!
-//! The parity (`format::parity`) is in a file beside a plain segment, and at the end of a packed
-//! one. `writer` computes it, and `rebuilt_file` rebuilds units during reads. `scrub` decides when
-//! parity is written, and replaces damaged segments.
+//! A plain segment has a separate parity file (`format::parity`), whereas a packed segment embeds
+//! its parity. `writer` computes it, and `rebuilt_file` rebuilds units during reads. `scrub`
+//! decides when parity is written, and replaces damaged segments.
 //!
 //! Invariants
 //!  PARITY-1. A rebuilt unit matches the checksum that was computed when the segment was intact.
@@ -42,10 +42,10 @@ use crate::format::{SegmentHeader, to_u64, to_usize};
 use crate::segment::packed::PackedFile;
 use crate::{Fault, Lsn};
 
-/// Bytes of a full slab.
+/// The size of a full slab.
 pub(crate) const SLAB_BYTES: usize = SLAB_UNITS * UNIT_BYTES;
 
-/// The parity of a segment.
+/// The parity of a segment, opened for checking and rebuilding.
 #[derive(Debug)]
 pub(crate) struct Parity {
     file: Arc<dyn DiskFile>,
@@ -59,7 +59,7 @@ pub(crate) struct Parity {
     has_damaged_metadata: bool,
 }
 
-/// The content of a slab, and the numbers of its units that were damaged or unreadable on disk.
+/// The content of a slab, and the indexes of the units that were damaged or unreadable on disk.
 pub(crate) struct Slab {
     bytes: Aligned,
     damaged_units: Vec<usize>,
@@ -234,16 +234,16 @@ impl Parity {
         file: &dyn DiskFile,
         progress: &dyn Fn(),
     ) -> io::Result<()> {
-        let damage_grew = || io::Error::other("the damage grew during the repair");
+        let new_damage_error = || io::Error::other("the damage grew during the repair");
         for slab in 0..self.layout.slabs() {
             progress();
-            let content = self.rebuilt_slab(damaged, slab).map_err(|_| damage_grew())?.bytes;
+            let content = self.rebuilt_slab(damaged, slab).map_err(|_| new_damage_error())?.bytes;
             let start = to_u64(slab * SLAB_BYTES);
             let end = self.header.segment_bytes.min(start + to_u64(content.len()));
             file.write_at(&content[..to_usize(end - start)], start)?;
         }
         file.sync()?;
-        if self.matches(file, progress) { Ok(()) } else { Err(damage_grew()) }
+        if self.matches(file, progress) { Ok(()) } else { Err(new_damage_error()) }
     }
 
     /// Whether each part of the segment is undamaged or can be rebuilt.
@@ -265,7 +265,7 @@ impl Parity {
         Ok(slab)
     }
 
-    /// Replaces the `damaged` units in the bytes of a slab by rebuilt ones.
+    /// Replaces the `damaged` units in the bytes of a slab with units rebuilt from parity.
     fn rebuild(&self, slab: usize, bytes: &mut Aligned, damaged: &[usize]) -> Result<(), Fault> {
         let parity = self.read_parity_units(slab);
         if parity.iter().flatten().count() < damaged.len() {
@@ -273,23 +273,23 @@ impl Parity {
         }
 
         // The decoder fails only for a wrong number or length of units.
-        let invalid = |_| Fault::Body;
+        let decoder_fault = |_| Fault::Body;
         let data_units = self.layout.data_units(slab);
         let mut decoder =
             DefaultRateDecoder::new(data_units, parity.len(), UNIT_BYTES, Naive::new(), None)
-                .map_err(invalid)?;
+                .map_err(decoder_fault)?;
         for (unit, bytes) in bytes.chunks_exact(UNIT_BYTES).enumerate() {
             if !damaged.contains(&unit) {
-                decoder.add_original_shard(unit, bytes).map_err(invalid)?;
+                decoder.add_original_shard(unit, bytes).map_err(decoder_fault)?;
             }
         }
         for (unit, bytes) in parity.iter().enumerate() {
             if let Some(bytes) = bytes {
-                decoder.add_recovery_shard(unit, bytes).map_err(invalid)?;
+                decoder.add_recovery_shard(unit, bytes).map_err(decoder_fault)?;
             }
         }
 
-        for (unit, rebuilt) in decoder.decode().map_err(invalid)?.restored_original_iter() {
+        for (unit, rebuilt) in decoder.decode().map_err(decoder_fault)?.restored_original_iter() {
             if !self.checksums.data_is_intact(slab, unit, rebuilt) {
                 return Err(Fault::Checksum);
             }

@@ -38,7 +38,7 @@ use crate::wal::scan::Chain;
 /// Size of each write.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
-/// A segment that is written to a new file.
+/// Writes one segment to a new file.
 #[derive(Debug)]
 pub(crate) struct Rewriter {
     pub(crate) file: Arc<dyn DiskFile>,
@@ -112,8 +112,8 @@ impl Rewriter {
         }
     }
 
-    /// Copies the next batches of another file, up to an offset. Calls `progress` with the length
-    /// of each batch, and stops if that returns an error.
+    /// Copies batches from `source`, from the current position up to `end_offset`. Calls `progress`
+    /// with the length of each batch, and stops if that returns an error.
     pub(crate) fn copy(
         &mut self,
         source: &mut Window,
@@ -221,8 +221,7 @@ impl Rewriter {
     }
 }
 
-/// Builds the control batch that marks the records from the position `chain` on as lost. Returns
-/// its header and its bytes.
+/// Builds a lost range that starts at the position `chain`. Returns its header and its bytes.
 pub(crate) fn lost_range(chain: &Chain, lost: Lost) -> (BatchHeader, Vec<u8>) {
     let mut header = BatchHeader { lost: Some(lost), ..chain.batch_header(Kind::LostRange) };
     let mut block = vec![0; to_usize(u64::from(chain.block_bytes))];

@@ -87,8 +87,8 @@ pub(super) fn newest_epoch_outside_segments(
     Ok(epoch)
 }
 
-/// The first segment of the log, and its first LSN. `first` is the first readable header. Older
-/// segments, whose headers are damaged, are identified by their trailers.
+/// The first segment of the log, and its first LSN. `first` is the oldest readable segment header.
+/// Older segments, whose headers are damaged, are identified by their trailers.
 fn log_start(
     disk: &dyn Disk,
     entries: &[Entry],

@@ -39,12 +39,13 @@ pub(super) struct Plan {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EarlyEnd {
     pub(super) cut: Cut,
-    /// The end that the log had reached, as far as the copy shows.
+    /// The highest end LSN of the original log for which the copy holds evidence.
     pub(super) reached_lsn: Lsn,
 }
 
 impl Plan {
-    /// Plans the repair of an original directory, in which lost records are marked as lost.
+    /// Plans a repair that marks unrecoverable records as lost. For a copied directory, call
+    /// [`Plan::end_before_loss`] afterwards.
     pub(super) fn make(disk: &dyn Disk) -> Result<Plan, RepairError> {
         let mut verdict = None;
         let mut examined_evidence_lsn = Lsn::NONE;
@@ -78,7 +79,7 @@ impl Plan {
 
         let survey = Survey { disk, superblock: &superblock, files: &files, evidence_lsn, tail };
         let mut segments = survey.run().map_err(|error| match error.downcast::<RepairError>() {
-            Ok(impossible) => impossible,
+            Ok(repair_error) => repair_error,
             Err(error) => failed(error).into(),
         })?;
 
@@ -86,7 +87,8 @@ impl Plan {
         if let Some(Verdict::Damaged(Corruption { segment, .. })) = &verdict {
             let last_number = segments.last().map_or(0, |last| last.header.segment);
             match segments.iter_mut().find(|surveyed| surveyed.header.segment == *segment) {
-                // Perhaps no record is lost, but the log cannot continue in this file.
+                // Even if no record is lost, the log cannot continue in this file, so force a
+                // rewrite.
                 Some(surveyed) => surveyed.has_damaged_ends = true,
                 None => {
                     damaged_files
@@ -163,7 +165,7 @@ impl Plan {
         }
         for surveyed in &self.segments {
             let segment = surveyed.header.segment;
-            if surveyed.has_lost() {
+            if surveyed.has_losses() {
                 for loss in surveyed.lost() {
                     steps.push(RepairStep::GiveUp {
                         segment,

@@ -43,9 +43,9 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
     }
 
     for segment in &plan.segments {
-        if segment.has_lost() || segment.uses_parity || segment.has_damaged_ends {
+        if segment.has_losses() || segment.uses_parity || segment.has_damaged_ends {
             let name = file_name(segment.header.segment);
-            rebuild(disk, plan, segment, &mut kept)
+            rebuild_segment(disk, plan, segment, &mut kept)
                 .map_err(|error| IoFailure::new("repair", &name, error))?;
         }
     }
@@ -84,7 +84,7 @@ fn apply_to_superblock(plan: &Plan, superblock: &mut Superblock) {
 }
 
 /// Replaces the file of a segment, and adds the name of the old file's copy to `kept`.
-fn rebuild(
+fn rebuild_segment(
     disk: &dyn Disk,
     plan: &Plan,
     segment: &Surveyed,
@@ -101,11 +101,12 @@ fn rebuild(
         let file = NewFile::create(disk, &name, segment_bytes)?;
         parity.restore(&**source, &**file, &|| ())?;
         keep(disk, &name, kept)?;
-        return publish(disk, file);
+        return rename_durably(disk, file);
     }
 
     if let Some(source) = rebuilt_source {
-        // First store all that parity can rebuild, because the parity is removed below.
+        // First persist everything that parity can rebuild, because the parity file is removed
+        // below.
         let file = NewFile::create(disk, &name, segment_bytes)?;
         copy(&**source, &**file)?;
         keep(disk, &name, kept)?;
@@ -113,12 +114,12 @@ fn rebuild(
     }
     let file = NewFile::create(disk, &name, segment_bytes)?;
     write_pieces(plan, segment, &file)?;
-    // Otherwise a copy of the old file was already saved above.
+    // If parity was used, the old file was already backed up above.
     if rebuilt_source.is_none() {
         keep(disk, &name, kept)?;
     }
     remove_derived_files(disk, number)?;
-    publish(disk, file)
+    rename_durably(disk, file)
 }
 
 /// The parity of a segment, if it restores the complete file from `source`. The parity inside a
@@ -128,7 +129,7 @@ fn sufficient_parity(
     segment: &Surveyed,
     source: &dyn DiskFile,
 ) -> io::Result<Option<Parity>> {
-    if segment.has_lost() || !segment.source_has_ends {
+    if segment.has_losses() || !segment.source_has_ends {
         return Ok(None);
     }
     let header = &segment.header;
@@ -142,7 +143,7 @@ fn sufficient_parity(
 }
 
 /// Removes the files that were derived from the old segment: its parity, and the tables of
-/// segments. An open log writes both again.
+/// segments. Both are regenerated once the log is open.
 fn remove_derived_files(disk: &dyn Disk, number: u64) -> io::Result<()> {
     remove_if_exists(disk, &parity::file_name(number))?;
     for lsn in checkpoint::list(disk, Kind::Segments)? {
@@ -152,7 +153,7 @@ fn remove_derived_files(disk: &dyn Disk, number: u64) -> io::Result<()> {
 }
 
 /// Gives a file that is already synced its final name, durably.
-fn publish(disk: &dyn Disk, file: NewFile<'_>) -> io::Result<()> {
+fn rename_durably(disk: &dyn Disk, file: NewFile<'_>) -> io::Result<()> {
     file.rename()?;
     disk.sync_directory()
 }
@@ -164,7 +165,8 @@ fn write_pieces(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io
     for piece in &segment.pieces {
         match piece {
             Piece::Intact(offsets) => {
-                let source = segment.source.as_ref().expect("valid batches have a source");
+                let source =
+                    segment.source.as_ref().expect("a segment with intact pieces has a file");
                 rewriter.copy(&mut Window::direct(Arc::clone(source)), offsets.end, &|_| Ok(()))?;
             }
             Piece::Lost(loss) => {

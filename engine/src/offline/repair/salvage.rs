@@ -31,8 +31,8 @@ pub enum Salvaged {
     Lost(LsnRange),
 }
 
-/// All valid records of a log in LSN order, including those after damage that ends the log for
-/// other readers.
+/// All valid records of a log in LSN order, including records after the damage at which ordinary
+/// readers stop.
 #[derive(Debug)]
 pub struct Salvage {
     /// The parts that remain to be read.
@@ -40,7 +40,7 @@ pub struct Salvage {
     /// Records below this LSN are skipped.
     from: Lsn,
     /// The remaining batches of the current part.
-    reading: Option<IntactRange>,
+    current_range: Option<IntactRange>,
     /// The remaining records of the current batch.
     batch: Option<BatchRecords>,
 }
@@ -85,7 +85,7 @@ impl Salvage {
                 }
             }
         }
-        Ok(Salvage { parts: parts.into_iter(), from, reading: None, batch: None })
+        Ok(Salvage { parts: parts.into_iter(), from, current_range: None, batch: None })
     }
 
     /// The next item; `None` at the end.
@@ -116,14 +116,14 @@ impl Salvage {
 
     /// The next batch of the current part; `None` if it has no more.
     fn next_batch(&mut self) -> Result<Option<(BatchHeader, BatchBytes)>, ReadError> {
-        let Some(reading) = &mut self.reading else { return Ok(None) };
-        if reading.offsets.is_empty() {
+        let Some(current_range) = &mut self.current_range else { return Ok(None) };
+        if current_range.offsets.is_empty() {
             return Ok(None);
         }
-        let batch = reading.read_batch();
+        let batch = current_range.read_batch();
         if batch.is_err() {
             // Without this batch, the position of the next one is unknown.
-            self.reading = None;
+            self.current_range = None;
         }
         batch.map(Some)
     }
@@ -145,7 +145,7 @@ impl Salvage {
         match piece {
             Piece::Lost(loss) => Some(loss.lsns()),
             Piece::Intact(offsets) => {
-                self.reading = source.map(|file| IntactRange {
+                self.current_range = source.map(|file| IntactRange {
                     segment,
                     window: Window::direct(file),
                     offsets,

@@ -67,7 +67,7 @@ impl Loss {
     }
 }
 
-/// What is left of a segment.
+/// The survey's result for one segment: what is intact, and what is lost.
 #[derive(Debug)]
 pub(crate) struct Surveyed {
     pub(crate) header: SegmentHeader,
@@ -96,7 +96,7 @@ impl Surveyed {
         })
     }
 
-    pub(crate) fn has_lost(&self) -> bool {
+    pub(crate) fn has_losses(&self) -> bool {
         self.lost().next().is_some()
     }
 }
@@ -112,14 +112,14 @@ struct Opened {
     is_index_intact: bool,
 }
 
-/// What the segments around a segment show about it.
+/// What is known about a segment from its neighbours.
 #[derive(Clone, Copy)]
 struct Neighbours<'a> {
     /// `None` for the oldest segment.
     previous: Option<&'a Surveyed>,
     /// Where the segment ends according to the next one, if that is known.
     next_start: Option<End>,
-    /// Whether no later file has data of this log.
+    /// Whether this is the last segment file that contains data of this log.
     is_last: bool,
 }
 
@@ -128,7 +128,8 @@ struct Neighbours<'a> {
 pub(crate) enum Tail {
     /// The tail is clean or torn. It is not searched, because the next open removes a torn tail.
     TornAtWorst,
-    /// The tail is searched, and all records up to the last header after its end count as lost.
+    /// The tail is searched for further batch headers, and all records before the last header found
+    /// count as lost.
     Damaged,
     /// Recovery has no verdict, because the superblock is damaged. The tail is searched.
     Unknown,
@@ -164,12 +165,12 @@ impl Survey<'_> {
         for number in first..=last {
             let neighbours = Neighbours {
                 previous: surveyed.last(),
-                next_start: self.start_of_next(number, &opened)?,
+                next_start: self.next_segment_start(number, &opened)?,
                 is_last: number == last,
             };
             let segment = match opened.get(&number) {
                 Some(file) => self.survey(number, file, neighbours)?,
-                None => self.missing_segment(number, &opened, neighbours)?,
+                None => self.survey_missing_segment(number, &opened, neighbours)?,
             };
             surveyed.push(segment);
         }
@@ -191,7 +192,7 @@ impl Survey<'_> {
 
     /// Where the segment `number` ends according to the next one. The next segment's header gives
     /// both the LSN and the offset. If that header is damaged, the first batch gives only the LSN.
-    fn start_of_next(
+    fn next_segment_start(
         &self,
         number: u64,
         opened: &BTreeMap<u64, Opened>,
@@ -207,7 +208,7 @@ impl Survey<'_> {
 
     /// Surveys a segment whose file is missing: all records up to the start of the next segment are
     /// lost. If the next segment is missing too, the loss is attributed to that segment instead.
-    fn missing_segment(
+    fn survey_missing_segment(
         &self,
         number: u64,
         opened: &BTreeMap<u64, Opened>,
@@ -227,21 +228,21 @@ impl Survey<'_> {
 
         let mut walk = Walk::at(&header, self.superblock.cut);
         match next_start {
-            Some(end) => walk.mark_lost_until(end).map_err(impossible)?,
+            Some(end) => walk.mark_lost_until(end).map_err(unrepairable_error)?,
             None => walk.push_empty_lost_range(),
         }
         Ok(walk.into_segment_without_file(header, Sealing::Sealed))
     }
 
-    /// Files after segment `last` in which the log cannot continue: the damaged one, and those of
-    /// other logs.
+    /// The files after segment `last` that must be set aside before the log can continue: the
+    /// segment `damaged`, and segments that belong to other logs.
     pub(crate) fn unusable_files(&self, last: u64, damaged: u64) -> io::Result<Vec<String>> {
         let Superblock { log_id, block_bytes, .. } = *self.superblock;
         let mut unusable = Vec::new();
         for (number, _) in self.files.range(last + 1..) {
             if *number == damaged
                 || self
-                    .header_in(*number, block_bytes)?
+                    .read_any_header(*number, block_bytes)?
                     .is_some_and(|header| header.log_id != log_id)
             {
                 unusable.push(file_name(*number));
@@ -251,13 +252,14 @@ impl Survey<'_> {
     }
 
     /// The header in a file, even if it belongs to another segment or log.
-    fn header_in(&self, number: u64, block_bytes: u32) -> io::Result<Option<SegmentHeader>> {
+    fn read_any_header(&self, number: u64, block_bytes: u32) -> io::Result<Option<SegmentHeader>> {
         let file = open_segment(self.disk, number, Access::Read)?;
         let source = LenientFile::new(file, to_usize(u64::from(block_bytes)));
         Ok(read_header(&source, block_bytes)?.ok())
     }
 
-    /// A new segment that marks the durable records after the last surviving one as lost.
+    /// Plans an extra segment, whose lost range covers the records that were durable but are
+    /// missing from the end of the log.
     fn segment_for_lost_tail(
         &self,
         number: u64,
@@ -270,7 +272,7 @@ impl Survey<'_> {
         let bytes = bytes.unwrap_or(Config::default().segment_bytes);
         let header = self.derived_header(number, previous, bytes)?;
         let mut walk = Walk::at(&header, self.superblock.cut);
-        walk.mark_lost_until_lsn(self.evidence_lsn).map_err(impossible)?;
+        walk.mark_lost_until_lsn(self.evidence_lsn).map_err(unrepairable_error)?;
         Ok(walk.into_segment_without_file(header, Sealing::Unsealed))
     }
 
@@ -282,7 +284,7 @@ impl Survey<'_> {
         let block_length = to_usize(u64::from(block_bytes));
         let mut source: Arc<dyn DiskFile> = Arc::new(LenientFile::new(file, block_length));
 
-        // The next open removes what an unfinished cut discarded.
+        // Ignore a segment that an unfinished cut discarded: the next open removes it.
         let is_own = |header: &SegmentHeader| {
             header.log_id == log_id
                 && header.segment == number
@@ -308,8 +310,8 @@ impl Survey<'_> {
         let trailer = read_trailer(&*source, segment_bytes, block_bytes)?;
         let trailer =
             trailer.filter(|t| t.log_id == log_id && t.segment == number && !cut.voids_trailer(t));
-        let is_started = header.is_some() || trailer.is_some();
-        if !is_started && !self.contains_batches(number, &source)? {
+        let has_header_or_trailer = header.is_some() || trailer.is_some();
+        if !has_header_or_trailer && !self.contains_batches(number, &source)? {
             return Ok(None);
         }
 
@@ -342,8 +344,8 @@ impl Survey<'_> {
 
     /// A chain that recognizes the batches of a segment whose header is lost.
     fn chain_without_header(&self, number: u64, data_end: u64) -> Chain {
-        let front = Chain::before_first_segment(self.superblock);
-        Chain { segment: number, offset: 0, data_end, checksum: None, ..front }
+        let log_start = Chain::before_first_segment(self.superblock);
+        Chain { segment: number, offset: 0, data_end, checksum: None, ..log_start }
     }
 
     /// Surveys a segment that has a file.
@@ -366,7 +368,7 @@ impl Survey<'_> {
         let end = known_end(opened, neighbours.next_start);
         if let Some(end) = end {
             walk.mark_lost_until(end)
-                .map_err(|reason| impossible(format!("segment {number}: {reason}")))?;
+                .map_err(|reason| unrepairable_error(format!("segment {number}: {reason}")))?;
         } else if is_last {
             let lost_lsn = self.evidence_lsn.max(self.evidence_after(walk.chain(), &mut window)?);
             if lost_lsn > walk.chain().lsn {
@@ -451,13 +453,13 @@ impl Survey<'_> {
     /// probably renamed the file, so its records should not be declared lost.
     fn check_not_renamed(&self, number: u64) -> io::Result<()> {
         if self.files.contains_key(&number)
-            && let Some(header) = self.header_in(number, self.superblock.block_bytes)?
+            && let Some(header) = self.read_any_header(number, self.superblock.block_bytes)?
             && header.log_id == self.superblock.log_id
             && header.segment != number
         {
             let other = header.segment;
             let reason = format!("segment {number}: its file is that of segment {other}");
-            return Err(impossible(reason));
+            return Err(unrepairable_error(reason));
         }
         Ok(())
     }
@@ -469,17 +471,17 @@ impl Survey<'_> {
         previous: Option<&Surveyed>,
         segment_bytes: u64,
     ) -> io::Result<SegmentHeader> {
-        // The oldest segment has no predecessor, so it continues the position before the log's
-        // start.
+        // The oldest segment has no predecessor, so derive its header from the log's start
+        // position.
         let Superblock { log_id, block_bytes, first_lsn: lsn, .. } = *self.superblock;
-        let front =
+        let log_start =
             LogPosition { segment: number - 1, lsn, epoch: Epoch::new(1), ..LogPosition::START };
-        let front = Chain::after(front, 0, log_id, block_bytes);
-        let chain = previous.map_or(&front, |previous| &previous.end);
+        let log_start = Chain::after(log_start, 0, log_id, block_bytes);
+        let chain = previous.map_or(&log_start, |previous| &previous.end);
         if chain.checksum.is_some() && segment_bytes_are_possible(segment_bytes, block_bytes) {
             return Ok(chain.segment_header(segment_bytes));
         }
-        Err(impossible(format!("segment {number}: its place in the log is unknown")))
+        Err(unrepairable_error(format!("segment {number}: its place in the log is unknown")))
     }
 }
 
@@ -497,7 +499,7 @@ fn known_end(opened: &Opened, next_start: Option<End>) -> Option<End> {
     }
 }
 
-/// The error of a survey that shows that the log cannot be repaired.
-fn impossible(reason: String) -> io::Error {
+/// The error that the survey returns if the log cannot be repaired.
+fn unrepairable_error(reason: String) -> io::Error {
     io::Error::other(RepairError::Impossible(reason))
 }

@@ -41,8 +41,8 @@ pub(super) enum HeaderSource {
 }
 
 impl Examiner<'_> {
-    /// Reads the ends of the segment `number`, which is `plain_bytes` long when uncompressed. The
-    /// inner error says why the file is not a started segment of this log.
+    /// Reads the header and trailer of the segment `number`, which is `plain_bytes` long when
+    /// uncompressed. The inner error says why the file is not a started segment of this log.
     pub(super) fn read_ends(
         &mut self,
         number: u64,
@@ -89,16 +89,16 @@ impl Examiner<'_> {
             }
             return Ok(Ok(self.derive_header(trailer, plain_bytes, &**file)));
         }
-        // If the header is unreadable, the block of the first batch shows whether the segment was
-        // started.
+        // If the header is unreadable, check the block of the first batch. If that block is blank,
+        // the segment was never started, and the read error is harmless.
         match header_error {
             Some(error) if !self.is_blank(&**file, block_bytes.into()) => Err(error),
             _ => Ok(Err(fault)),
         }
     }
 
-    /// The segment as its parity rebuilds it. Returns `None` without parity, or if the result has
-    /// no valid trailer: only sealed segments have parity.
+    /// Returns a view of the segment in which damage is rebuilt from parity. Returns `None` without
+    /// parity, or if the result has no valid trailer: only sealed segments have parity.
     fn rebuild_from_parity(
         &self,
         number: u64,

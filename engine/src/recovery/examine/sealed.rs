@@ -25,11 +25,11 @@ use crate::segment::{Extent, Segment};
 
 impl Examiner<'_> {
     /// Adds the listed segments, up to the first one whose file is missing or has an unexpected
-    /// length. The remaining ones are examined one by one. A replica also accepts a missing
-    /// segment, if it can fetch it from other replicas.
+    /// length. The caller examines the remaining segments from their files. A replica also accepts
+    /// a missing segment, if it can fetch it from other replicas.
     pub(super) fn accept_table(&mut self, table: Table) {
         let first = self.superblock.first_segment;
-        let has_packed = SuperblockStore::read_requirements(self.disk).packing;
+        let may_have_packed_segments = SuperblockStore::read_requirements(self.disk).packing;
         for entry in table.entries.into_iter().skip_while(|entry| entry.header.segment < first) {
             let header = &entry.header;
             // A table that starts after the first segment of the log does not describe this log.
@@ -39,7 +39,9 @@ impl Examiner<'_> {
 
             let file_bytes = self.files.get(&header.segment).copied().unwrap_or_default();
             let is_present = file_bytes == header.segment_bytes
-                || (has_packed && may_be_packed(file_bytes) && self.is_packed(header.segment));
+                || (may_have_packed_segments
+                    && may_be_packed(file_bytes)
+                    && self.is_packed(header.segment));
             let is_available = is_present || self.can_be_fetched(header);
             let is_void = self.superblock.cut.voids_trailer(&entry.trailer);
             if !is_available || is_void || !self.continues_in(header) {
@@ -51,7 +53,7 @@ impl Examiner<'_> {
                     "the file is missing or too short; fetch the segment from another replica";
                 self.found.notes.push(format!("segment {}: {note}", header.segment));
             }
-            // A missing file counts as a plain one.
+            // Give a missing file its plain length, so that the segment is not taken to be packed.
             let file_bytes = if is_present { file_bytes } else { header.segment_bytes };
             self.accept_sealed(entry, file_bytes);
             self.found.segments_listed += 1;
@@ -65,10 +67,10 @@ impl Examiner<'_> {
         self.found.epochs.trim(self.superblock.first_lsn, first);
     }
 
-    /// Whether a file with the length of a packed segment is one, and not a plain segment that was
-    /// truncated. Opening every packed file would be slow. A packed segment contains its own parity
-    /// (repair data), so a segment without a separate parity file is assumed to be packed, and only
-    /// the others are opened.
+    /// Whether a file whose length suggests a packed segment really is packed, rather than a
+    /// truncated plain segment. Opening every packed file would be slow. A packed segment contains
+    /// its own parity (repair data), so a segment without a separate parity file is assumed to be
+    /// packed, and only the others are opened.
     fn is_packed(&self, number: u64) -> bool {
         let parity_file = self.disk.open(&parity::file_name(number), Access::Read);
         if parity_file.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {

@@ -1,7 +1,7 @@
 //! Searches the blocks after the end of the log for headers of this log.
 //!
 //! The headers that it recognizes are the input of the decision table: they show that a write was
-//! torn, or that records before them were durable and are now damaged. Only reads.
+//! torn, or that records before them were durable and are now damaged. The search never writes.
 //!
 //! A header is *recognized* if it is valid and belongs to this log at the address where it was
 //! found. The decision table in `recovery` turns the collected facts into a verdict. A *cut* is a
@@ -45,8 +45,9 @@ impl Examiner<'_> {
             facts.segment = end.segment;
             facts.offset = end.offset;
             if let Some(file) = last.writer() {
-                let search_end = end.offset.saturating_add(self.search_bytes()).min(end.data_end);
-                self.search(&end, &file, end.offset..search_end, 0)?;
+                let search_end =
+                    end.offset.saturating_add(self.search_range_bytes()).min(end.data_end);
+                self.search_blocks(&end, &file, end.offset..search_end, 0)?;
             }
         }
         let recognized_in_last = self.found.facts.recognized;
@@ -56,7 +57,7 @@ impl Examiner<'_> {
         let unused: Vec<u64> =
             self.files.range(chain_end.next_segment..).map(|(n, _)| *n).collect();
         for number in unused {
-            distance = self.search_unused(&end, number, previous, distance)?;
+            distance = self.search_unused_file(&end, number, previous, distance)?;
             previous = BlockAddress { segment: number, offset: u64::from(end.block_bytes) };
             self.found.unused.push(number);
         }
@@ -74,9 +75,9 @@ impl Examiner<'_> {
     }
 
     /// How far the search reaches after the end of the log: twice the limit on bytes in flight. A
-    /// crash can tear writes only within that limit. If the end was durable, a batch that proves it
-    /// starts within the same distance again.
-    fn search_bytes(&self) -> u64 {
+    /// crash can tear writes only within that limit. If the records at the end were durable, a
+    /// later batch that proves this starts within twice the limit.
+    fn search_range_bytes(&self) -> u64 {
         self.found.facts.inflight_bytes_max.saturating_mul(2)
     }
 
@@ -86,7 +87,7 @@ impl Examiner<'_> {
     /// after the end of the log. Returns the corresponding distance for the first batch of this
     /// file. The distance is a lower bound, because the used length of a segment is known only from
     /// the header of its successor, which may be missing.
-    fn search_unused(
+    fn search_unused_file(
         &mut self,
         end: &Chain,
         number: u64,
@@ -100,7 +101,7 @@ impl Examiner<'_> {
 
         let Some(header) = own_header else {
             let search_end = self.search_bytes_without_header(end, number).min(chain.data_end);
-            self.search(&chain, &file, first_offset..search_end, distance)?;
+            self.search_blocks(&chain, &file, first_offset..search_end, distance)?;
             return Ok(distance);
         };
 
@@ -114,13 +115,13 @@ impl Examiner<'_> {
         }
 
         self.last_started = self.last_started.max(Some(number));
-        self.record_header(end.lsn, distance);
+        self.record_recognized_header(end.lsn, distance);
         if let Some(durable_lsn) = self.sealed_end_lsn_after_damage(&*file, &header)? {
-            self.record_header(durable_lsn, distance);
+            self.record_recognized_header(durable_lsn, distance);
             return Ok(distance);
         }
-        let search_end = self.search_bytes().min(chain.data_end);
-        self.search(&chain, &file, first_offset..search_end, distance)?;
+        let search_end = self.search_range_bytes().min(chain.data_end);
+        self.search_blocks(&chain, &file, first_offset..search_end, distance)?;
         Ok(distance)
     }
 
@@ -160,11 +161,12 @@ impl Examiner<'_> {
             return SEARCH_BYTES;
         }
         let free_bytes_in_last = end.data_end.saturating_sub(end.offset);
-        self.search_bytes().saturating_sub(free_bytes_in_last).max(SEARCH_BYTES)
+        self.search_range_bytes().saturating_sub(free_bytes_in_last).max(SEARCH_BYTES)
     }
 
-    /// The end LSN of a sealed segment, if there is certainly damage before the segment. Nothing
-    /// else in the segment matters then, so the rest of a long log is not searched.
+    /// A shortcut for a log that is already known to be damaged: returns the end LSN from this
+    /// segment's trailer, so that its blocks need not be searched. Returns `None` if the damage is
+    /// not certain yet, or if the segment is not sealed.
     fn sealed_end_lsn_after_damage(
         &self,
         file: &dyn DiskFile,
@@ -206,9 +208,9 @@ impl Examiner<'_> {
         if was_leader { batch.durable_lsn } else { Lsn::NONE }
     }
 
-    /// Counts a header that starts `distance` bytes after the end of the log, and proves the
-    /// records below `durable_lsn` durable.
-    fn record_header(&mut self, durable_lsn: Lsn, distance: u64) {
+    /// Counts a header found `distance` bytes after the end of the log. The header proves that the
+    /// records below `durable_lsn` were durable.
+    fn record_recognized_header(&mut self, durable_lsn: Lsn, distance: u64) {
         let facts = &mut self.found.facts;
         facts.recognized += 1;
         facts.evidence_lsn = facts.evidence_lsn.max(durable_lsn);
@@ -217,7 +219,7 @@ impl Examiner<'_> {
 
     /// Searches every block in `offsets` for a batch of the chain's segment. `distance` is the
     /// number of bytes from the end of the log to the first of these blocks.
-    fn search(
+    fn search_blocks(
         &mut self,
         chain: &Chain,
         file: &Arc<dyn DiskFile>,
@@ -240,7 +242,10 @@ impl Examiner<'_> {
                         if !chain.cut.voids(batch.segment, batch.offset, batch.epoch) {
                             self.last_started = self.last_started.max(Some(chain.segment));
                             let distance = distance + (offset - offsets.start);
-                            self.record_header(self.durable_lsn_proven_by(&batch), distance);
+                            self.record_recognized_header(
+                                self.durable_lsn_proven_by(&batch),
+                                distance,
+                            );
                         }
                     }
                 }

@@ -32,8 +32,8 @@ use crate::recovery::{BlockAddress, decide};
 use crate::segment::Segment;
 use crate::{Fault, IoFailure, Verdict, is_of_the_medium};
 
-/// An unsealed segment has at most two files after it: the one being written, and a preallocated
-/// one.
+/// The maximum number of files after an unsealed segment: the segment being written, and a
+/// preallocated segment.
 const FILES_AFTER_MAX: usize = 2;
 
 /// What is known about the unreadable blocks that are not void.
@@ -44,7 +44,8 @@ pub(super) struct UnreadableBlocks {
     /// The segment in which the chain ends at an unreadable block, so that the log may really be
     /// longer than it appears.
     pub(super) segment_at_end: Option<u64>,
-    /// The error of a block after the end. An error that is not a media error takes precedence.
+    /// The read error from a block after the end. If several reads failed, errors other than media
+    /// errors take precedence.
     error: Option<io::Error>,
 }
 
@@ -132,7 +133,7 @@ impl Examiner<'_> {
             return Ok(());
         }
         if verdict == Verdict::Clean && self.end_is_blank() {
-            self.ignore_unreadable();
+            self.report_unreadable_as_unused();
             return Ok(());
         }
 
@@ -148,7 +149,7 @@ impl Examiner<'_> {
 
     /// Reports the unreadable blocks as unused. Those in the last segment are added to `leftovers`,
     /// so that they are zeroed.
-    fn ignore_unreadable(&mut self) {
+    fn report_unreadable_as_unused(&mut self) {
         for block in &self.found.unreadable {
             let BlockAddress { segment, offset } = block;
             let note = format!(

@@ -25,7 +25,7 @@ pub(crate) struct Assembler {
     digest: DigestWriter,
     /// The index of the batches so far.
     index: Index,
-    /// The bytes from the chain's offset on, which are not a complete batch yet.
+    /// The buffered start of the next batch, which is not complete yet.
     pending: Vec<u8>,
     /// Bytes to skip before the next batch: the segment header, or the gap after a lost range.
     skip_bytes: usize,
@@ -68,11 +68,11 @@ impl Assembler {
 
         let mut consumed = 0;
         while !self.is_done() {
-            let rest = &self.pending[consumed..];
-            if rest.len() < HEADER_BYTES {
+            let unparsed = &self.pending[consumed..];
+            if unparsed.len() < HEADER_BYTES {
                 break;
             }
-            let header = match self.chain.accept_header(rest) {
+            let header = match self.chain.accept_header(unparsed) {
                 Ok(header) => header,
                 Err(fault) => {
                     self.fault = Some(fault);
@@ -81,7 +81,7 @@ impl Assembler {
             };
 
             let length = to_usize(u64::from(header.length));
-            let Some(batch) = rest.get(..length) else { break };
+            let Some(batch) = unparsed.get(..length) else { break };
             let added = if header.body_is_whole(batch) {
                 self.digest.add(&header, batch)
             } else {
@@ -97,9 +97,9 @@ impl Assembler {
             // A lost range is followed by a gap. Skip the part of the gap that is buffered now, and
             // leave the remainder to the next call.
             let gap = to_usize(header.end_offset() - header.bytes_end());
-            let gap_in_rest = gap.min(rest.len() - length);
-            self.skip_bytes = gap - gap_in_rest;
-            consumed += length + gap_in_rest;
+            let buffered_gap = gap.min(unparsed.len() - length);
+            self.skip_bytes = gap - buffered_gap;
+            consumed += length + buffered_gap;
         }
         self.pending.drain(..consumed);
     }

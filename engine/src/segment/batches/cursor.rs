@@ -1,4 +1,4 @@
-//! Reads the verified batches of one segment for readers of records.
+//! A cursor over the batches of one segment, on which the record readers are built.
 //!
 //! A [`Cursor`] reads sealed segments through the page cache, and its records share the buffer that
 //! was read. If a batch is damaged, the cursor rebuilds it from parity in memory.
@@ -32,7 +32,7 @@ pub(crate) struct Cursor {
     pub(crate) is_using_parity: bool,
 }
 
-/// Who reads a segment. That decides whether reads use the page cache.
+/// Which process reads a segment, which determines whether reads use the page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadMode {
     /// A reader in the writer's process. It bypasses the page cache until the segment is sealed.
@@ -138,8 +138,8 @@ impl Cursor {
     fn next_without_repair(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
         let mut read = self.window.next_shared_batch(&self.chain);
         if let Ok(Err(_)) = read {
-            // The buffer or the page cache may predate the batch, so ask the disk before reporting
-            // damage.
+            // The buffer or the page cache may predate the batch, so reread from the disk before
+            // reporting damage.
             read = self.window.reread_from_disk(&self.chain);
         }
         match read {
@@ -170,8 +170,8 @@ pub(crate) fn read_batch(
     chain.lsn = lsn;
     chain.offset = offset;
     chain.checksum = None;
-    // `OtherProcess` selects the page cache, whatever `mode` is. The next two lines turn off
-    // read-ahead and prefetching.
+    // Pass `OtherProcess` instead of `mode`, to force a read through the page cache. The next two
+    // lines turn off read-ahead and prefetching.
     let mut cursor = Cursor::at(disk, segment, ReadMode::OtherProcess, chain)?;
     cursor.window.piece_bytes = ALIGNMENT;
     cursor.window.prefetch_limit = 0;
@@ -189,7 +189,7 @@ pub(crate) fn read_batch(
     }
 }
 
-/// The error of a reader that could not open the file of a segment.
+/// Converts a failure to open a segment file into a [`ReadError`].
 pub(crate) fn segment_open_error(segment: &Segment, error: io::Error) -> ReadError {
     if error.kind() == io::ErrorKind::NotFound {
         return ReadError::Missing { segment: segment.number(), lsn: segment.header.base_lsn };

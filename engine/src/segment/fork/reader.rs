@@ -41,7 +41,7 @@ pub enum ForkError {
     },
 }
 
-/// The records of a fork.
+/// Reads the records of a fork file in order.
 #[derive(Debug)]
 pub struct ForkReader {
     name: String,

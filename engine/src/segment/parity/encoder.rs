@@ -1,9 +1,9 @@
 //! Computes the parity units of a slab while its data units arrive one after the other.
 //!
-//! The encoder of `reed-solomon-simd` holds a whole slab (4 MiB) in memory. To need less, this
-//! encoder calls the crate's transforms directly. It collects a *chunk* of about as many data units
-//! as there are parity units, applies the inverse FFT to the chunk, and XORs the result into a
-//! running sum. One FFT of the final sum yields the parity.
+//! The encoder of `reed-solomon-simd` holds a whole slab (4 MiB) in memory. To use less memory,
+//! this encoder calls the crate's transforms directly. It collects a *chunk* of about as many data
+//! units as there are parity units, applies the inverse FFT to the chunk, and XORs the result into
+//! a running sum. One FFT of the final sum yields the parity.
 //!
 //! Parity is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
 //! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
@@ -26,14 +26,14 @@ const UNIT_CELLS: usize = UNIT_BYTES / size_of::<Cell>();
 
 /// Computes the parity units of one slab.
 pub(super) struct SlabEncoder {
-    /// The faster engines need tables of 8 MiB. This engine encodes 480 MB/s, which is enough for a
-    /// scrub that reads 64 MiB/s.
+    /// The crate's simplest FFT implementation. Its faster engines need 8 MiB of lookup tables.
+    /// This engine encodes 480 MB/s, which is enough for a scrub that reads 64 MiB/s.
     engine: Naive,
     data_units: usize,
     parity_units: usize,
     chunk_units: usize,
     added_units: usize,
-    /// The first half holds the running sum, and the second half the current chunk.
+    /// The work area. The first half holds the running sum, and the second half the current chunk.
     cells: Vec<Cell>,
 }
 
@@ -75,7 +75,8 @@ impl SlabEncoder {
         // The last chunk may be partial; pad it with zeros.
         self.cells[(chunk_units + filled) * UNIT_CELLS..].fill([0; 64]);
         let mut cells = ShardsRefMut::new(2 * chunk_units, UNIT_CELLS, &mut self.cells);
-        // Transform the second half in place, and then XOR it into the first half.
+        // Transform the second half in place, and then XOR it into the first half. The arguments of
+        // `ifft` are the position, the size, the number of non-zero units, and the skew offset.
         self.engine.ifft(&mut cells, chunk_units, chunk_units, filled, start + chunk_units);
         xor_within(&mut cells, 0, chunk_units, chunk_units);
     }

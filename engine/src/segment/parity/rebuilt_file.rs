@@ -19,7 +19,8 @@ use crate::segment::packed::PackedFile;
 use crate::sync::plain::Mutex;
 
 /// A view of a sealed segment whose damaged units are rebuilt when they are read. Units that cannot
-/// be rebuilt are returned as they are, and the reader finds the damage by its checksums.
+/// be rebuilt are returned as they are, and the reader then detects the damage through the batch
+/// checksums.
 pub(crate) fn rebuilt(file: Arc<dyn DiskFile>, parity: Parity) -> Arc<dyn DiskFile> {
     match PackedFile::of(&*file) {
         Some(packed) if parity.is_embedded() => {

@@ -34,7 +34,8 @@ pub(crate) struct ParityWriter {
 }
 
 impl ParityWriter {
-    /// Writes the parity of `protected_bytes` bytes to a file, from `start` on.
+    /// Creates a writer for the parity of `protected_bytes` bytes of data. The parity goes to the
+    /// offset `start` of `file`.
     pub(crate) fn new(file: Arc<dyn DiskFile>, start: u64, protected_bytes: u64) -> ParityWriter {
         let layout = Layout::of(protected_bytes);
         let checksums = UnitChecksums::new(layout);

@@ -22,7 +22,7 @@ use crate::segment::packed::PackedFile;
 use crate::segment::parity::ParityWriter;
 use crate::sync::Arc;
 
-/// Bytes written at once, and read for the parity.
+/// The I/O size for writing frames, and for reading them back to compute the parity.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Compresses the bytes of a segment into the frames of a packed file.
@@ -91,8 +91,8 @@ impl Packer {
         Ok(())
     }
 
-    /// Completes the file, and returns it opened for reading, as the uncompressed segment. Calls
-    /// `progress` with the length of each piece that it reads back.
+    /// Writes the frame table, header, tail and parity. Returns a view that reads the new file as
+    /// the uncompressed segment. Calls `progress` with the length of each piece that it reads back.
     pub(super) fn finish(
         mut self,
         file: &Arc<dyn DiskFile>,

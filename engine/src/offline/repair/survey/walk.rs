@@ -20,17 +20,17 @@ use crate::segment::batches::Window;
 use crate::segment::rewriter::Sealing;
 use crate::wal::scan::Chain;
 
-/// Where a segment ends, according to one source.
+/// Where a segment ends, according to its trailer, the next segment, or other evidence.
 #[derive(Clone, Copy)]
 pub(super) struct End {
     pub(super) lsn: Lsn,
     /// The end of the last batch; `None` if the source does not state it.
     pub(super) offset: Option<u64>,
-    /// The checksum that the next batch continues.
+    /// The `prev_checksum` that the next batch must have.
     pub(super) link: u32,
 }
 
-/// The walk over one segment.
+/// The state of a walk over one segment: the current position, and the pieces found so far.
 pub(super) struct Walk {
     chain: Chain,
     pieces: Vec<Piece>,
