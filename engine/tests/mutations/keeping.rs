@@ -83,7 +83,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "scrub: a repaired segment is not read back",
         edits: &[(
             "segment/parity.rs",
-            "if self.matches(file, progress) { Ok(()) } else { Err(damage_grew()) }",
+            "if self.matches(file, progress) { Ok(()) } else { Err(new_damage_error()) }",
             "Ok(())",
         )],
         test: "all::parity::d11_",
@@ -116,8 +116,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "verify: the digest is not compared",
         edits: &[(
             "offline/verify.rs",
-            ".any(|known| *known != digest)",
-            ".any(|known| *known != digest && false)",
+            ".any(|stored| *stored != digest)",
+            ".any(|stored| *stored != digest && false)",
         )],
         test: "all::parity::d12_",
     },
@@ -167,8 +167,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         edits: &[
             (
                 "offline/repair/rebuild.rs",
-                "keep(disk, &name, kept)?; return publish(disk, file);",
-                "return publish(disk, file);",
+                "keep(disk, &name, kept)?; return rename_durably(disk, file);",
+                "return rename_durably(disk, file);",
             ),
             ("offline/repair/rebuild.rs", "if rebuilt_source.is_none() {", "if false {"),
         ],
@@ -201,8 +201,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "repair: the copy of a replaced file is not synced",
         edits: &[(
             "directory/files.rs",
-            "    new.publish()?;\n",
-            "    new.rename()?;\n    disk.sync_directory()?;\n",
+            "    backup.publish()?;\n",
+            "    backup.rename()?;\n    disk.sync_directory()?;\n",
         )],
         test: "all::repair::a_power_cut_during_a_repair",
     },
@@ -210,8 +210,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "repair: the original is removed before the name of its copy is durable",
         edits: &[(
             "directory/files.rs",
-            "    new.publish()?;\n",
-            "    new.sync()?;\n    new.rename()?;\n",
+            "    backup.publish()?;\n",
+            "    backup.sync()?;\n    backup.rename()?;\n",
         )],
         test: "all::repair::a_power_cut_during_a_repair_from_parity",
     },
@@ -518,7 +518,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "recovery: a sector that cannot be zeroed prevents an open",
         edits: &[(
             "recovery/cut.rs",
-            "if last.is_some_and(|last| found.has_unreadable_blocks(last)) {",
+            "if last.is_some_and(|last| examined.has_unreadable_blocks(last)) {",
             "if false {",
         )],
         test: "all::damage::sectors::a_log_opens_with_a_permanently_bad_sector",

@@ -25,7 +25,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: a sealed segment after damage does not count as evidence",
         edits: &[(
             "recovery/examine/search.rs",
-            "                self.record_header(durable_lsn, distance);\n",
+            "                self.record_recognized_header(durable_lsn, distance);\n",
             "                let _ = durable_lsn;\n",
         )],
         test: "unit::sealed_segments_behind_damage",
@@ -129,8 +129,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "snapshot: its checkpoint counts as evidence",
         edits: &[(
             "checkpoint/mod.rs",
-            "if opened.is_some() && is_own {",
-            "if opened.is_some() && (is_own || true) {",
+            "if opened.is_some() && was_written_locally {",
+            "if opened.is_some() && (was_written_locally || true) {",
         )],
         test: "all::snapshot_install::a_snapshot_replaces_a_log",
     },

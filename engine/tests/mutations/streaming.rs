@@ -97,8 +97,8 @@ pub(super) const STREAMING: &[Mutation] = &[
         what: "dead front: positions take the room of a trim on a full disk",
         edits: &[(
             "format/stream_runs.rs",
-            "if is_of_stream() => SpaceUse::Positions,",
-            "if is_of_stream() => SpaceUse::Positions.max(SpaceUse::Frees),",
+            "if has_stream_key() => SpaceUse::Positions,",
+            "if has_stream_key() => SpaceUse::Positions.max(SpaceUse::Frees),",
         )],
         test: "all::streams::dead_front::a_backlog_is_worked_off_on_a_full_disk",
     },

@@ -34,7 +34,7 @@ pub(super) const TRUNCATING: &[Mutation] = &[
     },
     Mutation {
         what: "truncated records are not zeroed",
-        edits: &[("recovery/cut.rs", "return zero_after_cut(disk, found);", "return Ok(());")],
+        edits: &[("recovery/cut.rs", "return zero_after_cut(disk, examined);", "return Ok(());")],
         test: TRUNCATE,
     },
     Mutation {
