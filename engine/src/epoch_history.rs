@@ -15,8 +15,8 @@
 //!  EPOCHS-2. No epoch between the oldest and the newest known one is missing. Otherwise an epoch
 //!      would seem to last until the start of a later one, and two replicas would conclude that
 //!      they diverge there. Exception: an epoch that lies entirely within a lost range may be
-//!      missing. Replicas compare batch checksums there instead. Test:
-//!      `nothing_is_known_in_front_of_a_gap`.
+//!      missing. Replicas compare batch checksums there instead.
+//!      Test: `nothing_is_known_in_front_of_a_gap`.
 //!
 //! Bounds: [`EPOCHS_MAX`] epochs; the oldest are removed first.
 

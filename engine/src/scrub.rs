@@ -17,8 +17,7 @@
 //!  SCRUB-3. A damaged segment is replaced only by a file that was synced and read back.
 //!      Test: `a_power_cut_while_a_segment_is_repaired`.
 //!  SCRUB-4. A result is recorded only if the segment is still in the log, which is checked under
-//!  the
-//!           maintenance lock. The scrub does not keep files from being recycled or cut.
+//!      the maintenance lock. The scrub does not keep files from being recycled or cut.
 //!      Tests: `a_scrubbed_segment_can_be_recycled`, `a_scrub_ignores_truncated_blocks`.
 //!  SCRUB-5. One thread at a time scrubs a segment. Test: `a_power_cut_while_two_scrub_at_once`.
 //!

@@ -16,7 +16,7 @@
 //!      Test: `a_power_cut_leaves_the_old_or_the_new`.
 //!  CHECKPOINT-2. Content is returned only after its checksum was verified.
 //!  CHECKPOINT-3. If a write of the content failed, no checkpoint is created, even if the caller's
-//!  `save` callback ignores the error. Test: `an_error_that_nobody_heard_counts`.
+//!      `save` callback ignores the error. Test: `an_error_that_nobody_heard_counts`.
 //!
 //! Crash: may leave a temporary file, which the next open removes, or one checkpoint more than
 //! configured.

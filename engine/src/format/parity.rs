@@ -10,7 +10,7 @@
 //!
 //! Invariants
 //!  PARITYFILE-1. Header and checksums are stored at both ends of the file, so that damage in one
-//!  place does not make the parity units useless.
+//!      place does not make the parity units useless.
 //!      Test: `the_parts_of_a_parity_file_do_not_overlap`.
 
 use super::bytes::{checksum, open_block, parse_number, put_block, to_u32, to_u64, to_usize};

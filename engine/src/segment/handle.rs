@@ -10,7 +10,7 @@
 //!
 //! Invariants
 //!  SEGMENT-1. A retired segment hands out no new file handles, and its file is reused only after
-//!  the last reader in this process has finished. Test: `retiring_waits_for_readers`.
+//!      the last reader in this process has finished. Test: `retiring_waits_for_readers`.
 //!  SEGMENT-2. Metadata is returned without waiting for the disk, even while another thread opens
 //!      the file, because some callers also send heartbeats, and must not block. Test:
 //!      `a_slow_open_hides_nothing`.
