@@ -4,13 +4,11 @@
 //! in `read`, and background work in `maintenance`.
 //!
 //! Terms
-//!  - The *embedder* is the application that uses this library.
 //!  - A *ticket* is the caller's handle to an append that is not durable yet.
 //!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
 //!  - The *superblock* is the log's metadata file.
 //!  - The *scrub* is the background task that verifies and repairs sealed segments.
-//!  - *Parity* is redundant data from which a damaged segment can be repaired.
-//!  - A *fork* is a file that preserves the records that a truncation removes.
+//!  - A *fork file* preserves the records that a truncation removes. It is unrelated to fork(2).
 //!  - A *run* tags consecutive records of a batch with their producer or stream.
 //!
 //! Threads: any number of threads use a [`Log`]. Unless it was opened with `open_on`, the log
@@ -100,9 +98,9 @@ impl Log {
     /// Opens the log in a directory, truncates a torn tail, and reports what was found. With
     /// `Config::create`, creates the log if there is none.
     ///
-    /// Open the log in the process that uses it. After a fork without `exec`, the child has none of
-    /// the log's threads, and would overwrite what its parent writes. So the log is poisoned in the
-    /// child: appends and changes fail there, and dropping the log leaves it to the parent.
+    /// Open the log in the process that uses it. After fork(2) without `exec`, the child has none
+    /// of the log's threads, and would overwrite what its parent writes. So the log is poisoned in
+    /// the child: appends and changes fail there, and dropping the log leaves it to the parent.
     ///
     /// ```no_run
     /// # use cairnlog_engine::{Config, Log, Verdict};
@@ -214,7 +212,7 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// As for [`Log::append`]. Errors of the write are reported by the ticket.
+    /// As for [`Log::append`]. The ticket reports write errors.
     pub fn submit(&self, record: &[u8]) -> Result<Ticket, AppendError> {
         self.submit_batch(&[record])
     }
@@ -322,9 +320,10 @@ impl Log {
         self.shared.epochs.lock().list()
     }
 
-    /// Drops records before `lsn` and returns the new first LSN. Only whole segments are dropped,
+    /// Drops records before `lsn`, and returns the new first LSN. Only whole segments are dropped,
     /// so some of the records may stay. Records also stay if a checkpoint, a follower or a
-    /// [`Consumer`](crate::Consumer) needs them. A replica keeps what is not known to be committed.
+    /// [`Consumer`](crate::Consumer) needs them. A replica keeps all records that it does not know
+    /// to be committed.
     ///
     /// ```
     /// # use cairnlog_engine::{Log, Lsn};
@@ -342,8 +341,8 @@ impl Log {
         self.shared.trim_for(lsn, DropReason::Trim)
     }
 
-    /// Changes [`Config::retain_bytes`] and [`Config::retain_seconds`] until the log is closed. The
-    /// background work then drops what is over the limits.
+    /// Changes [`Config::retain_bytes`] and [`Config::retain_seconds`] until the log is closed.
+    /// Background maintenance then drops the segments that exceed the limits.
     ///
     /// # Errors
     /// [`ConfigError`] if a limit is 0.
@@ -368,7 +367,7 @@ impl Log {
     /// Removes every record from `lsn` on, so that the next append gets this LSN. Use this when the
     /// end of the log has diverged from the other replicas. The removed records are first copied to
     /// a file beside the log ([`Truncated::fork`]), which stays until you delete it. Records
-    /// appended before the call are made durable first, and appends wait. The embedder's
+    /// appended before the call are made durable first, and appends wait. The application's
     /// checkpoints past `lsn` are removed. Readers past it get
     /// [`ReadError::Truncated`](crate::ReadError::Truncated).
     ///
@@ -386,11 +385,11 @@ impl Log {
         self.shared.truncate_at(lsn, split, |_| ())
     }
 
-    /// Takes a checkpoint: a state of the embedder that covers exactly the records below `lsn`.
-    /// `save` writes the state, while appends continue. The checkpoint is checksummed and survives
-    /// a power cut when this returns; a crash before that leaves the earlier ones.
-    /// [`Config::checkpoints_kept`] checkpoints are kept, and neither trimming nor retention drops
-    /// records that the oldest one needs.
+    /// Writes a checkpoint: a snapshot of the application's state that covers exactly the records
+    /// below `lsn`. `save` writes the state, while appends continue. The checkpoint is checksummed
+    /// and survives a power cut when this returns; a crash before then leaves the earlier
+    /// checkpoints intact. [`Config::checkpoints_kept`] checkpoints are kept, and neither trimming
+    /// nor retention drops records that the oldest checkpoint needs.
     ///
     /// If `lsn` equals the LSN of the newest checkpoint, the new checkpoint replaces that one
     /// atomically. Readers that have the old one open continue to read it.
@@ -421,7 +420,7 @@ impl Log {
         self.shared.lock_maintenance().checkpoints.clone()
     }
 
-    /// Whether the log has ever contained named streams. The table of the streams is in the log's
+    /// Whether the log has ever contained named streams. The stream metadata is stored in the log's
     /// checkpoints.
     #[doc(hidden)]
     #[must_use]
@@ -515,8 +514,8 @@ impl Log {
     }
 }
 
-/// Builds the run that attributes `records` consecutive records to a producer. Fails if the ID of
-/// the producer is reserved.
+/// Builds the run that attributes `records` consecutive records to a producer. Fails if the
+/// producer ID is reserved.
 pub(crate) fn producer_run_for(
     producer_id: u128,
     first_sequence: u64,

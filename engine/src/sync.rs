@@ -7,7 +7,7 @@
 //! (see `log::interleavings`).
 //!
 //! The model checker does not see the locks in [`plain`]. Use such a lock only if no thread calls
-//! another of these primitives while holding it. The lock of the buffer pool is an example.
+//! another of these primitives while holding it. The buffer pool's lock is an example.
 //!
 //! Threads: any.
 
@@ -58,8 +58,8 @@ mod platform {
     pub(crate) struct Futex(atomic::AtomicU32);
 
     impl Futex {
-        /// Sleeps while the word is `expected`, and returns true after a time-out. It may also
-        /// return early: check the word again.
+        /// Sleeps while the value is `expected`. Returns true if the wait timed out. Spurious
+        /// wake-ups are possible, so the caller must check the value again.
         pub(crate) fn wait(&self, expected: u32, timeout: Option<Duration>) -> bool {
             // A timeout too large for a `Timespec` means waiting without a timeout.
             let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());

@@ -1,4 +1,5 @@
-//! Memory for O_DIRECT that threads can read while its end is still being written.
+//! Aligned buffers for O_DIRECT. Threads can read the front of a buffer while data is still being
+//! appended to it.
 //!
 //! [`Aligned`] is one aligned buffer. [`Appendable`] is filled from front to back. The part being
 //! filled is *open*. A finished part is *frozen*: it becomes an immutable [`Shared`] slice. A
@@ -125,7 +126,7 @@ struct PoolState {
     free: Mutex<Vec<Memory>>,
 }
 
-/// No code can see a half-changed free list: nothing panics under its lock.
+/// A panic cannot leave the free list inconsistent, because nothing panics under its lock.
 impl std::panic::RefUnwindSafe for PoolState {}
 
 impl Pool {
@@ -141,8 +142,8 @@ impl Pool {
         self.0.buffer_bytes
     }
 
-    /// An empty buffer for at least `bytes` bytes. If the buffers of the pool are smaller, it is
-    /// allocated outside the pool.
+    /// An empty buffer for at least `bytes` bytes. If the pooled buffers are too small, the buffer
+    /// is allocated outside the pool.
     #[must_use]
     pub fn appendable(&self, bytes: usize) -> Appendable {
         if bytes > self.0.buffer_bytes {
@@ -221,7 +222,7 @@ impl Appendable {
         unsafe { self.memory.memory().slice_mut(range) }.copy_from_slice(bytes);
     }
 
-    /// Appends zeros until the open part has `bytes` bytes.
+    /// Appends zeros until the open part is `bytes` bytes long.
     pub fn pad_to(&mut self, bytes: usize) {
         let range = self.grow(bytes - self.open.len());
         // SAFETY: no slice refers to the memory after the open part (MEMORY-1), and `&mut self` is

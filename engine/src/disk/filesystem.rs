@@ -16,13 +16,13 @@ const EXT4: u64 = 0xef53;
 const XFS: u64 = 0x5846_5342;
 const BTRFS: u64 = 0x9123_683e;
 const ZFS: u64 = 0x2fc1_2fc1;
-/// Three generations of SMB clients.
+/// The magic numbers of the three generations of SMB clients.
 const SMB: [u64; 3] = [0x517b, 0xff53_4d42, 0xfe53_4d42];
 
 /// File systems on which a write with `RWF_DSYNC` is durable when it returns. FUSE completes such a
 /// write from io_uring without a sync (`FUSE_ASYNC_DIO`), as btrfs did before Linux 6.1. 9p and
-/// virtiofs leave the flag to a server that may not support it, and overlayfs to the file system
-/// below.
+/// virtiofs pass the flag to a server that may not support it, and overlayfs passes it to the
+/// underlying file system.
 const DSYNC_FILE_SYSTEMS: [u64; 2] = [EXT4, XFS];
 
 /// The magic number of the file system of a file.
@@ -41,10 +41,10 @@ pub(super) fn supports_dsync(directory: &File) -> bool {
 /// # Errors
 /// [`Unsupported`](io::ErrorKind::Unsupported), with the reason.
 pub fn check_locks(directory: &File) -> io::Result<()> {
-    check_locks_of(file_system_magic(directory))
+    check_locks_for_magic(file_system_magic(directory))
 }
 
-fn check_locks_of(magic: Option<u64>) -> io::Result<()> {
+fn check_locks_for_magic(magic: Option<u64>) -> io::Result<()> {
     if !magic.is_some_and(|magic| SMB.contains(&magic)) {
         return Ok(());
     }
@@ -54,10 +54,10 @@ fn check_locks_of(magic: Option<u64>) -> io::Result<()> {
 }
 
 /// The smallest direct read of a file that was opened with `O_DIRECT`. `None` if the file must be
-/// accessed through the page cache: because its reads go there anyway, as on ext4 with
-/// `data=journal` or for encrypted files, or because direct access needs more than [`ALIGNMENT`].
-/// Kernels before 6.1 and some file systems do not report it; then direct access is assumed, except
-/// on ZFS, which ignored `O_DIRECT` before version 2.3.
+/// accessed through the page cache: because the kernel ignores `O_DIRECT` for it, as on ext4 with
+/// `data=journal` or for encrypted files, or because direct access needs a larger alignment than
+/// [`ALIGNMENT`]. Kernels before 6.1 and some file systems do not report the alignment; then direct
+/// access is assumed, except on ZFS, which ignored `O_DIRECT` before version 2.3.
 #[must_use]
 pub fn direct_block_bytes(file: &File) -> Option<usize> {
     let found = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN);
@@ -95,17 +95,18 @@ pub(super) fn choose_copy_on_write(file: &File) {
     }
 }
 
-/// Whether reads of a file may return an old copy; see [`choose_copy_on_write`].
+/// Whether reads of a file may return stale data from a mirror; see [`choose_copy_on_write`].
 pub(super) fn may_read_old_copies(file: &File) -> bool {
     let flags = rustix::fs::ioctl_getflags(file);
     flags.is_ok_and(|flags| flags.contains(IFlags::NOCOW)) && has_copies(file)
 }
 
 /// Whether a file system may keep copies of its data on several devices, and needs its checksums to
-/// choose one.
+/// identify the current copy.
 #[must_use]
 pub fn has_copies(file: &File) -> bool {
-    file_system_magic(file) == Some(BTRFS) && btrfs_devices(file).is_none_or(|devices| devices > 1)
+    file_system_magic(file) == Some(BTRFS)
+        && btrfs_device_count(file).is_none_or(|devices| devices > 1)
 }
 
 /// `btrfs_ioctl_fs_info_args` of linux/btrfs.h.
@@ -116,21 +117,23 @@ struct FsInfo {
     rest: [u64; 126],
 }
 
+/// `BTRFS_IOC_FS_INFO` of linux/btrfs.h.
 const FS_INFO: Opcode = opcode::read::<FsInfo>(0x94, 31);
 
-fn btrfs_devices(file: &File) -> Option<u64> {
+/// The number of devices in the btrfs file system that contains `file`.
+fn btrfs_device_count(file: &File) -> Option<u64> {
     let mut info = FsInfo { max_id: 0, num_devices: 0, rest: [0; 126] };
     // SAFETY: the kernel reads and writes a struct of this length.
     let result = unsafe { ioctl(file, Updater::<FS_INFO, FsInfo>::new(&mut info)) };
     result.ok().map(|()| info.num_devices)
 }
 
-/// Whether `found`, the result of a `stat` of a path, is the same file or directory as `file`. An
-/// error other than a missing name proves nothing, so the result is then true.
+/// Whether `found`, the result of a `stat` of a path, is the same file or directory as `file`.
+/// Returns true if `stat` failed for another reason than a missing path or a stale handle, because
+/// such an error proves nothing.
 pub(super) fn is_same_file(found: rustix::io::Result<Stat>, file: &File) -> bool {
     match (found, fstat(file)) {
-        // A directory that is mounted elsewhere keeps that name after its removal, but has no
-        // links.
+        // A removed directory stays reachable through a bind mount, but its link count is 0.
         (Ok(named), Ok(opened)) => {
             opened.st_nlink > 0 && named.st_dev == opened.st_dev && named.st_ino == opened.st_ino
         }
@@ -155,11 +158,11 @@ mod tests {
     #[test]
     fn smb_is_refused() {
         for magic in SMB {
-            let error = check_locks_of(Some(magic)).unwrap_err();
+            let error = check_locks_for_magic(Some(magic)).unwrap_err();
             assert!(error.to_string().contains("SMB"), "{error}");
         }
         for magic in [None, Some(EXT4), Some(BTRFS)] {
-            check_locks_of(magic).unwrap();
+            check_locks_for_magic(magic).unwrap();
         }
     }
 }

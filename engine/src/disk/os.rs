@@ -20,7 +20,7 @@ mod file;
 
 pub(super) use file::OsFile;
 #[cfg(all(target_os = "linux", feature = "uring"))]
-pub(super) use file::final_sync_error;
+pub(super) use file::into_fatal_sync_error;
 
 use std::any::Any;
 use std::fs::{File, TryLockError};
@@ -40,8 +40,8 @@ use super::filesystem::{check_locks, choose_copy_on_write, is_same_file, support
 use super::running::running_ms;
 use super::{ALIGNMENT, Access, Aligned, Disk, DiskFile, Entry, EntryKind, WriteQueue};
 
-/// A subdirectory for the application, which the engine ignores. Servers keep the state of their
-/// coordination there.
+/// A subdirectory for the application, which the engine ignores. Servers keep their coordination
+/// state there.
 pub const CONTROL_DIRECTORY: &str = "control";
 /// A subdirectory that the engine ignores, for the directories of further logs: `logs/2` and so on.
 pub const LOGS_DIRECTORY: &str = "logs";
@@ -49,7 +49,8 @@ const UNLISTED_DIRECTORIES: [&str; 4] = [".", "..", CONTROL_DIRECTORY, LOGS_DIRE
 const LOCK_NAME: &str = "lock";
 /// Rounds of the self-test: enough for a median that ignores one slow flush.
 const SELF_TEST_ROUNDS: usize = 5;
-/// Attempts of `fallocate`. On some file systems a signal interrupts it and undoes its work.
+/// Maximum number of `fallocate` attempts. On some file systems a signal interrupts it and undoes
+/// its work.
 const ALLOCATE_TRIES: u32 = 4;
 
 /// How bytes are made durable.
@@ -62,7 +63,7 @@ pub enum DurableWrite {
 }
 
 impl DurableWrite {
-    fn of(write_then_sync: &AtomicBool) -> DurableWrite {
+    fn from_flag(write_then_sync: &AtomicBool) -> DurableWrite {
         let then_sync = write_then_sync.load(Ordering::Relaxed);
         if then_sync { DurableWrite::WriteThenSync } else { DurableWrite::Dsync }
     }
@@ -84,8 +85,8 @@ pub struct OsDisk {
     /// The path as it was given, with symbolic links unresolved. The next open will use this path,
     /// so `is_in_place` checks it.
     given_path: PathBuf,
-    /// The root directory of the process. After a `chroot`, `given_path` no longer refers to the
-    /// same directory.
+    /// The root directory of the process at open, to detect a `chroot`. After a `chroot`,
+    /// `given_path` no longer refers to the same directory.
     root: Option<FileId>,
     directory: File,
     probe: Probe,
@@ -141,7 +142,7 @@ impl OsDisk {
     /// The method of durable writes in use.
     #[must_use]
     pub fn durable_write(&self) -> DurableWrite {
-        DurableWrite::of(&self.write_then_sync)
+        DurableWrite::from_flag(&self.write_then_sync)
     }
 
     /// Sets the method of durable writes, whatever the file system supports. A later self-test can
@@ -178,7 +179,10 @@ impl OsDisk {
 
     /// Returns `ring`, or a blocking queue if the ring could not be created and falling back is
     /// allowed.
-    fn queue_of(&self, ring: io::Result<Box<dyn WriteQueue>>) -> io::Result<Box<dyn WriteQueue>> {
+    fn ring_or_fallback_queue(
+        &self,
+        ring: io::Result<Box<dyn WriteQueue>>,
+    ) -> io::Result<Box<dyn WriteQueue>> {
         match ring {
             Err(error) if self.may_fall_back => {
                 let _ = self.ring_failure.set(format!("io_uring is not available: {error}"));
@@ -211,7 +215,7 @@ fn root_id() -> Option<FileId> {
     Some(FileId { device: root.dev(), inode: root.ino() })
 }
 
-/// Gives a new file its length, with allocated space if the file system supports that.
+/// Sets the length of a new file, and preallocates its space if the file system supports that.
 fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     for _ in 0..ALLOCATE_TRIES {
         match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
@@ -326,7 +330,7 @@ impl Disk for OsDisk {
         let file = self.open_file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
         choose_copy_on_write(file.cached());
         if let Err(error) = allocate(file.cached(), bytes) {
-            // Best effort: the name is temporary, and an open ignores it.
+            // Best effort: the file has a temporary name, so opening the log ignores it.
             let _ = self.remove(name);
             return Err(error);
         }
@@ -339,7 +343,8 @@ impl Disk for OsDisk {
     }
 
     /// `fallocate` changes nothing in a range that is allocated, but it first waits for direct
-    /// writes in flight: to the file on ext4 and XFS (`inode_dio_wait`), to the range on btrfs.
+    /// writes in flight. On ext4 and XFS it waits for all writes to the file (`inode_dio_wait`),
+    /// and on btrfs for those to the range.
     fn wait_for_writes(&self, name: &str) {
         let Ok(file) = self.open_at(name, OFlags::RDWR) else { return };
         let Ok(metadata) = file.metadata() else { return };
@@ -383,6 +388,7 @@ impl Disk for OsDisk {
     fn has_file(&self, name: &str, file: &dyn DiskFile) -> bool {
         let found = statat(&self.directory, name, AtFlags::SYMLINK_NOFOLLOW);
         let file = file.as_any().downcast_ref::<OsFile>();
+        // A file from another kind of disk cannot be checked, so it counts as present.
         file.is_none_or(|file| is_same_file(found, file.cached()))
     }
 
@@ -390,7 +396,7 @@ impl Disk for OsDisk {
         if self.probe.backend == Backend::Blocking {
             return Ok(Box::new(BlockingQueue::default()));
         }
-        self.queue_of(new_uring_queue())
+        self.ring_or_fallback_queue(new_uring_queue())
     }
 
     fn self_test(&self, file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
@@ -398,9 +404,9 @@ impl Disk for OsDisk {
             return Ok(());
         }
 
-        // The two methods take turns, and each write goes to the next block.
+        // The two methods alternate, and each write goes to the next block.
         let zeros = Aligned::zeroed(ALIGNMENT);
-        let block_bytes = u64::try_from(ALIGNMENT).expect("one block");
+        let block_bytes = u64::try_from(ALIGNMENT).expect("ALIGNMENT fits in u64");
         let mut offset = 0;
         let mut measure = |method| -> io::Result<u128> {
             self.set_durable_write(method);

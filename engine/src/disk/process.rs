@@ -33,10 +33,10 @@ impl Process {
     /// This process.
     ///
     /// # Errors
-    /// There is no memory for the handler.
+    /// Registering the fork handler failed for lack of memory.
     pub(crate) fn current() -> io::Result<Process> {
         if !IS_REGISTERED.load(Ordering::Acquire) {
-            // Two threads may both register it. Counting a fork twice does no harm.
+            // Two threads may both register the handler. Counting a fork twice does no harm.
             // SAFETY: the handler only changes an atomic, which is allowed in the child of a fork.
             let error = unsafe { pthread_atfork(None, None, Some(count_fork)) };
             if error != 0 {
@@ -47,7 +47,7 @@ impl Process {
         Ok(Process { forks: FORKS.load(Ordering::Relaxed) })
     }
 
-    /// False in a forked child of the process.
+    /// Whether the caller runs in this process, and not in a child that was forked from it.
     #[inline]
     pub(crate) fn is_current(self) -> bool {
         self.forks == FORKS.load(Ordering::Relaxed)

@@ -12,8 +12,8 @@ use std::time::Instant;
 
 use crate::sync::plain::Mutex;
 
-/// A thread that waits for the disk reads this clock at shorter intervals than this. A longer gap
-/// is a pause.
+/// The longest gap between two clock readings that counts in full. Threads that wait for the disk
+/// read the clock more often, so a longer gap means that the process was paused.
 const GAP_MS_MAX: u64 = 10_000;
 
 #[derive(Debug, Default)]

@@ -5,8 +5,8 @@
 //!    `sync`.
 //!  - Names are durable after `sync_directory`. `rename` replaces its target or does nothing.
 //!  - An error of a write or sync is final, except a write that finds the disk full. An
-//!    implementation retries a call only if a signal interrupted it, or if the kernel refused a
-//!    flag of it. A short write is completed or becomes an error.
+//!    implementation retries a call only if a signal interrupted it, or if the kernel rejected one
+//!    of its flags. A short write is completed or becomes an error.
 //!  - Symbolic links are not followed, and only regular files are opened.
 //!
 //! A *name* is a directory entry. The *medium* is the persistent storage, as opposed to the page
@@ -61,21 +61,21 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Whether a process holds the writer's lock at this moment.
     ///
     /// # Errors
-    /// The error of opening or locking the lock file.
+    /// The lock file could not be opened or locked.
     fn is_locked(&self) -> io::Result<bool>;
 
     /// Every entry of the directory, in no particular order. The lock file and the directory for
     /// the application are left out.
     ///
     /// # Errors
-    /// The error of listing.
+    /// The directory could not be listed.
     fn list(&self) -> io::Result<Vec<Entry>>;
 
     /// The names of [`Disk::list`], without a `stat` of each file, which takes most of the time in
     /// a log with many segments. The result may contain names that are not files of a log.
     ///
     /// # Errors
-    /// The error of listing.
+    /// The directory could not be listed.
     fn names(&self) -> io::Result<Vec<String>> {
         Ok(self.list()?.into_iter().map(|entry| entry.name).collect())
     }
@@ -83,23 +83,23 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Creates a file of `bytes` zeros and opens it for writing.
     ///
     /// # Errors
-    /// `AlreadyExists`, `StorageFull`, or another error of creating it.
+    /// `AlreadyExists`, `StorageFull`, or another I/O error.
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens a file.
     ///
     /// # Errors
-    /// `NotFound`, `InvalidInput` if it is not a regular file, or another error of opening it.
+    /// `NotFound`, `InvalidInput` if it is not a regular file, or another I/O error.
     fn open(&self, name: &str, access: Access) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Waits for writes that a dead process left in the kernel: they can continue after its lock is
     /// free. Does nothing if the disk cannot wait for them.
     fn wait_for_writes(&self, _name: &str) {}
 
-    /// Renames a file and replaces the file that has the new name.
+    /// Renames a file, replacing any existing file named `to`.
     ///
     /// # Errors
-    /// The error of renaming.
+    /// The file could not be renamed.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Creates the hard link `other` to a file. `other` must not exist. The default is
@@ -107,7 +107,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// file.
     ///
     /// # Errors
-    /// The error of linking.
+    /// The link could not be created.
     fn link(&self, _name: &str, _other: &str) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -115,7 +115,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Unlinks a file.
     ///
     /// # Errors
-    /// The error of unlinking.
+    /// The file could not be removed.
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Makes all earlier creations, renames and removals durable.
@@ -124,23 +124,23 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// An error is final, as for a sync of a file.
     fn sync_directory(&self) -> io::Result<()>;
 
-    /// Makes the name of the directory itself durable, by a sync of its parent. Does nothing if
+    /// Makes the directory's own entry durable, by syncing its parent. Does nothing if
     /// there is no parent directory, or if it cannot be synced by this user or on this file system.
     ///
     /// # Errors
-    /// The error of syncing.
+    /// The parent directory could not be synced.
     fn sync_own_name(&self) -> io::Result<()> {
         Ok(())
     }
 
     /// Whether the path of the directory still refers to it. False if the directory was removed,
-    /// moved or replaced, for example by a mount. True if the system cannot report that.
+    /// moved or replaced, for example by a mount. Also true if the check is not possible.
     fn is_in_place(&self) -> bool {
         true
     }
 
     /// Whether `name` still refers to `file`, which was opened through this disk under that name.
-    /// True if the system cannot report that.
+    /// Also true if the check is not possible.
     fn has_file(&self, _name: &str, _file: &dyn DiskFile) -> bool {
         true
     }
@@ -148,7 +148,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// A queue for durable writes, several of which can be in flight.
     ///
     /// # Errors
-    /// The error of setting it up.
+    /// The queue could not be created.
     fn write_queue(&self) -> io::Result<Box<dyn WriteQueue>>;
 
     /// Measures on `file` which method of durable writes is faster, and uses it from then on. A
@@ -162,7 +162,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// Milliseconds since 1970, by the wall clock, which may jump.
     fn now_ms(&self) -> u64;
 
-    /// Milliseconds by a monotonic clock. Only differences have a meaning.
+    /// Milliseconds on a monotonic clock. Only differences are meaningful.
     fn elapsed_ms(&self) -> u64 {
         static START: LazyLock<Instant> = LazyLock::new(Instant::now);
         u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX)
@@ -174,7 +174,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
         self.elapsed_ms()
     }
 
-    /// Waits by the clock of [`Disk::elapsed_ms`]. A disk with a simulated clock overrides both.
+    /// Sleeps for `time`, as measured by [`Disk::elapsed_ms`]. A disk with a simulated clock
+    /// overrides both methods.
     fn pause(&self, time: Duration) {
         crate::sync::pause(time);
     }
@@ -182,7 +183,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// A new random id.
     ///
     /// # Errors
-    /// The error of the random source.
+    /// The random source failed.
     fn random_id(&self) -> io::Result<u128>;
 
     /// The path of the directory, for messages.
@@ -206,14 +207,14 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Length in bytes.
     ///
     /// # Errors
-    /// The error of `stat`.
+    /// `stat` failed.
     fn len(&self) -> io::Result<u64>;
 
     /// Reads through the page cache. Returns fewer bytes than requested only at the end of the
     /// file.
     ///
     /// # Errors
-    /// The error of reading.
+    /// The read failed.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize>;
 
     /// Reads from the medium, bypassing the page cache if the file system supports that. `offset`
@@ -221,7 +222,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// end of the file.
     ///
     /// # Errors
-    /// The error of reading.
+    /// The read failed.
     fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize>;
 
     /// Whether [`DiskFile::read_direct_at`] always reads the medium. If not, it may return bytes
@@ -264,7 +265,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Makes everything written so far durable.
     ///
     /// # Errors
-    /// Final: must not be retried.
+    /// Any error is final: the sync must not be retried.
     fn sync(&self) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -276,7 +277,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Reads the whole file into memory.
     ///
     /// # Errors
-    /// The error of reading.
+    /// The read failed.
     fn map(&self) -> io::Result<Mapping> {
         let length = usize::try_from(self.len()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let mut bytes = vec![0; length];
@@ -289,7 +290,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// held until the file is closed or unlocked.
     ///
     /// # Errors
-    /// `WouldBlock` if the file is being recycled, or another error of locking.
+    /// `WouldBlock` if the file is being recycled, or another I/O error.
     fn lock_shared(&self) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -299,7 +300,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// file.
     ///
     /// # Errors
-    /// The error of locking.
+    /// The lock call failed.
     fn try_lock_exclusive(&self) -> io::Result<bool> {
         Ok(false)
     }
@@ -308,7 +309,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// taken.
     ///
     /// # Errors
-    /// The error of locking.
+    /// The lock call failed.
     fn try_lock(&self) -> io::Result<bool> {
         self.try_lock_exclusive()
     }
@@ -316,7 +317,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Releases the lock of this handle.
     ///
     /// # Errors
-    /// The error of unlocking.
+    /// The unlock call failed.
     fn unlock(&self) -> io::Result<()> {
         Ok(())
     }
@@ -356,7 +357,7 @@ pub trait WriteQueue: Send {
 
 /// Ends a wait from another thread.
 pub trait Waker: Send + Sync {
-    /// Ends the current wait, or the next one if no thread waits.
+    /// Interrupts the current wait. If no thread is waiting, the next wait returns immediately.
     fn wake(&self);
 }
 

@@ -26,13 +26,13 @@ use io_uring::{IoUring, Probe, opcode, types};
 use rustix::event::EventfdFlags;
 use rustix::io::Errno;
 
-use super::os::{DurableWrite, OsFile, final_sync_error};
+use super::os::{DurableWrite, OsFile, into_fatal_sync_error};
 use super::{Completion, Waker, Write, WriteQueue};
 
 /// Writes in flight at once. For large batches, more than four gained nothing on the device where
 /// this was measured.
 const DEPTH: u32 = 4;
-/// Entries of the ring. It also holds the poll of the eventfd.
+/// The ring size. It exceeds `DEPTH` because the ring also holds the poll request for the eventfd.
 const ENTRIES: u32 = 2 * DEPTH;
 /// The user data of the poll request for the eventfd.
 const WAKE_USER_DATA: u64 = u64::MAX;
@@ -78,7 +78,7 @@ impl InFlight {
                 return Ok(Progress::NeedsRequest);
             }
             let error = io::Error::from_raw_os_error(-result);
-            return Err(if self.syncing { final_sync_error(error) } else { error });
+            return Err(if self.syncing { into_fatal_sync_error(error) } else { error });
         };
         if self.syncing {
             return Ok(Progress::Durable);
@@ -140,12 +140,12 @@ impl UringQueue {
         Ok(queue)
     }
 
-    /// Passes an empty request through the ring (RING-5). Some sandboxes allow `io_uring_setup`,
+    /// Sends a no-op request through the ring (RING-5). Some sandboxes allow `io_uring_setup`,
     /// and refuse `io_uring_enter`.
     fn check_enter(&mut self) -> io::Result<()> {
         self.push(&opcode::Nop::new().build())?;
         for _ in 0..ENTER_TRIES {
-            check_wait(self.ring.submit_and_wait(1).map(drop))?;
+            ignore_transient_error(self.ring.submit_and_wait(1).map(drop))?;
             if let Some(completion) = self.ring.completion().next() {
                 return match completion.result() {
                     0.. => Ok(()),
@@ -169,10 +169,10 @@ impl UringQueue {
         pushed.map_err(|_| io::Error::other("the submission queue is full"))
     }
 
-    /// Submits the next step of the write in `slot`: the rest of the bytes, or the sync.
+    /// Queues the next request for the write in `slot`: the rest of the bytes, or the sync.
     fn push_next_request(&mut self, slot: usize) -> io::Result<()> {
-        let user_data = u64::try_from(slot).expect("few slots");
-        let in_flight = self.writes[slot].as_ref().expect("the slot is taken");
+        let user_data = u64::try_from(slot).expect("a slot index is below DEPTH");
+        let in_flight = self.writes[slot].as_ref().expect("the slot holds a write");
         let file = file_of(&in_flight.write)?;
         let fd = types::Fd(file.writer().as_raw_fd());
         let entry = if in_flight.syncing {
@@ -190,10 +190,11 @@ impl UringQueue {
         self.push(&entry.user_data(user_data))
     }
 
-    /// Handles one completion of the ring. Returns the result of the write if it has ended, by its
-    /// last step or by an error. Then nothing of the write is in flight.
-    fn handle(&mut self, slot: usize, result: i32) -> Option<Completion> {
-        let in_flight = self.writes[slot].as_mut().expect("a completion is for a taken slot");
+    /// Handles one completion of the ring. Returns the write's result if its last request has
+    /// completed or any request has failed. In both cases, the write has no more requests in
+    /// flight.
+    fn handle_completion(&mut self, slot: usize, result: i32) -> Option<Completion> {
+        let in_flight = self.writes[slot].as_mut().expect("a completed slot holds a write");
         match in_flight.advance(result) {
             Ok(Progress::Durable) => self.finish(slot, Ok(())),
             Ok(Progress::NeedsRequest) => match self.push_next_request(slot) {
@@ -238,7 +239,7 @@ impl UringQueue {
                 self.ring.submitter().submit_with_args(1, &args)
             }
         };
-        check_wait(waited.map(drop))
+        ignore_transient_error(waited.map(drop))
     }
 
     /// Passes new entries to the kernel. If the kernel does not accept them now, the next wait
@@ -251,7 +252,7 @@ impl UringQueue {
 /// Filters the result of `io_uring_enter`, and returns an error only if the ring is broken.
 /// `EAGAIN` and `EBUSY` are not errors of the disk: the kernel is short of memory, or has
 /// completions that must be read first (io_uring_enter(2)).
-fn check_wait(waited: io::Result<()>) -> io::Result<()> {
+fn ignore_transient_error(waited: io::Result<()>) -> io::Result<()> {
     let Err(error) = waited else { return Ok(()) };
     match Errno::from_io_error(&error) {
         Some(Errno::TIME | Errno::INTR) => Ok(()),
@@ -302,8 +303,8 @@ impl WriteQueue for UringQueue {
             if user_data == WAKE_USER_DATA {
                 self.clear_wake();
             } else {
-                let slot = usize::try_from(user_data).expect("few slots");
-                completions.extend(self.handle(slot, result));
+                let slot = usize::try_from(user_data).expect("a slot index is below DEPTH");
+                completions.extend(self.handle_completion(slot, result));
             }
         }
 

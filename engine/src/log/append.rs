@@ -30,10 +30,11 @@ use crate::wal::steps::Push;
 use crate::wal::writer::payload_bytes;
 use crate::{AppendError, IoFailure, Lsn, RECORD_BYTES_MAX};
 
-/// Lets one call at a time use a log without threads. `None` in a log with threads.
+/// The lock guard that serializes calls in a log without threads. `None` in a log with threads.
 pub(crate) type Turn<'a> = Option<MutexGuard<'a, Option<Box<dyn WriteQueue>>>>;
 
-/// Held during an append. The turn is released before a panic poisons the log.
+/// Held during an append. Fields drop in order, so on a panic the turn is released before the log
+/// is poisoned.
 struct AppendGuard<'a> {
     _turn: Turn<'a>,
     _poison_on_panic: PoisonOnPanic<'a>,
@@ -47,12 +48,12 @@ impl LogShared {
         runs: &[ProducerRun],
     ) -> Result<Lsn, AppendError> {
         let _guard = self.begin_append(records, runs)?;
-        self.append_in_turn(records, runs)
+        self.append_holding_turn(records, runs)
     }
 
     /// Like `append`, but does not check the size of the records, and the caller must already hold
     /// the turn.
-    pub(super) fn append_in_turn<R: AsRef<[u8]>>(
+    pub(super) fn append_holding_turn<R: AsRef<[u8]>>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -127,7 +128,7 @@ impl LogShared {
     pub(crate) fn end_append(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
         let _guard = self.poison_on_panic();
         let _turn = self.take_turn();
-        match commit.ended() {
+        match commit.try_result() {
             Some(result) => result,
             None => self.drive_or_wait(self.lock_state(), commit),
         }
@@ -184,12 +185,13 @@ impl LogShared {
         self.replication_buffer.announce();
     }
 
-    /// In a log without threads, waits until no other call uses the log.
+    /// Acquires the turn: in a log without threads, blocks until no other call uses the log.
     pub(crate) fn take_turn(&self) -> Turn<'_> {
         if self.has_threads { None } else { Some(self.inline_queue.lock()) }
     }
 
-    /// Takes the turn, and checks the records. A panic while the guard exists poisons the log.
+    /// Acquires the turn, and checks the sizes of the records. A panic while the guard exists
+    /// poisons the log.
     fn begin_append<R: AsRef<[u8]>>(
         &self,
         records: &[R],
@@ -246,12 +248,12 @@ impl LogShared {
     ) -> Result<(StateGuard<'_>, Lsn), AppendError> {
         let mut state = self.lock_state();
         loop {
-            state.check_accepts(known_refusals)?;
+            state.check_accepts_records(known_refusals)?;
             if state.is_paused_by_other_thread() {
                 state.wait(&self.resumed);
                 continue;
             }
-            if self.lacks_segment_for(&state, records, runs) {
+            if self.must_wait_for_next_segment(&state, records, runs) {
                 state = self.prepare_segment_without_lock(state)?;
                 continue;
             }
@@ -276,14 +278,18 @@ impl LogShared {
     ) -> Result<Option<(StateGuard<'_>, Lsn)>, AppendError> {
         let mut state = self.lock_state();
         loop {
-            state.check_accepts(known_refusals)?;
-            if state.is_paused_by_other_thread() || self.lacks_segment_for(&state, records, runs) {
+            state.check_accepts_records(known_refusals)?;
+            if state.is_paused_by_other_thread()
+                || self.must_wait_for_next_segment(&state, records, runs)
+            {
                 return Ok(None);
             }
 
             match state.writer.push(records, runs) {
                 Push::Pushed(first_lsn) => return Ok(Some((state, first_lsn))),
                 Push::Full => {
+                    // `close` fails only if the next segment is not prepared, and preparing would
+                    // block.
                     if state.writer.close(self.now_ms()).is_err() {
                         return Ok(None);
                     }
@@ -293,9 +299,9 @@ impl LogShared {
         }
     }
 
-    /// Whether these records have to wait for the next segment, because the rest of the active one
-    /// is reserved for operations on streams that free space (FULL-3 in `disk_full`).
-    fn lacks_segment_for<R: AsRef<[u8]>>(
+    /// Whether these records have to wait for the next segment, because the rest of the active
+    /// segment is reserved for stream operations that free space (FULL-3 in `disk_full`).
+    fn must_wait_for_next_segment<R: AsRef<[u8]>>(
         &self,
         state: &State,
         records: &[R],
@@ -306,11 +312,11 @@ impl LogShared {
         if !self.has_streams() || self.clock.is_restoring() {
             return false;
         }
-        // The usual case, which is decided without reading the records.
+        // Fast path: the next segment is ready, so the records need not be inspected.
         if state.writer.has_next_segment(self.config.segment_bytes) {
             return false;
         }
-        state.writer.lacks_segment_for(payload_bytes(records), space_use(records, runs))
+        state.writer.must_wait_for_next_segment(payload_bytes(records), space_use(records, runs))
     }
 
     /// Closes the open batch, or prepares the segment that it needs. May release the lock
@@ -322,6 +328,7 @@ impl LogShared {
         if state.writer.close(self.now_ms()).is_err() {
             return self.prepare_segment_without_lock(state);
         }
+        // No thread is writing, so let the commit thread start on the batch just closed.
         if !state.has_driver() && self.has_threads {
             drop(state);
             self.commit_waker.wake_sleeper();

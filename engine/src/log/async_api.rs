@@ -2,7 +2,8 @@
 //! own threads write and wake the tasks.
 //!
 //! Invariants
-//!  ASYNC-1. A loop of async calls lets other tasks run, even if each call is ready at once. Test:
+//!  ASYNC-1. A loop of async calls lets other tasks run, even if each call completes immediately.
+//!           Test:
 //!      `loops_of_calls_yield`.
 
 use super::{Buffered, Log, Ticket};

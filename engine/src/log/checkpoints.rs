@@ -5,8 +5,6 @@
 //! Terms
 //!  - The *reserve* is a preallocated file whose space is used when the disk is full.
 //!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
-//!  - A *packed* segment is a compressed one.
-//!  - The *embedder* is the application that uses this library.
 //!  - A *rollback* restores streams to an earlier time, at most `undo_seconds` ago.
 //!
 //! Invariants
@@ -14,15 +12,16 @@
 //!      or the checkpoint in progress. Tests: `trim_stops_at_the_oldest_checkpoint`,
 //!      `the_records_after_an_unfinished_checkpoint_stay`.
 //!  CHECKPOINTS-2. A checkpoint covers durable records only. Checked in `LogShared::checkpoint`.
-//!  CHECKPOINTS-3. A damaged checkpoint does not count as kept. Taking a checkpoint at its LSN
-//!      rewrites it, and no older one is removed in its place.
+//!  CHECKPOINTS-3. A damaged checkpoint does not count as kept. A new checkpoint at the same LSN
+//!                 overwrites it, and no older checkpoint is removed in its place.
 //!      Test: `a_damaged_checkpoint_is_not_counted`.
 //!  CHECKPOINTS-4. A replica keeps a checkpoint that stays useful if the active segment is damaged.
 //!      Test: `a_checkpoint_before_the_last_segment_is_kept`.
 //!  CHECKPOINTS-5. Two more checkpoints are kept for a rollback: the newest one that is older than
-//!      `undo_seconds`, and its successor, which will replace it. They hold back only
-//!      `streams::reclaim`. Trims and retention remove them with the records that they need.
-//!      Test: `a_rollback_brings_deleted_streams_back`.
+//!      `undo_seconds`, and its successor, which will replace it. These two only stop
+//!      `streams::reclaim` from dropping segments. Trims and retention still drop those segments,
+//!      and then remove the two checkpoints as well. Test:
+//!      `a_rollback_brings_deleted_streams_back`.
 //!
 //! Crash: a checkpoint is intact or does not exist.
 //!
@@ -45,18 +44,18 @@ use crate::{ChangeError, CheckpointReader, IoFailure, Lsn, ReadError};
 
 /// Number of segment tables kept.
 const TABLES_KEPT: usize = CHECKPOINTS_KEPT_MIN;
-/// When a checkpoint fails on a full disk, the reserve is deleted so that a retry has space. It is
-/// recreated after this time, or once a checkpoint succeeds.
+/// When a checkpoint fails on a full disk, the reserve is deleted so that a retry has space. The
+/// reserve is recreated after this time, or once a checkpoint succeeds.
 const RESERVE_LOAN_MS: u64 = 60_000;
-/// The value of `CheckpointTurn::pending_lsn` while no checkpoint is being written.
+/// The value of `CheckpointControl::pending_lsn` while no checkpoint is being written.
 const NO_PENDING_CHECKPOINT: u64 = u64::MAX;
 
 /// Serializes checkpoints, and holds the LSNs through which checkpointing and retention coordinate.
 #[derive(Debug)]
-pub(crate) struct CheckpointTurn {
+pub(crate) struct CheckpointControl {
     /// Held while a checkpoint is written. It is acquired before any other lock.
     pub(crate) turn: Mutex<()>,
-    /// The LSN of the checkpoint that is being written. Records from this LSN on stay.
+    /// The LSN of the checkpoint that is being written. Records from this LSN on are retained.
     pub(crate) pending_lsn: AtomicU64,
     /// A rollback must be possible at least back to this LSN. 0 until the LSN is known.
     pub(crate) undo_lsn: AtomicU64,
@@ -67,9 +66,9 @@ pub(crate) struct CheckpointTurn {
     pub(crate) unsaved_lsn: AtomicU64,
 }
 
-impl Default for CheckpointTurn {
-    fn default() -> CheckpointTurn {
-        CheckpointTurn {
+impl Default for CheckpointControl {
+    fn default() -> CheckpointControl {
+        CheckpointControl {
             turn: Mutex::new(()),
             pending_lsn: AtomicU64::new(NO_PENDING_CHECKPOINT),
             undo_lsn: AtomicU64::new(0),
@@ -95,12 +94,13 @@ impl Maintenance {
     }
 }
 
-/// How a new checkpoint relates to the newest one.
+/// Where a new checkpoint may be placed, relative to the newest existing one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placement {
     /// At a later LSN, or at the same LSN as its replacement.
     Replacing,
-    /// At a later LSN. At the same LSN, nothing is written unless the newest one is damaged.
+    /// At a later LSN. At the same LSN, nothing is written unless the existing checkpoint is
+    /// damaged.
     UnlessTaken,
     /// At any LSN. No other checkpoint is removed.
     Earlier,
@@ -172,9 +172,10 @@ impl LogShared {
         self.config.is_replica.then_some(last.header.base_lsn)
     }
 
-    /// Records at or after this LSN are needed to restore from the checkpoints kept, except those
-    /// for a rollback. Returns `Lsn::MAX` if there are no checkpoints.
-    pub(super) fn checkpoint_limit(&self, maintenance: &Maintenance) -> Lsn {
+    /// Returns the first LSN that is needed to restore from any retained checkpoint. Checkpoints
+    /// that are kept only for a rollback do not count. Returns `Lsn::MAX` if there are no
+    /// checkpoints.
+    pub(super) fn first_lsn_for_restore(&self, maintenance: &Maintenance) -> Lsn {
         let newest = maintenance.intact_checkpoints().take(self.config.checkpoints_kept);
         let before_active_segment = self
             .active_segment_lsn()
@@ -195,7 +196,7 @@ impl LogShared {
         }
     }
 
-    /// Takes a checkpoint of the embedder's state, which covers every record below `lsn`.
+    /// Writes a checkpoint of the application's state, which covers every record below `lsn`.
     pub(crate) fn checkpoint(
         &self,
         lsn: Lsn,
@@ -213,8 +214,8 @@ impl LogShared {
         if placement != Placement::Earlier
             && let Some(&newest_lsn) = maintenance.checkpoints.first()
         {
-            // A checkpoint that came from another replica may be ahead of this log. It does not
-            // make this one outdated.
+            // A checkpoint that came from another replica may be ahead of this log. Such a
+            // checkpoint does not make the new one outdated.
             if lsn < newest_lsn && newest_lsn <= durable_lsn {
                 return Err(ChangeError::Outdated { lsn, newest_lsn });
             }
@@ -265,7 +266,7 @@ impl LogShared {
         let _ = self.scrub.reserve_taken_until_ms.fetch_update(
             Ordering::SeqCst,
             Ordering::SeqCst,
-            // `u64::MAX` means that a segment is being packed in that space. Leave that value
+            // `u64::MAX` means that a segment is being compressed in that space. Leave that value
             // unchanged.
             |until_ms| (until_ms < u64::MAX).then_some(0),
         );
@@ -296,8 +297,8 @@ impl LogShared {
         }
     }
 
-    /// The earliest time for a checkpoint that replaces the one at `lsn`. Backups distinguish
-    /// the two by their times.
+    /// The earliest time for a checkpoint that replaces the one at `lsn`. Backups tell the two
+    /// apart by their timestamps.
     fn earliest_replacement_time_ms(&self, lsn: Lsn) -> u64 {
         let replaced = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id);
         replaced.map_or(0, |replaced| replaced.time_ms().saturating_add(1))
@@ -326,7 +327,7 @@ impl LogShared {
             self.scrub.reserve_taken_until_ms.fetch_max(until_ms, Ordering::SeqCst);
             let _ = remove_if_exists(&*self.disk, RESERVE_FILE_NAME);
             let mut maintenance = self.lock_maintenance();
-            let needed_lsn = self.checkpoint_limit(&maintenance);
+            let needed_lsn = self.first_lsn_for_restore(&maintenance);
             self.remove_checkpoints_before(&mut maintenance, needed_lsn);
         }
 
@@ -343,7 +344,7 @@ impl LogShared {
         unlisted_max: u64,
     ) -> Result<(), IoFailure> {
         let sealed_end = self.segments.sealed_end();
-        if sealed_end < maintenance.unlisted_segment.saturating_add(unlisted_max) {
+        if sealed_end < maintenance.first_unlisted_segment.saturating_add(unlisted_max) {
             return Ok(());
         }
 
@@ -357,23 +358,23 @@ impl LogShared {
             .collect();
         let Some(last) = entries.last() else { return Ok(()) };
         let lsn = last.trailer.end_lsn;
-        let unlisted_segment = last.header.segment + 1;
-        if unlisted_segment <= maintenance.unlisted_segment {
+        let first_unlisted_segment = last.header.segment + 1;
+        if first_unlisted_segment <= maintenance.first_unlisted_segment {
             return Ok(());
         }
 
         let mut epochs = self.epochs.lock().list();
-        epochs.retain(|started| started.segment < unlisted_segment);
+        epochs.retain(|started| started.segment < first_unlisted_segment);
         let content = table::encode(&entries, &epochs);
         let header = self.checkpoint_header(Kind::Segments, lsn);
         let written = checkpoint::write(&*self.disk, header, &mut |out| out.write_all(&content));
 
         // Advance even if the write failed: the only cost is that the next open reads more files,
         // and the table is written again after more segments are sealed.
-        maintenance.unlisted_segment = unlisted_segment;
+        maintenance.first_unlisted_segment = first_unlisted_segment;
         match written {
             Ok(_) => {
-                // If this fails, an extra checkpoint is removed next time.
+                // If pruning fails, the surplus table is removed when the next table is written.
                 let committed_lsn = self.config.is_replica.then(|| self.commit_lsn());
                 let _ =
                     checkpoint::prune(&*self.disk, Kind::Segments, TABLES_KEPT, committed_lsn, &[]);

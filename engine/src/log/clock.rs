@@ -1,8 +1,8 @@
 //! The wall clock that timestamps the batches of a log.
 //!
 //! A truncation inside a batch removes the whole batch, and then *restores* the records before the
-//! truncation point by appending them again. They must keep their timestamp, so the clock is frozen
-//! at that time meanwhile.
+//! truncation point by appending them again. The restored records must keep their timestamp, so the
+//! clock is frozen at that timestamp until they are written.
 
 use std::sync::OnceLock;
 
@@ -37,7 +37,7 @@ impl Clock {
         }
     }
 
-    /// Only the first call has an effect.
+    /// Installs the application's clock. Only the first call has an effect.
     pub(super) fn set_wall_clock(&self, wall_clock: WallClock) {
         let _ = self.wall_clock.set(wall_clock);
     }

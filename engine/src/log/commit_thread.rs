@@ -1,5 +1,5 @@
-//! The commit thread: writes the batches that no appending thread is blocked on, that is, those
-//! of non-blocking appends. It keeps several writes in flight.
+//! The commit thread: writes the batches of non-blocking appends, for which no caller waits. It
+//! keeps several writes in flight.
 //!
 //! The thread loops: it submits batches to a [`WriteQueue`] and collects the completions. If
 //! background threads are disabled, the caller that waits for a ticket runs this loop instead.
@@ -51,7 +51,7 @@ impl CommitWaker {
         }
     }
 
-    /// Wakes the thread, or ends its next wait at once.
+    /// Wakes the thread. If it is not waiting, its next wait returns immediately.
     pub(crate) fn wake(&self) {
         if let Some(waker) = self.waker.get() {
             waker.wake();
@@ -94,11 +94,11 @@ impl LogShared {
         }
     }
 
-    /// Runs the loop in the thread that waits for a ticket, for a log without threads. Ends when
+    /// Runs the loop in the thread that waits for a ticket, for a log without threads. Returns when
     /// nothing is pending, so that the next appending thread can become the driver.
     pub(super) fn drive_inline(&self, commit: &Commit) -> Result<(), AppendError> {
         let mut inline = self.inline_queue.lock();
-        let queue = inline.as_mut().expect("a log without threads has its queue here");
+        let queue = inline.as_mut().expect("a log without threads has an inline queue");
 
         let mut completions = Vec::new();
         while self.run_round(&mut **queue, &mut completions) {
@@ -110,10 +110,10 @@ impl LogShared {
         }
 
         self.run_maintenance();
-        commit.ended().expect("nothing is pending, so the batch has ended")
+        commit.try_result().expect("no write is pending, so the commit has a result")
     }
 
-    /// Handles completed writes, and submits further ones. Returns whether this thread is still the
+    /// Handles completed writes, and submits new ones. Returns whether this thread is still the
     /// driver, which means that writes are in flight. The caller waits for completions next.
     fn run_round(&self, queue: &mut dyn WriteQueue, completions: &mut Vec<Completion>) -> bool {
         let mut finished = FinishedCommits::new(&self.replication_buffer);
@@ -129,11 +129,11 @@ impl LogShared {
         // which is harmless because there is no commit thread to wake.
         self.commit_waker.is_sleeping.store(true, Ordering::SeqCst);
         drop(state);
-        finished.finish();
+        finished.notify_waiters();
         is_driving
     }
 
-    /// Keeps the queue filled while there is something to write and no other thread drives.
+    /// Submits pending batches until the queue is full, unless another thread is the driver.
     fn drive_queue<'a>(
         &'a self,
         mut state: StateGuard<'a>,
@@ -180,9 +180,9 @@ impl LogShared {
     ) -> StateGuard<'a> {
         let is_retry = state.writer.is_blocked_by_full_disk();
         self.unlock_and_notify_replication(state);
-        // Commits are finished before any wait for the disk (COMMITTER-3).
+        // Notify the waiters of completed batches before blocking on the disk (COMMITTER-3).
         if queue.submit_waits() || is_retry {
-            finished.finish();
+            finished.notify_waiters();
         }
         if is_retry {
             self.disk.pause(DISK_FULL_PAUSE);

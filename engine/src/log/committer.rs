@@ -1,11 +1,12 @@
-//! The second half of the append path: which thread writes a batch, and which threads it wakes.
+//! The second half of the append path: decides which thread writes a batch, and wakes the threads
+//! that wait for the batch.
 //!
 //! One thread at a time, the *driver*, hands writes to the disk:
-//!  - A thread that appends while no other thread drives writes its batch itself, so a lone append
-//!    needs no second thread. Meanwhile the next batch fills. When the write is durable, the driver
-//!    stops, and a thread that waits for the next batch takes over.
-//!  - The commit thread writes batches that only tickets or buffered records wait for. It keeps
-//!    several writes in flight.
+//!  - If there is no driver, an appending thread writes its own batch, so a lone append needs no
+//!    second thread. Meanwhile the next batch fills. When the write is durable, the driver stops,
+//!    and a thread that waits for the next batch takes over.
+//!  - The commit thread writes the batches of non-blocking appends (tickets and buffered records).
+//!    It keeps several writes in flight.
 //!
 //! Terms
 //!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
@@ -22,12 +23,13 @@
 //!  COMMITTER-2. When the driver stops, nothing is pending, or a waiting thread was asked to write,
 //!      or the commit thread was woken (`stop_driving`). While writes are deferred,
 //!      `Replica::start_write` wakes the commit thread.
-//!  COMMITTER-3. Commits are finished outside the lock, after the published `durable_lsn` covers
-//!      them, and before any wait for the disk. Queueing the next write comes first: waking many
-//!      threads takes time, in which the disk would be idle. Test:
+//!  COMMITTER-3. The waiters of a batch are notified outside the lock, after the published
+//!               `durable_lsn` covers the batch, and before the driver blocks on the disk. Queueing
+//!               the next write comes first: waking many threads takes time, in which the disk
+//!               would be idle. Test:
 //!      `a_durable_record_does_not_wait_for_the_next_segment`.
 //!
-//! The model checker in `interleavings` tests all of them.
+//! The model checker in `interleavings` tests all three invariants.
 //!
 //! Threads: any number of appenders, one commit thread.
 
@@ -48,13 +50,13 @@ use crate::wal::tail_cache::CachedBatch;
 use crate::wal::writer::AssignedWrite;
 use crate::{AppendError, IoFailure, Lsn};
 
-/// The driver waits for other threads to join its batch only if it expects at most this many. With
-/// more threads it is faster not to wait: they then form two groups, and the batch of one group is
-/// written while the threads of the other group run.
+/// The driver waits for other threads to join its batch only if it expects at most this many
+/// threads. With more, it is faster not to wait: the threads then form two groups, and the batch of
+/// one group is written while the threads of the other group run.
 const GATHER_WAITERS_MAX: u32 = 32;
 /// The longest time that a driver waits for other threads to join its batch.
 const GATHER_TIME_MAX: Duration = Duration::from_micros(40);
-/// Pause before a write that found the disk full is retried.
+/// Delay before retrying a write that failed because the disk was full.
 pub(super) const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Result of [`LogShared::step`].
@@ -96,11 +98,12 @@ impl LogShared {
             match commit.wait() {
                 Wake::Ended(result) => return result,
                 Wake::BecomeWriter => {
-                    if !commit.accept_write() {
+                    // If another waiter has claimed the request, this thread keeps waiting.
+                    if !commit.claim_write_request() {
                         continue;
                     }
                     let state = self.lock_state();
-                    if !state.has_driver() && commit.ended().is_none() {
+                    if !state.has_driver() && commit.try_result().is_none() {
                         self.drive(state, commit);
                     }
                 }
@@ -114,7 +117,7 @@ impl LogShared {
         state = self.wait_for_more_appenders(state);
 
         let mut finished = FinishedCommits::new(&self.replication_buffer);
-        while commit.ended().is_none() && !finished.contains(commit) {
+        while commit.try_result().is_none() && !finished.contains(commit) {
             let step = self.step(state, &mut finished);
             state = step.state;
             if !step.made_progress {
@@ -162,7 +165,7 @@ impl LogShared {
     ) -> StateGuard<'a> {
         let is_retry = state.writer.is_blocked_by_full_disk();
         self.unlock_and_notify_replication(state);
-        finished.finish();
+        finished.notify_waiters();
         if is_retry {
             self.disk.pause(DISK_FULL_PAUSE);
         }
@@ -179,15 +182,15 @@ impl LogShared {
         state
     }
 
-    /// Prepares a segment. If that fails, the records of the open batch are refused: they were
-    /// never assigned a position.
+    /// Prepares the next segment. If that fails, the records of the open batch are refused, which
+    /// is safe because they were never assigned a position in a segment.
     pub(super) fn prepare_segment_or_fail_appends<'a>(
         &'a self,
         state: StateGuard<'a>,
         finished: &mut FinishedCommits<'_>,
     ) -> StateGuard<'a> {
         drop(state);
-        finished.finish();
+        finished.notify_waiters();
         self.reset_append_stall_timer();
         let prepared = self.prepare_segment();
 
@@ -223,15 +226,16 @@ impl LogShared {
         state
     }
 
-    /// Handles a completed write: publishes what is durable now and collects the commits that
-    /// ended.
+    /// Handles a completed write: publishes the records that are now durable, and adds the commits
+    /// that have a result to `finished`.
     pub(super) fn complete(
         &self,
         state: &mut State,
         completion: Completion,
         finished: &mut FinishedCommits<'_>,
     ) {
-        // Borrow the reusable vector. It is put back below, so that this path does not allocate.
+        // Take the reusable vector out of the state. It is put back below, so that this path does
+        // not allocate.
         let mut durable_writes = std::mem::take(&mut state.durable_writes);
         let Completion { id, result } = completion;
         let failed_commits = state.writer.handle_completion(id, result, &mut durable_writes);
@@ -275,7 +279,7 @@ impl LogShared {
                 let segment =
                     Segment::unsealed(header.clone(), Arc::clone(file), extent, Index::default());
                 self.segments.add(segment);
-                self.threads.segment_begun.raise();
+                self.threads.segment_started.raise();
             }
             Content::Batch(batch) => self.publish_batch(write.end.segment, batch),
             Content::Raw(batches) => {
@@ -288,7 +292,10 @@ impl LogShared {
 
     fn publish_batch(&self, segment: u64, batch: &CachedBatch) {
         let header = BatchHeader::decode(&batch.bytes).expect("the writer has checked the batch");
-        self.segments.get(segment).expect("its header is durable").note(&header);
+        self.segments
+            .get(segment)
+            .expect("a segment is published before its batches")
+            .note(&header);
 
         let mut counters = self.counters.lock();
         counters.batches += 1;
@@ -315,7 +322,8 @@ impl LogShared {
         state.driver = driver;
     }
 
-    /// Lets another thread take over (COMMITTER-2), then wakes the threads whose batches ended.
+    /// Lets another thread take over (COMMITTER-2), then wakes the threads whose batches have a
+    /// result.
     fn stop_driving(&self, mut state: StateGuard<'_>, mut finished: FinishedCommits<'_>) {
         assert_ne!(state.driver, Driver::None, "only the driver stops");
         state.driver = Driver::None;
@@ -325,12 +333,12 @@ impl LogShared {
 
         // Start the next write first: waking many threads takes time.
         match next_commit {
-            Some(next_commit) => next_commit.ask_to_write(),
+            Some(next_commit) => next_commit.request_write(),
             None if has_pending => self.commit_waker.wake_sleeper(),
             None => {}
         }
 
-        finished.finish();
+        finished.notify_waiters();
         if !self.has_threads {
             self.run_maintenance();
         }
@@ -346,6 +354,7 @@ impl LogShared {
         for commit in failed_commits {
             commit.finish(Err(poison.clone()));
         }
+        // Release the readers that wait for a truncation or for new records.
         self.progress.end_truncation();
         self.progress.notify();
         self.replication_buffer.send_event(LogEvent::Failed);

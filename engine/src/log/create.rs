@@ -21,8 +21,8 @@ use crate::{Config, Fault, IoFailure, Lsn, OpenError};
 /// lock for a moment, and a killed process holds it until the kernel has ended the process.
 const LOCK_ATTEMPTS_MAX: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
-/// Writes may be in flight to this many of the newest segments: one that is prepared, one that is
-/// written, one that was just finished.
+/// Writes may be in flight to this many of the newest segments: the preallocated next segment, the
+/// active segment, and its predecessor.
 const WRITTEN_SEGMENTS_MAX: usize = 3;
 
 /// Whether the directory holds a log. If it holds none, returns an error unless `config.create`
@@ -37,6 +37,7 @@ pub(super) fn check_directory(disk: &dyn Disk, config: &Config) -> Result<bool, 
     for entry in list(disk)? {
         match classify(&entry.name) {
             Name::Superblock if matches!(entry.kind, EntryKind::File(_)) => return Ok(true),
+            // Temporary files and harmless foreign names do not prevent creating a log.
             Name::Temporary if entry.kind != EntryKind::Other => {}
             Name::Foreign if leaves_directory_empty(&entry.name) => {}
             Name::Foreign => foreign_name = Some(entry.name),
@@ -81,7 +82,8 @@ pub(super) fn check_identity(
         return Err(OpenError::AnotherLog { directory, found, expected });
     }
 
-    // Only a replica ever makes a promise to a leader. Node 0 means that there was none.
+    // Only a replica ever promises to follow a leader (like a vote in Raft). Node 0 means that no
+    // promise was made.
     let belongs_to_cluster = superblock.promised_to.node != 0;
     if belongs_to_cluster && !config.is_replica {
         return Err(OpenError::Replica(directory));
@@ -91,7 +93,7 @@ pub(super) fn check_identity(
 
 /// Creates a log in an empty directory.
 pub(super) fn create(disk: &dyn Disk, config: &Config) -> Result<SuperblockStore, OpenError> {
-    // Another process may have created the directory without syncing its name.
+    // Another process may have created the directory without syncing its parent directory.
     disk.sync_own_name().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
     SuperblockStore::create(disk, first_superblock(disk, config)?)
 }
@@ -124,7 +126,7 @@ pub(super) fn random_id(disk: &dyn Disk) -> Result<u128, IoFailure> {
     disk.random_id().map_err(|error| IoFailure::new("make", "an identity", error))
 }
 
-/// Takes the lock, and waits for writes that an earlier process left in flight.
+/// Acquires the directory lock, and waits for writes that an earlier process left in flight.
 pub(crate) fn take_lock(disk: &dyn Disk) -> Result<Box<dyn Any + Send + Sync>, OpenError> {
     let mut attempts = 1;
     loop {
@@ -145,7 +147,7 @@ pub(crate) fn take_lock(disk: &dyn Disk) -> Result<Box<dyn Any + Send + Sync>, O
     }
 }
 
-/// Waits for writes of a killed process, which could otherwise land on new data.
+/// Waits for the in-flight writes of a killed process, which could otherwise overwrite new data.
 fn wait_for_writes(disk: &dyn Disk) -> Result<(), OpenError> {
     let names = names(disk)?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| parse_file_name(name)).collect();

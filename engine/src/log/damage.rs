@@ -2,15 +2,16 @@
 //! the damage on.
 //!
 //! This module decides when that is allowed. It changes only the superblock (the log's metadata
-//! file), where it records a *cut*, a pending truncation at the end of the intact part, and a note
-//! that records are missing. Recovery then moves the files after the cut aside, and never
-//! overwrites them (`recovery::cut`). The replication crate decides what a replica with missing
-//! records may do.
+//! file), where it stores two things: a *cut*, which is a pending truncation at the end of the
+//! intact part, and a `Missing` marker, which says that records were lost. Recovery then moves the
+//! files after the cut aside, and never overwrites them (`recovery::cut`). The replication crate
+//! decides what a replica with missing records may do.
 //!
 //! Invariants
 //!  DAMAGE-1. Only a replica discards damage, because other replicas may have the records, and only
 //!      if it is configured to. Test: `damage_is_not_discarded_without_permission`.
-//!  DAMAGE-2. The note is written in the same change as the cut, and stays until it is cleared.
+//!  DAMAGE-2. The marker is written atomically with the cut, and stays until it is explicitly
+//!            cleared.
 //!      Test: `a_power_cut_at_every_operation_of_discarding_damage`.
 //!  DAMAGE-3. An unreadable block counts as damage only after 10 s, and only if other blocks can be
 //!      read. Test: `a_short_read_failure_loses_nothing`.
@@ -32,7 +33,7 @@ use crate::sync::Arc;
 use crate::{IoFailure, Lsn, OpenError};
 
 /// Unreadable blocks are retried for this long. Other replicas may use the same storage: if all of
-/// them discarded records because of one short failure, no replica would have them.
+/// them discarded records because of one transient failure, the records would be lost.
 const READ_RETRY_MS: u64 = 10_000;
 /// Pause between two attempts.
 const READ_RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -117,6 +118,8 @@ impl Opening {
         // A cut that is not earlier than the pending one would discard nothing more.
         let is_earlier =
             !pending.is_pending() || (cut.segment, cut.offset) < (pending.segment, pending.offset);
+        // A pending cut must be finished if it still has records to restore or a snapshot to
+        // install.
         let may_replace_pending =
             superblock.restore.end_lsn == Lsn::NONE && !pending.installs_snapshot();
         let is_usable = can_restore_state(superblock, entries, cut.lsn);
@@ -124,7 +127,7 @@ impl Opening {
     }
 }
 
-/// The cut at the end of what the examination has found intact.
+/// The cut at the end of the intact part of the log.
 fn cut_after_intact_part(superblock: &Superblock, found: &Examined) -> Cut {
     let end = &found.end;
     let at_end = Cut {
@@ -135,13 +138,14 @@ fn cut_after_intact_part(superblock: &Superblock, found: &Examined) -> Cut {
         kind: CutKind::Damage,
     };
     match found.segments.last() {
+        // No segment is intact, so everything is discarded.
         None => Cut {
             lsn: superblock.first_lsn,
             segment: superblock.first_segment,
             offset: 0,
             ..at_end
         },
-        // Keep the footer and parity of an intact segment: they may be needed next.
+        // Cut after a sealed segment, so that its footer and parity (repair data) are kept.
         Some(last) if last.is_sealed() => Cut { segment: end.segment + 1, offset: 0, ..at_end },
         Some(_) => at_end,
     }
@@ -155,7 +159,8 @@ fn can_restore_state(superblock: &Superblock, entries: &[Entry], end_lsn: Lsn) -
     }
     entries.iter().any(|entry| {
         let Name::Checkpoint(Kind::State, lsn) = classify(&entry.name) else { return false };
-        // A state that came from another replica may cover records that this log does not have yet.
+        // A checkpoint that came from another replica may cover records that this log does not have
+        // yet.
         (superblock.first_lsn..=end_lsn).contains(&lsn) || lsn == superblock.beginning.state_lsn
     })
 }

@@ -39,16 +39,17 @@ use crate::sync::atomic::Ordering;
 use crate::sync::{Instant, MutexGuard};
 use crate::{ChangeError, IoFailure, Lsn};
 
-/// Pause between two rounds while appends continue. A new segment ends the pause.
+/// Pause between two rounds while appends continue. The pause ends early when the writer starts a
+/// new segment.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// Longest pause between two rounds while nothing is appended.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The segment table is rewritten when this many sealed segments are missing from it. An open must
-/// read the header of each segment that is missing.
+/// The segment table is rewritten when this many sealed segments are missing from it. Opening the
+/// log must read the header of each unlisted segment.
 const UNLISTED_SEGMENTS_MAX: u64 = 16;
 /// The lower threshold that applies when the log is closed.
 const UNLISTED_SEGMENTS_MAX_AT_CLOSE: u64 = 4;
-/// Zeros are written in pieces of this size.
+/// Zeros are written in chunks of this size.
 const ZERO_PIECE_BYTES: usize = 1 << 20;
 
 /// State of the background work.
@@ -69,7 +70,7 @@ pub(crate) struct Maintenance {
     /// Checkpoints that were found damaged and cannot be restored.
     pub(crate) damaged_checkpoints: Vec<Lsn>,
     /// The first segment that the newest segment table does not list.
-    pub(crate) unlisted_segment: u64,
+    pub(crate) first_unlisted_segment: u64,
 
     /// When to check next that the directory and its files were not moved or deleted, on the clock
     /// of `Disk::elapsed_ms`.
@@ -98,7 +99,7 @@ pub(super) struct StoredWatermark {
 }
 
 impl StoredWatermark {
-    /// Nothing was written since the log was opened.
+    /// The initial value: no watermark has been written since the log was opened.
     pub(super) const NONE: StoredWatermark =
         StoredWatermark { lsn: Lsn::NONE, is_durable: false, unsynced_write_at: None };
 }
@@ -110,10 +111,10 @@ impl LogShared {
         let idle_pause = self.watch_interval().unwrap_or(IDLE_PAUSE_MAX).min(IDLE_PAUSE_MAX);
         while !self.threads.is_stopping() {
             // Rounds continue while nothing is appended: records expire, files may be removed, and
-            // a full disk may get free space.
+            // space may be freed on a full disk.
             self.threads.background.wait_and_clear(idle_pause);
             while !self.threads.is_stopping() && self.run_maintenance() {
-                self.threads.segment_begun.wait_and_clear(ROUND_PAUSE);
+                self.threads.segment_started.wait_and_clear(ROUND_PAUSE);
             }
         }
     }
@@ -145,7 +146,7 @@ impl LogShared {
 
         match result {
             Ok(needs_another_round) => needs_another_round,
-            // The next round retries what was not done.
+            // A full disk is not fatal: the next round retries the remaining steps.
             Err(failure) if failure.is_full() => false,
             Err(failure) => {
                 self.fail(failure);
@@ -154,11 +155,11 @@ impl LogShared {
         }
     }
 
-    /// The steps of a round whose failure does no harm.
+    /// Runs the steps of a round that may fail without harm.
     fn run_optional_steps(&self, maintenance: &mut Maintenance) {
-        self.prepare_ahead(maintenance);
+        self.prepare_segment_if_missing(maintenance);
 
-        if maintenance.reserve_pending && !self.is_reserve_taken() {
+        if maintenance.reserve_pending && !self.is_reserve_in_use() {
             maintenance.reserve_pending = false;
             // A failure is tolerable. Without the reserve, a later truncation needs free disk space
             // to save the records that it removes.
@@ -173,10 +174,10 @@ impl LogShared {
         }
     }
 
-    /// The steps of a round whose failure poisons the log, unless the disk is full. Returns true if
-    /// the watermark needs another round soon.
+    /// Runs the steps of a round that must succeed: any failure except a full disk poisons the log.
+    /// Returns true if the watermark needs another round soon.
     fn run_required_steps(&self, maintenance: &mut Maintenance) -> Result<bool, IoFailure> {
-        self.seal_finished(maintenance)?;
+        self.seal_finished_segments(maintenance)?;
         self.apply_retention(maintenance)?;
         self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX)?;
 
@@ -191,8 +192,8 @@ impl LogShared {
         self.store_watermark(maintenance)
     }
 
-    /// Syncs the directory. A failure is final: it is unknown which directory entries are durable,
-    /// and a second sync would succeed without making them durable.
+    /// Syncs the directory. A failure poisons the log: it is unknown which directory entries are
+    /// durable, and a second sync would succeed without making them durable.
     pub(crate) fn sync_directory(&self) -> io::Result<()> {
         self.disk.sync_directory().inspect_err(|error| {
             let error = io::Error::new(error.kind(), error.to_string());
@@ -219,8 +220,8 @@ impl LogShared {
             // The checksum of the last durable batch.
             checksum: durable_end.link,
         };
-        // While appends continue, their syncs also make the watermark durable. It needs a sync of
-        // its own only when the log is idle.
+        // While appends continue, their syncs also make the watermark durable. The watermark needs
+        // its own sync only when the log is idle.
         let is_durable = !has_advanced;
         let written = if is_durable {
             maintenance.watermark.write_durably(watermark)
@@ -301,8 +302,8 @@ impl LogShared {
         Ok(maintenance)
     }
 
-    /// Checks that the log is neither poisoned nor closed. Call it while holding `maintenance`: a
-    /// log that is being closed waits for that lock before it releases the directory.
+    /// Checks that the log is neither poisoned nor closed. The caller must hold `maintenance`:
+    /// shutdown waits for that lock before it unlocks the directory.
     pub(crate) fn check_changes_allowed(&self) -> Result<(), ChangeError> {
         self.check_health().map_err(ChangeError::Poisoned)?;
         if self.lock_state().closed { Err(ChangeError::Closed) } else { Ok(()) }

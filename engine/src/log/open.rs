@@ -7,13 +7,11 @@
 //!  - The *superblock* is the log's metadata file.
 //!  - The *watermark* is a small file that records how far the log is durable, so that recovery can
 //!    tell lost records from a torn tail. It is not Kafka's high watermark.
-//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
-//!  - A *packed* segment is a compressed one.
 //!  - The *scrub* is the background task that verifies and repairs sealed segments.
 //!  - *Parity* is redundant data from which a damaged segment can be repaired.
 //!
-//! Crash: at any point, the next open finds the same records. If the superblock was never
-//! completely written, the log is created again.
+//! Crash: opening can be interrupted at any point, and the next open finds the same records. If the
+//! superblock was never completely written, the log is created again.
 
 mod clean_up;
 mod recover;
@@ -26,7 +24,7 @@ use std::path::Path;
 use clean_up::CleanedUp;
 
 use super::Log;
-use super::checkpoints::CheckpointTurn;
+use super::checkpoints::CheckpointControl;
 use super::clock::Clock;
 use super::commit_thread::CommitWaker;
 use super::create::{check_directory, check_identity, create, random_id, take_lock};
@@ -58,10 +56,10 @@ use crate::wal::tail_cache::TailCache;
 use crate::wal::writer::Writer;
 use crate::{Config, IoFailure, Lsn, OpenError, RecoveryReport};
 
-/// The pool of the writer keeps at least this many idle buffers.
+/// The writer's buffer pool keeps at least this many idle buffers.
 const IDLE_BUFFERS_MIN: usize = 2;
 
-/// Which threads do the writes for tickets and the background work of a log.
+/// Which threads write the batches of non-blocking appends, and do the background work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Threading {
     /// The log starts threads of its own.
@@ -105,7 +103,8 @@ pub(super) fn open_on(
     config.block_bytes = superblock.current().block_bytes;
     config.check()?;
     if config.pack && config.fork_reserve_bytes > 0 {
-        // Packing on a full disk needs space for a segment.
+        // The reserve is a preallocated file whose space is used when the disk is full. Compressing
+        // ("packing") a segment on a full disk needs a reserve as large as a segment.
         config.fork_reserve_bytes = config.fork_reserve_bytes.max(config.segment_bytes);
     }
 
@@ -170,7 +169,8 @@ impl Opening {
         let mut writer = Writer::new(config.clone(), pool, replication_buffer, start);
         writer.raise_level(self.superblock.level());
         if self.config.is_replica {
-            // Otherwise its first batches would claim that all durable records are committed.
+            // Without a commit LSN, the writer's first batches would claim that all durable records
+            // are committed.
             writer.set_commit_lsn(self.commit_lsn);
         }
         writer
@@ -191,7 +191,7 @@ impl Opening {
             spares: cleaned.spares,
             checkpoints: cleaned.checkpoints,
             damaged_checkpoints: Vec::new(),
-            unlisted_segment: first_segment + found.segments_listed,
+            first_unlisted_segment: first_segment + found.segments_listed,
             prepared: cleaned.prepared,
             next_entry_check_ms: 0,
             newest_batch: NewestBatch::default(),
@@ -267,7 +267,7 @@ impl Opening {
             truncations_at_open,
             counters: Counters::default(),
             scrub: Scrub::default(),
-            checkpoints: CheckpointTurn::default(),
+            checkpoints: CheckpointControl::default(),
             resumed: Condvar::new(),
             threads: ThreadSignals::default(),
             commit_waker: CommitWaker::default(),

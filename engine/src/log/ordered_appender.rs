@@ -1,4 +1,4 @@
-//! Appends batches in an order that also holds when the disk is full.
+//! Keeps a sequence of appends free of gaps, even when the disk is full.
 //!
 //! On a full disk the log *refuses* batches that it had already accepted: it rolls them back, and
 //! their tickets fail. A later batch, submitted before the caller saw that error, could still
@@ -17,13 +17,13 @@ use crate::{AppendError, Lsn};
 
 /// Appends records that depend on earlier ones; see [`Log::in_order`].
 ///
-/// A clone of a failed handle has also failed. After that, a refusal of records by the log stops
-/// both handles, and any other error stops only the handle whose call failed.
+/// A clone of a failed handle has also failed. Otherwise clones fail independently, with one
+/// exception: if the log refuses records, all clones fail.
 #[derive(Clone, Debug)]
 pub struct OrderedAppender {
     shared: Arc<LogShared>,
-    /// The log's count of refusals when this handle was created. Any later refusal stops the
-    /// handle.
+    /// The log's refusal count when this handle was created. Any later refusal makes the handle
+    /// fail.
     known_refusals: u64,
     /// The error of the first call that failed. All later calls return it.
     first_error: OnceLock<AppendError>,
@@ -124,15 +124,15 @@ impl OrderedAppender {
         Ok(Ticket::new(&self.shared, self.remember_first_error(submitted)?, records.len()))
     }
 
-    /// Waits until [`OrderedAppender::try_submit_batch`] is worth another try. An error stops the
-    /// handle, like the error of a submission.
+    /// Waits until [`OrderedAppender::try_submit_batch`] is worth another try. An error makes the
+    /// handle fail, as a failed submission does.
     #[cfg(any(feature = "openraft", feature = "openraft-0-10"))]
     pub(crate) async fn wait_for_room_async(&self) -> Result<(), AppendError> {
         self.remember_first_error(self.shared.wait_for_capacity_in_task().await)
     }
 
     /// Checks that the handle still accepts records: the log is neither closed nor poisoned, no
-    /// call has failed, and the log has refused no records since the handle was taken.
+    /// call has failed, and the log has refused no records since the handle was created.
     ///
     /// # Errors
     /// The error that the next submission would return.
@@ -233,7 +233,7 @@ impl OrderedAppender {
     /// Stores the error of `result`, if it is the first one, and returns `result`.
     fn remember_first_error<T>(&self, result: Result<T, AppendError>) -> Result<T, AppendError> {
         if let Err(error) = &result {
-            // If another thread was faster, its error stays.
+            // If another thread has already stored an error, that error is kept.
             let _ = self.first_error.set(error.clone());
         }
         result

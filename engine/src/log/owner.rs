@@ -93,19 +93,20 @@ impl Owner {
             (Ok(()), Err(failure)) => Err(AppendError::Poisoned(failure)),
             (Ok(()), Ok(())) => shared.finish_maintenance().map_err(AppendError::Poisoned),
         };
+        // If that wait failed, a checkpoint may still be writing, so the directory stays locked.
         if checkpoint_turn.is_ok() {
             shared.unlock_directory();
         }
         result
     }
 
-    /// Makes all appended records durable, and accepts no more.
+    /// Makes all appended records durable, and rejects further appends.
     fn close_for_appends(&self) -> Result<(), AppendError> {
         self.shared.lock_state().writer.handle_closing();
         let first_sync = self.shared.sync_at_close();
         self.shared.lock_state().closed = true;
-        // Other threads may have appended in between, and the thread that writes for them is about
-        // to end.
+        // Sync again: other threads may have appended before `closed` was set, and the commit
+        // thread, which would write their records, is about to exit.
         let second_sync = self.shared.sync_at_close();
         first_sync.and(second_sync)
     }
@@ -151,8 +152,8 @@ impl Drop for Owner {
 
 impl LogShared {
     /// Joins a thread that was asked to exit at `requested_ms`. If the disk does not respond, or
-    /// `should_detach` returns true, the thread is detached: it keeps what it uses, including the
-    /// lock on the directory.
+    /// `should_detach` returns true, the thread is detached: it keeps the shared state alive,
+    /// including the lock on the directory.
     pub(crate) fn join_with_stall_timeout(
         &self,
         thread: JoinHandle<()>,
@@ -178,9 +179,9 @@ impl LogShared {
     }
 
     /// Releases the lock on the directory. In a poisoned log, an appending thread may still be
-    /// inside a write, which must not land in a log that was opened again: the lock is then
-    /// released with the last user of the log. (The commit thread has ended, and its queue has
-    /// waited for its writes.)
+    /// inside a write, which must not reach a log that has been reopened. In that case the lock is
+    /// kept until the last reference to the shared state is dropped. (The commit thread has ended,
+    /// and its queue has waited for its writes.)
     fn unlock_directory(&self) {
         let has_driver = self.lock_state().has_driver();
         if !has_driver && !self.watch.is_stalled.load(Ordering::SeqCst) {

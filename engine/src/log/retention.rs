@@ -1,15 +1,14 @@
-//! Drops old segments, by retention and on request.
+//! Drops old segments, when the log exceeds its retention limits or the application trims it.
 //!
-//! A segment stays while a follower, the oldest checkpoint kept, or a checkpoint that is being
-//! written needs it. A segment that a consumer has not read is protected from an explicit trim, but
-//! not from the size and age limits.
+//! A segment is retained while it is needed by a follower, by the oldest retained checkpoint, or by
+//! a checkpoint that is being written. A segment that a consumer has not read is protected from an
+//! explicit trim, but not from the size and age limits.
 //!
 //! Terms
 //!  - The *superblock* is the log's metadata file.
 //!  - The *age horizon* is the latest wall-clock time that retention trusts.
 //!  - A *spare* is the file of a dropped segment, kept for reuse as a new segment.
 //!  - *Parity* is redundant data from which a damaged segment can be repaired.
-//!  - A *packed* segment is a compressed one.
 //!  - A segment is *due* if the limits or a trim call for dropping it.
 //!
 //! Invariants
@@ -31,7 +30,7 @@ pub(crate) use followers::FollowerRetention;
 
 use std::io;
 
-use age::{DatedAhead, Expiry};
+use age::{Expiry, FutureDatedSegments};
 use dropped::DroppedList;
 
 use super::maintenance::Maintenance;
@@ -60,7 +59,7 @@ pub(super) struct RetentionLimits {
 pub(super) struct RetentionState {
     limits: Mutex<RetentionLimits>,
     dropped: DroppedList,
-    dated_ahead: DatedAhead,
+    future_dated: FutureDatedSegments,
 }
 
 impl RetentionState {
@@ -69,7 +68,7 @@ impl RetentionState {
         RetentionState {
             limits: Mutex::new(RetentionLimits { retain_bytes, retain_seconds }),
             dropped: DroppedList::default(),
-            dated_ahead: DatedAhead::default(),
+            future_dated: FutureDatedSegments::default(),
         }
     }
 
@@ -81,7 +80,7 @@ impl RetentionState {
         *self.limits.lock() = limits;
     }
 
-    /// What was dropped since the last call, oldest first.
+    /// Returns the ranges dropped since the last call, oldest first.
     pub(super) fn take_dropped(&self) -> Vec<Dropped> {
         self.dropped.take()
     }
@@ -104,9 +103,11 @@ impl LogShared {
             None => Expiry::default(),
         };
 
-        let total_bytes = bytes_of(segments.iter());
+        let total_bytes = total_segment_bytes(segments.iter());
         let excess_bytes = retain_bytes.map_or(0, |limit| total_bytes.saturating_sub(limit));
-        let expired_bytes = bytes_of(segments.iter().take_while(|segment| expiry.covers(segment)));
+        let expired_bytes =
+            total_segment_bytes(segments.iter().take_while(|segment| expiry.covers(segment)));
+        // Both limits drop segments from the front of the log, so the larger amount satisfies both.
         let mut due_bytes = excess_bytes.max(expired_bytes);
 
         while let Some(segment) = self.segments.first() {
@@ -127,8 +128,8 @@ impl LogShared {
             } else {
                 DropReason::RetainBytes
             };
-            self.drop_first(maintenance, &segment, reason)?;
-            self.prepare_ahead(maintenance);
+            self.drop_oldest_segment(maintenance, &segment, reason)?;
+            self.prepare_segment_if_missing(maintenance);
         }
         Ok(())
     }
@@ -137,8 +138,8 @@ impl LogShared {
     fn trim_limit(&self, maintenance: &Maintenance) -> Lsn {
         let committed_lsn = if self.config.is_replica {
             // Keep the last committed record. Everything before it is committed, including batches
-            // without records, and so is the same on all replicas. Any point where another replica
-            // diverges is therefore in a retained segment.
+            // without records, and is therefore identical on all replicas. Any point where another
+            // replica diverges is therefore in a retained segment.
             Lsn::new(self.commit_lsn().get().saturating_sub(1))
         } else {
             Lsn::MAX
@@ -157,7 +158,7 @@ impl LogShared {
         }
 
         let pending_checkpoint_lsn = Lsn::new(self.checkpoints.pending_lsn.load(Ordering::SeqCst));
-        self.checkpoint_limit(maintenance).min(pending_checkpoint_lsn).min(committed_lsn)
+        self.first_lsn_for_restore(maintenance).min(pending_checkpoint_lsn).min(committed_lsn)
     }
 
     /// Drops whole segments that end at or before `lsn`. Returns the new first LSN. With
@@ -190,10 +191,10 @@ impl LogShared {
         lsn: Lsn,
         reason: DropReason,
     ) -> Result<Lsn, IoFailure> {
-        self.seal_finished(maintenance)?;
+        self.seal_finished_segments(maintenance)?;
         let segments = self.segments.all();
         let due_segments = segments.iter().take_while(|segment| segment.extent().end_lsn <= lsn);
-        let mut due_bytes = bytes_of(due_segments);
+        let mut due_bytes = total_segment_bytes(due_segments);
 
         while let Some(segment) = self.segments.first() {
             let is_retained =
@@ -202,15 +203,15 @@ impl LogShared {
                 break;
             }
             due_bytes = due_bytes.saturating_sub(segment.header.segment_bytes);
-            self.drop_first(maintenance, &segment, reason)?;
+            self.drop_oldest_segment(maintenance, &segment, reason)?;
             // Appends may need a new segment meanwhile.
-            self.prepare_ahead(maintenance);
+            self.prepare_segment_if_missing(maintenance);
         }
         Ok(maintenance.superblock.current().first_lsn)
     }
 
     /// Drops the oldest segment, which is sealed and has a successor.
-    fn drop_first(
+    fn drop_oldest_segment(
         &self,
         maintenance: &mut Maintenance,
         segment: &Arc<Segment>,
@@ -236,7 +237,7 @@ impl LogShared {
             superblock.first_segment = first_segment;
         })?;
 
-        self.set_front(maintenance);
+        self.refresh_front(maintenance);
         self.epochs.lock().trim(first_lsn, first_segment);
         let removed = self.segments.remove_first();
         assert_eq!(removed.map(|removed| removed.number()), Some(segment.number()));
@@ -281,7 +282,7 @@ impl LogShared {
     /// locked the file (PREPARE-2).
     fn try_make_spare(&self, name: &str, number: u64) -> io::Result<bool> {
         let file = self.disk.open(name, Access::Write)?;
-        // The lock lasts until the file has its new name.
+        // The lock is held until `file` is dropped, after the rename.
         if !file.try_lock_exclusive()? {
             return Ok(false);
         }
@@ -290,7 +291,7 @@ impl LogShared {
     }
 }
 
-/// The sum of the lengths of the segments. A packed segment counts with its original length.
-fn bytes_of<'a>(segments: impl Iterator<Item = &'a Arc<Segment>>) -> u64 {
+/// The total size of the segments. A compressed ("packed") segment counts at its original size.
+fn total_segment_bytes<'a>(segments: impl Iterator<Item = &'a Arc<Segment>>) -> u64 {
     segments.map(|segment| segment.header.segment_bytes).sum()
 }

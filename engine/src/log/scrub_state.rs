@@ -19,7 +19,7 @@ pub(crate) struct Scrub {
     /// Wakes the scrub thread.
     pub(crate) signal: Signal,
     /// Held while a segment is scrubbed. Two scrubs at once would write the same temporary file,
-    /// and one would rename what the other has not finished.
+    /// and one would rename that file while the other is still writing it.
     pub(crate) turn: Mutex<()>,
     /// Number of repairs and truncations that wait for `turn`.
     pub(crate) wanted: AtomicU64,
@@ -33,7 +33,7 @@ pub(crate) struct Scrub {
     /// Number of segments waiting to be packed, as of the last attempt to pack one.
     pub(crate) waiting: AtomicU64,
     /// Until this time, on the clock of `Disk::elapsed_ms`, the space of the reserve is in use for
-    /// packing or for a checkpoint. It must not be used for a new segment.
+    /// packing or for a checkpoint. That space must not be used for a new segment.
     pub(crate) reserve_taken_until_ms: AtomicU64,
     /// The latest estimate of what packing saves, made by compressing samples of a segment:
     /// (segment number, saving).
@@ -43,8 +43,8 @@ pub(crate) struct Scrub {
 }
 
 impl Scrub {
-    /// Drops the findings for this segment and later ones, because they were replaced.
-    pub(crate) fn forget_from(&self, segment: u64) {
+    /// Clears the recorded damage of this segment and all later ones, because they were replaced.
+    pub(crate) fn clear_damage_from(&self, segment: u64) {
         self.damage.lock().split_off(&segment);
     }
 
@@ -57,7 +57,7 @@ impl Scrub {
         self.damage.lock().get(&segment).map(|corruption| corruption.fault)
     }
 
-    /// Drops the findings for a segment, because it is intact or no longer part of the log.
+    /// Clears the recorded damage of a segment, because it is intact or no longer part of the log.
     pub(crate) fn forget(&self, segment: u64) {
         self.damage.lock().remove(&segment);
     }

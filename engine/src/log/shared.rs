@@ -1,4 +1,4 @@
-//! The state that all parts of an open log share, and the ways to lock it.
+//! The state that all parts of an open log share, and the methods that lock it.
 //!
 //! The other files of `log` add methods to [`LogShared`]: `append` and `committer` implement the
 //! append path, and `maintenance` implements the background work.
@@ -10,7 +10,7 @@
 //!  - The disk has *stalled* if an operation gets no response within `stall_deadline_ms`.
 //!
 //! Locks are taken in this order:
-//! 1. `CheckpointTurn::turn`, which is held while a checkpoint is written;
+//! 1. `CheckpointControl::turn`, which is held while a checkpoint is written;
 //! 2. `Scrub::turn`, which is held while a segment is scrubbed;
 //! 3. `maintenance`, which is held while segments are prepared, sealed and dropped;
 //! 4. `state`;
@@ -22,7 +22,7 @@ use std::any::Any;
 use std::io;
 use std::time::Duration;
 
-use super::checkpoints::CheckpointTurn;
+use super::checkpoints::CheckpointControl;
 use super::clock::Clock;
 use super::commit_thread::CommitWaker;
 use super::maintenance::Maintenance;
@@ -66,8 +66,8 @@ pub(crate) struct LogShared {
     pub(crate) process: Process,
     /// Number of truncations before this open. `progress` counts the later ones.
     pub(crate) truncations_at_open: u64,
-    /// Set if, when it was opened, the log ended in records that an offline repair had marked as
-    /// lost. The pair is (end of the log, position before the lost records).
+    /// Set if the log, when opened, ended in records that an offline repair had marked as lost. The
+    /// pair is (end of the log, position before the lost records).
     pub(crate) before_loss: Option<(LogPosition, LogPosition)>,
 
     // The append path.
@@ -81,14 +81,15 @@ pub(crate) struct LogShared {
     pub(crate) defers_writes: AtomicBool,
     /// The last attempt to prepare a segment found the disk full.
     pub(crate) lacks_space: AtomicBool,
+    /// The worker threads and counters that serve async callers.
     pub(crate) tasks: Tasks,
 
-    // What readers see. The append path adds to it when a write is durable.
+    // The state that readers see. The append path updates it when a write is durable.
     pub(crate) progress: Progress,
     pub(crate) segments: Segments,
     pub(crate) tail_cache: TailCache,
     pub(crate) epochs: Mutex<EpochHistory>,
-    /// Counts since the log was opened.
+    /// Statistics since the log was opened.
     pub(crate) counters: Counters,
 
     // Copies of values in the superblock, for threads that must not wait for `maintenance`.
@@ -101,18 +102,21 @@ pub(crate) struct LogShared {
 
     // Replication.
     pub(crate) replication_buffer: Arc<ReplicationBuffer>,
+    /// Aligned memory for the bytes that a follower receives from its leader.
     pub(crate) receive_buffer: ReceiveBuffer,
     /// Records below this LSN are committed, as far as this replica knows. Read it with
     /// [`LogShared::commit_lsn`].
     pub(crate) commit_lsn: AtomicU64,
+    /// The segments that are retained for lagging followers.
     pub(crate) retention: FollowerRetention,
 
     // Background work.
     pub(crate) maintenance: Mutex<Maintenance>,
     pub(super) retention_state: RetentionState,
     pub(crate) scrub: Scrub,
-    pub(crate) checkpoints: CheckpointTurn,
+    pub(crate) checkpoints: CheckpointControl,
     pub(crate) threads: ThreadSignals,
+    /// The timers that detect a stalled disk.
     pub(crate) watch: DiskWatch,
 
     /// The write queue of a log without threads. Its lock also lets one call proceed at a time.
@@ -159,7 +163,7 @@ impl LogShared {
     }
 
     /// Copies the position before the first segment from the superblock.
-    pub(crate) fn set_front(&self, maintenance: &Maintenance) {
+    pub(crate) fn refresh_front(&self, maintenance: &Maintenance) {
         let front = LogPosition::before_first_segment(maintenance.superblock.current());
         *self.front.lock() = front;
     }

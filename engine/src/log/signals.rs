@@ -11,10 +11,10 @@ pub(crate) struct ThreadSignals {
     is_stopping: AtomicBool,
     /// Raised when the maintenance thread has something to do.
     pub(crate) background: Signal,
-    /// Raised when the writer enters a new segment, and when the log stops: ends the pause between
-    /// two rounds of maintenance.
-    pub(crate) segment_begun: Signal,
-    /// Raised when the log stops: ends the pauses of the background threads.
+    /// Raised when the writer starts a new segment, and when the log stops. Interrupts the pause
+    /// between two rounds of maintenance.
+    pub(crate) segment_started: Signal,
+    /// Raised when the log stops. Interrupts the pauses of the background threads.
     pub(crate) stopping: Signal,
 }
 
@@ -23,7 +23,7 @@ impl ThreadSignals {
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.background.raise();
-        self.segment_begun.raise();
+        self.segment_started.raise();
         self.stopping.raise();
     }
 
@@ -44,14 +44,14 @@ pub(crate) struct Signal {
 impl Signal {
     pub(crate) fn raise(&self) {
         if !self.raised.swap(true, Ordering::SeqCst) {
-            // A waiter holds the lock from its check of the flag until it sleeps. Taking the lock
-            // makes sure that such a waiter is asleep, so that it gets the notification.
+            // A waiter holds the lock from its check of the flag until it sleeps. Acquiring the
+            // lock ensures that such a waiter is asleep, so that it gets the notification.
             drop(self.lock.lock());
             self.changed.notify_all();
         }
     }
 
-    /// Waits until the signal is raised, but at most for `timeout`. Does not lower the signal.
+    /// Waits until the signal is raised, but at most for `timeout`. Does not clear the signal.
     pub(crate) fn wait_timeout(&self, timeout: Duration) {
         let mut guard = self.lock.lock();
         if !self.raised.load(Ordering::SeqCst) {
@@ -59,13 +59,13 @@ impl Signal {
         }
     }
 
-    /// Waits like [`Signal::wait_timeout`], and then lowers the signal.
+    /// Waits like [`Signal::wait_timeout`], and then clears the signal.
     pub(crate) fn wait_and_clear(&self, timeout: Duration) {
         self.wait_timeout(timeout);
         self.take();
     }
 
-    /// Lowers the signal, and returns whether it was raised.
+    /// Clears the signal, and returns whether it was raised.
     pub(crate) fn take(&self) -> bool {
         self.raised.swap(false, Ordering::SeqCst)
     }

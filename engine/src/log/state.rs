@@ -42,7 +42,8 @@ pub(crate) struct State {
     last_refusal_error: Option<AppendError>,
     /// The lowest LSN that was refused since the last call of `take_lowest_refused_lsn`.
     lowest_refused_lsn: Lsn,
-    /// Why buffered records were refused. The next sync returns this error, once.
+    /// Why buffered records, for which no caller waits, were refused. The next sync returns this
+    /// error, once.
     buffered_refusal: Option<AppendError>,
     /// A hint for group commit: how many threads are likely to append soon. When a write completes,
     /// it is set to the waiters of that write plus the waiters of the next batch.
@@ -70,7 +71,7 @@ impl State {
         }
     }
 
-    /// Whether a thread hands writes to the disk at the moment.
+    /// Whether any thread is currently the driver.
     pub(crate) fn has_driver(&self) -> bool {
         self.driver != Driver::None
     }
@@ -102,7 +103,10 @@ impl State {
 
     /// Checks that the log accepts records. With `known_refusals`, it also checks that no records
     /// were refused since [`State::refusal_count`] returned that number.
-    pub(super) fn check_accepts(&self, known_refusals: Option<u64>) -> Result<(), AppendError> {
+    pub(super) fn check_accepts_records(
+        &self,
+        known_refusals: Option<u64>,
+    ) -> Result<(), AppendError> {
         self.check_open()?;
         if !self.writer.leads() {
             return Err(AppendError::NotLeading);

@@ -17,14 +17,14 @@ use crate::sync::atomic::{AtomicU32, Ordering};
 use crate::sync::{Arc, Condvar, Mutex, thread};
 use crate::wal::commit::Commit;
 
-/// A task yields after this many results that were ready at once. Tokio has the same budget.
+/// A task yields after this many calls that completed immediately. Tokio has the same budget.
 pub(crate) const READY_IN_A_ROW_MAX: u32 = 128;
 /// Number of threads that may use the disk for the tasks of one log.
 const WORKERS_MAX: usize = 4;
-/// A worker ends after this time without a job.
+/// A worker exits after this time without a job.
 const WORKER_IDLE_MAX: Duration = Duration::from_millis(100);
 
-/// The value that a job has returned, or its panic.
+/// A job's return value, or its panic payload.
 type JobResult<T> = Result<T, Box<dyn Any + Send>>;
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -84,7 +84,8 @@ impl Workers {
         }
     }
 
-    /// Waits for a job. Returns `None` if the worker should end; it is then no longer counted.
+    /// Waits for a job. Returns `None` if the worker should exit, and removes it from the worker
+    /// count.
     fn next_job(&self) -> Option<Job> {
         let mut queue = self.queue.lock();
         if queue.jobs.is_empty() {
@@ -101,7 +102,7 @@ impl Workers {
     }
 }
 
-/// The result of work that a worker does. The work continues if this value is dropped.
+/// A handle to a job on a worker thread. The job continues if the handle is dropped.
 pub(crate) struct Offloaded<T> {
     /// Used as a one-shot completion signal. It has nothing to do with a batch.
     done: Arc<Commit>,
@@ -110,7 +111,8 @@ pub(crate) struct Offloaded<T> {
 }
 
 impl<T> Offloaded<T> {
-    /// Returns the result once. Every task that has polled is woken when the work is done.
+    /// Polls for the result, which can be taken only once. Every task that has polled is woken when
+    /// the work is done.
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<T> {
         self.done.poll(context).map(|_| self.take())
     }
@@ -122,7 +124,7 @@ impl<T> Offloaded<T> {
     }
 
     fn take(&self) -> T {
-        let result = self.result.lock().take().expect("the work is done, and is taken once");
+        let result = self.result.lock().take().expect("a finished job has a result");
         result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }

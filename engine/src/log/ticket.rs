@@ -12,7 +12,7 @@ use crate::{AppendError, Lsn, LsnRange};
 /// A handle to records that are being written. It resolves when they are durable or have failed.
 ///
 /// Wait with [`Ticket::wait`], or `.await` it in any runtime. The records are written even if the
-/// ticket is dropped, except while the embedder defers writes (see
+/// ticket is dropped, except while the application defers writes (see
 /// [`Replica::defer_writes`](crate::Replica::defer_writes)).
 #[derive(Debug)]
 #[must_use = "the records are durable only when the ticket says so"]
@@ -43,9 +43,9 @@ impl Ticket {
 
     /// The time that the log stores with the records, in milliseconds since 1970.
     ///
-    /// Returns `None` while their batch still accepts other records. The time is known at the
-    /// latest when the records are durable. On a replica, the tickets for starting an epoch and for
-    /// batches received from the leader always return `None`.
+    /// Returns `None` while their batch still accepts other records. The time is always known once
+    /// the records are durable. On a replica, the tickets for starting an epoch and for batches
+    /// received from the leader always return `None`.
     #[must_use]
     pub fn time_ms(&self) -> Option<u64> {
         self.commit.time_ms()

@@ -3,7 +3,7 @@
 //!
 //! The order is that of RECOVERY.md, "Truncate": pause appends (`pause`), find the cut
 //! (`cut_point`), copy the removed records to a fork (`save_fork`), record the cut, and then let
-//! recovery finish it as after a crash. The state in memory is rebuilt from what recovery found.
+//! recovery finish it as after a crash. The in-memory state is rebuilt from the result of recovery.
 //!
 //! Terms
 //!  - A *fork* is a file that preserves the records that a truncation removes.
@@ -12,10 +12,9 @@
 //!  - A batch is *split* if a truncation keeps only its first records. The whole batch is removed,
 //!    and those records are then *restored* from the fork.
 //!  - The *superblock* is the log's metadata file.
-//!  - The *embedder* is the application that uses this library.
 //!
 //! Invariants
-//!  TRUNCATE-1. Nothing changes before the fork is durable under its name. Test:
+//!  TRUNCATE-1. The log does not change until the fork and its directory entry are durable. Test:
 //!      `a_power_cut_at_every_operation_of_a_truncation`.
 //!  TRUNCATE-2. After the cut is recorded, all remaining steps are ones that recovery also
 //!      performs, so a crash does not change the outcome. Test:
@@ -32,8 +31,8 @@
 //!
 //! A crash leaves either the old log, perhaps with a temporary file, or the truncated log.
 //!
-//! Threads: one truncation at a time. Appends and checkpoints wait, and readers wait from when the
-//! cut is recorded.
+//! Threads: one truncation at a time. Appends and checkpoints wait, and readers wait once the cut
+//! is recorded.
 
 mod cut_point;
 mod pause;
@@ -108,8 +107,8 @@ impl LogShared {
         // The cut may be before the requested LSN (TRUNCATE-6), so it is checked again.
         let lsn = cut_point.end_lsn();
         self.check_truncation(&maintenance, lsn, end_lsn)?;
-        // A batch is split. The superblock finds the fork with its kept records by LSN and epoch,
-        // so that pair must be unique.
+        // A batch is split. The superblock identifies the fork that holds the kept records by LSN
+        // and epoch, so that pair must be unique.
         if cut_point.restore.end_lsn > Lsn::NONE {
             cut_point.restore.epoch = self.unused_fork_epoch(lsn, cut_point.restore.epoch)?;
         }
@@ -129,8 +128,8 @@ impl LogShared {
         let leads = state.writer.leads();
         drop(state);
 
-        // Even with nothing to remove, a follower continues if the last segment is sealed, in order
-        // to reopen that segment (TRUNCATE-4).
+        // Even with nothing to remove, a follower does not return early if the last segment is
+        // sealed, because it must reopen that segment (TRUNCATE-4).
         let is_sealed = self.segments.last().is_some_and(|last| last.is_sealed());
         if kept == end && (leads || !is_sealed) {
             return Ok(Truncated::nothing(kept.lsn));
@@ -142,7 +141,7 @@ impl LogShared {
         self.check_truncation(&maintenance, lsn, end.lsn)?;
         let commit_lsn = self.commit_lsn();
         // Committed records must not be removed. `commit_lsn` can be past the end of a lagging
-        // replica, so only the records that it has are considered.
+        // replica, so only the records that this replica stores are considered.
         if lsn < commit_lsn.min(end.lsn) {
             return Err(ChangeError::Committed { lsn, commit_lsn });
         }
@@ -200,7 +199,7 @@ impl LogShared {
         change: impl FnOnce(&mut Superblock),
     ) -> Result<Truncated, ChangeError> {
         let end_lsn = self.progress.durable_lsn();
-        self.check_kept(cut_point).map_err(ChangeError::Unreadable)?;
+        self.check_kept_part_readable(cut_point).map_err(ChangeError::Unreadable)?;
         let fork = self.write_fork(&maintenance, cut_point, lsn..end_lsn)?;
         self.check_changes_allowed()?;
 
@@ -221,6 +220,7 @@ impl LogShared {
                 segment.release();
             }
         }
+        // Close the writer's files. `reload_from_disk` replaces the writer.
         self.lock_state().writer.release();
 
         self.reload_from_disk(&mut maintenance)
@@ -232,7 +232,7 @@ impl LogShared {
         Ok(Truncated { given_up: lsn..end_lsn, fork })
     }
 
-    /// Checks that `lsn` is within the log, and that the embedder's state can be rebuilt after a
+    /// Checks that `lsn` is within the log, and that the application's state can be rebuilt after a
     /// truncation there.
     fn check_truncation(
         &self,
@@ -251,6 +251,7 @@ impl LogShared {
         let checkpoints = &maintenance.checkpoints;
         let removed_count = checkpoints.iter().take_while(|checkpoint| **checkpoint > lsn).count();
         let (removed, kept) = checkpoints.split_at(removed_count);
+        // A truncation that removes no checkpoint leaves the application's state restorable.
         let Some(&oldest_lsn) = removed.last() else { return Ok(()) };
         // If no record is removed, no checkpoint is removed either. If the log has its first
         // record, the state can be rebuilt without checkpoints.
@@ -271,10 +272,10 @@ impl LogShared {
         }
     }
 
-    /// Recovers as after a crash, and replaces the state in memory with what recovery has found.
+    /// Runs crash recovery, and replaces the in-memory state with the result.
     pub(crate) fn reload_from_disk(&self, maintenance: &mut Maintenance) -> Result<(), OpenError> {
         // The log was intact when it was opened: do not discard damage that appeared since then.
-        // Readers report a segment that is missing now.
+        // If a segment has gone missing, readers report that instead.
         let config = Config { gives_up_damage: false, is_only_copy: false, ..self.config.clone() };
         let superblock = SuperblockStore::open(&*self.disk)?;
         let commit_lsn = self.commit_lsn().min(self.progress.durable_lsn());
@@ -301,9 +302,9 @@ impl LogShared {
             ..renewed
         };
 
-        self.set_front(maintenance);
+        self.refresh_front(maintenance);
         self.segments.handle_truncated(segments);
-        self.scrub.forget_from(self.segments.sealed_end());
+        self.scrub.clear_damage_from(self.segments.sealed_end());
         self.set_epoch(epoch);
         *self.epochs.lock() = epochs;
 
@@ -352,7 +353,7 @@ impl LogShared {
             IoFailure::new("restore from", "a fork", error)
         })?;
 
-        // An earlier attempt may have appended some of them.
+        // An earlier attempt may already have appended some of the records.
         let start = to_usize(self.lock_state().writer.end_lsn().since(header.base_lsn));
         let end = to_usize(end_lsn.since(header.base_lsn)).min(ranges.len());
         if start >= end {
@@ -363,7 +364,7 @@ impl LogShared {
             ranges[start..end].iter().map(|range| &bytes[range.clone()]).collect();
         let runs = runs_within(header, bytes, start..end);
         self.clock.begin_restore(header.time_ms);
-        let appended = self.append_in_turn(&records, &runs);
+        let appended = self.append_holding_turn(&records, &runs);
         self.clock.end_restore();
 
         appended.map(drop).map_err(|error| match error {

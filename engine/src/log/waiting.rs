@@ -15,7 +15,7 @@
 //!      Test: `tasks_wait_for_room_without_blocking`.
 //!
 //! Threads: any. If tasks need a new segment or the end of a truncation, one temporary thread waits
-//! for all of them.
+//! on behalf of all tasks.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -37,7 +37,7 @@ struct SyncTarget {
 }
 
 impl SyncTarget {
-    fn of(state: &State) -> Result<SyncTarget, AppendError> {
+    fn from_state(state: &State) -> Result<SyncTarget, AppendError> {
         state.check_not_poisoned()?;
         Ok(SyncTarget {
             end_lsn: state.writer.end_lsn(),
@@ -47,7 +47,7 @@ impl SyncTarget {
 }
 
 impl LogShared {
-    /// Waits until everything pushed so far is durable, and returns the end of those records.
+    /// Waits until everything pushed so far is durable, and returns the LSN after those records.
     ///
     /// If buffered records were refused, the error is returned by the next call without
     /// `known_refusals`, and by every call whose `known_refusals` was read before that refusal.
@@ -57,7 +57,7 @@ impl LogShared {
         let _turn = self.take_turn();
 
         let state = self.lock_state();
-        let SyncTarget { end_lsn, commit } = SyncTarget::of(&state)?;
+        let SyncTarget { end_lsn, commit } = SyncTarget::from_state(&state)?;
         let synced = match commit {
             Some(commit) => self.drive_or_wait(state, &commit),
             None => {
@@ -65,7 +65,7 @@ impl LogShared {
                 Ok(())
             }
         };
-        self.sync_result(synced, known_refusals)?;
+        self.check_sync_outcome(synced, known_refusals)?;
         Ok(end_lsn)
     }
 
@@ -77,7 +77,7 @@ impl LogShared {
             return self.sync(None);
         }
 
-        let SyncTarget { end_lsn, commit } = SyncTarget::of(&self.lock_state())?;
+        let SyncTarget { end_lsn, commit } = SyncTarget::from_state(&self.lock_state())?;
         let synced = match commit {
             Some(commit) => {
                 self.commit_waker.wake_sleeper();
@@ -85,12 +85,12 @@ impl LogShared {
             }
             None => Ok(()),
         };
-        self.sync_result(synced, None)?;
+        self.check_sync_outcome(synced, None)?;
         Ok(end_lsn)
     }
 
-    /// The result of a sync: the error of its own wait, or else that of an earlier refusal.
-    fn sync_result(
+    /// Returns the error in `synced`, or else the error of an earlier refusal.
+    fn check_sync_outcome(
         &self,
         synced: Result<(), AppendError>,
         known_refusals: Option<u64>,
@@ -102,7 +102,7 @@ impl LogShared {
         }
 
         // Clear the stored refusal even if the wait failed. The caller gets an error either way,
-        // and the next sync must not fail because of it.
+        // and the next sync must not fail because of the same refusal.
         let buffered_refusal = state.take_buffered_refusal();
         synced?;
         match buffered_refusal {
@@ -135,7 +135,7 @@ impl LogShared {
             match commit.wait() {
                 Wake::Ended(result) => return result,
                 Wake::BecomeWriter => {
-                    if commit.accept_write() {
+                    if commit.claim_write_request() {
                         self.commit_waker.wake_sleeper();
                     }
                 }
@@ -147,7 +147,7 @@ impl LogShared {
     pub(crate) fn wait(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
         self.check_process().map_err(AppendError::Poisoned)?;
         let _guard = self.poison_on_panic();
-        match commit.ended() {
+        match commit.try_result() {
             Some(result) => result,
             None if self.has_threads => self.wait_or_become_driver(commit),
             None => self.drive_inline(commit),
@@ -192,7 +192,7 @@ impl LogShared {
         let _turn = self.take_turn();
 
         let mut state = self.lock_state();
-        state.check_accepts(None)?;
+        state.check_accepts_records(None)?;
         if state.is_paused_by_other_thread() {
             while state.is_paused_by_other_thread() {
                 state.wait(&self.resumed);
@@ -227,7 +227,7 @@ impl LogShared {
     /// commit, or if the log waits for a segment or a truncation.
     fn commit_that_frees_capacity(&self) -> Result<Option<Arc<Commit>>, AppendError> {
         let state = self.lock_state();
-        state.check_accepts(None)?;
+        state.check_accepts_records(None)?;
         let needs_thread = state.is_paused_by_other_thread()
             || !state.writer.has_next_segment(self.config.segment_bytes);
         let oldest = if needs_thread { None } else { state.writer.first_commit().map(Arc::clone) };
@@ -238,7 +238,7 @@ impl LogShared {
     }
 
     /// Starts a thread that waits for capacity, unless one is already running. The returned commit
-    /// ends with the result of that wait.
+    /// receives the result of that wait.
     fn start_capacity_wait(self: &Arc<Self>) -> Result<Arc<Commit>, AppendError> {
         let mut capacity_wait = self.tasks.capacity_wait.lock();
         if let Some(commit) = &*capacity_wait {

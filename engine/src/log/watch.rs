@@ -23,8 +23,8 @@ use crate::directory::superblock::FILE_NAME;
 use crate::format::file_name;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Longest pause between two checks. It is shorter than the gap that the clock treats as a
-/// suspension.
+/// Longest interval between two stall checks. It is shorter than the gap that `Disk::running_ms`
+/// treats as a suspension of the process.
 pub(super) const WATCH_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// Interval of the check for moved or deleted files.
@@ -33,9 +33,10 @@ const ENTRY_CHECK_INTERVAL_MS: u64 = 1000;
 /// When the disk last responded, on the clock of `Disk::running_ms`.
 #[derive(Debug, Default)]
 pub(crate) struct DiskWatch {
-    /// The last response to a write, or the start of a write while nothing was in flight.
-    pub(crate) answered_ms: AtomicU64,
-    /// The last response to the holder of the `maintenance` lock, or when the lock was taken.
+    /// When a write last started or completed.
+    pub(crate) append_response_ms: AtomicU64,
+    /// When the disk last responded to the holder of the `maintenance` lock, or when that lock was
+    /// acquired.
     pub(crate) maintenance_response_ms: AtomicU64,
     /// Set when the disk did not respond in time. The threads of the log are then not joined.
     pub(crate) is_stalled: AtomicBool,
@@ -53,7 +54,7 @@ impl LogShared {
 
     /// Restarts the stall deadline of the append path: the disk has responded, or a write begins.
     pub(crate) fn reset_append_stall_timer(&self) {
-        self.watch.answered_ms.store(self.disk.running_ms(), Ordering::Relaxed);
+        self.watch.append_response_ms.store(self.disk.running_ms(), Ordering::Relaxed);
     }
 
     /// Restarts the stall deadline of the holder of `maintenance`: the disk has responded to it.
@@ -67,7 +68,8 @@ impl LogShared {
         self.reset_maintenance_stall_timer();
     }
 
-    /// How often threads that wait check the deadline; `None` without a deadline.
+    /// How often blocked threads check the stall deadline; `None` if the log has no deadline or no
+    /// threads.
     pub(crate) fn stall_interval(&self) -> Option<Duration> {
         let deadline = Duration::from_millis(self.config.stall_deadline_ms.into());
         (self.has_threads && !deadline.is_zero()).then(|| deadline / 4)
@@ -91,16 +93,17 @@ impl LogShared {
                 && (state.has_driver() || state.writer.writes_in_flight() > 0)
         };
         if is_waiting {
-            // The error can be ignored here: it has poisoned the log, so the waiting thread gets
-            // it.
-            let _ = self.check_stall_deadline(self.watch.answered_ms.load(Ordering::Relaxed));
+            // The error can be ignored here: the log is now poisoned, so the waiting thread gets
+            // the same error.
+            let _ =
+                self.check_stall_deadline(self.watch.append_response_ms.load(Ordering::Relaxed));
         }
     }
 
-    /// Poisons the log if the disk has not responded since `answered_ms` for longer than the
+    /// Poisons the log if the disk has not responded since `last_response_ms` for longer than the
     /// deadline.
-    pub(crate) fn check_stall_deadline(&self, answered_ms: u64) -> Result<(), IoFailure> {
-        let silent_ms = self.disk.running_ms().saturating_sub(answered_ms);
+    pub(crate) fn check_stall_deadline(&self, last_response_ms: u64) -> Result<(), IoFailure> {
+        let silent_ms = self.disk.running_ms().saturating_sub(last_response_ms);
         if silent_ms <= u64::from(self.config.stall_deadline_ms) {
             return Ok(());
         }

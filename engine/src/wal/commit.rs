@@ -8,8 +8,8 @@
 //!
 //! Invariants
 //!  COMMIT-1. `DURABLE` and `FAILED` are final. Asserted in `finish`.
-//!  COMMIT-2. A waiter is woken only when its own batch ends, or to write that batch. It takes no
-//!      lock after its batch has ended.
+//!  COMMIT-2. A waiter is woken only when its own batch ends, or to write that batch. The waiter
+//!            acquires no lock after its batch has ended.
 //!  COMMIT-3. A failure is stored before the state becomes `FAILED`.
 
 use std::task::{Context, Poll, Waker};
@@ -45,16 +45,16 @@ pub(crate) struct Commit {
 pub(crate) enum Wake {
     /// The batch ended with this result.
     Ended(Result<(), AppendError>),
-    /// The thread should write the batch; see [`Commit::accept_write`].
+    /// The thread should write the batch; see [`Commit::claim_write_request`].
     BecomeWriter,
 }
 
 impl Commit {
     /// The result of the batch, or `None` while it is pending.
-    pub(crate) fn ended(&self) -> Option<Result<(), AppendError>> {
+    pub(crate) fn try_result(&self) -> Option<Result<(), AppendError>> {
         match self.state.load(Ordering::Acquire) {
             DURABLE => Some(Ok(())),
-            FAILED => Some(Err(self.failure.get().expect("stored before the state").clone())),
+            FAILED => Some(Err(self.failure.get().expect("COMMIT-3: failure is set").clone())),
             _ => None,
         }
     }
@@ -73,8 +73,8 @@ impl Commit {
     /// Blocks until the batch ends or a waiting thread is asked to write it.
     pub(crate) fn wait(&self) -> Wake {
         loop {
-            if let Some(ended) = self.ended() {
-                return Wake::Ended(ended);
+            if let Some(result) = self.try_result() {
+                return Wake::Ended(result);
             }
             match self.state.load(Ordering::Acquire) {
                 WRITE_REQUESTED => return Wake::BecomeWriter,
@@ -92,8 +92,9 @@ impl Commit {
     }
 
     /// Asks one waiting thread to write the batch. Has no effect after the batch has ended.
-    pub(crate) fn ask_to_write(&self) {
-        // `PENDING` is tried first: a waiter may change it to `AWAITED` in between, but never back.
+    pub(crate) fn request_write(&self) {
+        // `PENDING` is tried first: between the two attempts, a waiter may change the state from
+        // `PENDING` to `AWAITED`, but never the reverse.
         if self.try_transition(PENDING, WRITE_REQUESTED)
             || self.try_transition(AWAITED, WRITE_REQUESTED)
         {
@@ -103,9 +104,10 @@ impl Commit {
 
     /// Claims the request to write, so that only one waiter acts on it. A thread that got
     /// [`Wake::BecomeWriter`] calls this first, then checks whether there is still something to
-    /// write. Returns false if another thread was faster or the batch has ended.
-    pub(crate) fn accept_write(&self) -> bool {
-        // Not back to `PENDING`: other threads may be asleep.
+    /// write. Returns false if another thread has claimed the request, or the batch has ended.
+    pub(crate) fn claim_write_request(&self) -> bool {
+        // The state must not return to `PENDING`: other threads may be asleep, and `finish` would
+        // not wake them.
         self.try_transition(WRITE_REQUESTED, AWAITED)
     }
 
@@ -139,8 +141,8 @@ impl Commit {
 
     /// Returns the result to a task, or registers the task to be woken when the batch ends.
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<(), AppendError>> {
-        if let Some(ended) = self.ended() {
-            return Poll::Ready(ended);
+        if let Some(result) = self.try_result() {
+            return Poll::Ready(result);
         }
 
         let mut tasks = self.tasks.lock();
@@ -150,7 +152,7 @@ impl Commit {
         drop(tasks);
 
         // The batch may have ended before the task was added to the list.
-        self.ended().map_or(Poll::Pending, Poll::Ready)
+        self.try_result().map_or(Poll::Pending, Poll::Ready)
     }
 }
 
@@ -180,12 +182,12 @@ mod tests {
     #[test]
     fn one_is_asked_to_lead() {
         let commit = Arc::new(Commit::default());
-        commit.ask_to_write();
+        commit.request_write();
         assert!(matches!(commit.wait(), Wake::BecomeWriter));
-        assert!(commit.accept_write());
-        assert!(!commit.accept_write());
+        assert!(commit.claim_write_request());
+        assert!(!commit.claim_write_request());
         commit.finish(Ok(()));
-        commit.ask_to_write();
+        commit.request_write();
         assert!(matches!(commit.wait(), Wake::Ended(Ok(()))));
     }
 

@@ -9,9 +9,9 @@ use super::replication_buffer::{LogEvent, ReplicationBuffer};
 use crate::sync::Arc;
 use crate::{AppendError, IoFailure};
 
-/// Batches that became durable or failed while the lock was held. Their commits are finished after
-/// its release, at the latest when this value is dropped: if the writing thread panics, no thread
-/// waits forever.
+/// Batches that became durable or failed while the lock was held. Their waiters are notified after
+/// the lock is released. Dropping this value also notifies them, so that no thread waits forever if
+/// the writing thread panics.
 pub(crate) struct FinishedCommits<'a> {
     replication_buffer: &'a ReplicationBuffer,
     outcomes: Vec<Outcome>,
@@ -40,14 +40,15 @@ impl<'a> FinishedCommits<'a> {
         self.set_event(LogEvent::Settled);
     }
 
-    /// Sets the event that follows the commits. No other event replaces [`LogEvent::Failed`].
+    /// Sets the event to send after the commits are finished. [`LogEvent::Failed`] is never
+    /// overwritten.
     pub(crate) fn set_event(&mut self, event: LogEvent) {
         if self.event != Some(LogEvent::Failed) {
             self.event = Some(event);
         }
     }
 
-    /// Adds tasks to wake after the commits.
+    /// Adds tasks to wake after the commits are finished.
     pub(crate) fn add_wakers(&mut self, wakers: PendingWakers) {
         self.wakers.append(wakers);
     }
@@ -58,7 +59,7 @@ impl<'a> FinishedCommits<'a> {
 
     /// Finishes the commits, then sends the event and wakes the tasks. Call it before the next disk
     /// operation, which may never return: waiting threads must not depend on that operation.
-    pub(crate) fn finish(&mut self) {
+    pub(crate) fn notify_waiters(&mut self) {
         for Outcome { commit, result } in self.outcomes.drain(..) {
             commit.finish(result);
         }
@@ -80,6 +81,6 @@ impl Drop for FinishedCommits<'_> {
                 outcome.result = Err(AppendError::Poisoned(failure.clone()));
             }
         }
-        self.finish();
+        self.notify_waiters();
     }
 }

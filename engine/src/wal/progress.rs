@@ -37,7 +37,7 @@ pub(crate) struct Progress {
     is_truncating: AtomicBool,
     /// The thread that began the last truncation.
     truncating_thread: Mutex<Option<thread::ThreadId>>,
-    /// Both the numbers and the LSNs grow from front to back.
+    /// Sorted in ascending order of both `number` and `lsn`.
     recent_truncations: Mutex<VecDeque<Truncation>>,
 }
 
@@ -106,15 +106,16 @@ impl Progress {
         self.is_truncating.load(Ordering::SeqCst)
     }
 
-    /// Whether no truncation has begun after the first `known_count` ones. Does not wait.
+    /// Whether the truncation count is still `known_count`, and no truncation is in progress. Does
+    /// not wait.
     pub(crate) fn is_untruncated_since(&self, known_count: u64) -> bool {
         // The flag is loaded before the count. A truncation increments the count before it clears
         // the flag, so a finished truncation is never missed.
         !self.is_truncating() && self.truncations() == known_count
     }
 
-    /// Whether this thread is the one that truncates. It runs wakers, which may read the log, and
-    /// must not wait for itself.
+    /// Whether this thread is the one that truncates. That thread runs wakers, which may read the
+    /// log, so it must not wait for its own truncation.
     fn is_truncating_thread(&self) -> bool {
         *self.truncating_thread.lock() == Some(thread::current().id())
     }
@@ -159,9 +160,11 @@ impl Progress {
         self.notify();
     }
 
-    /// The lowest LSN of all truncations after the first `known_count` ones.
+    /// The lowest LSN to which the log was truncated since the truncation count was `known_count`.
+    /// `None` if there was no truncation since then.
     pub(crate) fn truncated_below(&self, known_count: u64) -> Option<Lsn> {
         let recent = self.recent_truncations.lock();
+        // The entries are sorted by LSN, so the first match has the lowest one.
         let first_unknown = recent.iter().find(|truncation| truncation.number > known_count)?;
         Some(first_unknown.lsn)
     }

@@ -22,8 +22,8 @@ use crate::{Epoch, Fault};
 const BUFFER_BYTES: usize = 512 << 10;
 /// Maximum number of idle buffers.
 const BUFFERS_MAX: usize = 2;
-/// Longer pieces get memory of their own. In a shared buffer they would often not fit, and leave
-/// much of its end unused.
+/// Longer pieces get their own allocation. They would often not fit in the rest of a shared buffer,
+/// and that space would be wasted.
 const SHARED_BYTES_MAX: usize = BUFFER_BYTES / 8;
 
 /// A part of a segment.
@@ -74,8 +74,8 @@ impl RawPiece {
     }
 }
 
-/// Copies received bytes into aligned memory. Small pieces share a buffer: allocating one for each
-/// would take more time than all other work on it.
+/// Copies received bytes into aligned memory. Small pieces share a buffer: a separate allocation
+/// would cost more than all other processing of the piece.
 pub(crate) struct ReceiveBuffer {
     pool: Pool,
     current: Mutex<Option<Appendable>>,
@@ -104,7 +104,7 @@ impl ReceiveBuffer {
     }
 }
 
-/// Copies bytes into memory of their own.
+/// Copies bytes into a new allocation, outside any pool.
 pub(crate) fn copy_alone(bytes: &[u8]) -> Shared {
     let mut buffer = Appendable::alone(bytes.len());
     buffer.push(bytes);
@@ -148,7 +148,7 @@ fn is_segment_header(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC_SEGMENT.to_le_bytes())
 }
 
-/// Parses the batches from `start` on that can be one write. The piece has at least one batch.
+/// Parses as many batches from `start` on as fit into one write, but at least one.
 fn parse_batches(
     bytes: &Shared,
     start: usize,

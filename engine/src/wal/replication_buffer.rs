@@ -9,7 +9,8 @@
 //! Invariants
 //!  REPLICATION-BUFFER-1. Pieces follow each other without a gap. Asserted in `push`.
 //!  REPLICATION-BUFFER-2. No event is sent under the lock `LogShared::state`, because the woken
-//!      thread takes that lock first. Test: `readers_of_the_buffer_are_notified`.
+//!                        thread would immediately block on that lock. Test:
+//!                        `readers_of_the_buffer_are_notified`.
 //!
 //! Bounds: `bytes_max` bytes of pieces, not counting evicted pieces that readers still hold.
 //!
@@ -81,7 +82,7 @@ struct State {
     read_end: Address,
 }
 
-/// The part of a position by which positions are ordered.
+/// The sort key of a [`LogPosition`].
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Address {
     segment: u64,
@@ -131,7 +132,7 @@ impl ReplicationBuffer {
         self.is_unannounced.store(true, Ordering::SeqCst);
     }
 
-    /// Notifies readers of the pieces pushed since the last call.
+    /// Notifies the readers if pieces were pushed since the last call.
     pub(crate) fn announce(&self) {
         if self.take_unannounced() {
             self.send_event(LogEvent::Placed);

@@ -58,8 +58,8 @@ impl LogPosition {
         }
     }
 
-    /// Moves past the next batch. The epoch stays if the batch marks a lost range, because the
-    /// epoch of the lost records is unknown.
+    /// Moves past the next batch. The epoch is unchanged if the batch marks a lost range, because
+    /// the epoch of the lost records is unknown.
     pub(crate) fn pass(&mut self, batch: &BatchHeader) {
         let epoch = if batch.lost.is_some() { self.epoch } else { batch.epoch };
         *self = LogPosition { epoch, ..LogPosition::after(batch) };
@@ -129,7 +129,7 @@ impl Chain {
         Chain { cut, ..Chain::after(front, beginning.time_ms, log_id, block_bytes) }
     }
 
-    /// The chain after the batch that ends at `end` and has the time `time_ms`. The caller sets
+    /// The chain after the batch that ends at `end`, whose timestamp is `time_ms`. The caller sets
     /// `data_end`.
     pub(crate) fn after(end: LogPosition, time_ms: u64, log_id: u128, block_bytes: u32) -> Chain {
         Chain {
@@ -186,8 +186,8 @@ impl Chain {
         self.offset = header.end_offset();
         self.lsn = header.end_lsn();
         self.checksum = Some(header.link());
-        // A lost-range batch was written long after the batches that follow it, so its time does
-        // not count.
+        // A lost-range batch was written long after the batches that follow it, so its epoch and
+        // timestamp are ignored.
         if header.lost.is_none() {
             self.epoch = header.epoch;
             self.time_ms = header.time_ms;
@@ -251,8 +251,8 @@ impl Chain {
         Corruption { segment: self.segment, offset: self.offset, lsn: self.lsn, fault }
     }
 
-    /// Whether the next segment continues this chain: its header must record the same end of the
-    /// previous segment that this scan has reached.
+    /// Whether the next segment continues this chain: its header records where the previous segment
+    /// ends, and that must be the position that this scan has reached.
     pub(crate) fn continues_in(&self, next: &SegmentHeader) -> bool {
         next.log_id == self.log_id
             && next.segment == self.segment + 1

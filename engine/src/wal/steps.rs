@@ -67,7 +67,7 @@ pub(crate) enum Push {
     Backlogged,
 }
 
-/// The current segment is full, and the next one is not prepared.
+/// The active segment is full, and the next one is not prepared.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NoSegment;
 
@@ -86,10 +86,10 @@ pub(crate) enum Poll {
 #[derive(Debug)]
 pub(crate) struct Refused {
     pub(crate) error: AppendError,
-    /// The caller finishes these commits with `error`.
+    /// The caller must fail these commits with `error`.
     pub(crate) commits: Vec<Arc<Commit>>,
-    /// Some records were appended with `append_buffered`. Nobody waits on their commit, so the next
-    /// sync must report the error.
+    /// Some records were appended with `append_buffered`. No caller waits on their commit, so the
+    /// next sync must report the error.
     pub(crate) has_buffered_records: bool,
 }
 

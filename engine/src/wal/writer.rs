@@ -117,12 +117,12 @@ pub(crate) struct Writer {
     in_flight_bytes: usize,
     segment: Option<ActiveSegment>,
     next_segment: Option<PreparedSegment>,
-    /// The end of the last batch that has a position. The open batch begins there.
+    /// The end of the last batch that was assigned a position. The open batch begins there.
     end: LogPosition,
     /// The end of the last durable batch (WRITER-2).
     durable: LogPosition,
     /// The replication commit LSN, which is written in the headers of new batches. `None` without
-    /// replication: they then carry the durable LSN.
+    /// replication, where the headers carry the durable LSN instead.
     commit_lsn: Option<Lsn>,
     /// The writer's clock: the time of the newest batch. No later batch gets an earlier time.
     time_ms: u64,
@@ -177,7 +177,7 @@ impl Writer {
         }
     }
 
-    /// The end of the last batch that has a position. The open batch begins there.
+    /// The end of the last batch that was assigned a position. The open batch begins there.
     pub(crate) fn assigned_end(&self) -> LogPosition {
         self.end
     }
@@ -315,7 +315,8 @@ impl Writer {
         of_writes.chain(of_open_batch)
     }
 
-    /// Whether another write of `length` bytes would exceed `inflight_bytes_max`.
+    /// Whether another write of `length` bytes would exceed `inflight_bytes_max`. An empty queue
+    /// accepts a write of any length.
     fn is_backlogged(&self, length: usize) -> bool {
         let queued_bytes = self.in_flight_bytes + self.ready_bytes;
         queued_bytes > 0 && queued_bytes + length > self.config.inflight_bytes_max
@@ -347,7 +348,8 @@ impl Writer {
         self.epoch_start = Some(start);
         self.disk_full.remember_epoch_start(start);
         self.queue_epoch_start(now_ms)?;
-        self.ready.back_mut().expect("added above").commit = Some(Arc::clone(commit));
+        self.ready.back_mut().expect("the epoch start was just queued").commit =
+            Some(Arc::clone(commit));
         self.leads = true;
         Ok(())
     }
@@ -357,6 +359,7 @@ impl Writer {
         self.leads = false;
         self.epoch_start = None;
         if self.in_flight.is_empty() && !self.has_pending() {
+            // The next leader's batches may have earlier timestamps than this writer's clock.
             self.rewind_clock();
         }
     }
@@ -393,7 +396,7 @@ impl Writer {
         Poll::Write(write)
     }
 
-    /// Whether `next` may be in flight together with the writes that already are.
+    /// Whether `next` may be submitted alongside the writes that are already in flight.
     fn may_start(&self, next: &AssignedWrite) -> bool {
         // The header of a segment is never in flight together with another write (see FULL-2 in
         // `disk_full`).
@@ -411,8 +414,8 @@ impl Writer {
     /// Accepts the result of a write, and appends the writes that are durable now to
     /// `durable_writes`, in log order.
     ///
-    /// Any error but a full disk poisons the log. The commits of everything that was not durable
-    /// are then returned, and the caller finishes them.
+    /// Any error except a full disk poisons the log. In that case, returns the commits of all
+    /// batches that are not durable, and the caller must fail them.
     pub(crate) fn handle_completion(
         &mut self,
         id: u64,
@@ -457,8 +460,8 @@ impl Writer {
         }
     }
 
-    /// Poisons the log: nothing more is written or acknowledged. Returns the commits of everything
-    /// that is not durable; the caller finishes them.
+    /// Poisons the log: nothing more is written or acknowledged. Returns the commits of all batches
+    /// that are not durable; the caller must fail them.
     pub(crate) fn handle_failure(&mut self, failure: IoFailure) -> Vec<Arc<Commit>> {
         if self.poison.is_some() {
             return Vec::new();
@@ -476,7 +479,7 @@ impl Writer {
         in_flight.chain(ready).chain(open).collect()
     }
 
-    /// The oldest segment that has a write that is not durable, or that may get more writes.
+    /// The number of the oldest segment that has unfinished writes or may receive new ones.
     pub(crate) fn first_unfinished_segment(&self) -> u64 {
         match self.in_flight.front().or(self.ready.front()) {
             Some(oldest) => oldest.end.segment,

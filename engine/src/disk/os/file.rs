@@ -31,7 +31,7 @@ pub(in crate::disk) struct OsFile {
 }
 
 impl OsFile {
-    /// Takes two descriptors of one file, of which `direct` was opened with `O_DIRECT`.
+    /// Wraps two descriptors of the same file. `direct` was opened with `O_DIRECT`.
     pub(super) fn new(
         cached: File,
         mut direct: Option<File>,
@@ -68,7 +68,7 @@ impl OsFile {
     }
 
     pub(in crate::disk) fn durable_write(&self) -> DurableWrite {
-        DurableWrite::of(&self.write_then_sync)
+        DurableWrite::from_flag(&self.write_then_sync)
     }
 
     fn write_all(
@@ -93,10 +93,10 @@ impl OsFile {
     }
 }
 
-/// Hides the disk-full kind of a sync error, so that callers treat the error as fatal. They retry a
-/// write that fails with a full disk, but a failed sync must never be retried: it is unknown which
-/// bytes were stored.
-pub(in crate::disk) fn final_sync_error(error: io::Error) -> io::Error {
+/// Hides the disk-full kind of a sync error, so that callers treat the error as fatal. Callers
+/// retry a write that fails because the disk is full, but a failed sync must never be retried: it
+/// is unknown which bytes were stored.
+pub(in crate::disk) fn into_fatal_sync_error(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             io::Error::other(format!("the sync failed: {error}"))
@@ -168,7 +168,7 @@ impl DiskFile for OsFile {
             }
         }
         self.write_all(bytes, offset, ReadWriteFlags::empty())?;
-        self.sync().map_err(final_sync_error)
+        self.sync().map_err(into_fatal_sync_error)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -180,7 +180,7 @@ impl DiskFile for OsFile {
     }
 
     fn prefetch(&self, offset: u64, bytes: u64) {
-        // An error shows up when the range is read.
+        // This is only a hint. A real I/O error is reported when the range is read.
         let advice = rustix::fs::Advice::WillNeed;
         let _ = rustix::fs::fadvise(&self.cached, offset, NonZeroU64::new(bytes), advice);
     }
@@ -210,8 +210,9 @@ impl DiskFile for OsFile {
     }
 }
 
-/// Clears `O_NONBLOCK`, which `open_at` sets so that opening a pipe does not block. With it, writes
-/// from io_uring fail on devices without non-blocking writes (zram, dm-crypt) before Linux 6.4.
+/// Clears `O_NONBLOCK`, which `open_at` sets so that opening a pipe does not block. With the flag
+/// set, writes from io_uring fail on devices without non-blocking writes (zram, dm-crypt) before
+/// Linux 6.4.
 fn clear_nonblock(file: &File) -> io::Result<()> {
     let flags = rustix::fs::fcntl_getfl(file)?;
     Ok(rustix::fs::fcntl_setfl(file, flags.difference(OFlags::NONBLOCK))?)

@@ -200,9 +200,12 @@ fn blocking_calls_replace_a_ring_that_cannot_be_made() {
     let scratch = Scratch::new("ring");
     let mut disk = OsDisk::open(&scratch.0, true, BackendChoice::Auto).unwrap();
     disk.probe = Probe { backend: Backend::Uring, backend_reason: String::new() };
-    disk.queue_of(Err(Errno::NOMEM.into())).unwrap();
+    disk.ring_or_fallback_queue(Err(Errno::NOMEM.into())).unwrap();
     assert_eq!(disk.backend_name(), "blocking");
     assert!(disk.backend_reason().contains("io_uring"), "{}", disk.backend_reason());
     disk.may_fall_back = false;
-    assert!(disk.queue_of(Err(Errno::NOMEM.into())).is_err(), "io_uring was requested");
+    assert!(
+        disk.ring_or_fallback_queue(Err(Errno::NOMEM.into())).is_err(),
+        "io_uring was requested"
+    );
 }

@@ -68,9 +68,9 @@ impl SimDisk {
         self.shared.state().cut_at = Some(operation);
     }
 
-    /// Cuts the power if it is on, and restores it. `seed` chooses which changes survive that were
-    /// not durable. Clears the lock, a planned cut or kill, and the injected faults. Unreadable and
-    /// broken sectors stay, and so do the limit of free space and `set_direct_reads`.
+    /// Cuts the power if it is on, and restores it. `seed` chooses which unsynced changes survive.
+    /// Clears the lock, a planned cut or kill, and the injected faults. Unreadable and broken
+    /// sectors stay, and so do the limit of free space and `set_direct_reads`.
     pub fn restart(&self, seed: u64) {
         self.set_generation(self.shared.restart(Outcome::seeded(seed)));
     }
@@ -104,19 +104,19 @@ impl SimDisk {
     /// continues with the same random state.
     #[must_use]
     pub fn after(&self, cut: PowerCut) -> SimDisk {
-        SimDisk::of(self.shared.after_cut(&mut cut.outcome()))
+        SimDisk::from_shared(self.shared.after_cut(&mut cut.outcome()))
     }
 
-    /// A copy for every possible outcome of a power cut now: each consistent subset of the pending
-    /// changes of names, each version of each sector since it was durable, and each length in whole
-    /// sectors. Some outcomes can occur more than once. There can be very many, so take only as
-    /// many as there is time for. The first outcome has lost everything that was not durable.
+    /// A copy for every possible outcome of a power cut now: each consistent subset of the unsynced
+    /// directory changes, each unsynced version of each sector, and each length in whole sectors.
+    /// Some outcomes can occur more than once. The number of outcomes can be huge, so limit the
+    /// iterator. The first outcome has lost everything that was not durable.
     pub fn every_outcome(&self) -> impl Iterator<Item = SimDisk> {
         let shared = Arc::clone(&self.shared);
         let mut next_choices = Some(Choices::default());
         std::iter::from_fn(move || {
             let mut outcome = Outcome::Listed(next_choices.take()?);
-            let disk = SimDisk::of(shared.after_cut(&mut outcome));
+            let disk = SimDisk::from_shared(shared.after_cut(&mut outcome));
             if let Outcome::Listed(mut choices) = outcome
                 && choices.advance()
             {
@@ -202,7 +202,7 @@ impl SimDisk {
     /// # Panics
     /// If the file does not exist.
     pub fn truncate_file(&self, name: &str, bytes: u64) {
-        let len = usize::try_from(bytes).expect("64-bit targets");
+        let len = usize::try_from(bytes).expect("usize is 64 bits wide");
         self.inode(name).image().truncate(len);
     }
 
@@ -211,7 +211,7 @@ impl SimDisk {
     /// # Panics
     /// If the file does not exist or is too short.
     pub fn flip_bit(&self, name: &str, bit: u64) {
-        let bit = usize::try_from(bit).expect("64-bit targets");
+        let bit = usize::try_from(bit).expect("usize is 64 bits wide");
         self.inode(name).image().flip_bit(bit);
     }
 
@@ -231,10 +231,10 @@ impl SimDisk {
 
     /// The `nth` operation of a kind fails once; the next one is 1.
     ///
-    /// After a failed write the cache shows its bytes, and the medium has any part of them. After a
-    /// write that failed with [`StorageFull`](io::ErrorKind::StorageFull), both lack at least its
-    /// last block. A failed sync is reported once, as by a kernel that marks pages clean after an
-    /// error. The next sync succeeds without writing those pages.
+    /// After a failed write the cache shows its bytes, and any part of them may be on the medium.
+    /// After a write that failed with [`StorageFull`](io::ErrorKind::StorageFull), both lack at
+    /// least its last block. A failed sync is reported once, as by a kernel that marks pages clean
+    /// after an error. The next sync succeeds without writing those pages.
     ///
     /// # Panics
     /// If `nth` is 0.
@@ -258,7 +258,7 @@ impl SimDisk {
     /// # Panics
     /// If `nth` is 0, or the file does not exist.
     pub fn misdirect_nth_write(&self, nth: u64, name: &str, offset: u64) {
-        let offset = usize::try_from(offset).expect("64-bit targets");
+        let offset = usize::try_from(offset).expect("usize is 64 bits wide");
         let target = Target { inode: self.inode(name), offset };
         self.shared.state().inject(OperationKind::Write, nth, Step::Misdirected(target));
     }
@@ -296,12 +296,12 @@ impl SimDisk {
     }
 
     /// If `copies_on_write`, a write inside a file also needs free space for its bytes, as on ZFS.
-    /// The space that it replaces is free when it ends.
+    /// The overwritten space is freed when the write completes.
     pub fn set_copy_on_write(&self, copies_on_write: bool) {
         self.shared.state().copies_on_write = copies_on_write;
     }
 
-    /// The logical block size: direct reads and writes of other ranges than whole blocks fail. 512
+    /// The logical block size: direct reads and writes fail unless they cover whole blocks. 512
     /// by default.
     pub fn set_logical_block_bytes(&self, bytes: usize) {
         self.shared.state().logical_block_bytes = bytes;
@@ -339,7 +339,7 @@ impl SimDisk {
         self.inode(name).image().make_unreadable(to_usize_range(&range), now_ms.saturating_add(ms));
     }
 
-    /// Makes every read and write that touches a range of a file fail for ever, as on a disk
+    /// Makes every read and write that touches a range of a file fail permanently, as on a disk
     /// without spare sectors.
     ///
     /// # Panics
@@ -359,7 +359,7 @@ impl SimDisk {
 }
 
 fn to_usize_range(range: &Range<u64>) -> Range<usize> {
-    let start = usize::try_from(range.start).expect("64-bit targets");
-    let end = usize::try_from(range.end).expect("64-bit targets");
+    let start = usize::try_from(range.start).expect("usize is 64 bits wide");
+    let end = usize::try_from(range.end).expect("usize is 64 bits wide");
     start..end
 }

@@ -1,5 +1,5 @@
-//! The simulated disk as the engine sees it: the operations of the directory, the writer's lock,
-//! the clocks and the ids.
+//! The simulated disk as the engine sees it: directory operations, the writer's lock, clocks and
+//! random IDs.
 //!
 //! Terms
 //!  - The *generation* counts restarts and killed processes. A handle is valid for one generation.
@@ -18,15 +18,15 @@ use super::state::{OperationKind, READ_ONLY, Shared, State, Step};
 use crate::disk::{Access, Aligned, Disk, DiskFile, Entry, WriteQueue};
 use crate::sync::{Arc, MutexGuard};
 
-/// The limit of Linux file systems.
+/// The maximum length of a file name on Linux.
 const NAME_BYTES_MAX: usize = 255;
 
 /// A handle to a simulated disk with one directory. A clone is another handle to the same disk.
 ///
 /// After a restart or a killed process, all previously opened files and all handles return errors
 /// forever, except the handle on which the test called the restart or kill. So an engine from
-/// before the cut cannot change the disk of its successor. Keep one handle in the test, and give
-/// each engine a clone.
+/// before the power cut cannot change the disk of its successor. Keep one handle in the test, and
+/// give each engine a clone.
 pub struct SimDisk {
     pub(super) shared: Arc<Shared>,
     /// The generation in which this handle is valid.
@@ -48,7 +48,7 @@ impl SimDisk {
         self.generation.store(generation, Ordering::Relaxed);
     }
 
-    pub(super) fn of(shared: Shared) -> SimDisk {
+    pub(super) fn from_shared(shared: Shared) -> SimDisk {
         SimDisk { shared: Arc::new(shared), generation: AtomicU64::new(0) }
     }
 
@@ -59,7 +59,7 @@ impl SimDisk {
     /// Locks the state, if the power is on and this handle is still valid.
     fn lock_if_valid(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.shared.state();
-        state.check(self.generation())?;
+        state.check_handle(self.generation())?;
         Ok(state)
     }
 
@@ -173,6 +173,7 @@ impl Disk for SimDisk {
         step.check_takes_effect()?;
 
         let inode = Inode::zeros(bytes)?;
+        // `exists` can be true here only after a power cut, which `fail_with` does not override.
         if !exists {
             state.names.create(name, Arc::clone(&inode));
         }
@@ -220,12 +221,14 @@ impl Disk for SimDisk {
     }
 
     fn is_in_place(&self) -> bool {
+        // A stale handle cannot check the path, and the trait requires `true` in that case.
         self.lock_if_valid().map_or(true, |state| !state.is_moved)
     }
 
     fn has_file(&self, name: &str, file: &dyn DiskFile) -> bool {
         let file = file.as_any().downcast_ref::<SimFile>();
         let inode = file.and_then(|file| file.inode_on(&self.shared, self.generation()));
+        // The trait requires `true` if the name cannot be checked.
         let Ok(state) = self.lock_if_valid() else { return true };
         let Some(inode) = inode else { return true };
         matches!(state.names.get(name), Ok(Node::File(found)) if Arc::ptr_eq(found, inode))
@@ -237,7 +240,7 @@ impl Disk for SimDisk {
     }
 
     fn self_test(&self, file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
-        let zeros = Aligned::zeroed(usize::try_from(bytes).expect("64-bit targets"));
+        let zeros = Aligned::zeroed(usize::try_from(bytes).expect("usize is 64 bits wide"));
         file.write_durable_at(&zeros, 0)
     }
 

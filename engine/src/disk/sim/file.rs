@@ -1,7 +1,7 @@
 //! An open file of the simulated disk. It checks alignment, access and length as a real file does,
-//! and holds the locks of files.
+//! and simulates file locks.
 //!
-//! A file has at most `FILE_BYTES_MAX` bytes. A write that fails can be stored in part. A write
+//! A file has at most `FILE_BYTES_MAX` bytes. A failed write may be partly stored. A write
 //! with invalid arguments is not stored at all.
 //!
 //! Terms
@@ -44,7 +44,7 @@ impl Inode {
         if bytes > FILE_BYTES_MAX {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        let len = usize::try_from(bytes).expect("64-bit targets");
+        let len = usize::try_from(bytes).expect("usize is 64 bits wide");
         Ok(Inode::new(Image::zeros(len)))
     }
 
@@ -61,8 +61,8 @@ impl Inode {
         self.image.lock()
     }
 
-    /// Takes a lock if it is free. As with flock(2), the handle loses its old lock even if that
-    /// fails.
+    /// Acquires `lock` unless another handle holds a conflicting one, and returns whether it
+    /// succeeded. As with flock(2), the handle loses its old lock either way.
     fn lock(&self, lock: FileLock) -> bool {
         let mut locks = self.locks.lock();
         locks.retain(|held| held.handle != lock.handle);
@@ -154,7 +154,7 @@ pub(super) enum WriteMode {
     Cached,
 }
 
-/// A write whose sectors have versions in the image of its file.
+/// A write that has been added to its file's `Image`, but whose outcome is not applied yet.
 pub(super) struct StartedWrite<'a> {
     /// The number of the write on this disk.
     pub(super) number: u64,
@@ -185,6 +185,7 @@ pub(super) fn end_write(
 
     match step {
         Step::Done if durable => image.complete_durable_write(write, range.end),
+        // The sectors stay unsynced, until a sync or a power cut decides what happens to them.
         Step::Done | Step::Cut => {}
         Step::Lost => image.set_durability(write, range, Durability::CacheOnly),
         Step::Misdirected(target) => {
@@ -223,7 +224,7 @@ impl DiskFile for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.shared.state().check(self.generation)?;
+        self.shared.state().check_handle(self.generation)?;
         Ok(u64::try_from(self.inode.image().len()).expect("a length fits in 64 bits"))
     }
 
@@ -277,18 +278,18 @@ impl DiskFile for SimFile {
     }
 
     fn lock_shared(&self) -> io::Result<()> {
-        self.shared.state().check(self.generation)?;
+        self.shared.state().check_handle(self.generation)?;
         let is_locked = self.inode.lock(FileLock { handle: self.handle, exclusive: false });
         if is_locked { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
     }
 
     fn try_lock_exclusive(&self) -> io::Result<bool> {
-        self.shared.state().check(self.generation)?;
+        self.shared.state().check_handle(self.generation)?;
         Ok(self.inode.lock(FileLock { handle: self.handle, exclusive: true }))
     }
 
     fn unlock(&self) -> io::Result<()> {
-        self.shared.state().check(self.generation)?;
+        self.shared.state().check_handle(self.generation)?;
         self.inode.locks.lock().retain(|held| held.handle != self.handle);
         Ok(())
     }

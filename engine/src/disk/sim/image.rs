@@ -6,12 +6,12 @@
 //! The *medium* is the persistent storage, as opposed to the page cache.
 //!
 //! Invariants
-//!  IMAGE-1. `durable` changes only by a completed durable write, by a sync, or by a test's own
-//!      call. Test: `a_durable_write_covers_only_itself`.
+//!  IMAGE-1. `durable` changes only by a completed durable write, by a sync, or when a test
+//!           modifies the file directly. Test: `a_durable_write_covers_only_itself`.
 //!  IMAGE-2. A sync does not cover writes in flight. Test:
 //!      `a_sync_does_not_cover_writes_in_flight`.
-//!  IMAGE-3. A later sync makes the bytes of a failed one durable only if a direct read found them
-//!      on the medium. Test: `a_failed_sync_is_not_repaired_by_the_next`.
+//!  IMAGE-3. After a failed sync, a later sync makes the affected bytes durable only if a direct
+//!           read found them on the medium. Test: `a_failed_sync_is_not_repaired_by_the_next`.
 //!  IMAGE-4. `durable` is never longer than `len`. Asserted in `after_cut`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ pub const SECTOR_BYTES: usize = 512;
 /// The state of a sector version that is not durable yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Durability {
-    /// Part of a durable write that did not complete.
+    /// Part of a durable write that has not completed yet.
     InFlight,
     /// In the cache. The next sync makes it durable.
     Dirty,
@@ -48,7 +48,7 @@ pub(super) enum View {
 }
 
 struct Version {
-    /// The number of the write it is part of.
+    /// The ID of the write that created this version.
     write: u64,
     /// The bytes of the whole write, shared by its sectors.
     bytes: Arc<[u8]>,
@@ -101,7 +101,7 @@ impl Image {
         self.len
     }
 
-    /// Reads up to the end of the file and returns the number of bytes.
+    /// Reads up to the end of the file and returns the number of bytes read.
     pub(super) fn read(&self, out: &mut [u8], offset: usize, view: View) -> usize {
         let end = self.len.min(offset.saturating_add(out.len()));
         if offset >= end {
@@ -138,11 +138,13 @@ impl Image {
         bytes
     }
 
-    /// Decides which versions of unknown state in a range are on the medium, before a direct read
+    /// Decides which `Unknown` versions in a range are on the medium, before a direct read
     /// returns them.
     pub(super) fn resolve_unknown(&mut self, range: Range<usize>, outcome: &mut Outcome) {
         for (_, versions) in self.unsynced.range_mut(sectors(range)) {
             for version in versions.iter_mut().filter(|v| v.durability == Durability::Unknown) {
+                // A version that is on the medium becomes `Dirty`, so the next sync makes it
+                // durable (IMAGE-3).
                 let is_on_medium = outcome.keeps_sector(version.write);
                 version.durability =
                     if is_on_medium { Durability::Dirty } else { Durability::CacheOnly };
@@ -263,7 +265,7 @@ impl Image {
         self.unreadable.extend(sectors(range).map(|sector| (sector, until_ms)));
     }
 
-    /// Makes the sectors of a range unreadable and unwritable for ever.
+    /// Makes the sectors of a range unreadable and unwritable permanently.
     pub(super) fn break_sectors(&mut self, range: Range<usize>) {
         self.make_unreadable(range.clone(), u64::MAX);
         self.broken.extend(sectors(range));

@@ -20,7 +20,7 @@ use crate::disk::{Entry, EntryKind};
 #[derive(Clone)]
 pub(super) enum Node {
     File(Arc<Inode>),
-    /// Stands for everything that is not a regular file. The number distinguishes them.
+    /// Stands for everything that is not a regular file. The number identifies the entry.
     Directory(u64),
 }
 
@@ -36,7 +36,8 @@ impl Node {
 
 type Map = BTreeMap<String, Node>;
 
-/// A change of names. Without `from` it creates or links a file, without `to` it removes a name.
+/// A change to the directory. With both `from` and `to` it is a rename. Without `from` it creates
+/// or links a file, and without `to` it removes a name.
 #[derive(Clone)]
 struct Change {
     node: Node,
@@ -87,7 +88,7 @@ impl Names {
         let mut entries = Vec::with_capacity(self.current.len());
         for (name, node) in &self.current {
             let kind = match node {
-                Node::File(inode) => EntryKind::File(bytes_of(inode)),
+                Node::File(inode) => EntryKind::File(file_length(inode)),
                 Node::Directory(_) => EntryKind::Other,
             };
             entries.push(Entry { name: name.clone(), kind });
@@ -95,7 +96,7 @@ impl Names {
         entries
     }
 
-    /// Bytes of all files that have a name.
+    /// The total size of all files. A file with several hard links counts once.
     pub(super) fn used_bytes(&self) -> u64 {
         let mut counted = BTreeSet::new();
         let mut bytes = 0;
@@ -103,7 +104,7 @@ impl Names {
             if let Node::File(inode) = node
                 && counted.insert(Arc::as_ptr(inode))
             {
-                bytes += bytes_of(inode);
+                bytes += file_length(inode);
             }
         }
         bytes
@@ -161,8 +162,8 @@ impl Names {
         self.sync_failed = true;
     }
 
-    /// The names after a power cut. Their files are new inodes, which handles from before the cut
-    /// do not reach.
+    /// The names after a power cut. Their files are new inodes, so handles from before the power
+    /// cut cannot modify them.
     pub(super) fn after_cut(&self, outcome: &mut Outcome) -> Names {
         let mut names = self.durable.clone();
         for change in &self.pending {
@@ -203,8 +204,8 @@ impl Names {
         self.current.insert(name.to_owned(), node);
     }
 
-    /// Removes the file or directory of a name durably, together with its other names and pending
-    /// changes.
+    /// Durably removes the file or directory that `name` refers to, together with its other names
+    /// and pending changes.
     pub(super) fn remove_durably(&mut self, name: &str) {
         for node in [self.current.get(name), self.durable.get(name)].map(Option::<&Node>::cloned) {
             let Some(node) = node else { continue };
@@ -220,6 +221,6 @@ impl Names {
     }
 }
 
-fn bytes_of(inode: &Inode) -> u64 {
+fn file_length(inode: &Inode) -> u64 {
     u64::try_from(inode.image().len()).expect("a length fits in 64 bits")
 }

@@ -1,9 +1,9 @@
 //! Decides which unsynced changes survive a simulated power cut.
 //!
 //! `image` and `names` ask for one decision at a time. With a seed, every possible outcome can
-//! occur. The odds are drawn per write and are often 0 or 1, because deciding each sector
-//! independently would almost never keep or lose a whole write. [`Choices`] enumerates all outcomes
-//! instead.
+//! occur. The survival probability is drawn per write and is often 0 or 1, because deciding each
+//! sector independently would almost never keep or lose a whole write. [`Choices`] enumerates all
+//! outcomes instead.
 //!
 //! The *medium* is the persistent storage, as opposed to the page cache.
 //!
@@ -25,7 +25,7 @@ pub(super) enum Outcome {
     LoseAll,
     /// Everything survives, in its newest version.
     KeepAll,
-    /// Any possible outcome, by a seed.
+    /// A random outcome, determined by a seed.
     Seeded(RandomChoices),
     /// The next outcome of the enumeration.
     Listed(Choices),
@@ -33,7 +33,7 @@ pub(super) enum Outcome {
 
 /// A version of a sector that can be on the medium.
 pub(super) struct Candidate<'a> {
-    /// The number of the write it is part of.
+    /// The ID of the write that created this version.
     pub(super) write: u64,
     pub(super) bytes: &'a [u8],
 }
@@ -88,9 +88,9 @@ impl Choices {
 /// Random choices from a seed.
 pub(super) struct RandomChoices {
     random: Random,
-    /// The odds that a change of a directory entry survives.
+    /// The probability, in eighths, that a directory change survives.
     change_odds: usize,
-    /// The odds that a sector survives, by the number of its write.
+    /// The probability, in eighths, that a sector survives, keyed by write ID.
     write_odds: BTreeMap<u64, usize>,
 }
 
@@ -106,7 +106,7 @@ impl Outcome {
         match self {
             Outcome::LoseAll => false,
             Outcome::KeepAll => true,
-            Outcome::Seeded(chances) => chances.random.below(ODDS_MAX) < chances.change_odds,
+            Outcome::Seeded(seeded) => seeded.random.below(ODDS_MAX) < seeded.change_odds,
             Outcome::Listed(choices) => choices.choose(2) == 1,
         }
     }
@@ -124,8 +124,8 @@ impl Outcome {
         }
     }
 
-    /// The version of a sector that is on the medium after the cut. `None` stands for `before`, the
-    /// durable one. The enumeration visits equal versions once.
+    /// Returns the index of the version that is on the medium after the power cut, or `None` if the
+    /// sector keeps its durable content, `before`. The enumeration skips duplicate versions.
     pub(super) fn surviving_version(
         &mut self,
         before: &[u8],
@@ -134,8 +134,8 @@ impl Outcome {
         if let Outcome::Listed(choices) = self {
             let mut distinct: Vec<usize> = Vec::new();
             for (number, version) in versions.iter().enumerate() {
-                let known = |n: &usize| versions[*n].bytes == version.bytes;
-                if version.bytes != before && !distinct.iter().any(known) {
+                let is_duplicate = |n: &usize| versions[*n].bytes == version.bytes;
+                if version.bytes != before && !distinct.iter().any(is_duplicate) {
                     distinct.push(number);
                 }
             }
@@ -158,8 +158,8 @@ impl Outcome {
     /// newest.
     fn pick_last_written(&mut self, versions: &[usize]) -> Option<usize> {
         match self {
-            Outcome::Seeded(chances) if versions.len() > 1 => {
-                Some(versions[chances.random.below(versions.len())])
+            Outcome::Seeded(seeded) if versions.len() > 1 => {
+                Some(versions[seeded.random.below(versions.len())])
             }
             _ => versions.last().copied(),
         }

@@ -38,7 +38,7 @@ pub(super) struct SimQueue {
 struct InFlight {
     id: u64,
     inode: Arc<Inode>,
-    /// The number of the write on this disk.
+    /// The disk's own ID for the write. `id` is the caller's.
     write: u64,
     range: Range<usize>,
     bytes: Bytes,
@@ -108,7 +108,7 @@ impl SimQueue {
         let changed = &self.shared.changed;
         let raised = &self.waker.raised;
         let is_idle = |state: &mut State| {
-            !raised.load(Ordering::Relaxed) && state.check(self.generation).is_ok()
+            !raised.load(Ordering::Relaxed) && state.check_handle(self.generation).is_ok()
         };
         match timeout {
             None => changed.wait_while(state, is_idle),
@@ -152,6 +152,7 @@ impl WriteQueue for SimQueue {
         completions: &mut Vec<Completion>,
         timeout: Option<Duration>,
     ) -> io::Result<()> {
+        // Lock through a clone, so that the guard does not borrow `self`.
         let shared = Arc::clone(&self.shared);
         let mut state = shared.state();
         let count_before = completions.len();
@@ -159,7 +160,7 @@ impl WriteQueue for SimQueue {
             if self.in_flight.iter().all(|write| write.hung) {
                 self.wait_while_idle(&mut state, timeout);
             }
-            state.check(self.generation)?;
+            state.check_handle(self.generation)?;
 
             let woken = self.waker.raised.swap(false, Ordering::Relaxed);
             let completable = self.in_flight.iter().filter(|write| !write.hung).count();

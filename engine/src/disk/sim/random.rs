@@ -31,14 +31,14 @@ impl Random {
 
     /// A number below `bound`, which must be above 0.
     pub(super) fn below(&mut self, bound: usize) -> usize {
-        let bound = u64::try_from(bound).expect("64-bit targets");
-        usize::try_from(self.next() % bound).expect("below a usize")
+        let bound = u64::try_from(bound).expect("usize is 64 bits wide");
+        usize::try_from(self.next() % bound).expect("the remainder is less than a usize bound")
     }
 }
 
 const HASH_MULTIPLIER: u64 = 0x9fb2_1c65_1e98_df25;
 
-/// A hash of what was added to it.
+/// An incremental hash.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Digest(u64);
 
@@ -48,7 +48,7 @@ impl Digest {
     }
 
     pub(super) fn add_length(&mut self, length: usize) {
-        self.add_number(u64::try_from(length).expect("64-bit targets"));
+        self.add_number(u64::try_from(length).expect("usize is 64 bits wide"));
     }
 
     /// Includes the length, so that two slices do not hash like their concatenation.

@@ -1,8 +1,8 @@
 //! The state that all handles of one disk share: power, names, faults, space, clocks and
 //! randomness.
 //!
-//! Every operation starts with [`State::begin`], which counts it, adds it to the trace, cuts the
-//! power and injects faults. `directory` and `file` then carry it out.
+//! Every operation starts with [`State::begin`], which counts it, adds it to the trace, and applies
+//! any power cut or fault that is due. `directory` and `file` then perform the operation.
 //!
 //! Terms
 //!  - The *generation* counts restarts and killed processes. A handle is valid for one generation.
@@ -17,7 +17,7 @@
 //!  SIMDISK-2. Each operation except a read is counted once, and the power can be cut during it.
 //!      Test: `every_operation_can_be_cut`.
 //!
-//! All methods work from any thread. The state is locked before a file.
+//! All methods work from any thread. Lock order: the state first, then a file.
 
 use std::io;
 use std::thread::ThreadId;
@@ -100,7 +100,7 @@ pub(super) enum Step {
 #[derive(Clone)]
 struct Fault {
     kind: OperationKind,
-    /// Operations of the kind until the fault occurs, including that one.
+    /// The number of `kind` operations until the fault occurs. 1 means the next operation.
     countdown: u64,
     step: Step,
 }
@@ -112,7 +112,7 @@ impl Step {
             Step::Done | Step::Lost | Step::Misdirected(_) => Ok(()),
             Step::Failed(kind) => Err((*kind).into()),
             Step::Short(_) => Err(io::Error::new(io::ErrorKind::WriteZero, "a short write")),
-            Step::Cut | Step::Hung => Err(power_is_out()),
+            Step::Cut | Step::Hung => Err(power_cut_error()),
         }
     }
 
@@ -212,17 +212,17 @@ impl State {
 
     /// Fails if the power is off, or if the disk was restarted or its process killed since the
     /// handle was opened.
-    pub(super) fn check(&self, generation: u64) -> io::Result<()> {
+    pub(super) fn check_handle(&self, generation: u64) -> io::Result<()> {
         if generation != self.generation {
             let reason = "the handle was opened before a power cut: clone the restarted disk";
             return Err(io::Error::new(POWER_CUT, reason));
         }
-        if self.has_power { Ok(()) } else { Err(power_is_out()) }
+        if self.has_power { Ok(()) } else { Err(power_cut_error()) }
     }
 
     /// Starts an operation. After `Step::Cut` the caller must notify [`Shared::changed`].
     pub(super) fn begin(&mut self, generation: u64, kind: OperationKind) -> io::Result<Step> {
-        self.check(generation)?;
+        self.check_handle(generation)?;
 
         // Reads are not counted. They change nothing, so a power cut during a read is equivalent to
         // one during the next operation.
@@ -234,7 +234,7 @@ impl State {
             if self.kill_at.is_some_and(|at| self.operations >= at) {
                 self.kill_process();
                 // The kill has changed the generation, so this returns an error.
-                self.check(generation)?;
+                self.check_handle(generation)?;
             }
             if self.cut_at.is_some_and(|at| self.operations >= at) {
                 self.has_power = false;
@@ -321,7 +321,7 @@ impl State {
     }
 }
 
-fn power_is_out() -> io::Error {
+fn power_cut_error() -> io::Error {
     io::Error::new(POWER_CUT, "the power is off")
 }
 
@@ -333,7 +333,8 @@ pub(super) struct Shared {
     pub(super) changed: Condvar,
 }
 
-/// Tests catch panics of the code that uses the disk. Its own operations leave the state intact.
+/// Tests catch panics of the code that uses the disk. The disk's own operations leave the state
+/// consistent.
 impl std::panic::RefUnwindSafe for Shared {}
 
 impl Shared {
@@ -364,10 +365,10 @@ impl Shared {
                 self.changed.notify_all();
             }
             Step::Hung => {
-                let has_power = |state: &mut State| state.check(generation).is_ok();
+                let has_power = |state: &mut State| state.check_handle(generation).is_ok();
                 self.changed.wait_while(&mut state, has_power);
-                state.check(generation)?;
-                return Err(power_is_out());
+                state.check_handle(generation)?;
+                return Err(power_cut_error());
             }
             _ => {}
         }

@@ -44,9 +44,9 @@ fn a_write_that_is_submitted_late_completes_once() {
 #[test]
 fn a_kernel_without_memory_is_asked_again() {
     for errno in [Errno::AGAIN, Errno::BUSY, Errno::INTR, Errno::TIME] {
-        check_wait(Err(errno.into())).unwrap();
+        ignore_transient_error(Err(errno.into())).unwrap();
     }
-    check_wait(Err(Errno::IO.into())).unwrap_err();
+    ignore_transient_error(Err(Errno::IO.into())).unwrap_err();
 }
 
 /// `sock_filter` of linux/filter.h.

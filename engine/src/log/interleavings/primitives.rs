@@ -28,10 +28,10 @@ fn wait_and_write(commit: &Commit, ends: &Mutex<u32>) {
     loop {
         match commit.wait() {
             Wake::Ended(ended) => return ended.expect("it succeeds"),
-            Wake::BecomeWriter if !commit.accept_write() => {}
+            Wake::BecomeWriter if !commit.claim_write_request() => {}
             Wake::BecomeWriter => {
                 let mut ends = ends.lock();
-                if commit.ended().is_none() {
+                if commit.try_result().is_none() {
                     *ends += 1;
                     commit.finish(Ok(()));
                 }
@@ -61,7 +61,7 @@ fn one_waiter_becomes_the_writer() {
         let (first, second, ends) = shared::<Mutex<u32>>();
         let waits = thread::spawn(move || wait_and_write(&one, &first));
         let waits_too = thread::spawn(move || wait_and_write(&other, &second));
-        commit.ask_to_write();
+        commit.request_write();
         waits.join().expect("no thread panics");
         waits_too.join().expect("no thread panics");
         assert_eq!(*ends.lock(), 1);
@@ -76,16 +76,16 @@ fn a_write_request_races_with_finish() {
         let waits = thread::spawn(move || wait_and_write(&one, &first));
         let finishes = thread::spawn(move || {
             let mut ends = second.lock();
-            if other.ended().is_none() {
+            if other.try_result().is_none() {
                 *ends += 1;
                 other.finish(Ok(()));
             }
         });
-        commit.ask_to_write();
+        commit.request_write();
         waits.join().expect("no thread panics");
         finishes.join().expect("no thread panics");
         assert_eq!(*ends.lock(), 1);
-        assert!(!commit.accept_write(), "a request must not outlive the batch");
+        assert!(!commit.claim_write_request(), "a request must not outlive the batch");
     });
 }
 
@@ -108,7 +108,7 @@ fn a_write_request_does_not_hide_the_end_from_a_task() {
     check_all("a task of a batch that is asked to write", Cost::Preemption, 3, || {
         let (one, other, commit) = shared::<Commit>();
         let task = thread::spawn(move || block_on(poll_fn(|context| one.poll(context))));
-        let asks = thread::spawn(move || other.ask_to_write());
+        let asks = thread::spawn(move || other.request_write());
         commit.finish(Ok(()));
         assert!(task.join().expect("no thread panics").is_ok());
         asks.join().expect("no thread panics");

@@ -4,7 +4,6 @@
 //!  - A *spare* is the file of a dropped segment, kept for reuse as a new segment.
 //!  - The *reserve* is a preallocated file whose space is used when the disk is full.
 //!  - A *packed* segment is a compressed one.
-//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
 //!
 //! Invariants
 //!  PREPARE-1. A segment file is renamed to its final name only after all its bytes are written and
@@ -26,12 +25,14 @@ use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, Instant};
 use crate::wal::steps::PreparedSegment;
 
-/// While records are appended, each write of zeros is followed by a pause this many times as long.
+/// While records are appended, each write of zeros is followed by a pause of this multiple of its
+/// duration.
 /// Zeroing then uses a quarter of the disk's time, and appends do not wait for a whole segment.
 const ZERO_PAUSE_FACTOR: u32 = 3;
 /// The longest of those pauses. It is short because other changes wait for `maintenance` meanwhile.
 const ZERO_PAUSE_MAX: Duration = Duration::from_millis(4);
-/// The longest header block, which is also the shortest segment.
+/// The maximum size of a header block. It equals the minimum segment size, so it fits in any
+/// segment.
 const HEADER_BLOCK_MAX: usize = 64 << 10;
 /// A log with at most this many segments has nothing to pack.
 const NEW_LOG_SEGMENTS_MAX: usize = 2;
@@ -51,7 +52,7 @@ impl LogShared {
             // progress of maintenance as progress of the append path, so that the wait is not
             // mistaken for a stalled disk.
             let maintenance_response_ms = self.watch.maintenance_response_ms.load(Ordering::SeqCst);
-            self.watch.answered_ms.fetch_max(maintenance_response_ms, Ordering::SeqCst);
+            self.watch.append_response_ms.fetch_max(maintenance_response_ms, Ordering::SeqCst);
             self.lock_state().writer.has_next_segment(bytes)
         };
         let guard = self.lock_or_cancel(
@@ -59,6 +60,7 @@ impl LogShared {
             &self.watch.maintenance_response_ms,
             is_prepared,
         )?;
+        // `None` means that another thread prepared the segment while this one waited for the lock.
         let Some(mut maintenance) = guard else { return Ok(()) };
 
         self.check_health()?;
@@ -71,16 +73,18 @@ impl LogShared {
         self.prepare(&mut maintenance, bytes)
     }
 
-    /// Prepares the next segment between two steps of other work, so that appends wait for one step
-    /// at most. If the disk is full, the next append that needs the segment reports that. A
-    /// prepared segment of another length is kept: it is meant for the data of another replica.
-    pub(in crate::log) fn prepare_ahead(&self, maintenance: &mut Maintenance) {
+    /// Prepares the next segment if the writer has none. Long maintenance work calls this between
+    /// its steps, so that appends wait for at most one step. Errors are ignored here: the next
+    /// append that needs the segment retries, and reports the error. A prepared segment of another
+    /// length is kept: it is meant for the data of another replica.
+    pub(in crate::log) fn prepare_segment_if_missing(&self, maintenance: &mut Maintenance) {
         if !self.lock_state().writer.has_prepared() {
             let _ = self.prepare(maintenance, self.config.segment_bytes);
         }
     }
 
-    /// Gives the writer a next segment of this length, in place of one of another length.
+    /// Gives the writer a next segment of `bytes` bytes. Replaces a prepared segment of another
+    /// length.
     fn prepare(&self, maintenance: &mut Maintenance, bytes: u64) -> Result<(), IoFailure> {
         let number = {
             let mut state = self.lock_state();
@@ -114,7 +118,7 @@ impl LogShared {
 
     /// Whether the reserve was released to make space for packing a segment or writing a
     /// checkpoint. It must not be recreated meanwhile.
-    pub(super) fn is_reserve_taken(&self) -> bool {
+    pub(super) fn is_reserve_in_use(&self) -> bool {
         self.disk.elapsed_ms() < self.scrub.reserve_taken_until_ms.load(Ordering::SeqCst)
     }
 
@@ -126,6 +130,7 @@ impl LogShared {
         bytes: u64,
     ) -> io::Result<Arc<dyn DiskFile>> {
         let name = file_name(number);
+        // Existing spare and prepared files have the configured length, so they cannot be reused.
         if bytes != self.config.segment_bytes {
             let file = self.create_zeroed(maintenance, &name, bytes)?;
             maintenance.prepared = None;
@@ -155,7 +160,8 @@ impl LogShared {
             && self.config.fork_reserve_bytes > 0
             && self.segments.len() > NEW_LOG_SEGMENTS_MAX;
         if needs_reserve {
-            if self.is_reserve_taken() {
+            if self.is_reserve_in_use() {
+                // The free space is the released reserve, which a new segment must not consume.
                 return Err(io::ErrorKind::StorageFull.into());
             }
             fork::create_reserve_if_missing(&*self.disk, self.config.fork_reserve_bytes)?;
@@ -164,8 +170,8 @@ impl LogShared {
     }
 
     /// Renames the file of a dropped segment for reuse. If another process still reads the file, a
-    /// new one is made. The old header is cleared first, so that a reader that opens the file now
-    /// notices the change.
+    /// new file is created instead. The old header is cleared first, so that a reader that opens
+    /// the file now notices the change.
     fn recycle_spare(
         &self,
         maintenance: &mut Maintenance,
@@ -195,7 +201,7 @@ impl LogShared {
     ) -> io::Result<Arc<dyn DiskFile>> {
         let file = NewFile::create(&*self.disk, name, bytes)?;
         let zeros = Aligned::zeroed(to_usize(bytes).min(ZERO_PIECE_BYTES));
-        // Without prewriting, nothing is written: space that was never written reads as zeros too.
+        // If prewriting is disabled, the range is empty. Unwritten space also reads as zeros.
         let range = if self.config.prewrites_segments { 0..bytes } else { bytes..bytes };
 
         for (offset, length) in pieces(range, ZERO_PIECE_BYTES) {
@@ -203,13 +209,13 @@ impl LogShared {
             let batches_before = self.counters.lock().batches;
             file.write_at(&zeros[..length], offset)?;
             self.reset_stall_timers();
-            // A long segment takes many seconds, and the periodic check for deleted files must not
-            // wait that long.
+            // Zeroing a large segment takes many seconds, and the periodic check for deleted files
+            // must not wait that long.
             self.check_directory_entries(maintenance).map_err(io::Error::other)?;
 
             let zeroed = offset + to_u64(length);
             if zeroed < bytes && self.threads.is_stopping() {
-                // No thread appends anymore, and the rest may be gigabytes.
+                // Abort: the segment is no longer needed, and gigabytes may be left to zero.
                 return Err(io::Error::other("the log is closed"));
             }
             let has_appends = self.counters.lock().batches != batches_before;

@@ -1,10 +1,10 @@
-//! Seals segments that will get no more batches: zeroes their unused end, and writes the *footer*,
-//! which consists of an index and a trailer block.
+//! Seals segments that will get no more batches: zeroes the unused space after the last batch, and
+//! writes the *footer*, which consists of an index and a trailer block.
 //!
 //! Invariants
 //!  SEAL-1. A segment is sealed only after everything in it is durable.
-//!  SEAL-2. A segment is sealed only after the header of the next one is durable. If that header
-//!      gets lost, the log continues in this segment. Test:
+//!  SEAL-2. A segment is sealed only after the header of the next one is durable. Otherwise a crash
+//!          could lose that header, and the log would have to continue in the sealed segment. Test:
 //!      `a_segment_is_sealed_after_the_next_header_is_durable`.
 
 use std::io;
@@ -19,7 +19,7 @@ use crate::{IoFailure, is_of_the_medium};
 
 impl LogShared {
     /// Seals each segment that will never be appended to again.
-    pub(in crate::log) fn seal_finished(
+    pub(in crate::log) fn seal_finished_segments(
         &self,
         maintenance: &mut Maintenance,
     ) -> Result<(), IoFailure> {
@@ -30,7 +30,7 @@ impl LogShared {
             if number < unfinished && self.segments.get(number + 1).is_some() {
                 let sealed = self.seal(&segment);
                 sealed.map_err(|error| IoFailure::new("seal", &file_name(number), error))?;
-                self.prepare_ahead(maintenance);
+                self.prepare_segment_if_missing(maintenance);
             }
         }
         Ok(())
@@ -39,7 +39,7 @@ impl LogShared {
     /// Writes the footer of a segment in which everything is durable.
     fn seal(&self, segment: &Segment) -> io::Result<()> {
         self.reset_maintenance_stall_timer();
-        // Only an unsealed segment has a handle for writing.
+        // Only an unsealed segment has a write handle, so `None` means that it is already sealed.
         let Some(file) = segment.writer() else { return Ok(()) };
         let header = &segment.header;
         let extent = segment.extent();

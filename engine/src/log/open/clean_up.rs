@@ -7,7 +7,6 @@
 //!  - *Parity* is redundant data from which a damaged segment can be repaired.
 //!  - A *packed* segment is a compressed one.
 //!  - The *superblock* is the log's metadata file.
-//!  - The *embedder* is the application that uses this library.
 
 use std::io;
 
@@ -26,14 +25,14 @@ use crate::{IoFailure, Lsn, OpenError};
 pub(in crate::log) struct CleanedUp {
     /// Numbers of spare files, in ascending order.
     pub(super) spares: Vec<u64>,
-    /// LSNs of the embedder's checkpoints, newest first.
+    /// LSNs of the application's checkpoints, newest first.
     pub(super) checkpoints: Vec<Lsn>,
     /// The number of the next segment, if its file is already prepared.
     pub(super) prepared: Option<u64>,
 }
 
 impl Opening {
-    /// Removes leftovers of crashes, and collects files that can be reused.
+    /// Removes files left behind by crashes, and collects files that can be reused.
     pub(in crate::log) fn clean_up(&self, found: &Examined) -> Result<CleanedUp, OpenError> {
         let mut cleaned = CleanedUp::default();
         for name in names(&*self.disk)? {
@@ -45,6 +44,7 @@ impl Opening {
         Ok(cleaned)
     }
 
+    /// Deletes the file `name` if it is obsolete. Records it in `cleaned` if it can be reused.
     fn keep_or_remove(
         &self,
         name: &str,
@@ -54,7 +54,8 @@ impl Opening {
         let disk = &*self.disk;
         match classify(name) {
             // A transfer is a snapshot that was being received from another replica. If the
-            // superblock refers to it, recovery has already renamed it, so this one is abandoned.
+            // superblock refers to it, recovery has already renamed it, so any remaining transfer
+            // file is abandoned.
             Name::Temporary | Name::Transfer(_) => remove_if_exists(disk, name)?,
             Name::Spare(number) => {
                 let is_wanted = cleaned.spares.len() < self.config.spare_segments_max;
@@ -75,7 +76,7 @@ impl Opening {
             }
             Name::Parity(number) => match sealed_unpacked_segment(found, number) {
                 Some(segment) => segment.set_has_parity(true),
-                // The segment of this parity was dropped, replaced or packed.
+                // The parity file is stale: its segment was dropped, replaced or packed.
                 None => disk.remove(name)?,
             },
             Name::Checkpoint(Kind::State, lsn) => cleaned.checkpoints.push(lsn),

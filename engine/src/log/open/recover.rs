@@ -11,7 +11,6 @@
 //!  - A batch is *split* if a truncation keeps only its first records. The whole batch is removed,
 //!    and those records are then *restored* from the fork.
 //!  - The *age horizon* is the latest wall-clock time that retention trusts.
-//!  - A *packed* segment is a compressed one.
 
 use super::Opening;
 use crate::directory::file_names::{Name, classify};
@@ -37,7 +36,7 @@ pub(in crate::log) enum RecoveryCause {
 }
 
 impl Opening {
-    /// Finds the end of the log, makes it final, and stores the epoch of this open.
+    /// Finds the end of the log, removes everything after it, and stores the new epoch.
     pub(in crate::log) fn recover(
         &mut self,
         cause: RecoveryCause,
@@ -62,24 +61,29 @@ impl Opening {
                 report: Box::new(report),
             });
         }
-        self.check_restore(found.end.lsn)?;
+        self.check_split_batch_restorable(found.end.lsn)?;
 
         self.superblock.repair_copies(disk)?;
         // Directory entries that a killed process created may not be durable yet.
         disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
         self.finalize_log_end(&report.verdict, &mut found, &entries)?;
         if found.segments.iter().any(|segment| segment.packed_bytes().is_some()) {
-            // A repair may have made a new superblock, which lacks this flag.
+            // The superblock must record that the log has compressed ("packed") segments. An
+            // offline repair may have created a new superblock without this flag.
             self.superblock.set_packing(true)?;
         }
-        self.store_open(&found, &report)?;
+        self.store_epoch_and_settings(&found, &report)?;
 
         report.verdict = first_loss.unwrap_or(report.verdict);
         Ok((found, report))
     }
 
-    /// Stores the epoch and the settings of this open in the superblock.
-    fn store_open(&mut self, found: &Examined, report: &RecoveryReport) -> Result<(), IoFailure> {
+    /// Stores the new epoch, the start counter and the current settings in the superblock.
+    fn store_epoch_and_settings(
+        &mut self,
+        found: &Examined,
+        report: &RecoveryReport,
+    ) -> Result<(), IoFailure> {
         let inflight_bytes_max = self.config.inflight_bytes_max as u64;
         let depends_on_record_age = self.config.depends_on_record_age();
         // A log without a stored horizon starts with the time of its last batch, or with the
@@ -104,7 +108,7 @@ impl Opening {
         })
     }
 
-    /// Examines the directory, and determines what is known to be committed.
+    /// Scans the directory, and raises `self.commit_lsn` to the highest LSN known to be committed.
     pub(in crate::log) fn examine_directory(
         &mut self,
     ) -> Result<(Vec<Entry>, Examined), OpenError> {
@@ -142,7 +146,7 @@ impl Opening {
         Ok((entries, found))
     }
 
-    /// The report of this open, with the epoch and the start counter that it will store.
+    /// Builds the recovery report, including the epoch and the start counter that will be stored.
     fn report(&self, found: &Examined, entries: &[Entry], cause: RecoveryCause) -> RecoveryReport {
         let disk = &*self.disk;
         let current = self.superblock.current();
@@ -156,7 +160,7 @@ impl Opening {
             if cause == RecoveryCause::Open {
                 start_counter += 1;
             }
-            // A replica that starts no epoch continues in the one that it has promised.
+            // A replica that starts no epoch stays in the epoch that it last promised to follow.
             if self.starts_epoch() {
                 epoch = epoch.max(found.end.epoch).next();
             }
@@ -212,7 +216,7 @@ impl Opening {
 
     /// Checks that the kept records of a split batch can be appended again. If not, the open fails
     /// before it changes anything.
-    fn check_restore(&self, end_lsn: Lsn) -> Result<(), OpenError> {
+    fn check_split_batch_restorable(&self, end_lsn: Lsn) -> Result<(), OpenError> {
         let Superblock { restore, log_id, .. } = *self.superblock.current();
         if end_lsn < restore.end_lsn {
             fork::first_batch(&*self.disk, log_id, restore)?;

@@ -1,12 +1,13 @@
-//! Decides which segments have expired, although wall clocks can be wrong or jump.
+//! Decides which segments have expired, in a way that tolerates wrong or jumping wall clocks.
 //!
 //! The *age horizon* is the latest wall-clock time that retention trusts. It is stored in the
-//! superblock (the log's metadata file). It follows the wall clock, but its speed is limited by the
-//! monotonic clock, so that a forward jump does not expire records early.
+//! superblock (the log's metadata file). The horizon follows the wall clock, but the monotonic
+//! clock limits how fast it advances, so that a forward jump does not expire records early.
 //!
 //! Invariants
 //!  AGE-1. After a jump of the clock, no record is dropped more than an hour early. A replica
-//!      counts time from the newest record, which has the leader's time. Tests:
+//!         measures time from the newest record, whose timestamp comes from the leader's clock.
+//!         Tests:
 //!      `d17_a_jump_forward_drops_nothing`, `a_replica_with_a_wrong_clock_drops_nothing_early`.
 //!  AGE-2. No record counts as older than it is, whatever any wall clock shows. Test:
 //!      `records_that_are_dated_ahead_are_dropped`.
@@ -20,7 +21,7 @@ use crate::log::shared::LogShared;
 use crate::segment::Segment;
 use crate::sync::{Arc, Mutex};
 
-/// A wall clock may jump ahead by this much before retention by age ignores it.
+/// The largest forward jump of the wall clock that time-based retention accepts.
 const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
 /// The age horizon is stored each time it has advanced by this much.
 const HORIZON_STEP_MS: u64 = 5 * 60 * 1000;
@@ -40,14 +41,14 @@ pub(super) struct Expiry {
     /// A segment has expired if its last record is from before this time.
     cutoff_ms: u64,
     /// The segments that have expired even though their timestamps are in the future; see
-    /// [`DatedAhead`].
-    dated_ahead: BTreeSet<u64>,
+    /// [`FutureDatedSegments`].
+    future_dated: BTreeSet<u64>,
 }
 
 impl Expiry {
     pub(super) fn covers(&self, segment: &Segment) -> bool {
         segment.extent().last_time_ms < self.cutoff_ms
-            || self.dated_ahead.contains(&segment.number())
+            || self.future_dated.contains(&segment.number())
     }
 }
 
@@ -56,12 +57,12 @@ impl Expiry {
 /// until that time has come. Instead, the age of such a segment counts from when it was first seen
 /// sealed.
 #[derive(Debug, Default)]
-pub(super) struct DatedAhead {
-    /// By segment number; the times are those of `Disk::elapsed_ms`.
+pub(super) struct FutureDatedSegments {
+    /// When each segment was first seen, by `Disk::elapsed_ms`, keyed by segment number.
     first_seen_ms: Mutex<BTreeMap<u64, u64>>,
 }
 
-impl DatedAhead {
+impl FutureDatedSegments {
     /// Tracks the sealed segments with timestamps after `latest_ms`. Returns the numbers of those
     /// that were first seen more than `retain_ms` before `elapsed_ms`.
     fn update_and_find_expired(
@@ -90,7 +91,7 @@ impl DatedAhead {
 }
 
 impl LogShared {
-    /// The present time, as far as the clocks can be trusted.
+    /// The current wall-clock time, capped by the age horizon and by the leader's estimated time.
     pub(crate) fn trusted_ms(&self) -> u64 {
         let mut maintenance = self.lock_maintenance();
         self.age_horizon_ms(&maintenance).min(self.estimate_leader_time_ms(&mut maintenance))
@@ -107,10 +108,10 @@ impl LogShared {
         let retain_ms = retain_seconds.saturating_mul(1000);
         let latest_ms = horizon_ms.saturating_add(CLOCK_JUMP_MAX_MS);
         let elapsed_ms = self.disk.elapsed_ms();
-        let dated_ahead = &self.retention_state.dated_ahead;
+        let future_dated = &self.retention_state.future_dated;
         Expiry {
             cutoff_ms: now_ms.saturating_sub(retain_ms),
-            dated_ahead: dated_ahead
+            future_dated: future_dated
                 .update_and_find_expired(retain_ms, segments, latest_ms, elapsed_ms),
         }
     }
@@ -122,22 +123,23 @@ impl LogShared {
         let passed_ms = self.disk.elapsed_ms().saturating_sub(maintenance.horizon_stored_at_ms);
         // A stored horizon of 0 means that none was stored yet.
         let base_ms = match maintenance.superblock.current().age_horizon_ms {
-            0 => self.first_horizon_ms(),
+            0 => self.initial_horizon_ms(),
             stored_ms => stored_ms,
         };
         let limit_ms = base_ms.saturating_add(passed_ms.saturating_mul(2));
         self.now_ms().min(limit_ms.saturating_add(CLOCK_JUMP_MAX_MS))
     }
 
-    /// The horizon of a log that has stored none: the time of its newest batch, or else the clock.
-    fn first_horizon_ms(&self) -> u64 {
+    /// The initial horizon: the timestamp of the newest batch, or the current time if there is
+    /// none.
+    fn initial_horizon_ms(&self) -> u64 {
         match self.newest_durable_time_ms() {
             0 => self.now_ms(),
             time_ms => time_ms,
         }
     }
 
-    /// The time of the last batch of the newest segment; 0 if there is none.
+    /// The timestamp of the last batch in the newest segment; 0 if there is none.
     fn newest_durable_time_ms(&self) -> u64 {
         self.segments.last().map_or(0, |segment| segment.extent().last_time_ms)
     }
@@ -158,7 +160,7 @@ impl LogShared {
         time_ms.saturating_add(elapsed_ms.saturating_sub(maintenance.newest_batch.first_seen_ms))
     }
 
-    /// Whether anything in this log expires, so that the age horizon is stored.
+    /// Whether anything in this log can expire. The age horizon is stored only in that case.
     pub(in crate::log) fn depends_on_record_age(&self) -> bool {
         self.config.depends_on_record_age()
             || self.retention_state.limits().retain_seconds.is_some()
@@ -202,7 +204,7 @@ impl LogShared {
         })?;
 
         if depends_on_record_age {
-            // The stored horizon includes the time that has passed.
+            // The stored horizon now accounts for the elapsed time, so restart the measurement.
             maintenance.horizon_stored_at_ms = self.disk.elapsed_ms();
         }
         Ok(())

@@ -7,7 +7,7 @@ use crate::segment::Extent;
 use crate::sync::Mutex;
 use crate::{Lsn, LsnRange};
 
-/// Maximum number of entries that wait for [`Log::take_dropped`](crate::Log::take_dropped). Older
+/// Maximum number of entries kept for [`Log::take_dropped`](crate::Log::take_dropped). Older
 /// ones are removed.
 const DROPPED_MAX: usize = 64;
 
@@ -63,9 +63,10 @@ impl DroppedList {
         std::mem::take(&mut *self.0.lock()).into()
     }
 
-    /// Adds a segment that begins at `first_lsn`. It extends the last entry if it continues that
-    /// entry and has the same reason.
+    /// Adds a segment that begins at `first_lsn`. The segment is merged into the last entry if the
+    /// two are adjacent and have the same reason.
     pub(super) fn add(&self, first_lsn: Lsn, extent: &Extent, reason: DropReason) {
+        // A segment without records is not reported.
         if first_lsn == extent.end_lsn {
             return;
         }

@@ -10,9 +10,11 @@ use crate::sync::atomic::{AtomicU64, Ordering};
 /// retention and trims.
 #[derive(Debug)]
 pub(crate) struct FollowerRetention {
+    /// The number of the first segment that a follower needs.
     segment: AtomicU64,
+    /// The most bytes that may be retained only for followers.
     bytes_max: AtomicU64,
-    /// Dead records from this LSN on stay, because the leader has them too.
+    /// Dead records from this LSN on are retained, because the leader still stores them.
     pub(crate) dead_lsn: AtomicU64,
 }
 
@@ -49,7 +51,8 @@ impl FollowerRetention {
             && due_bytes <= self.bytes_max.load(Ordering::Acquire)
     }
 
-    /// Whether a segment of dead records stays for other replicas. `bytes_max` does not apply.
+    /// Whether a segment of dead records must be retained for other replicas. `bytes_max` does not
+    /// apply.
     pub(crate) fn keeps_dead(&self, segment: &Segment) -> bool {
         segment.number() >= self.segment.load(Ordering::Acquire)
             || segment.extent().end_lsn.get() > self.dead_lsn.load(Ordering::Acquire)

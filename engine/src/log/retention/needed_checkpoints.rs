@@ -5,13 +5,13 @@
 //! keeps a checkpoint from before its newest segment. Checkpoints are normally triggered by
 //! appends, so an idle log would keep these records forever. Two new checkpoints release every
 //! segment but the newest: one at the start of that segment, and a later one. Only the application
-//! can write them, because it owns the state.
+//! can write these checkpoints, because it owns the state.
 //!
-//! This does not help a log that keeps more than two checkpoints, or a `StateLog`. They release
-//! their segments only after more appends.
+//! This does not help a log that keeps more than two checkpoints, or a `StateLog`. Such logs
+//! release their segments only after more appends.
 //!
 //! Invariants
-//!  NEEDED-1. No checkpoint is requested while nothing waits for one. Test:
+//!  NEEDED-1. A checkpoint is requested only if it is needed to free space. Test:
 //!      `a_log_that_drops_nothing_takes_no_extra_checkpoints`.
 
 use crate::Lsn;
@@ -37,7 +37,7 @@ impl Log {
         // Records were removed from streams, and no checkpoint covers the removal yet.
         let has_unsaved_removals = newest_lsn < unsaved_lsn.min(shared.committed_end());
         has_unsaved_removals
-            || shared.releasing_lsn(&maintenance).is_some_and(|lsn| newest_lsn <= lsn)
+            || shared.unblocking_checkpoint_lsn(&maintenance).is_some_and(|lsn| newest_lsn <= lsn)
     }
 
     /// Returns the LSN at which a checkpoint older than the newest one is needed before segments
@@ -50,7 +50,7 @@ impl Log {
             return None;
         }
         let maintenance = shared.lock_maintenance();
-        let lsn = shared.releasing_lsn(&maintenance)?;
+        let lsn = shared.unblocking_checkpoint_lsn(&maintenance)?;
         let has_later = maintenance.intact_checkpoints().any(|known| known > lsn);
         let exists = maintenance.intact_checkpoints().any(|known| known == lsn);
         (has_later && !exists).then_some(lsn)
@@ -90,7 +90,7 @@ impl LogShared {
 
     /// The LSN at which a checkpoint would release the segment that is due: the start of the newest
     /// segment with a committed record. `None` if no checkpoint would help.
-    fn releasing_lsn(&self, maintenance: &Maintenance) -> Option<Lsn> {
+    fn unblocking_checkpoint_lsn(&self, maintenance: &Maintenance) -> Option<Lsn> {
         let due_lsn = Lsn::new(self.checkpoints.due_lsn.load(Ordering::Acquire));
         if !self.has_due_segment() || due_lsn <= self.trim_limit(maintenance) {
             return None;

@@ -51,15 +51,15 @@ impl CutPoint {
 }
 
 impl LogShared {
-    /// The cut for a truncation at `lsn`: the end of the batch with the last kept record. If that
-    /// batch also has removed records, the cut is at its start.
+    /// The cut for a truncation at `lsn`: the end of the batch that contains the last kept record.
+    /// If that batch also contains removed records, the cut is at its start.
     pub(crate) fn find_cut_point(&self, lsn: Lsn) -> Result<CutPoint, ReadError> {
         let epoch = self.epoch();
         // Without the `maintenance` lock, segments may be dropped meanwhile.
         let range = self.front().lsn..self.progress.durable_lsn();
         let trimmed = || ReadError::OutOfRange { lsn, range: range.clone() };
         let first = self.segments.first().ok_or_else(trimmed)?;
-        let last_kept_lsn = last_kept(lsn, first.header.base_lsn);
+        let last_kept_lsn = lsn_of_last_kept_record(lsn, first.header.base_lsn);
         let segment = self.segments.find(last_kept_lsn).ok_or_else(trimmed)?;
 
         let first_batch_offset = u64::from(segment.header.block_bytes);
@@ -74,6 +74,7 @@ impl LogShared {
             },
             restore: Restore::default(),
         };
+        // No record is kept, so the cut is directly after the segment header.
         if lsn == segment.header.base_lsn {
             return Ok(cut_point);
         }
@@ -103,7 +104,7 @@ impl LogShared {
                 cut_point.cut.lsn = header.base_lsn;
                 cut_point.cut.offset = batch_offset;
                 // An append to streams is atomic, so round down to the end of the last complete
-                // one.
+                // append.
                 let end_lsn = align_to_append_start(&header, &batch, lsn);
                 if end_lsn > header.base_lsn {
                     cut_point.restore = Restore { end_lsn, epoch };
@@ -115,23 +116,25 @@ impl LogShared {
 
     /// Makes the segment that a truncation at `lsn` falls into readable and writable. If the part
     /// to keep is damaged, it is repaired now, because the truncation deletes the parity. A failed
-    /// repair is not reported here: `check_kept` detects it later.
+    /// repair is not reported here: `check_kept_part_readable` detects it later.
     pub(super) fn repair_and_unpack_cut_segment(&self, lsn: Lsn) -> Result<(), ChangeError> {
         // After a snapshot was installed, the log has no segment.
         let Some(first) = self.segments.first() else { return Ok(()) };
         let first_lsn = first.header.base_lsn;
-        let last_kept_lsn = last_kept(lsn, first_lsn);
+        let last_kept_lsn = lsn_of_last_kept_record(lsn, first_lsn);
 
         if (first_lsn..=self.progress.durable_lsn()).contains(&lsn)
             && let Some(segment) = self.segments.find(last_kept_lsn)
             && segment.is_sealed()
-            && !self.find_cut_point(lsn).is_ok_and(|cut_point| self.check_kept(&cut_point).is_ok())
+            && !self
+                .find_cut_point(lsn)
+                .is_ok_and(|cut_point| self.check_kept_part_readable(&cut_point).is_ok())
         {
             self.scrub_segment(&segment);
         }
 
-        // The log will continue in this segment, so it must not be packed. It is unpacked first:
-        // if the disk is full, nothing has changed yet.
+        // The log will continue in this segment, so it must not be packed. Unpack it before the
+        // truncation begins, so that a full disk leaves the log unchanged.
         let packed =
             self.segments.find(last_kept_lsn).filter(|segment| segment.packed_bytes().is_some());
         let Some(segment) = packed else { return Ok(()) };
@@ -139,17 +142,18 @@ impl LogShared {
         if !failure.is_full() {
             self.scrub_segment(&segment);
             if self.scrub.fault_of(segment.number()).is_some() {
-                // The damage may be in the part that is removed. In that case `check_kept`
-                // succeeds, and recovery writes only the kept part to an uncompressed file.
+                // The damage may be in the part that is removed. In that case
+                // `check_kept_part_readable` succeeds, and recovery writes only the kept part to an
+                // uncompressed file.
                 return Ok(());
             }
         }
         Err(ChangeError::NotTruncated(failure))
     }
 
-    /// Checks that recovery will find the kept part of the segment: up to the cut, and to the end
-    /// of the batch that the cut splits.
-    pub(super) fn check_kept(&self, cut_point: &CutPoint) -> Result<(), ReadError> {
+    /// Checks that recovery will be able to read the kept part of the segment: everything up to the
+    /// cut, plus the split batch if there is one.
+    pub(super) fn check_kept_part_readable(&self, cut_point: &CutPoint) -> Result<(), ReadError> {
         let number = cut_point.cut.segment;
         // Offset 0 means that the whole segment is removed.
         if cut_point.cut.offset == 0 {
@@ -179,6 +183,6 @@ impl LogShared {
 }
 
 /// The LSN of the last record that a truncation at `lsn` keeps, or `first_lsn` if it keeps none.
-fn last_kept(lsn: Lsn, first_lsn: Lsn) -> Lsn {
+fn lsn_of_last_kept_record(lsn: Lsn, first_lsn: Lsn) -> Lsn {
     Lsn::new(lsn.get().saturating_sub(1)).max(first_lsn)
 }

@@ -10,7 +10,8 @@ use crate::log::shared::{LogShared, PoisonOnPanic};
 use crate::sync::{Arc, MutexGuard, thread};
 use crate::{AppendError, ChangeError};
 
-/// While this guard exists, only its thread changes the log. The fields are dropped in this order.
+/// While this guard exists, only its thread changes the log. The fields are dropped in declaration
+/// order, which is the reverse of their acquisition.
 pub(crate) struct ChangesStopped<'a> {
     _appends: AppendsPaused<'a>,
     _turn: Turn<'a>,
@@ -56,7 +57,7 @@ impl LogShared {
         Ok(maintenance)
     }
 
-    /// Makes all appending threads wait, and waits until everything appended is durable or has
+    /// Makes all appending threads wait, and waits until every appended record is durable or has
     /// failed.
     fn pause_appends(&self) -> Result<AppendsPaused<'_>, ChangeError> {
         let mut state = self.lock_state();

@@ -24,9 +24,9 @@ use crate::segment::parity::{Parity, rebuilt};
 use crate::{ChangeError, Epoch, IoFailure, Lsn, LsnRange};
 
 impl LogShared {
-    /// A fork is named by an LSN and an epoch. Returns the first epoch, from `epoch` on, that gives
-    /// an unused name with `lsn`. A replica may be cut more than once at the same position and in
-    /// the same epoch.
+    /// Returns the first epoch, starting at `epoch`, for which no fork at `lsn` exists. A fork's
+    /// file name consists of an LSN and an epoch, and a replica may be truncated more than once at
+    /// the same position and in the same epoch.
     pub(super) fn unused_fork_epoch(
         &self,
         lsn: Lsn,
@@ -47,7 +47,7 @@ impl LogShared {
         cut_point: &CutPoint,
         removed: LsnRange,
     ) -> Result<Option<String>, ChangeError> {
-        let parts = self.parts_after(&cut_point.cut)?;
+        let parts = self.segment_parts_after(&cut_point.cut)?;
         let bytes = parts.iter().map(|part| part.offsets.end - part.offsets.start).sum();
         if bytes == 0 {
             return Ok(None);
@@ -91,15 +91,16 @@ impl LogShared {
         })?;
 
         if cut_point.restore.end_lsn > Lsn::NONE {
-            // Recovery will read the kept records from the fork, so check that it can.
+            // Recovery will read the kept records from the fork, so check that the fork is
+            // readable.
             fork::first_batch(&*self.disk, self.log_id, cut_point.restore)
                 .map_err(ChangeError::NotTruncated)?;
         }
         Ok(Some(name))
     }
 
-    /// The parts of all segments that are after a cut, in log order.
-    fn parts_after(&self, cut: &Cut) -> Result<Vec<Part>, ChangeError> {
+    /// The byte ranges of the segments that lie after a cut, in log order.
+    fn segment_parts_after(&self, cut: &Cut) -> Result<Vec<Part>, ChangeError> {
         let mut parts = Vec::new();
         for segment in self.segments.all() {
             let number = segment.number();

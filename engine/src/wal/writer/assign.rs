@@ -16,7 +16,7 @@ use crate::wal::tail_cache::CachedBatch;
 
 impl Writer {
     /// Reserves `length` bytes for a batch, in the next segment if the active one is too full.
-    /// Returns the segment, with the offset of the batch.
+    /// Returns a copy of the segment whose `offset` is the start of the reserved range.
     ///
     /// The writer's clock advances only if this succeeds. After a failure this replica may become a
     /// follower, and a clock that ran ahead would make it reject the next leader's batches as too
@@ -89,8 +89,8 @@ impl Writer {
         self.queue_write(target, bytes, LogPosition::after(header), content)
     }
 
-    /// Queues a write at the offset of `target`, and offers it to followers. The log then continues
-    /// at `end`.
+    /// Queues a write at the offset of `target`, and adds it to the replication buffer for
+    /// followers. The log then continues at `end`.
     pub(super) fn queue_write(
         &mut self,
         target: &ActiveSegment,
@@ -119,6 +119,6 @@ impl Writer {
             has_buffered_records: false,
             time_ms: self.time_ms,
         });
-        self.ready.back_mut().expect("just added")
+        self.ready.back_mut().expect("the write was just queued")
     }
 }

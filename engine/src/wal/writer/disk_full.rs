@@ -1,4 +1,4 @@
-//! Handles writes that fail with a full disk even though their segment was preallocated.
+//! Handles writes that fail because the disk is full, even though their segment was preallocated.
 //!
 //! File systems that always copy on write (ZFS, bcachefs) need new space for each write. If there
 //! is no space, the records of the write are *refused*: they are rolled back, and their appenders
@@ -20,8 +20,8 @@
 //!      already exists. Or the header could fail, and the refused batches after it would become
 //!      valid when the header is written again. Test: `a_header_is_written_alone`.
 //!  FULL-3. If the disk has no space for the next segment, the end of the active one is reserved
-//!      for operations that free space. Test: `a_full_disk_takes_deletions`. The space just before
-//!      that end is reserved for positions of consumers, which never use the space that a trim
+//!      for operations that free space. Test: `a_full_disk_takes_deletions`. A second reserve, just
+//!      before the first, is for consumer positions, so that they never use the space that a trim
 //!      needs. Test: `a_backlog_is_worked_off_on_a_full_disk`.
 //!
 //! Crash: a write that failed with a full disk is at most partly stored, so recovery finds a torn
@@ -49,9 +49,9 @@ const POSITION_RESERVE_DIVISOR: u64 = 8;
 pub(super) struct DiskFullState {
     /// The error of the write that found the disk full; `None` while writes succeed.
     failure: Option<IoFailure>,
-    /// The epoch start of the writer's epoch, which is written again if it is refused.
+    /// The start batch of the writer's epoch, which is written again if it is refused.
     epoch_start: Option<EpochStart>,
-    /// The segment of the durable end. Its offset is not used.
+    /// The segment that contains the durable end. Its `offset` field is not used.
     durable_segment: Option<ActiveSegment>,
     /// The writer's clock at the durable end.
     durable_time_ms: u64,
@@ -97,7 +97,7 @@ impl DiskFullState {
 }
 
 impl Writer {
-    /// Whether a write has found the disk full and has not been retried with success. No records
+    /// Whether a write has found the disk full and has not been retried successfully. No records
     /// are accepted meanwhile.
     pub(crate) fn is_blocked_by_full_disk(&self) -> bool {
         self.disk_full.failure.is_some()
@@ -110,7 +110,11 @@ impl Writer {
 
     /// Whether records of this length must wait for the next segment, because they would use the
     /// reserved end of the active one (FULL-3).
-    pub(crate) fn lacks_segment_for(&self, payload_bytes: usize, space_use: SpaceUse) -> bool {
+    pub(crate) fn must_wait_for_next_segment(
+        &self,
+        payload_bytes: usize,
+        space_use: SpaceUse,
+    ) -> bool {
         let segment_bytes = self.config.segment_bytes;
         // The space at the end of the segment that this kind of record may not use.
         let reserved_bytes = match space_use {
@@ -160,8 +164,8 @@ impl Writer {
     }
 
     /// If a write has found the disk full and no write is pending, removes the records that are not
-    /// durable from the log. If followers may have some of them, a leader removes only the open
-    /// batch.
+    /// durable from the log. If followers may have received some of those records, a leader removes
+    /// only the open batch.
     pub(crate) fn take_refused(&mut self) -> Option<Refused> {
         let failure = self.disk_full.failure.clone()?;
         if self.is_poisoned() || self.writes_in_flight() > 0 {
@@ -169,7 +173,7 @@ impl Writer {
         }
 
         // If no follower has read past the durable end, this call also empties the buffer, so that
-        // none can read the records that are about to be rolled back.
+        // no follower can read the records that are about to be rolled back.
         let followers_have_read = !self.replication_buffer.restart_if_unread(self.durable);
         if followers_have_read && self.leads && !self.disk_full.is_closing {
             let open = self.discard_open()?;
@@ -200,8 +204,8 @@ impl Writer {
         for assigned in self.in_flight.drain(..).chain(self.ready.drain(..)) {
             refused.has_buffered_records |= assigned.has_buffered_records;
             refused.commits.extend(assigned.commit);
-            // A batch of this writer without records is the epoch start. If it is rolled back, it
-            // must be written again before the next records.
+            // A batch without records that this writer created is the epoch start. If it is rolled
+            // back, it must be written again before the next records.
             if let Content::Batch(batch) = assigned.content
                 && batch.base_lsn == batch.end_lsn
                 && self.leads
@@ -229,8 +233,8 @@ impl Writer {
         refused
     }
 
-    /// Makes the segment of the durable end the active one. If the header of the following segment
-    /// is queued, that segment becomes the prepared one again.
+    /// Reactivates the segment that contains the durable end. If the header of the following
+    /// segment is queued, that segment becomes the prepared one again.
     fn roll_back_segments(&mut self) {
         self.segment = self.disk_full.durable_segment.clone();
         if let Some(active) = &mut self.segment {

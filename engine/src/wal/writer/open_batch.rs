@@ -21,11 +21,11 @@ use crate::wal::steps::{ActiveSegment, DiscardedBatch, NoSegment, Push};
 /// No batch starts in the last eighth of a buffer. Otherwise the end of the buffer would often
 /// split a group of appends into two writes, and the tail cache would hold mostly unused memory.
 const BUFFER_TAIL_DIVISOR: usize = 8;
-/// The largest payload of a batch with records of streams, unless one append is longer. The limit
-/// is small because a reader of one stream must read whole batches, including the records of other
-/// streams.
+/// The payload limit for a batch that contains stream records. A single append may exceed it. The
+/// limit is small because a reader of one stream must read whole batches, including the records of
+/// other streams.
 const STREAM_BATCH_BYTES_MAX: usize = 64 << 10;
-/// A record can be in three runs: those of its producer, of its stream, and of its append. So only
+/// A record can belong to three runs: one each for its producer, its stream and its append. So only
 /// the last three runs of a batch can be continued.
 const RUNS_PER_RECORD_MAX: usize = 3;
 
@@ -85,7 +85,7 @@ impl Writer {
             } else {
                 self.config.batch_bytes_max
             };
-            // `length` is that of the whole batch, of which `open_bytes` are already in the buffer.
+            // `length` covers the whole batch, including the `open_bytes` already in the buffer.
             if payload > payload_max || self.buffer.room() < length - self.buffer.open_bytes() {
                 return Push::Full;
             }
@@ -220,7 +220,7 @@ impl Writer {
     }
 }
 
-/// Length of the records as the payload of a batch.
+/// The encoded size of the records in a batch, including their length prefixes.
 pub(crate) fn payload_bytes<R: AsRef<[u8]>>(records: &[R]) -> usize {
     records.iter().map(|record| RECORD_PREFIX_BYTES + record.as_ref().len()).sum()
 }

@@ -39,7 +39,7 @@ pub(crate) enum RawPush {
 }
 
 impl Writer {
-    /// Queues the write of a piece. `commit` ends when the piece is durable.
+    /// Queues the write of a piece. `commit` succeeds when the piece is durable.
     pub(crate) fn push_raw(&mut self, piece: &RawPiece, commit: &Arc<Commit>) -> RawPush {
         assert!(!self.leads && self.open.is_none(), "a leader accepts no pieces of others");
         if self.is_backlogged(piece.bytes().len()) {
@@ -63,7 +63,7 @@ impl Writer {
             }
         }
 
-        self.ready.back_mut().expect("added above").commit = Some(Arc::clone(commit));
+        self.ready.back_mut().expect("the piece was just queued").commit = Some(Arc::clone(commit));
         RawPush::Pushed
     }
 

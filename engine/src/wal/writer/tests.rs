@@ -161,7 +161,7 @@ fn without_a_segment_the_open_batch_is_given_up() {
     assert_eq!(writer.time_ms, 7, "no batch has that time: another's may be earlier");
     let end_lsn = writer.end_lsn();
     let DiscardedBatch { commit, has_buffered_records } = writer.discard_open().unwrap();
-    assert!(commit.ended().is_none() && !has_buffered_records);
+    assert!(commit.try_result().is_none() && !has_buffered_records);
     assert_eq!(end_lsn.since(writer.end_lsn()), 1);
     prepare(&mut writer);
     let (lsn, _) = push(&mut writer, 7000);
