@@ -1,4 +1,4 @@
-//! A single append: its limits and retries. `appender` has pipelines of appends.
+//! A single append: its limits and retries. Pipelined appends are in `appender`.
 //!
 //! A *producer* is the id under which records get sequence numbers, which make appends idempotent.
 //! An append is *in doubt* if an earlier attempt may have been stored.
@@ -12,7 +12,7 @@
 //!  CLIENT-APPEND-4. The first append of a producer is retried only if the servers have not
 //!      forgotten the producer. Test: `a_first_append_in_doubt_is_not_stored_twice`.
 //!
-//! Bounds: those of a frame, and the deadline.
+//! Bounds: an append must fit into one frame, and ends by the call's deadline.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ pub(super) fn decode_appended(response: Response) -> Result<Acknowledged<Appende
     Ok(Acknowledged { appended, epoch })
 }
 
-/// The fields of an append besides its records.
+/// The fields of an append request, other than its records.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AppendHeader {
     pub(super) ack: Ack,
@@ -158,7 +158,8 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<T, ClientErro
         match &result {
             Ok(_) => producers.put_back(advance(sequence, sequence_count)),
             // The servers have forgotten the producer, or have lost its earlier records. This
-            // append was refused and never stored, so it can be sent under a new producer.
+            // append was refused and never stored, so it can be sent under a new producer. A
+            // producer at sequence number 0 is already new, so replacing it would not help.
             Err(ClientError::Final(why))
                 if matches!(why.reason, Some(Reason::UnknownProducer | Reason::Gap(_)))
                     && sequence.first > 0 =>
@@ -191,6 +192,7 @@ pub(super) async fn send_to_leader<T>(
         let target = route.target().to_owned();
         let mut is_sent = false;
         let request = async {
+            // CLIENT-APPEND-4.
             if let Some(Sequence { producer_id, first: 0 }) = sequence
                 && is_in_doubt
             {
@@ -227,9 +229,9 @@ pub(super) async fn send_to_leader<T>(
         }
 
         is_in_doubt |= error.outcome() == Outcome::Unknown;
-        let paused = cluster.back_off(&mut route, error, &mut deadline).await;
+        let backoff_result = cluster.back_off(&mut route, error, &mut deadline).await;
         cluster.handle_leader_failure(&target, &route);
-        if let Err(error) = paused {
+        if let Err(error) = backoff_result {
             return Err(if is_in_doubt { error.with_outcome(Outcome::Unknown) } else { error });
         }
     }

@@ -5,7 +5,8 @@
 //! results.
 //!
 //! Bounds: frames of `in_flight_bytes_max` bytes, or one longer frame; [`APPENDS_IN_FLIGHT_MAX`]
-//! idempotent appends. Results that the caller has not taken stay in memory, about 100 bytes each.
+//! idempotent appends. Results that the caller has not collected stay in memory, about 100 bytes
+//! each.
 
 mod task;
 
@@ -68,7 +69,7 @@ struct InFlightBudget {
     appends: Arc<Semaphore>,
 }
 
-/// The share of an [`InFlightBudget`] that an append holds until it has its result.
+/// The share of an [`InFlightBudget`] that an append holds until it completes.
 #[derive(Debug)]
 struct Permits {
     _bytes: OwnedSemaphorePermit,
@@ -88,7 +89,7 @@ impl InFlightBudget {
     }
 
     /// Waits until the budget allows one more append. The wait needs no deadline: the appends in
-    /// flight get their results in time, or end the appender and close the budget.
+    /// flight either complete before their own deadlines, or fail, which closes the budget.
     async fn acquire(&self, frame_bytes: usize) -> Result<Permits, ClientError> {
         // A frame that exceeds the limit takes the whole budget, and is sent alone.
         let bytes = u32::try_from(frame_bytes).unwrap_or(u32::MAX).min(self.bytes_max);
@@ -111,7 +112,7 @@ impl Appender {
     /// Starts an appender. Its task ends when both halves are dropped.
     ///
     /// # Errors
-    /// Final: the system has no random numbers.
+    /// [`ClientError::Final`] if the system's random number generator fails.
     pub(super) fn start(
         cluster: Arc<Cluster>,
         options: AppendOptions,

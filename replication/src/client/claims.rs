@@ -21,15 +21,15 @@ use crate::wire::claims::{CLAIMS_VERSION, ClaimRequest, ClaimsPage, HeldClaim};
 use crate::wire::request::Response;
 use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
 
-/// How long a worker waits for records of one log, if there are other logs.
+/// With several logs: how long each leader may wait for records before the next log is polled.
 const WAIT_PER_LOG_MAX: Duration = Duration::from_millis(200);
-/// How long a worker waits for the response of one log, if there are other logs.
+/// With several logs: the timeout of each claim request.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A log from which a worker can claim records. A client sends the request to the leader; a node
 /// that leads serves it in its own process.
 pub(crate) trait ClaimSource: Sync {
-    /// What the worker gets.
+    /// The type of claim that this source grants.
     type Claim: Send;
 
     /// The client of the log. Its settings limit the waits.
@@ -97,7 +97,7 @@ impl Client {
         wanted.check_lengths().map_err(ClientError::Stream)?;
 
         let logs = if self.logs.is_some() && wanted.is_stream {
-            // The stream may not exist yet.
+            // If the lookup fails, use this client's log: the stream may not exist yet.
             vec![self.of_stream(&wanted.prefix).await.unwrap_or_else(|_| self.clone())]
         } else {
             self.clients_for_prefix(&wanted.prefix).await
@@ -121,7 +121,7 @@ impl Client {
     /// passed. A last round then tries each of them without waiting.
     ///
     /// # Errors
-    /// All logs have refused the request, or one has failed in the last round and may have work.
+    /// All logs have refused the request, or a log that may have work has failed in the last round.
     pub(crate) async fn claim_from<'a, S: ClaimSource>(
         logs: &'a [S],
         wanted: &ClaimOptions,
@@ -131,7 +131,7 @@ impl Client {
         loop {
             let wait_left = wait.saturating_sub(started.elapsed());
             let mut failure = None;
-            let mut refusals = 0;
+            let mut refusal_count = 0;
             for log in logs {
                 let config = &log.client().cluster.config;
                 let result = if logs.len() == 1 {
@@ -149,7 +149,7 @@ impl Client {
                     // The response was lost, perhaps with the leader. The claim will expire.
                     Ok(Err(error @ ClientError::Unknown(_))) => error,
                     Ok(Err(error)) => {
-                        refusals += 1;
+                        refusal_count += 1;
                         error
                     }
                     Err(_elapsed) => {
@@ -162,7 +162,7 @@ impl Client {
                 sleep(config.backoff_min).await;
             }
 
-            if wait_left.is_zero() || refusals == logs.len() {
+            if wait_left.is_zero() || refusal_count == logs.len() {
                 return match failure {
                     Some(error) => Err(error),
                     None => Ok(None),
@@ -226,15 +226,15 @@ impl Client {
     ) -> Result<bool, ClientError> {
         let request = ClaimRequest::RenewClaim { held: claim.clone().into(), seconds };
         match self.request_about_claims(&request).await? {
-            ClaimResponse::Supported(is_kept) => Ok(is_kept),
+            ClaimResponse::Supported(is_still_held) => Ok(is_still_held),
             ClaimResponse::Unsupported => {
                 self.request_about_streams(&StreamRequest::KeepClaim(claim.clone(), seconds)).await
             }
         }
     }
 
-    /// Fetches the claims after the first `skip` from the node at `address`, for the leader of
-    /// `epoch`.
+    /// Fetches a page of claims from the node at `address`, on behalf of the leader of `epoch`.
+    /// Skips the first `skip` claims.
     pub(crate) async fn fetch_claims(
         &self,
         address: &str,
@@ -254,7 +254,7 @@ impl Client {
         }
 
         let idempotence = match request {
-            // If the response is lost, the records are locked, and a retry would lock others.
+            // If the response is lost, the records stay claimed, and a retry would claim more.
             ClaimRequest::TakeClaim { .. } => Idempotence::NotIdempotent,
             _ => Idempotence::Idempotent,
         };

@@ -1,12 +1,12 @@
-//! The servers of a client, and what all of its calls know about them.
+//! The view of the cluster that all calls of a client share: connections and the known leader.
 //!
 //! A *route* is the order in which one call tries the servers. A *lane* is a bidirectional QUIC
 //! stream between a client and a node. A *lineage* is one history of a log; a restore or a forced
 //! recovery starts a new one.
 //!
 //! All calls share the last known leader, and one connection for each address. Each call does its
-//! own retries. This file has leaders and routes, `connections` connects and opens lanes,
-//! `requests` sends requests on them, and `deadlines` has the time limits of calls.
+//! own retries. This file tracks the leader and builds routes, `connections` connects and opens
+//! lanes, `requests` sends requests on them, and `deadlines` computes the time limits of calls.
 
 mod connections;
 mod deadlines;
@@ -50,7 +50,7 @@ pub(super) struct Cluster {
     state: Mutex<State>,
     /// The latest known epoch and its leader.
     leader_changes: watch::Sender<Option<LeaderChange>>,
-    /// One task for each server, which learns of new leaders from it.
+    /// One task per server, subscribed to that server's leader announcements.
     leader_watchers: OnceLock<JoinSet<()>>,
     suspensions: Suspensions,
     /// Counts the changes of the known lineages, which the client passes on to the servers.
@@ -62,7 +62,7 @@ struct State {
     /// The connection to each address.
     links: HashMap<String, Arc<dyn Link>>,
     connect_locks: HashMap<String, Arc<ConnectLock>>,
-    /// For each name with several nodes, when the client last switched to another of its nodes.
+    /// For each DNS name that resolves to several nodes: when the client last switched nodes.
     switched_at: HashMap<String, Instant>,
     leader: Option<String>,
     /// The latest epoch with a known leader or an acknowledged append.
@@ -148,7 +148,8 @@ impl Cluster {
         }
     }
 
-    /// Makes [`Cluster::watch_leaders`] do nothing, because the owner reports each leader itself.
+    /// Makes [`Cluster::watch_leaders`] do nothing, because the node that embeds this client
+    /// reports each leader itself.
     pub(super) fn disable_leader_watch(&self) {
         self.leader_watchers.get_or_init(JoinSet::new);
     }
@@ -197,8 +198,8 @@ impl Cluster {
     }
 
     /// Advances the route after a failure, and returns the pause before the next attempt. If the
-    /// address has several nodes, the next connection goes to another one, unless that happened
-    /// less than [`SWITCH_INTERVAL`] ago.
+    /// address resolves to several nodes, the next connection goes to another node, unless the last
+    /// such switch was less than [`SWITCH_INTERVAL`] ago.
     pub(super) fn advance_route(&self, route: &mut Route, error: &ClientError) -> Duration {
         let target = route.target().to_owned();
         let pause = route.advance(error, Cluster::random());
@@ -220,8 +221,9 @@ impl Cluster {
         pause
     }
 
-    /// Pauses after a failure, then continues with the next target of the route. Moves the deadline
-    /// after a suspension, and if the program wants to keep waiting.
+    /// Pauses after a failure, then continues with the next target of the route. Extends the
+    /// deadline if the process was suspended, or if the failed-attempt handler wants to keep
+    /// waiting.
     ///
     /// # Errors
     /// Returns `error` if the pause would end after the deadline.
@@ -243,12 +245,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Notifies of lineages that the client has learned, and that other servers should get.
+    /// Returns a receiver that fires when the client learns of a lineage that it should forward to
+    /// the other servers.
     pub(super) fn subscribe_to_lineages(&self) -> watch::Receiver<u64> {
         self.lineage_changes.subscribe()
     }
 
-    /// The id of the log that this server has, if the server has reported it.
+    /// The id of the log that the server at `address` stores, if the server has reported the id.
     pub(super) fn log_of(&self, address: &str) -> Option<u128> {
         self.state.lock().logs.log_of(address)
     }

@@ -13,7 +13,7 @@
 //!      durable, because uncommitted records may legitimately be truncated. Test:
 //!      `another_log_is_seen`.
 //!
-//! Bounds: none; it holds numbers only.
+//! Bounds: none; a cursor holds no records.
 
 use super::options::{ReadOptions, Visibility};
 use crate::wire::request::{Reason, Request, WireRecord};
@@ -125,7 +125,7 @@ impl Cursor {
         if self.remaining.follows && self.remaining.to.is_none_or(|to| lsn < to) {
             return false;
         }
-        // The server lacks records that were already returned.
+        // The server is missing records that were already returned.
         if self.has_returned_records && self.remaining.from.is_some_and(|next| lsn < next) {
             return false;
         }
@@ -135,7 +135,7 @@ impl Cursor {
         true
     }
 
-    /// Whether the caller has all records.
+    /// Whether all requested records have been returned.
     pub(super) fn is_done(&self) -> bool {
         let has_reached_to = match (self.remaining.from, self.remaining.to) {
             (Some(next), Some(to)) => next >= to,
@@ -147,29 +147,30 @@ impl Cursor {
     /// Whether a refusal means that the node has trimmed the next record.
     pub(super) fn is_trimmed(&self, reason: Option<&Reason>) -> bool {
         match (reason, self.remaining.from) {
-            (Some(Reason::OutOfRange(kept)), Some(next)) => next < kept.start,
+            (Some(Reason::OutOfRange(retained)), Some(next)) => next < retained.start,
             _ => false,
         }
     }
 
     /// Whether a refusal means that the node lacks records that another node returned, so that the
-    /// reader should try other nodes. Always false for committed records: if a leader lacks those,
-    /// no node has them.
+    /// reader should try other nodes. Always false for committed records: if the leader is missing
+    /// committed records, so is every node.
     pub(super) fn is_node_lagging(&self, reason: Option<&Reason>) -> bool {
         if !self.has_returned_records || self.remaining.visibility != Visibility::Durable {
             return false;
         }
         match (reason, self.remaining.from) {
-            (Some(Reason::OutOfRange(kept)), Some(next)) => kept.end < next,
+            (Some(Reason::OutOfRange(retained)), Some(next)) => retained.end < next,
             _ => false,
         }
     }
 
-    /// Stops requesting the last record again, if it may be the only cause of a refusal: it was
-    /// trimmed or damaged meanwhile. Returns whether the next request has changed.
+    /// Leaves the last returned record out of the next request, if that record may be the only
+    /// cause of a refusal, because it has since been trimmed or corrupted. Returns whether the next
+    /// request has changed.
     pub(super) fn try_omit_last_record(&mut self, reason: Option<&Reason>) -> bool {
         let may_be_cause = match (reason, self.remaining.from) {
-            (Some(Reason::OutOfRange(kept)), Some(next)) => kept.start == next,
+            (Some(Reason::OutOfRange(retained)), Some(next)) => retained.start == next,
             (Some(Reason::Storage), _) => true,
             _ => false,
         };

@@ -27,7 +27,8 @@ pub struct Why {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The server does not lead. It names the leader and its address if it knows them.
+    /// The server is not the leader. Contains the leader's id and address, if the server knows
+    /// them.
     NotLeader(Option<(NodeId, String)>),
     /// The next record gets this LSN, not the expected one: see
     /// [`AppendOptions::expected_lsn`](crate::AppendOptions).
@@ -38,17 +39,17 @@ pub enum ErrorKind {
     /// Records of the producer are missing before these: the log expects this sequence number.
     /// They were never sent, or were lost because an operator continued the log without a majority.
     SequenceGap(u64),
-    /// The log does not have the record: it was trimmed, or is not there yet. These records can be
-    /// read.
+    /// The log does not have the record: it was trimmed, or is not there yet. Contains the range of
+    /// records that can be read.
     OutOfRange(LsnRange),
-    /// The servers have a different log from the one that was read before. This is its id. See
-    /// [`ReadOptions::log_id`](crate::ReadOptions::log_id).
+    /// The servers have a different log from the one that was read before. Contains the id of the
+    /// servers' log. See [`ReadOptions::log_id`](crate::ReadOptions::log_id).
     AnotherLog(u128),
     /// The request is invalid, for example longer than a limit.
     Invalid,
     /// The storage of the server failed or is full.
     Storage,
-    /// The server cannot do it at the moment. Try again.
+    /// The server cannot handle the request at the moment. Try again.
     Busy,
     /// No response came before the deadline.
     TimedOut,
@@ -147,7 +148,8 @@ impl ClientError {
         }
     }
 
-    /// Turns an unknown outcome into "not done", for requests that change nothing.
+    /// Turns an unknown outcome into a retryable one. Use it if the request had no effect, or is
+    /// safe to retry.
     pub(super) fn into_not_done(self) -> ClientError {
         match self.outcome() {
             Outcome::Unknown => self.with_outcome(Outcome::Retryable),
@@ -155,12 +157,12 @@ impl ClientError {
         }
     }
 
-    /// A retryable error that no node reported.
+    /// A retryable error that the client detected itself.
     pub(crate) fn retryable(text: impl Into<String>) -> ClientError {
         ClientError::Retryable(Why { reason: None, text: text.into() })
     }
 
-    /// A final error that no node reported.
+    /// A final error that the client detected itself.
     pub(super) fn permanent(text: impl Into<String>) -> ClientError {
         ClientError::Final(Why { reason: None, text: text.into() })
     }

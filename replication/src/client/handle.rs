@@ -30,7 +30,8 @@ const BACKUP_LEADER_SEARCH_MAX: std::time::Duration = std::time::Duration::from_
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(super) cluster: Arc<Cluster>,
-    /// `None` in a node, which knows the logs itself.
+    /// Routes stream requests to the right log. `None` if this client is embedded in a node, which
+    /// does that routing itself.
     pub(super) logs: Option<Arc<Logs>>,
 }
 
@@ -43,7 +44,7 @@ impl Client {
     /// names of all servers do not exist; [`ClientError::Final`] if no address has the form
     /// `host:port`, if the certificates are invalid, or if no server was given.
     pub async fn connect(config: ClientConfig) -> Result<Client, ClientError> {
-        // One valid address is enough. If there is none, the error is that of the first address.
+        // One valid address is enough. If all are invalid, report the first address's error.
         let mut checks = config.servers.iter().map(|server| address::check(server));
         if let Some(Err(error)) = checks.next()
             && checks.all(|other| other.is_err())
@@ -160,8 +161,8 @@ impl Client {
     }
 
     /// The first committed record that was appended at or after `time_ms`, in milliseconds
-    /// since 1970. If there is none, the LSN of the next record. Reads about one record for each
-    /// doubling of the length of the log, each within the time limit of a call.
+    /// since 1970. If there is none, the LSN of the next record. This is a binary search: it reads
+    /// O(log n) records, each within the time limit of a call.
     ///
     /// # Errors
     /// As for [`Reader::next_record`].
@@ -192,7 +193,7 @@ impl Client {
     ///
     /// # Errors
     /// The server refuses the request or cannot be reached; [`ClientError::Unknown`] if it did
-    /// not respond before the deadline: then look at its status.
+    /// not respond before the deadline: check its status in that case.
     pub async fn promote(&self, server: &str, dry_run: bool) -> Result<String, ClientError> {
         self.request_json(server, &Request::Promote { dry_run }).await
     }
@@ -224,10 +225,10 @@ impl Client {
         self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json_text).await
     }
 
-    /// The log of the cluster, for [`Copier`](crate::backup::Copier). Any node can serve it, but
-    /// the leader is tried first: others may lack the newest records. The calls of the source
-    /// block, and need a running Tokio runtime: use it in a thread that may block, such as those of
-    /// `spawn_blocking`.
+    /// A backup source that reads the cluster's log, for [`Copier`](crate::backup::Copier). Any
+    /// node can serve the log, but the leader is tried first: others may lack the newest records.
+    /// The calls of the source block, and need a running Tokio runtime: use it in a thread that may
+    /// block, such as those of `spawn_blocking`.
     ///
     /// # Panics
     /// Outside of a Tokio runtime.
@@ -242,7 +243,8 @@ impl Client {
         Box::new(backup::RemoteSource::new(move |part| {
             if is_first_call {
                 is_first_call = false;
-                // Only a leader accepts this request, so the route ends at the leader.
+                // Only a leader accepts this request, so the route ends at the leader. The producer
+                // id is arbitrary.
                 let probe = Request::NextSequence { producer_id: 0, ack: Ack::Local.into() };
                 let search = cluster.request_from_any(&mut route, &probe, decode_sequence);
                 // Ignore the result: without a leader, any node can serve the backup.

@@ -1,14 +1,14 @@
-//! The logs of a cluster: finds the log that has a stream, by following the redirects of the logs.
+//! Routes requests to the log that stores a stream, by following redirects between logs.
 //!
-//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
-//! which holds the streams under one name prefix. A log responds with a redirect if a stream
+//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the other logs, each
+//! of which holds the streams under one name prefix. A log responds with a redirect if a stream
 //! belongs to another log. A `Cluster` holds the connections for one log.
 //!
 //! Invariants
 //!  CLIENT-LOGS-1. A request goes to another log only after the previous log has definitely
 //!      rejected it. Test: `a_client_finds_the_log_of_a_stream` in `tests/logs.rs`.
 //!
-//! Bounds: one set of connections for each log, and [`STREAMS_MAX`] names.
+//! Bounds: one set of connections for each log, and [`CACHED_STREAMS_MAX`] cached stream names.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -25,12 +25,12 @@ use super::net::Quic;
 use crate::transport::{Endpoint, LOG_MAX};
 use crate::wire::streams::{LISTED_MAX, LogChange, LogLimits, NewLogs, StreamRequest};
 
-/// The client remembers the logs of this many streams.
-const STREAMS_MAX: usize = 1000;
+/// Capacity of the cache that maps stream names to logs.
+const CACHED_STREAMS_MAX: usize = 1000;
 /// Pause before a request returns to a log that has already redirected it.
-const PAUSE: Duration = Duration::from_millis(100);
+const REDIRECT_CYCLE_PAUSE: Duration = Duration::from_millis(100);
 
-/// What the clones of a client know about the logs.
+/// The per-log connections and the routing cache, shared by all clones of a client.
 #[derive(Debug)]
 pub(super) struct Logs {
     endpoint: Endpoint,
@@ -58,7 +58,7 @@ impl Logs {
 
     fn remember_stream(&self, stream: &str, other_log: Option<u32>) {
         let mut streams = self.streams.lock();
-        if streams.len() >= STREAMS_MAX {
+        if streams.len() >= CACHED_STREAMS_MAX {
             // This is only a cache, and many entries may be stale, so start over.
             streams.clear();
         }
@@ -72,9 +72,10 @@ impl Logs {
 /// The numbers of the logs that may have streams whose names begin with `prefix`, starting with
 /// log 1.
 pub(crate) fn log_numbers_for_prefix(list: &LogList, prefix: &str) -> Vec<u32> {
-    let may_have =
+    let overlaps_prefix =
         |folder: &String| folder.starts_with(prefix) || prefix.starts_with(folder.as_str());
-    let others = list.logs.iter().filter(|entry| entry.folder.as_ref().is_some_and(may_have));
+    let others =
+        list.logs.iter().filter(|entry| entry.folder.as_ref().is_some_and(overlaps_prefix));
     std::iter::once(1).chain(others.map(|entry| entry.number)).collect()
 }
 
@@ -143,7 +144,7 @@ impl Client {
         Ok(list)
     }
 
-    /// The numbers of all logs, as the leader has them.
+    /// The numbers of all logs, according to the leader.
     ///
     /// # Errors
     /// There is no leader, or it has an older version.
@@ -183,7 +184,7 @@ impl Client {
         }
         let client = match &self.logs {
             Some(logs) => self.for_log(logs, log),
-            // The client of a node has one log.
+            // A client embedded in a node serves a single log.
             None => self.clone(),
         };
         let request = StreamRequest::List {
@@ -201,8 +202,8 @@ impl Client {
     /// Creates logs for a prefix of streams. A dry run only reports what that would do.
     ///
     /// # Errors
-    /// The servers refuse the request, and report why. The same request may be retried: it finishes
-    /// what it has begun.
+    /// The servers refuse the request, and report why. The same request may be retried, and then
+    /// completes a partial change.
     pub async fn add_logs(&self, logs: &NewLogs) -> Result<LogChange, ClientError> {
         self.request_about_streams(&StreamRequest::AddLogs(logs.clone())).await
     }
@@ -215,7 +216,7 @@ impl Client {
         self.request_about_streams(&StreamRequest::SetLog(limits.clone())).await
     }
 
-    /// If the error is a redirect to another log, the connections for that log.
+    /// Returns the connections for the target log, if `error` is a redirect to another log.
     pub(super) fn redirect_target(&self, error: &ClientError) -> Option<Arc<Cluster>> {
         let ClientError::Stream(StreamError::InLog { log, .. }) = error else { return None };
         Some(self.logs.as_ref()?.cluster(*log, &self.cluster))
@@ -257,7 +258,7 @@ impl LogSearch<'_> {
                 let text = format!("log {log} does not have the newest list of logs yet");
                 return Some(Err(ClientError::retryable(text)));
             }
-            sleep(PAUSE).await;
+            sleep(REDIRECT_CYCLE_PAUSE).await;
         }
         self.log = log;
         None

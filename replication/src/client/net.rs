@@ -4,10 +4,11 @@
 //! A *lane* is a bidirectional QUIC stream between a client and a node.
 //!
 //! Two tasks move frames between the queues and QUIC, because a partial send or receive must
-//! not be cancelled. They end with the [`Lane`]. Frames that arrive together are passed on
-//! together, and so are waiting frames.
+//! not be cancelled. They end with the [`Lane`]. Both directions are batched: frames that arrive
+//! together are queued as one group, and queued requests are sent in one write.
 //!
-//! Bounds: [`GROUPS_MAX`] groups of received frames wait. The sender limits what waits to be sent.
+//! Bounds: at most [`GROUPS_MAX`] groups of received frames are queued. The send queue is
+//! unbounded, so callers must limit what they send.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -25,7 +26,7 @@ use crate::transport::{self, ClientConnection};
 /// while the caller processes another.
 const GROUPS_MAX: usize = 2;
 /// Maximum number of frames sent in one write.
-const FRAMES_AT_ONCE: usize = 64;
+const FRAMES_PER_WRITE_MAX: usize = 64;
 
 /// A boxed future, for traits used through pointers.
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -33,7 +34,7 @@ pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// Why there is no connection.
 #[derive(Clone, Debug)]
 pub(super) struct ConnectError {
-    /// The message for people.
+    /// A human-readable message.
     pub(super) text: String,
     pub(super) cause: Cause,
 }
@@ -51,12 +52,13 @@ pub(super) enum Cause {
 
 /// Connects to servers.
 pub(super) trait Dial: Send + Sync + fmt::Debug {
-    /// Connects to this address. If it has several servers, each call uses the next one.
+    /// Connects to this address. If the address resolves to several servers, successive calls
+    /// rotate through them.
     fn connect<'a>(
         &'a self,
         address: &'a str,
     ) -> BoxFuture<'a, Result<Arc<dyn Link>, ConnectError>>;
-    /// Whether the address has several servers.
+    /// Whether the address resolves to several servers.
     fn has_several_servers(&self, address: &str) -> bool;
     /// Closes all connections, and waits briefly for the servers to notice.
     fn close(&self) -> BoxFuture<'_, ()>;
@@ -64,7 +66,7 @@ pub(super) trait Dial: Send + Sync + fmt::Debug {
 
 /// A connection to a server.
 pub(super) trait Link: Send + Sync + fmt::Debug {
-    /// Opens a lane. After an error, the connection is of no more use.
+    /// Opens a lane. After an error, the connection is unusable.
     fn open(&self) -> BoxFuture<'_, Result<Lane, String>>;
     /// The protocol version of the server. It closes the connection after a request that its
     /// version does not support.
@@ -85,7 +87,8 @@ pub(super) struct Lane {
     /// The rest of the last received group.
     ready: FrameGroup,
     tasks: JoinSet<()>,
-    /// The protocol version of the server. Another connection to its address may reach another one.
+    /// The protocol version of the server. It is stored per lane, because another connection to the
+    /// same address may reach a different server.
     version: u8,
 }
 
@@ -155,7 +158,7 @@ async fn forward_requests(
     mut sender: transport::LaneSender,
 ) {
     let mut frames = Vec::new();
-    while requests.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
+    while requests.recv_many(&mut frames, FRAMES_PER_WRITE_MAX).await > 0 {
         // Responses that the server sent before it stopped reading are still valid, so only the
         // receiving task ends the lane.
         if sender.send_all(std::mem::take(&mut frames)).await.is_err() {
@@ -208,7 +211,7 @@ impl Quic {
         };
         let text = match error {
             UnknownName(_) => "this name does not exist".to_owned(),
-            // The caller names the address.
+            // Omit the address: the caller adds it to the message.
             Connect { address: tried, reason } if tried == address => reason,
             error => error.to_string(),
         };

@@ -138,7 +138,7 @@ pub enum Ack {
     /// A majority of the replicas has them on disk. They survive the loss of all other replicas.
     #[default]
     Quorum,
-    /// Every replica in service has them on disk, and at least a majority.
+    /// Every replica in service has them on disk. These replicas must be at least a majority.
     All,
 }
 
@@ -179,7 +179,7 @@ impl AppendOptions {
         with_expected_lsn(expected_lsn: Lsn => Some(expected_lsn)),
     }
 
-    /// Gives the records sequence numbers of a producer: consecutive numbers, starting at `first`.
+    /// Assigns the records consecutive sequence numbers under `producer_id`, starting at `first`.
     /// The log stores each number once, so a program that was restarted can append the same records
     /// again. [`Client::next_sequence`](crate::Client::next_sequence) returns where to continue.
     /// Default: the client picks a producer and assigns the numbers itself.
@@ -189,8 +189,8 @@ impl AppendOptions {
         self
     }
 
-    /// Sends the records without numbers. If a response is lost, the client does not retry, and the
-    /// append fails with [`ClientError::Unknown`](crate::ClientError::Unknown).
+    /// Sends the records without sequence numbers. If a response is lost, the client does not
+    /// retry, and the append fails with [`ClientError::Unknown`](crate::ClientError::Unknown).
     #[must_use]
     pub fn without_idempotence(mut self) -> AppendOptions {
         self.numbering = Numbering::Nobody;
@@ -207,7 +207,7 @@ pub enum Numbering {
     Client,
     /// The caller, who names the producer and the number of the first record.
     From(Sequence),
-    /// The records have no numbers.
+    /// The records have no sequence numbers, so the append is not idempotent.
     Nobody,
 }
 
@@ -248,7 +248,7 @@ impl ReadOptions {
 }
 
 impl Ack {
-    /// Its name on the command line and in configuration files.
+    /// The level's name on the command line and in configuration files.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -268,7 +268,7 @@ impl fmt::Display for Ack {
 
 /// Implements `From` in both directions between a public enum and the wire enum that has the same
 /// variants.
-macro_rules! same_names {
+macro_rules! convert_by_variant_name {
     ($($type:ident { $($name:ident)* })*) => {$(
         impl From<request::$type> for $type {
             fn from(value: request::$type) -> $type {
@@ -284,4 +284,7 @@ macro_rules! same_names {
     )*};
 }
 
-same_names! { Ack { Buffered Local Quorum All } Visibility { Committed Linearizable Durable } }
+convert_by_variant_name! {
+    Ack { Buffered Local Quorum All }
+    Visibility { Committed Linearizable Durable }
+}

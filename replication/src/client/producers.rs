@@ -24,7 +24,7 @@ use crate::wire::request::Sequence;
 const IDLE_MAX: usize = 1 << 12;
 /// Length of the producer id in a frame; the number of the first record follows.
 const ID_BYTES: usize = 16;
-const NUMBER_BYTES: usize = 8;
+const SEQUENCE_NUMBER_BYTES: usize = 8;
 
 /// The idle producers of a client, each with its next sequence number.
 #[derive(Debug, Default)]
@@ -90,16 +90,16 @@ impl AppenderProducer {
         self.is_last_append_committed = ack >= Ack::Quorum;
     }
 
-    /// Whether it is safe to switch to a new producer after an "unknown producer" error. It is not
-    /// if the last append was uncommitted: the error could then mean that a failover has lost that
-    /// append, and continuing would leave a gap.
+    /// Whether it is safe to switch to a new producer after an "unknown producer" error. Switching
+    /// is unsafe if the last append was uncommitted: the error could then mean that a failover has
+    /// lost that append, and continuing would leave a gap.
     pub(super) fn may_be_replaced(&self) -> bool {
         self.is_chosen_by_client && self.is_last_append_committed
     }
 
-    /// Changes the producer, starting with the append in this frame.
+    /// Switches to the producer `replacement`, starting with the append in `frame`.
     pub(super) fn replace(&mut self, replacement: Sequence, frame: &[u8]) {
-        self.replacement = Some(Sequence { first: self.number_in(frame), ..replacement });
+        self.replacement = Some(Sequence { first: self.first_sequence_in(frame), ..replacement });
         self.is_last_append_committed = false;
     }
 
@@ -109,13 +109,14 @@ impl AppenderProducer {
             let Sequence { producer_id, first } = self.sequence(frame);
             let (id, number) = frame[self.sequence_offset..].split_at_mut(ID_BYTES);
             id.copy_from_slice(&producer_id.to_le_bytes());
-            number[..NUMBER_BYTES].copy_from_slice(&first.to_le_bytes());
+            number[..SEQUENCE_NUMBER_BYTES].copy_from_slice(&first.to_le_bytes());
         }
     }
 
-    /// The current producer, and the number under which it sends the first record of a frame.
+    /// The current producer id, and the sequence number of the frame's first record under that
+    /// producer.
     pub(super) fn sequence(&self, frame: &[u8]) -> Sequence {
-        let number = self.number_in(frame);
+        let number = self.first_sequence_in(frame);
         match self.replacement {
             Some(Sequence { producer_id, first }) => {
                 Sequence { producer_id, first: number - first }
@@ -130,8 +131,9 @@ impl AppenderProducer {
     }
 
     /// The sequence number of the first record in a frame.
-    fn number_in(&self, frame: &[u8]) -> u64 {
-        let number = frame[self.sequence_offset + ID_BYTES..].first_chunk::<NUMBER_BYTES>();
+    fn first_sequence_in(&self, frame: &[u8]) -> u64 {
+        let number =
+            frame[self.sequence_offset + ID_BYTES..].first_chunk::<SEQUENCE_NUMBER_BYTES>();
         u64::from_le_bytes(*number.expect("a frame has a complete header"))
     }
 }

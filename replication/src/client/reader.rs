@@ -6,8 +6,8 @@
 //! Invariants
 //!  CLIENT-READER-1. After a change of server, no record is missing or returned twice.
 //!      Tests: `a_reader_survives_broken_lanes`, `a_follower_goes_on_elsewhere`.
-//!  CLIENT-READER-2. A reader never continues in a log without the records it returned.
-//!      Tests: `a_reader_does_not_go_on_in_another_log`, `a_reader_knows_its_log`.
+//!  CLIENT-READER-2. A reader never continues in a log that is missing records that the reader has
+//!      returned. Tests: `a_reader_does_not_go_on_in_another_log`, `a_reader_knows_its_log`.
 //!
 //! [`Reader`] is the public type. It delegates to `Fetcher`, both in `next_record` and as an async
 //! `Stream`.
@@ -40,14 +40,14 @@ use crate::{Epoch, Lsn};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Record {
-    /// Its LSN.
+    /// The record's LSN.
     pub lsn: Lsn,
     /// The epoch of the leader that appended it.
     pub epoch: Epoch,
     /// When it was appended, in milliseconds since 1970, by the clock of that leader.
     pub time_ms: u64,
-    /// Its content. It shares memory with the records next to it, about 512 KiB: copy it to keep it
-    /// for long.
+    /// The payload. It shares a buffer of about 512 KiB with neighboring records, so copy it if you
+    /// keep it for long.
     pub data: Bytes,
 }
 
@@ -88,8 +88,8 @@ impl From<Record> for WireRecord {
 
 /// Reads records in order. Continues at another server if the connection breaks.
 ///
-/// It is also a [`Stream`] of the same records, which ends after a [`ClientError::Final`]. For the
-/// methods of streams, use a crate such as `futures`.
+/// It is also a [`Stream`] of the same records, which ends after a [`ClientError::Final`]. For
+/// stream combinators, use a crate such as `futures`.
 pub struct Reader {
     /// `None` while the [`Stream`] waits for the next record: then `pending` owns the fetcher.
     fetcher: Option<Box<Fetcher>>,
@@ -201,12 +201,13 @@ impl Stream for Reader {
         if reader.has_stream_ended {
             return Poll::Ready(None);
         }
-        // A record that has arrived needs no future on the heap. `next` is cancel safe.
-        let arrived = match &mut reader.fetcher {
+        // Fast path: return a buffered record without boxing a future. Dropping the future if it is
+        // pending is fine, because `next` is cancel safe.
+        let buffered = match &mut reader.fetcher {
             Some(fetcher) if !fetcher.received.is_empty() => pin!(fetcher.next()).poll(context),
             _ => Poll::Pending,
         };
-        let next = match arrived {
+        let next = match buffered {
             Poll::Ready(next) => next,
             Poll::Pending => ready!(reader.poll_fetch(context)),
         };
@@ -236,7 +237,7 @@ struct Fetcher {
     log_id: Option<u128>,
     /// The caller specified the log, so a server must report which log it has.
     is_log_specified: bool,
-    /// Number of consecutive nodes with another log.
+    /// Number of consecutive nodes that reported a different log id.
     nodes_with_other_log: usize,
 }
 

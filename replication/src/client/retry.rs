@@ -49,7 +49,7 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// The pause before attempt `attempt`, counted from 0. Its upper limit doubles each time.
-    pub(super) fn wait(self, attempt: u32, random: u64) -> Duration {
+    pub(super) fn pause_before(self, attempt: u32, random: u64) -> Duration {
         let limit = match 1_u32.checked_shl(attempt) {
             Some(factor) => self.min.saturating_mul(factor).min(self.max),
             None => self.max,
@@ -60,12 +60,12 @@ impl Backoff {
     }
 }
 
-/// The path of one call through the servers.
+/// The order in which one call tries the servers, and the state of its retries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Route {
     servers: Vec<String>,
     /// Index of the server to try if there is no hint, modulo the number of servers.
-    turn: usize,
+    server_index: usize,
     /// The address of the presumed leader. Cleared when that node fails. It need not be one of
     /// `servers`.
     hint: Option<String>,
@@ -81,15 +81,15 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// A route that starts at `hint`, or at server number `turn`. `servers` is not empty.
+    /// A route that starts at `hint`, or at server number `server_index`. `servers` is not empty.
     pub(super) fn new(
         servers: Vec<String>,
-        turn: usize,
+        server_index: usize,
         hint: Option<String>,
         backoff: Backoff,
     ) -> Route {
         assert!(!servers.is_empty(), "a client has servers");
-        Route { servers, turn, hint, backoff, ..Route::default() }
+        Route { servers, server_index, hint, backoff, ..Route::default() }
     }
 
     /// Marks the route as that of a request that only a leader can carry out.
@@ -106,14 +106,14 @@ impl Route {
     pub(super) fn target(&self) -> &str {
         match &self.hint {
             Some(hint) => hint,
-            None => &self.servers[self.turn % self.servers.len()],
+            None => &self.servers[self.server_index % self.servers.len()],
         }
     }
 
     /// Makes a server the target.
     pub(super) fn set_target(&mut self, server: &str) {
-        if let Some(turn) = self.servers.iter().position(|known| known == server) {
-            self.turn = turn;
+        if let Some(server_index) = self.servers.iter().position(|known| known == server) {
+            self.server_index = server_index;
             self.hint = None;
         }
     }
@@ -136,20 +136,20 @@ impl Route {
                     return Duration::ZERO;
                 }
             }
-            // A leader that is busy, or whose storage refuses records, is tried again. If it did
-            // not lead any more, it would report that instead.
+            // A leader that is busy, or whose storage refuses records, is tried again. A node that
+            // is no longer the leader would return `NotLeading` instead.
             Some(Reason::Busy | Reason::Storage) if was_hint && self.needs_leader => {}
             _ => {
                 self.hint = None;
                 // Move on to the next server. This also applies after a failed hint, because the
                 // current server was already tried before the hint.
                 if !was_hint || self.servers.len() > 1 {
-                    self.turn = self.turn.wrapping_add(1);
+                    self.server_index = self.server_index.wrapping_add(1);
                 }
             }
         }
 
-        let pause = self.backoff.wait(self.failures, random);
+        let pause = self.backoff.pause_before(self.failures, random);
         self.failures = self.failures.saturating_add(1);
         pause
     }
@@ -167,7 +167,7 @@ impl Route {
         }
     }
 
-    /// Resets the failures after a success.
+    /// Resets the retry state after a success.
     pub(super) fn reset_backoff(&mut self) {
         self.last_refusal = None;
         self.failures = 0;
@@ -208,7 +208,7 @@ mod tests {
     #[test]
     fn waits_double_up_to_the_limit_and_have_full_jitter() {
         let most = |attempt| {
-            let us = |roll| backoff().wait(attempt, roll);
+            let us = |roll| backoff().pause_before(attempt, roll);
             (0..4_000_000).step_by(997).map(us).max().expect("many")
         };
         assert!(most(0) <= Duration::from_millis(20) && most(0) > Duration::from_millis(19));
@@ -217,7 +217,7 @@ mod tests {
             let most = most(attempt);
             assert!(most <= Duration::from_secs(2) && most > Duration::from_millis(1990));
         }
-        assert_eq!(backoff().wait(9, 0), Duration::ZERO);
+        assert_eq!(backoff().pause_before(9, 0), Duration::ZERO);
     }
 
     #[test]

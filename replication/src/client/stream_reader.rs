@@ -94,7 +94,7 @@ impl StreamReadOptions {
         with_follow(follows: bool),
     }
 
-    /// Reads from a server that has the record with this LSN.
+    /// Makes the server wait until it has the record at `last_lsn` before it serves the read.
     pub(crate) fn after(mut self, last_lsn: Lsn) -> StreamReadOptions {
         self.min_lsn = Some(last_lsn.next());
         self
@@ -106,7 +106,7 @@ impl StreamReadOptions {
         self
     }
 
-    /// Begins with the record with this number.
+    /// Begins at this sequence number.
     #[must_use]
     pub fn with_from(mut self, sequence: u64) -> StreamReadOptions {
         self.start = StreamStart::Sequence(sequence);
@@ -121,8 +121,8 @@ impl StreamReadOptions {
         self
     }
 
-    /// Begins where this consumer continues: with the first record that it has not processed, or
-    /// the oldest one. See [`StreamReader::missing`].
+    /// Begins at this consumer's position: the first record that it has not processed, or the
+    /// oldest record that is still stored. See [`StreamReader::missing`].
     #[must_use]
     pub fn with_consumer(mut self, consumer: impl Into<String>) -> StreamReadOptions {
         self.consumer = Some(consumer.into());
@@ -168,9 +168,9 @@ impl StreamReader {
         }
     }
 
-    /// Records that were removed before the consumer had processed them, when the read began.
-    /// `None` if the consumer has missed no records, or if the read did not use
-    /// [`StreamReadOptions::with_consumer`].
+    /// The sequence numbers of records that were removed before the consumer processed them, as of
+    /// the start of the read. `None` if the consumer has missed no records, or if the read did not
+    /// use [`StreamReadOptions::with_consumer`].
     #[must_use]
     pub fn missing(&self) -> Option<Range<u64>> {
         self.missing.clone()
@@ -235,19 +235,19 @@ impl StreamReader {
     /// Checks that the server begins with the expected record of the expected stream.
     fn handle_first_response(&mut self, text: &str) -> Result<(), ClientError> {
         let wrong_start = || ClientError::retryable("the server began with another record");
-        let begins: StreamReadBegins = serde_json::from_str(text).map_err(|_| wrong_start())?;
-        if self.next_sequence().is_some_and(|next| next != begins.first_sequence) {
+        let read_start: StreamReadBegins = serde_json::from_str(text).map_err(|_| wrong_start())?;
+        if self.next_sequence().is_some_and(|next| next != read_start.first_sequence) {
             return Err(wrong_start());
         }
-        if self.remaining.id.is_some_and(|id| id != begins.id) {
+        if self.remaining.id.is_some_and(|id| id != read_start.id) {
             return Err(ClientError::Stream(StreamError::Deleted(self.remaining.stream.clone())));
         }
 
         // Ids and LSNs are valid in one log only, so from now on the reader stays in this log.
         self.redirects_left = 0;
-        self.remaining.id = Some(begins.id);
-        self.remaining.from = StreamStart::Sequence(begins.first_sequence);
-        self.next_on_lane = Some(begins.first_sequence);
+        self.remaining.id = Some(read_start.id);
+        self.remaining.from = StreamStart::Sequence(read_start.first_sequence);
+        self.next_on_lane = Some(read_start.first_sequence);
         Ok(())
     }
 

@@ -4,7 +4,7 @@
 //! A *stream* is a named sequence of records within a log, and a cluster can have several logs. A
 //! *front end* is an API of a server, such as HTTP, which uses this client to reach the leader.
 //!
-//! Bounds: those of a frame.
+//! Bounds: an append must fit into one frame.
 
 use std::fmt;
 use std::ops::Range;
@@ -225,13 +225,13 @@ impl Client {
         Ok(())
     }
 
-    /// Has the leader search its log for the records below a prefix.
+    /// Asks the leader to scan its log for the records of all streams under a prefix.
     pub(crate) async fn scan_at_leader(&self, scan: Scan) -> Result<Scanned<Located>, ClientError> {
         let request = json_request(&PrefixRequest::ScanPrefix(scan));
         self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json).await
     }
 
-    /// Describes a stream, and notes that it is used.
+    /// Describes a stream, and records an access to it.
     pub(crate) async fn describe_and_touch_stream(
         &self,
         stream: &str,
@@ -292,7 +292,8 @@ impl Client {
         Ok(streams)
     }
 
-    /// The consumers of the whole log. Those of a stream are in [`stream_info`](Self::stream_info).
+    /// The consumers that read the log as a whole. A stream's consumers are in
+    /// [`stream_info`](Self::stream_info).
     ///
     /// # Errors
     /// No leader was found before the deadline.
@@ -300,8 +301,8 @@ impl Client {
         self.request_about_streams(&StreamRequest::LogConsumers).await
     }
 
-    /// Whether streams and their records expire, as their settings say. After a restore they do
-    /// not, until [`StreamAppend::resuming_expiry`].
+    /// Whether expiry of streams and their records is enabled. After a restore it is suspended
+    /// until [`StreamAppend::resuming_expiry`].
     ///
     /// # Errors
     /// No leader was found before the deadline.
@@ -315,7 +316,7 @@ impl Client {
         request: &StreamRequest,
     ) -> Result<T, ClientError> {
         let idempotence = match request {
-            // If the response is lost, the records are locked, and a retry would lock others.
+            // If the response is lost, the records stay claimed, and a retry would claim more.
             StreamRequest::Claim { .. } => Idempotence::NotIdempotent,
             _ => Idempotence::Idempotent,
         };

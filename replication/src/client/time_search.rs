@@ -10,8 +10,7 @@
 //!  TIME-SEARCH-2. Only committed records count. They are the same on every server, and never
 //!      change. `Search::run` ensures this.
 //!
-//! Bounds: about one request for each doubling of the number of records. Each has the time limit of
-//! a call.
+//! Bounds: O(log n) requests for n records. Each request has the time limit of a call.
 
 use tokio::time::Instant;
 
@@ -90,7 +89,8 @@ impl Search<'_> {
                 None => high = middle,
             }
         }
-        // If the last records are unreadable, reading from the first of them reports that.
+        // No readable record is new enough. `low` is then the end of the log, or the first of its
+        // trailing unreadable records, so that a read from there reports the error.
         Ok(found.unwrap_or(low))
     }
 

@@ -1,11 +1,12 @@
-//! The appends of an appender (a pipeline of appends) that have no result yet.
+//! The send window of a pipelined appender: its queued and in-flight appends.
 //!
 //! A *lane* is a bidirectional QUIC stream between a client and a node. An append is *in doubt* if
 //! an earlier attempt may have been stored. A *producer* is the id under which appends get sequence
 //! numbers, which make them idempotent.
 //!
-//! Decides which of them are on the lane, and what happens to them if one is refused, the lane
-//! breaks or time runs out. No I/O and no clock: the task in `appender` drives it.
+//! The window decides which appends are sent, and which are retried or failed if the server rejects
+//! an append, the lane breaks or the deadline expires. No I/O and no clock: the task in `appender`
+//! drives it.
 //!
 //! Invariants
 //!  WINDOW-1. Every accepted append gets exactly one result, in order. Test:
@@ -16,8 +17,8 @@
 //!  WINDOW-3. With sequence numbers, all unacknowledged appends are sent again, in order. Test:
 //!      `a_sequence_is_sent_again`.
 //!  WINDOW-4. After a failed append, no more are sent. Test: `nothing_is_sent_behind_a_failure`.
-//!  WINDOW-5. Until a lane has acknowledged something, only one append is on it: the node may not
-//!      lead. Test: `only_the_first_moves`.
+//!  WINDOW-5. Until a lane has acknowledged something, only one append is on it: the node might not
+//!      be the leader. Test: `only_the_first_moves`.
 //!  WINDOW-6. An append is resent under a new producer only if it was never accepted under the old
 //!      one. Test: `nothing_in_doubt_changes_its_name`.
 //!
@@ -94,6 +95,7 @@ impl<G> Window<G> {
 
     /// The next frame to send.
     pub(super) fn next_frame(&mut self) -> Option<Vec<u8>> {
+        // WINDOW-4 and WINDOW-5.
         if self.has_failed || (self.sent > 0 && !self.has_lane_acknowledged) {
             return None;
         }
@@ -108,6 +110,7 @@ impl<G> Window<G> {
     /// usable.
     #[must_use]
     pub(super) fn handle_response(&mut self, result: AppendResult) -> bool {
+        // A response without a request violates the protocol.
         if self.sent == 0 {
             return false;
         }
@@ -125,8 +128,8 @@ impl<G> Window<G> {
 
     fn handle_refusal(&mut self, error: ClientError) -> bool {
         let is_alone = self.sent == 1 && !self.has_lane_acknowledged;
-        let keeps_order = self.is_idempotent() || is_alone;
-        if !self.has_failed && self.idempotence.allows_retry(&error) && keeps_order {
+        let retry_keeps_order = self.is_idempotent() || is_alone;
+        if !self.has_failed && self.idempotence.allows_retry(&error) && retry_keeps_order {
             // `reset_lane` marks all sent appends as in doubt. Undo that for the first append,
             // because its response says whether it may have been stored.
             let was_in_doubt = self.pending[0].is_in_doubt;
@@ -135,17 +138,17 @@ impl<G> Window<G> {
             return false;
         }
 
-        let head = self.pending.pop_front().expect("the append was sent");
+        let head = self.pending.pop_front().expect("`sent` > 0, so `pending` is not empty");
         self.sent -= 1;
         self.results.push_back(head.failure(error));
         self.fail_unsent();
         true
     }
 
-    /// Handles the response that the producer of the first append is unknown. If that append was
-    /// never accepted, the later ones were not either, so all of them can be resent under a new
-    /// producer on a new lane. Returns the first frame in that case. Returns `None` if the append
-    /// may have been accepted, or the appender has ended.
+    /// Handles an "unknown producer" error for the first append. If that append was never accepted,
+    /// the later ones were not either, so all of them can be resent under a new producer on a new
+    /// lane. Returns the first frame in that case. Returns `None` if the append may have been
+    /// accepted, or the appender has ended.
     pub(super) fn restart_for_new_producer(&mut self) -> Option<&[u8]> {
         if self.has_failed || self.sent == 0 || self.pending[0].is_in_doubt {
             return None;
@@ -170,7 +173,8 @@ impl<G> Window<G> {
         self.reset_lane();
     }
 
-    /// Fails the first append, whose deadline has passed. `last_error` is why there is no lane.
+    /// Fails the first append, whose deadline has passed. `last_error` is the latest failure to
+    /// reach a leader, if any.
     pub(super) fn handle_deadline(&mut self, last_error: Option<ClientError>) {
         self.reset_lane();
         let is_in_doubt = self.pending.front().is_some_and(|head| head.is_in_doubt);
@@ -232,7 +236,8 @@ impl<G> Window<G> {
         self.has_lane_acknowledged = false;
     }
 
-    /// Ends the appender, and fails all appends that are not on the lane: they follow a failed one.
+    /// Ends the appender, and fails all appends that are not on the lane: they follow a failed
+    /// append.
     fn fail_unsent(&mut self) {
         self.has_failed = true;
         for pending in self.pending.drain(self.sent..) {

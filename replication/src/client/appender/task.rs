@@ -1,7 +1,8 @@
 //! The task of an appender: sends its frames to the leader, and returns the results.
 //!
 //! An *appender* is a pipeline of appends. Its task owns the *lane*, the QUIC stream to the
-//! presumed leader. `window` decides what to send, to retry or to fail, and `retry` decides where.
+//! presumed leader. `window` decides what to send, to retry or to fail, and `retry` chooses the
+//! server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +40,7 @@ pub(super) struct AppenderTask {
     pause: Duration,
     /// The latest epoch in which an append was acknowledged or whose leader was used.
     epoch: Epoch,
-    /// Why there is no lane.
+    /// The failure that ended the last lane or kept it from opening.
     last_error: Option<ClientError>,
 }
 
@@ -196,7 +197,7 @@ impl AppenderTask {
         let submission =
             await_optional(self.submissions.as_mut().map(mpsc::UnboundedReceiver::recv));
         let response = await_optional(self.lane.as_mut().map(Lane::receive));
-        // Watch for leader changes even while idle: its next append must not go to the old leader.
+        // Watch for leader changes even while idle: the next append must not go to the old leader.
         let leader_change = self.cluster.wait_for_other_leader(self.route.target(), self.epoch);
         let expiry = self.window.deadline().map(|deadline| self.cluster.wait_for_expiry(deadline));
 
@@ -280,7 +281,7 @@ impl AppenderTask {
         self.opening_lane = None;
     }
 
-    /// Restarts the time limit and returns true, if the program's handler of failed attempts wants
+    /// Restarts the time limit and returns true, if the application's failed-attempt handler wants
     /// to keep waiting.
     fn try_extend_deadline(&mut self, error: &ClientError) -> bool {
         let Some(deadline) = self.cluster.extended_deadline(error, self.pause) else {
@@ -298,6 +299,7 @@ impl AppenderTask {
         let failed_target = self.route.target().to_owned();
         self.pause = self.cluster.advance_route(&mut self.route, &error);
         self.cluster.handle_leader_failure(&failed_target, &self.route);
+        // The result does not matter here: `handle_deadline` deals with an expired deadline.
         self.try_extend_deadline(&error);
         self.last_error = Some(error);
     }

@@ -30,7 +30,7 @@ use crate::transport::LINEAGES_VERSION;
 use crate::wire::request::{Request, Response};
 use crate::wire::request_codec::encode_request;
 
-/// Time to connect to a server before the next one is tried, unless [`CONNECT_ROUND_TRIPS`] take
+/// The connect timeout is this duration or [`CONNECT_ROUND_TRIPS`] round trips, whichever is
 /// longer.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 const CONNECT_ROUND_TRIPS: u32 = 9;
@@ -61,8 +61,8 @@ impl Cluster {
     /// Connects to one of the servers.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] if no server was reached before `deadline`, or if no server can
-    /// be reached by trying again.
+    /// [`ClientError::Unreachable`] if no server was reached before `deadline`, or if all servers
+    /// failed in a way that a retry cannot fix.
     pub(in crate::client) async fn connect_to_any(
         &self,
         route: &mut Route,
@@ -90,9 +90,10 @@ impl Cluster {
 
             // Give each attempt half of the remaining time, so that an unreachable server leaves
             // time for the others.
-            let half = deadline.saturating_duration_since(Instant::now()) / 2;
-            let until = if servers.len() > 1 { Instant::now() + half } else { deadline };
-            let Err(failure) = self.connect_with_fallback(route, until).await else {
+            let half_time_left = deadline.saturating_duration_since(Instant::now()) / 2;
+            let step_deadline =
+                if servers.len() > 1 { Instant::now() + half_time_left } else { deadline };
+            let Err(failure) = self.connect_with_fallback(route, step_deadline).await else {
                 return Ok(());
             };
             last_attempt.lock().failure = Some(failure.text.clone());
@@ -133,8 +134,8 @@ impl Cluster {
 
         let other_server = async {
             for server in self.config.servers.iter().filter(|server| **server != target) {
-                let until = deadline.min(Instant::now() + 2 * head_start);
-                if self.link(server, until).await.is_ok() {
+                let step_deadline = deadline.min(Instant::now() + 2 * head_start);
+                if self.link(server, step_deadline).await.is_ok() {
                     return server;
                 }
             }
@@ -150,7 +151,7 @@ impl Cluster {
         }
     }
 
-    /// Returns a connection to this address before `deadline`.
+    /// Returns the cached connection to `address`, or connects before `deadline`.
     async fn link(&self, address: &str, deadline: Instant) -> Result<Arc<dyn Link>, ConnectError> {
         let existing = self.state.lock().links.get(address).cloned();
         match existing {
@@ -183,11 +184,12 @@ impl Cluster {
             return Err(failure.error.clone());
         }
 
-        let until = Instant::now() + self.connect_timeout();
-        let result = match timeout_at(deadline.min(until), self.dial.connect(address)).await {
+        let step_deadline = Instant::now() + self.connect_timeout();
+        let result = match timeout_at(deadline.min(step_deadline), self.dial.connect(address)).await
+        {
             Ok(result) => result,
             // This is not recorded as a failure, because other calls may have more time.
-            Err(_) if deadline < until => return Err(timed_out()),
+            Err(_) if deadline < step_deadline => return Err(timed_out()),
             Err(_) => Err(timed_out()),
         };
         let link = match result {
@@ -216,11 +218,11 @@ impl Cluster {
         }
     }
 
-    /// Exchanges with a server what both know of the lineages of its log, if the client may know
-    /// more than the server.
+    /// Sends a server the lineages that it may not know, and merges the lineages in its response.
     ///
     /// # Errors
-    /// The server has not received the later lineage, so it must not be used yet.
+    /// The client knows a newer lineage and could not deliver it, so the server must not be used
+    /// yet. Without a newer lineage, a failed exchange is ignored.
     async fn exchange_lineages(
         &self,
         address: &str,
@@ -237,15 +239,15 @@ impl Cluster {
 
             let has_later_lineage = update.known.len() > 1;
             let frame = encode_request(&Request::Lineages(update.clone()));
-            let until = deadline.min(Instant::now() + self.connect_timeout());
-            let lane = timeout_at(until, link.open()).await;
+            let step_deadline = deadline.min(Instant::now() + self.connect_timeout());
+            let lane = timeout_at(step_deadline, link.open()).await;
             let response = match lane {
-                Ok(Ok(lane)) => self.request_on_lane(lane, address, frame, until).await,
+                Ok(Ok(lane)) => self.request_on_lane(lane, address, frame, step_deadline).await,
                 _ => Err(ClientError::retryable(format!("{address} does not answer"))),
             };
 
             match response {
-                // The server has no log yet. A later lane tries again.
+                // Log id 0: the server has no log yet. The next lane retries the exchange.
                 Ok(Response::Lineages(reported)) if reported.log_id == 0 => return Ok(()),
                 Ok(Response::Lineages(reported)) => {
                     let mut state = self.state.lock();
@@ -269,7 +271,7 @@ impl Cluster {
     pub(in crate::client) async fn send_lineages(&self, address: &str) {
         let link = self.state.lock().links.get(address).cloned();
         if let Some(link) = link {
-            // After an error, opening the next lane sends them again.
+            // An error can be ignored: opening the next lane sends the lineages again.
             let deadline = Instant::now() + self.connect_timeout();
             let _ = self.exchange_lineages(address, &link, deadline).await;
         }
@@ -290,8 +292,8 @@ impl Cluster {
             let link = link.map_err(|failure| unreachable(address, failure))?;
             self.exchange_lineages(address, &link, deadline).await?;
 
-            let until = deadline.min(Instant::now() + OPEN_LANE_TIMEOUT);
-            let opened = timeout_at(until, link.open()).await;
+            let step_deadline = deadline.min(Instant::now() + OPEN_LANE_TIMEOUT);
+            let opened = timeout_at(step_deadline, link.open()).await;
             if !matches!(opened, Ok(Ok(_))) {
                 self.forget_link(address, &link);
             }
@@ -300,7 +302,9 @@ impl Cluster {
                 Ok(Err(text)) if has_retried => break text,
                 // A cached connection may have broken long ago, so retry once on a new one.
                 Ok(Err(_)) => has_retried = true,
-                Err(_) if until == deadline => break "no lane could be opened in time".to_owned(),
+                Err(_) if step_deadline == deadline => {
+                    break "no lane could be opened in time".to_owned();
+                }
                 // The connection is full, so the next round makes another one.
                 Err(_) => {}
             }

@@ -1,4 +1,4 @@
-//! Sends requests that have one response, with or without retries, and decodes the responses.
+//! Sends unary requests, with or without retries, and decodes the responses.
 //!
 //! A *lane* is a bidirectional QUIC stream between a client and a node. A *route* is the order in
 //! which one call tries the servers.
@@ -23,8 +23,8 @@ impl Cluster {
     /// Sends one request on its own lane and returns the response.
     ///
     /// # Errors
-    /// The error of the node. Otherwise retryable if nothing was sent, and unknown if something
-    /// was.
+    /// The error that the node returned. Any other failure is retryable if nothing was sent, and
+    /// has an unknown outcome if something was sent.
     pub(in crate::client) async fn request(
         &self,
         address: &str,
@@ -57,7 +57,8 @@ impl Cluster {
     /// Sends one request on a lane that was just opened, and returns the response.
     ///
     /// # Errors
-    /// The error of the node. Otherwise unknown.
+    /// The error that the node returned, or the server is too old for the request. A failure after
+    /// the request was sent has an unknown outcome.
     pub(in crate::client) async fn request_on_lane(
         &self,
         mut lane: Lane,
@@ -65,6 +66,8 @@ impl Cluster {
         mut frame: Vec<u8>,
         deadline: Instant,
     ) -> Result<Response, ClientError> {
+        // A timed append also requests the timestamp of its records. Older servers do not
+        // support that, so they get the plain append.
         if is_timed(&frame) && lane.version() < TIMED_VERSION {
             convert_to_plain(&mut frame[LENGTH_BYTES..]);
         }
@@ -109,9 +112,9 @@ impl Cluster {
                 result => return result,
             };
 
-            let paused = self.back_off(&mut route, error, &mut deadline).await;
+            let backoff_result = self.back_off(&mut route, error, &mut deadline).await;
             self.handle_leader_failure(&target, &route);
-            paused?;
+            backoff_result?;
         }
     }
 
@@ -155,7 +158,7 @@ impl Cluster {
         Err(if is_final { error } else { error.with_outcome(Outcome::Retryable) })
     }
 
-    /// Whether a server is known to lack streams, or an attempt to connect to it has failed.
+    /// Whether a server is known not to support streams, or an attempt to connect to it has failed.
     fn is_old_or_unreachable(&self, state: &State, server: &str) -> bool {
         let Some(link) = state.links.get(server) else {
             let Some(lock) = state.connect_locks.get(server) else { return false };
@@ -169,11 +172,11 @@ impl Cluster {
 
     /// Checks that the servers have not evicted a producer. This must succeed before the first
     /// append of that producer is retried. The servers remember a limited number of producers, and
-    /// would store the records of a forgotten one again.
+    /// would store the records of an evicted producer a second time.
     ///
     /// # Errors
     /// [`Reason::UnknownProducer`](crate::wire::request::Reason) if the records are stored, but
-    /// were forgotten. Other errors are retryable.
+    /// their producer was evicted. Other errors are retryable.
     pub(in crate::client) async fn check_producer_not_forgotten(
         &self,
         address: &str,
@@ -188,8 +191,8 @@ impl Cluster {
     }
 }
 
-/// If a server refuses a request because it does not support a part of it, replaces the error of
-/// its parser with advice to upgrade.
+/// If a server refuses a request because it does not support a part of it, replaces the server's
+/// parse error with advice to upgrade.
 pub(super) fn explain_old_version(address: &str, error: ClientError) -> ClientError {
     let ClientError::Final(why) = &error else { return error };
     // A server adds this prefix if it cannot parse a request about streams.
