@@ -1,11 +1,11 @@
-//! Stores the register in a key of an existing etcd cluster. The *register* is the linearizable
-//! value that records the newest epoch (Raft's term), its leader, and the members.
+//! Stores the register under one key in an existing etcd cluster. The *register* is the
+//! linearizable value that records the newest epoch (Raft's term), its leader, and the members.
 //!
 //! Uses etcd's JSON gateway (`/v3/kv/range` and `/v3/kv/txn`, etcd 3.4 and later). The value is
 //! [`Register::to_json`], and the version is the key's `mod_revision`, or 0 if there is no key.
 //!
-//! Leases and watches of etcd are not used: the votes that replicas have persisted already fence
-//! old leaders, and the nodes detect the loss of a leader themselves.
+//! etcd's leases and watches are not used: the votes that replicas have persisted already fence old
+//! leaders, and the nodes detect the loss of a leader themselves.
 //!
 //! If authentication is enabled in etcd, [`EtcdStore::with_user`] sets the user. The gateway does
 //! not authenticate users by certificate, and in that mode rejects client certificates with a
@@ -25,7 +25,7 @@
 //!  ETCD-6. A request that etcd refuses because the user's token has expired is retried with a new
 //!      token. Test: `a_user_has_a_password`.
 //!
-//! Bounds: [`ENDPOINTS_MAX`] endpoints, one connection for each request, [`REQUEST_MAX`] for a
+//! Bounds: [`ENDPOINTS_MAX`] endpoints, one connection for each request, [`REQUEST_TIMEOUT`] for a
 //! request, and [`RESPONSE_BYTES_MAX`] for a response.
 
 use std::error::Error;
@@ -64,9 +64,9 @@ const DEFAULT_PORT: u16 = 2379;
 const HEAD_START: Duration = Duration::from_millis(100);
 /// Time limit of a request to one endpoint. Less than the 2 s that nodes wait for the register, so
 /// that the error usually names the endpoint.
-const REQUEST_MAX: Duration = Duration::from_millis(1500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A version that no key ever reaches, so a comparison with it always fails.
-const VERSION_NEVER: u64 = u64::MAX >> 1;
+const IMPOSSIBLE_VERSION: u64 = u64::MAX >> 1;
 /// Maximum size of a response: ten times the largest register.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Maximum length of an endpoint's error message in our error.
@@ -95,9 +95,10 @@ impl fmt::Debug for EtcdStore {
 }
 
 impl EtcdStore {
-    /// Uses a key of the etcd with these client URLs: `http://host:port`, or `https://host:port`
-    /// with a folder of certificates, as for [`Security::from_folder`]. Sends no request yet. All
-    /// nodes of a cluster must use the same key, and other clusters another one.
+    /// Stores the register under `key` in the etcd cluster with these client URLs:
+    /// `http://host:port`, or `https://host:port` with a folder of certificates, as for
+    /// [`Security::from_folder`]. Sends no request yet. All nodes of a cluster must use the same
+    /// key, and each cluster needs its own key.
     ///
     /// # Errors
     /// There are no URLs or too many, a URL is invalid, the certificates are missing or damaged, or
@@ -126,8 +127,8 @@ impl EtcdStore {
         for url in urls {
             let endpoint = Endpoint::new(url, certificates.as_ref()).map_err(|reason| {
                 // The URL may contain a password. Don't show it.
-                let shown = url.rsplit('@').next().unwrap_or_default();
-                EtcdError(format!("{shown}: {reason}"))
+                let redacted_url = url.rsplit('@').next().unwrap_or_default();
+                EtcdError(format!("{redacted_url}: {reason}"))
             })?;
             endpoints.push(Arc::new(endpoint));
         }
@@ -137,7 +138,7 @@ impl EtcdStore {
         Ok(EtcdStore { endpoints, key, preferred, user: None })
     }
 
-    /// Sends requests as this user of etcd, which needs read and write access to the key. The file
+    /// Sends requests as this etcd user, which needs read and write access to the key. The file
     /// contains the password, and is read again whenever a new token is needed. This also works
     /// while authentication is disabled.
     ///
@@ -168,16 +169,16 @@ impl EtcdStore {
         let count = self.endpoints.len();
         // Dropping the set cancels the remaining requests.
         let mut requests = JoinSet::new();
-        let mut wait = Duration::ZERO;
+        let mut start_delay = Duration::ZERO;
         for index in (first..first + count).map(|index| index % count) {
             let endpoint = Arc::clone(&self.endpoints[index]);
             let payload = payload.clone();
             let user = self.user.clone();
             requests.spawn(async move {
-                tokio::time::sleep(wait).await;
+                tokio::time::sleep(start_delay).await;
                 (index, endpoint.request(path, &payload, user.as_deref()).await)
             });
-            wait += HEAD_START;
+            start_delay += HEAD_START;
         }
 
         let mut reasons = Vec::new();
@@ -216,23 +217,24 @@ impl ConfigStore for EtcdStore {
                 "compare": [{ "key": key, "target": "MOD", "mod_revision": version.to_string() }],
                 "success": [{ "request_put": { "key": key, "value": value } }],
             });
+            // ETCD-2: a write goes to a single endpoint.
             let endpoint = &self.endpoints[self.preferred.load(Ordering::Relaxed)];
             let user = self.user.as_deref();
-            let compared: TransactionResponse =
+            let transaction: TransactionResponse =
                 endpoint.request("/v3/kv/txn", &payload, user).await?;
-            Ok(if compared.succeeded { Outcome::Set } else { Outcome::Changed })
+            Ok(if transaction.succeeded { Outcome::Set } else { Outcome::Changed })
         })
     }
 
     fn check(&self) -> Answer<'_, Versioned> {
         Box::pin(async {
             // Read first, because that finds an endpoint that responds.
-            let held = self.read().await?;
+            let current = self.read().await?;
             // Probe with a write that never applies. An etcd that is out of space still serves
             // reads, but refuses any transaction that contains a write, even if its condition is
             // false.
-            self.compare_and_set(VERSION_NEVER, Register::default()).await?;
-            Ok(held)
+            self.compare_and_set(IMPOSSIBLE_VERSION, Register::default()).await?;
+            Ok(current)
         })
     }
 }
@@ -285,15 +287,15 @@ struct User {
 impl std::panic::RefUnwindSafe for User {}
 
 fn read_password(file: &Path) -> io::Result<String> {
-    let failed = |reason: &dyn fmt::Display| {
+    let error_from = |reason: &dyn fmt::Display| {
         io::Error::other(format!(
             "the file with the password for etcd, {}: {reason}",
             file.display()
         ))
     };
-    let text = std::fs::read_to_string(file).map_err(|error| failed(&error))?;
+    let text = std::fs::read_to_string(file).map_err(|error| error_from(&error))?;
     let password = text.trim_end_matches(['\r', '\n']);
-    if password.is_empty() { Err(failed(&"it is empty")) } else { Ok(password.to_owned()) }
+    if password.is_empty() { Err(error_from(&"it is empty")) } else { Ok(password.to_owned()) }
 }
 
 /// The certificates for `https` endpoints.
@@ -323,7 +325,7 @@ impl Certificates {
     }
 }
 
-/// An endpoint of the etcd.
+/// One client endpoint of the etcd cluster.
 struct Endpoint {
     /// `host:port`.
     authority: String,
@@ -375,15 +377,15 @@ impl Endpoint {
     where
         T: DeserializeOwned,
     {
-        let failed =
+        let error_from =
             |reason: &dyn fmt::Display| StoreError(format!("{}: {reason}", self.authority));
         let exchange = self.send_as_user(user, path, payload);
-        let body = match tokio::time::timeout(REQUEST_MAX, exchange).await {
+        let body = match tokio::time::timeout(REQUEST_TIMEOUT, exchange).await {
             Ok(Ok(body)) => body,
-            Ok(Err(error)) => return Err(failed(&error)),
-            Err(elapsed) => return Err(failed(&elapsed)),
+            Ok(Err(error)) => return Err(error_from(&error)),
+            Err(elapsed) => return Err(error_from(&elapsed)),
         };
-        serde_json::from_slice(&body).map_err(|error| failed(&error))
+        serde_json::from_slice(&body).map_err(|error| error_from(&error))
     }
 
     /// Sends a request as this user, if there is one.
@@ -436,7 +438,7 @@ impl Endpoint {
         }
         let request = request.body(Full::from(payload.to_string()))?;
 
-        let addresses = self.names.find(&self.authority, REQUEST_MAX).await?;
+        let addresses = self.names.find(&self.authority, REQUEST_TIMEOUT).await?;
         let stream = connect(addresses).await?;
         match &self.tls {
             None => send_over(stream, request).await,
@@ -462,7 +464,7 @@ impl HttpResponse {
         String::from_utf8_lossy(start).trim().to_owned()
     }
 
-    /// The body, or why etcd refused the request and what to do.
+    /// Returns the body of a successful response, or else an error with etcd's reason and advice.
     fn into_body(self) -> Result<Bytes, BoxError> {
         let status = self.status;
         if status == StatusCode::OK {
@@ -535,7 +537,7 @@ mod tests {
         let address = listener.local_addr().expect("it has one");
         // Reserved for documentation, so nothing responds there.
         let dead = SocketAddr::from(([192, 0, 2, 1], 2379));
-        let connected = tokio::time::timeout(REQUEST_MAX, connect(vec![dead, address])).await;
+        let connected = tokio::time::timeout(REQUEST_TIMEOUT, connect(vec![dead, address])).await;
         assert_eq!(
             connected.expect("in time").expect("it listens").peer_addr().ok(),
             Some(address)

@@ -22,7 +22,7 @@ use crate::protocol::node_id::NodeId;
 /// The maximum number of unanswered requests whose send time is remembered.
 const UNANSWERED_MAX: usize = 256;
 
-/// Sends a message to a node. False if it is not connected.
+/// Sends a message to a node. Returns false if the node is not connected.
 type SendMessage = Box<dyn Fn(NodeId, Message) -> bool + Send + Sync>;
 
 /// Why a request failed.
@@ -45,13 +45,13 @@ pub(super) enum RequestError {
 /// Sends requests to other nodes, and waits for the responses.
 pub struct Exchange {
     send: SendMessage,
-    waiting: Mutex<Waiting>,
-    /// The origin of all times in milliseconds.
+    waiting: Mutex<OpenRequests>,
+    /// The instant from which the `_ms` timestamps are measured.
     started: Instant,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct OpenRequests {
     last_number: u64,
     /// The requests whose callers still wait, by their number.
     waiters: BTreeMap<u64, Waiter>,
@@ -91,8 +91,8 @@ impl Exchange {
     pub fn new(send: impl Fn(NodeId, Message) -> bool + Send + Sync + 'static) -> Exchange {
         // Start at a random number, so that a response to a request from before a restart matches
         // no new request. The shift leaves room to count up without overflow.
-        let first = getrandom::u64().expect("the system has random numbers") >> 1;
-        let waiting = Waiting { last_number: first, ..Waiting::default() };
+        let initial_number = getrandom::u64().expect("the system has random numbers") >> 1;
+        let waiting = OpenRequests { last_number: initial_number, ..OpenRequests::default() };
         Exchange { send: Box::new(send), waiting: Mutex::new(waiting), started: Instant::now() }
     }
 
@@ -128,7 +128,7 @@ impl Exchange {
         serde_json::from_slice(&bytes).map_err(|_| RequestError::Malformed)
     }
 
-    /// Assigns a number to a new request.
+    /// Registers the waiter of a new request, and returns the request's number.
     fn register_request(&self, waiter: Waiter) -> u64 {
         let mut waiting = self.waiting.lock();
         waiting.last_number += 1;

@@ -11,9 +11,9 @@
 //! openraft may build a snapshot while it installs another one, so writes of snapshots can race.
 //!
 //! Invariants
-//!  REGISTER-MACHINE-1. Snapshots are written one after the other, and an older one never replaces
-//!      a newer one. openraft purges the log up to the newest snapshot.
-//!      Test: `an_older_snapshot_never_replaces_a_newer_one`.
+//!  REGISTER-MACHINE-1. Snapshot writes are serialized, and an older snapshot never replaces a
+//!      newer one, because openraft purges the log up to the newest snapshot. Test:
+//!      `an_older_snapshot_never_replaces_a_newer_one`.
 
 use std::fs::File;
 use std::io::{self, Cursor, Write};
@@ -82,7 +82,7 @@ impl Machine {
         Ok(Machine { folder: folder.to_owned(), state, writing: Arc::default() })
     }
 
-    /// Whether the folder still exists. True if the system cannot determine that.
+    /// Whether the folder still exists. Also true if the check itself fails.
     pub(super) async fn has_folder(&self) -> bool {
         let folder = self.folder.clone();
         let found = tokio::task::spawn_blocking(move || folder.try_exists()).await;
@@ -94,7 +94,7 @@ impl Machine {
         self.state.lock().applied
     }
 
-    /// The content of the register, as far as this node has applied the log.
+    /// The content of the register as of the last entry that this node has applied.
     pub(super) fn register_value(&self) -> RegisterValue {
         self.state.lock().held.clone()
     }

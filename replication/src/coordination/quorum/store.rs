@@ -14,8 +14,8 @@
 //! Invariants
 //!  QUORUM-STORE-1. Only members may vote. With a witness, all configured nodes may. Test:
 //!      `a_wiped_node_votes_again` in `tests/quorum.rs`.
-//!  QUORUM-STORE-2. A voter ignores requests addressed to another voter id: an earlier voter of
-//!      this node may have cast votes that this voter does not know. Test:
+//!  QUORUM-STORE-2. A voter ignores requests that are addressed to another voter id: an earlier
+//!      voter of this node may have cast votes that this voter does not know. Test:
 //!      `a_voter_ignores_requests_to_others`.
 //!  QUORUM-STORE-3. A voter votes in one lineage only, because its log contains entries that the
 //!      voters of another lineage never wrote. Test: `a_witness_of_an_older_cluster_starts_over` in
@@ -31,8 +31,8 @@
 //!      restored from older copies. They continue without those entries, so this voter is retired
 //!      too. Test: `a_voter_with_an_abandoned_history_is_replaced`.
 //!
-//! `voter_config` limits the time of requests to other nodes, and `timing` lets these limits back
-//! off. The caller limits the time of requests to the register.
+//! `voter_config` limits the time of requests to other nodes, and `timing` adapts these limits to
+//! measured delays. The caller limits the time of requests to the register.
 
 mod candidacy;
 mod maintenance;
@@ -62,9 +62,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// A node that has just become leader of the voters delays its own request. Another node then wins
 /// the epoch and leads the log, so one failure does not take out both leaders.
 const LEADER_DELAY: Duration = Duration::from_millis(30);
-/// How long a request waits for this node to learn of any voters. That is enough for a new cluster,
-/// and shorter than the callers' timeout, so that they get a helpful error.
-const VOTELESS_MAX: Duration = Duration::from_millis(1500);
+/// How long a request waits for this node to learn of any voters. This is long enough for a new
+/// cluster to form, and shorter than the callers' timeout, so that they get a helpful error.
+const VOTER_DISCOVERY_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A register that the nodes store themselves.
 #[derive(Debug)]
@@ -122,8 +122,8 @@ impl QuorumStore {
         }
     }
 
-    /// Whether the voters are exactly the nodes that should vote, including this one, and a
-    /// majority knows it. Before that, the cluster may not survive the loss of a node.
+    /// Whether the voters are exactly the nodes that should vote, including this node, and that
+    /// membership is committed. Before that, the cluster may not survive the loss of a node.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         let voter = self.shared.voter.borrow();
@@ -211,7 +211,7 @@ impl ConfigStore for QuorumStore {
 }
 
 impl Shared {
-    /// The configuration whose time limits fit the measured delays.
+    /// The configuration, with its timeouts adapted to the measured delays.
     fn measured_config(&self) -> VoterConfig {
         let delay = self.exchange.delay();
         // Ignore delays up to the configured heartbeat interval: they are normal for distant nodes.
@@ -229,8 +229,9 @@ impl Shared {
         5 * self.request_timeout()
     }
 
-    /// Sends a request to the leader of the voters, until it responds or the caller drops the
-    /// future. Fails if this node is shutting down, or still knows no voters after `VOTELESS_MAX`.
+    /// Sends a request to the leader of the voters, and retries until the leader responds or the
+    /// caller drops the future. Fails if this node is shutting down, or still knows no voters after
+    /// `VOTER_DISCOVERY_TIMEOUT`.
     async fn request_from_leader(
         &self,
         request: &VoterRequest,
@@ -262,11 +263,12 @@ impl Shared {
                     () = voter.wait_for_another_leader_than(node) => VoterResponse::NotNow,
                 },
             };
+            // `Led` means that the addressed voter is a follower. Retry, as after `NotNow`.
             if !matches!(response, VoterResponse::NotNow | VoterResponse::Led) {
                 return Ok(response);
             }
 
-            if started.elapsed() >= VOTELESS_MAX && voter.voters().is_empty() {
+            if started.elapsed() >= VOTER_DISCOVERY_TIMEOUT && voter.voters().is_empty() {
                 let text = "this node has no vote, and finds no leader of the voters. If an \
                             operator chose the leader until now, start all nodes with \
                             `--coordination quorum`, without exception, or all of them with \
@@ -316,6 +318,7 @@ impl Shared {
     ) -> VoterResponse {
         match request {
             VoterRequest::Read if voter.follows() => VoterResponse::Led,
+            // `Sit` is a request to join the voters.
             VoterRequest::Sit { .. } if voter.voters().is_empty() => VoterResponse::Voteless,
             _ if !voter.leads() => VoterResponse::NotNow,
             VoterRequest::Read => voter.read().await,

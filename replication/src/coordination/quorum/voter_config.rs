@@ -1,7 +1,7 @@
 //! The configuration of this node's *voter*, its member in the small Raft group that grants epochs:
 //! which nodes take part, and the timeouts between them.
 //!
-//! openraft drops a response that takes longer than one heartbeat interval. So the limits leave
+//! openraft drops a response that takes longer than one heartbeat interval. So the timeouts leave
 //! time for slow disks, and grow with the round trip. Tests: `distant_nodes_elect_a_leader` in
 //! `tests/weather.rs`, `d18_nodes_on_slow_disks_elect_a_leader` in the tests of the command line.
 
@@ -12,14 +12,14 @@ use std::time::Duration;
 use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 
-/// Minimum time limit of a request. It is four round trips if those take longer.
-const REQUEST_MIN: Duration = Duration::from_millis(500);
-/// Minimum interval of the heartbeats. It is two round trips if those take longer. A vote, which
+/// The request timeout is this duration or four round trips, whichever is longer.
+const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+/// The heartbeat interval is this duration or two round trips, whichever is longer. A vote, which
 /// must be durable, may take twice this time. Longer intervals delay the next leader if the failed
 /// node led both the log and the voters.
 pub(super) const HEARTBEAT_MIN: Duration = Duration::from_millis(150);
-/// Minimum time limit for a handover to another voter. It is 25 round trips if those take longer.
-const HANDOVER_MIN: Duration = Duration::from_secs(2);
+/// The timeout of a leadership transfer is this duration or 25 round trips, whichever is longer.
+const HANDOVER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// The configuration of this node's voter.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ impl VoterConfig {
     }
 
     pub(super) fn request_timeout(&self) -> Duration {
-        REQUEST_MIN.max(4 * self.round_trip)
+        REQUEST_TIMEOUT_MIN.max(4 * self.round_trip)
     }
 
     /// Time limit for a chunk of a snapshot.
@@ -56,7 +56,7 @@ impl VoterConfig {
     }
 
     pub(super) fn handover_timeout(&self) -> Duration {
-        HANDOVER_MIN.max(25 * self.round_trip)
+        HANDOVER_TIMEOUT_MIN.max(25 * self.round_trip)
     }
 
     pub(super) fn heartbeat_ms(&self) -> u64 {

@@ -3,10 +3,10 @@
 //! A *voter* is a node's member in the small Raft group that grants epochs. The *incarnation* is
 //! the unique id of a node's log directory.
 //!
-//! The id of the first voter follows from the incarnation of the log directory, so that all nodes
-//! of a new cluster know it. A damaged voter may have forgotten votes. It is *retired*: its folder
-//! is renamed, and its successor gets a random id and must ask to join the group. If the disk
-//! cannot read a file, the caller decides how long to wait for it.
+//! The id of a node's first voter is derived from the incarnation, so that all nodes of a new
+//! cluster can compute the id. A damaged voter may have forgotten votes. It is *retired*: its
+//! folder is renamed, and its successor gets a random id and must ask to join the group. If the
+//! disk cannot read a file, the caller decides how long to keep retrying.
 //!
 //! Invariants
 //!  VOTER-FILES-1. Only corrupt or missing data retires a voter at once.
@@ -33,7 +33,7 @@ const FOLDER_PREFIX: &str = "seat-";
 const ID_DIGITS: usize = 16;
 const RETIRED_SUFFIX: &str = ".damaged";
 
-/// The voter of this node.
+/// The id and the folder of this node's voter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct VoterId {
     pub(super) number: u64,
@@ -121,7 +121,7 @@ pub(super) enum OpenFailure {
     Other,
 }
 
-/// The consequence of an error.
+/// How to handle an error from opening the voter's files.
 enum Fault {
     /// The voter must be retired.
     Damage,
@@ -131,8 +131,9 @@ enum Fault {
 
 /// Opens the voter of this node. Retires a damaged one, and creates another.
 pub(super) fn open(voter_config: &VoterConfig) -> Result<VoterFiles, OpenFailure> {
-    let other = |_: io::Error| OpenFailure::Other;
-    let voter_id = VoterId::find(&voter_config.folder, voter_config.incarnation).map_err(other)?;
+    let other_failure = |_: io::Error| OpenFailure::Other;
+    let voter_id =
+        VoterId::find(&voter_config.folder, voter_config.incarnation).map_err(other_failure)?;
 
     let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
     // Turn off error-correction data and background scrubbing, and keep the cache small.
@@ -153,7 +154,7 @@ pub(super) fn open(voter_config: &VoterConfig) -> Result<VoterFiles, OpenFailure
     match fault {
         Fault::Retry(why) => Err(why),
         Fault::Damage => {
-            voter_id.retire().map_err(other)?;
+            voter_id.retire().map_err(other_failure)?;
             open(voter_config)
         }
     }

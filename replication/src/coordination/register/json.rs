@@ -17,7 +17,7 @@ impl Register {
     /// Encodes the register as JSON.
     #[must_use]
     pub fn to_json(&self) -> String {
-        serde_json::to_string(&RegisterJson::from(self)).expect("numbers and texts can be written")
+        serde_json::to_string(&RegisterJson::from(self)).expect("the register is serializable")
     }
 
     /// Decodes a register from JSON.

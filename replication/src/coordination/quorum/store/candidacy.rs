@@ -106,6 +106,7 @@ impl Shared {
         for other in electors.into_iter().filter(|other| *other != self.voter_config.node) {
             let read =
                 self.exchange.request(other, &VoterRequest::Read, self.quorum_request_timeout());
+            // Only a leader responds to a read with the register's value.
             if matches!(read.await, Ok(VoterResponse::Held(_))) {
                 return true;
             }

@@ -29,21 +29,21 @@ use crate::coordination::quorum::voter_files::{
 use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 
-/// Interval of the maintenance of this node's voter.
+/// Time between two maintenance rounds of this node's voter.
 pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause after a failed handover.
+/// Pause after a failed attempt to transfer the leadership of the voters.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 /// Pause before the voter is reopened after an error.
 pub(super) const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before a voter whose folder is gone is retired. If the whole directory of the log is gone,
 /// the server exits during this pause.
-const LOST_PAUSE: Duration = Duration::from_secs(3);
-/// Number of read errors in a row after which the voter is retired.
+const LOST_FOLDER_PAUSE: Duration = Duration::from_secs(3);
+/// Number of consecutive read errors after which the voter is retired.
 pub(super) const READ_FAILURES_MAX: u32 = 10;
 /// Number of log entries after which a snapshot is taken, and number of entries kept before it.
 const ENTRIES_KEPT: u64 = 1000;
-/// Maximum number of entries in a message. An entry has a few hundred bytes.
-const PAYLOAD_ENTRIES: u64 = 16;
+/// Maximum number of entries in a message. An entry is a few hundred bytes long.
+const ENTRIES_PER_MESSAGE_MAX: u64 = 16;
 
 /// Why a running voter has to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,14 +53,14 @@ enum StopReason {
     Failed,
     /// The node is a witness whose voter belongs to another lineage.
     OtherLineage,
-    /// The voter needs other timeouts.
+    /// The voter must restart with different timeouts, which openraft cannot change at run time.
     NeedsOtherTimeouts,
 }
 
 /// The result of [`Shared::join_voters`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JoinOutcome {
-    /// The voter has joined, or the next maintenance tries again.
+    /// The voter has joined, or the next maintenance round retries.
     NotRefused,
     /// The leader of the voters reports that the voter belongs to another lineage.
     OtherLineage,
@@ -99,7 +99,7 @@ impl Shared {
         }
     }
 
-    /// Makes the voter available, maintains it until it has to end, and closes it.
+    /// Publishes the voter, maintains it until it must stop, and shuts it down.
     async fn run_until_stopped(&self, voter: &Voter, log: RaftLog<Types>) -> StopReason {
         self.voter.send_replace(Some(voter.clone()));
         let end = self.maintain(voter).await;
@@ -121,20 +121,20 @@ impl Shared {
     }
 
     /// Returns false at once if the voter's folder exists. Otherwise waits until the other voters
-    /// can accept a replacement, and returns true. A single node always gets false: it has voted
-    /// for no other node.
+    /// can accept a replacement, and returns true. Always returns false in a single-node cluster,
+    /// whose voter cannot have voted for another node.
     async fn wait_if_folder_lost(&self, voter: &Voter) -> bool {
         if voter.machine.has_folder().await || self.voter_config.nodes.len() == 1 {
             return false;
         }
-        sleep(LOST_PAUSE).await;
+        sleep(LOST_FOLDER_PAUSE).await;
         while !self.others_have_a_leader().await {
             sleep(REOPEN_PAUSE).await;
         }
         true
     }
 
-    /// Maintains the voter until it has to end.
+    /// Runs maintenance rounds until the voter must stop, and returns the reason.
     async fn maintain(&self, voter: &Voter) -> StopReason {
         let mut timing = Timing::new(Instant::now());
         let mut members = self.members.subscribe();
@@ -184,9 +184,12 @@ impl Shared {
                 self.remove_voters(voter, &known_members).await;
             }
 
-            let leads_both = self.leads_log.load(Ordering::Relaxed) && voter.leads();
+            let leads_log_and_voters = self.leads_log.load(Ordering::Relaxed) && voter.leads();
             // While the voters are slow, the election after a handover would take too long.
-            if leads_both && !intervals.is_backed_off() && Instant::now() >= next_handover_at {
+            if leads_log_and_voters
+                && !intervals.is_backed_off()
+                && Instant::now() >= next_handover_at
+            {
                 let handover = voter.hand_over(self.voter_config.handover_timeout()).await;
                 if handover == Handover::TimedOut {
                     next_handover_at = Instant::now() + HANDOVER_PAUSE;
@@ -209,14 +212,16 @@ impl Shared {
     async fn remove_voters(&self, voter: &Voter, known_members: &Members) {
         let voters = voter.voters();
         // A witness does not learn the members. With a witness, the configured nodes vote.
-        let is_unknown = known_members.is_empty() && self.voter_config.witness.is_none();
-        if is_unknown || voters.values().all(|node| self.should_keep_vote(*node, known_members)) {
+        let are_members_unknown = known_members.is_empty() && self.voter_config.witness.is_none();
+        if are_members_unknown
+            || voters.values().all(|node| self.should_keep_vote(*node, known_members))
+        {
             return;
         }
 
         // This node's view of the members may be outdated, so read the register.
-        let VoterResponse::Held(held) = voter.read().await else { return };
-        let Ok(register) = Register::from_json(&held.register) else { return };
+        let VoterResponse::Held(value) = voter.read().await else { return };
+        let Ok(register) = Register::from_json(&value.register) else { return };
         let members = &register.sets.members;
         let remaining: BTreeSet<u64> = voters
             .iter()
@@ -224,7 +229,7 @@ impl Shared {
             .map(|(voter_id, _)| *voter_id)
             .collect();
         if register.is_active && !remaining.is_empty() && remaining.len() < voters.len() {
-            // The next maintenance tries again.
+            // If this fails, the next maintenance round retries.
             let _ = voter.raft.change_membership(remaining, false).await;
         }
     }
@@ -248,7 +253,7 @@ impl Shared {
             max_in_snapshot_log_to_keep: ENTRIES_KEPT,
             // Long enough for distant nodes and slow connections.
             install_snapshot_timeout: measured.snapshot_timeout_ms(),
-            max_payload_entries: PAYLOAD_ENTRIES,
+            max_payload_entries: ENTRIES_PER_MESSAGE_MAX,
             ..openraft::Config::default()
         };
         let config = config.validate().map_err(|_| OpenFailure::Other)?;
@@ -262,7 +267,7 @@ impl Shared {
         Ok((Voter::new(raft, machine, voter_id), log))
     }
 
-    /// Makes this node's voter one of the voters, if it is not.
+    /// Adds this node's voter to the group, unless it already belongs to the group.
     async fn join_voters(&self, voter: &Voter, members: &Members) -> JoinOutcome {
         let voters = voter.voters();
         // A removed voter is not notified of its removal. It only notices that it has no leader.
@@ -298,9 +303,10 @@ impl Shared {
         }
 
         // QUORUM-STORE-5. If no node has voters, the cluster used `manual` or etcd until now. Only
-        // the first member initializes the voters, because the others may know other members.
-        let is_lowest = members.directories.keys().next() == Some(&node);
-        if may_initialize && is_lowest && nodes_without_voters == electors.len() {
+        // the first member initializes the voters, because the nodes may disagree about the
+        // membership.
+        let is_first_member = members.directories.keys().next() == Some(&node);
+        if may_initialize && is_first_member && nodes_without_voters == electors.len() {
             voter.initialize(members).await;
         }
         JoinOutcome::NotRefused

@@ -27,7 +27,7 @@ const LEADER_SILENCE_MAX: Duration = Duration::from_secs(2);
 pub(super) enum Handover {
     /// This voter no longer leads.
     Done,
-    /// No other voter has the whole log of the voters, so nothing was tried.
+    /// No other voter has caught up with this voter's Raft log, so nothing was tried.
     NoSuccessor,
     /// No other voter took over in time.
     TimedOut,
@@ -64,8 +64,8 @@ impl Voter {
         self.raft.server_metrics().borrow().state == ServerState::Leader
     }
 
-    /// Waits until `node` no longer leads the voters, as far as this one knows. There may be no new
-    /// leader yet. Never returns if this voter stops, because `node` may still lead.
+    /// Waits until `node` no longer leads the voters, as far as this voter knows. There may be no
+    /// new leader yet. Never returns if this voter stops, because `node` may still lead.
     pub(super) async fn wait_for_another_leader_than(&self, node: NodeId) {
         let mut metrics = self.raft.server_metrics();
         if metrics.wait_for(|metrics| leader(metrics) != Some(node)).await.is_err() {
@@ -73,8 +73,8 @@ impl Voter {
         }
     }
 
-    /// Whether the voters have a leader, as far as this one knows. An isolated leader keeps its
-    /// role in openraft, so the last response of a majority must be recent.
+    /// Whether the voters have a leader, as far as this voter knows. An isolated leader keeps its
+    /// role in openraft, so a leader counts only if a majority has responded to it recently.
     pub(super) fn has_leader(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
@@ -109,7 +109,7 @@ impl Voter {
         config.membership().get_joint_config().len() == 1 && config.log_id() <= applied
     }
 
-    /// For the id of each current voter, the number of its node.
+    /// Maps each current voter id to the number of the node that runs the voter.
     pub(super) fn voters(&self) -> BTreeMap<u64, u64> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow();
@@ -118,8 +118,8 @@ impl Voter {
         membership.voter_ids().filter_map(node).collect()
     }
 
-    /// Completes a change of the voters that an earlier leader left unfinished. Until then,
-    /// decisions need majorities of both sets.
+    /// Completes a membership change that an earlier leader left in joint consensus. Until then,
+    /// decisions need majorities of both the old and the new set.
     pub(super) async fn finish_membership_change(&self) {
         let config = {
             let metrics = self.raft.metrics();
@@ -128,7 +128,7 @@ impl Voter {
         };
         // Two or more sets mean a joint consensus, and the last set is the target.
         if let [_, .., last] = &config[..] {
-            // The next maintenance tries again.
+            // If this fails, the next maintenance round retries.
             let _ = self.raft.change_membership(last.clone(), false).await;
         }
     }
@@ -141,7 +141,8 @@ impl Voter {
             .iter()
             .map(|(node, incarnation)| (first_voter_id(*incarnation), node.get()))
             .collect();
-        // An error means that another node was faster, or the next maintenance tries again.
+        // An error can be ignored: either another node initialized the group first, or the next
+        // maintenance round retries.
         let _ = self.raft.initialize(voters).await;
     }
 
@@ -229,7 +230,7 @@ impl Voter {
         if has_timed_out { Handover::TimedOut } else { Handover::Done }
     }
 
-    /// Whether another voter has the whole log of this leader.
+    /// Whether another voter has replicated this leader's entire Raft log.
     fn has_caught_up_follower(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
