@@ -7,8 +7,8 @@
 //! The crate root re-exports what programs use; this module's own public names are deprecated,
 //! except for [`Coordination`] and [`ServerError`].
 //!
-//! `handle` starts a server and `shutdown` ends it, `session` serves a client, `logs` has the logs
-//! besides log 1, and `node` has one log. Two servers in one process share nothing.
+//! `handle` starts a server and `shutdown` stops it. `session` serves a client, `logs` manages the
+//! logs other than log 1, and `node` runs a single log. Two servers in one process share nothing.
 
 mod appending;
 mod changing_logs;
@@ -43,7 +43,7 @@ pub use crate::node::config::Coordination;
 pub(crate) struct Process {
     /// The node of log 1, or of the log that a client has connected to.
     pub(crate) node: Arc<LocalNode>,
-    /// The memory of clients.
+    /// The memory budget that all clients share.
     memory: Arc<ClientMemory>,
     /// The logs besides log 1.
     pub(crate) logs: Arc<Logs>,
@@ -68,9 +68,10 @@ impl Process {
         status
     }
 
-    /// Why a node that is ready in log 1 still waits for another log after its start.
+    /// Why this node is not ready yet although log 1 is: another log has not caught up since the
+    /// start. `None` if no other log delays readiness.
     fn why_other_log_is_not_ready(&self, status: &Status) -> Option<String> {
-        let late = self.logs.first_late_log()?;
+        let late_log_number = self.logs.first_late_log()?;
         // Until the list of logs is loaded, `status.logs` is empty, which would wrongly look
         // healthy.
         if status.streams.is_some() && status.logs.is_empty() {
@@ -82,10 +83,12 @@ impl Process {
             return None;
         }
 
-        let of_log = status.logs.iter().find(|log| log.entry.number == late);
-        let reason = of_log.and_then(|log| log.status.not_ready_because.as_deref());
+        let late_log_status = status.logs.iter().find(|log| log.entry.number == late_log_number);
+        let reason = late_log_status.and_then(|log| log.status.not_ready_because.as_deref());
         let reason = reason.unwrap_or("it catches up");
-        Some(format!("log {late} has not been ready on this node since its start: {reason}"))
+        Some(format!(
+            "log {late_log_number} has not been ready on this node since its start: {reason}"
+        ))
     }
 
     /// The logs for which other nodes have connected to this witness. A witness has no list of

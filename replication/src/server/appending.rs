@@ -7,8 +7,8 @@
 //! Invariants
 //!  LANE-1. After a refused append, the lane accepts no more appends, because they would take the
 //!      LSNs of the refused one. Test: `grouped_appends_are_answered_one_by_one`.
-//!  LANE-2. No task here blocks the thread of the event loop on the disk. Test:
-//!      `d19_a_server_on_a_hung_disk_goes_on` of the command line.
+//!  LANE-2. No task here blocks the event loop's thread on disk I/O. Test:
+//!      `d19_a_server_on_a_hung_disk_goes_on` in the CLI's tests.
 //!  LANE-3. Abandoned appends hold no memory that others need. Test:
 //!      `abandoned_appends_hold_no_memory`.
 //!
@@ -35,13 +35,13 @@ use crate::wire::request_codec::{decode_request, encode_response};
 use crate::wire::streams::StreamPart;
 use crate::wire::timed::{ResponseFormat, TimedAppended};
 
-/// The most groups of one lane that wait for their responses.
+/// Maximum number of groups per lane that are waiting for their responses.
 const PENDING_GROUPS_MAX: usize = 4096;
 
-/// The most responses that are collected before they are sent.
-const RESPONSES_AT_ONCE: usize = 64;
+/// Buffered responses are flushed when there are this many.
+const RESPONSES_PER_WRITE: usize = 64;
 
-/// A request of the lane, with the memory of its frame.
+/// A request received on the lane, and the memory reserved for its frame.
 struct Received {
     /// `None` if the request is not an append.
     group: Option<Group>,
@@ -132,7 +132,8 @@ pub(super) async fn serve(
     // block its other lanes.
     drop(receiver);
     drop(queue);
-    // The task ends after the last response. A panic in it has been reported.
+    // Wait until the last response is sent. The result can be ignored: either the client is gone,
+    // or the task has panicked, which was already reported.
     let _ = responding.await;
     Ok(())
 }
@@ -146,8 +147,8 @@ fn decode(
     Ok(Received { group: Group::of(request, limits), budget })
 }
 
-/// Adds the appends that have already arrived to a group, as long as they fit and get memory.
-/// Returns the request that was received but could not join, if there is one.
+/// Adds the appends that have already arrived to a group, as long as they fit and memory is
+/// available for them. Returns the request that was received but could not join, if there is one.
 fn extend_group(
     group: &mut Group,
     group_budget: &mut RequestBudget,
@@ -172,13 +173,13 @@ fn extend_group(
 struct Lane<'a> {
     log: &'a Arc<Log>,
     appender: OrderedAppender,
-    /// Once an append is refused: the failure for all later ones.
+    /// Set when an append is refused: the failure that all later appends get (LANE-1).
     refusal: Option<Failure>,
 }
 
 impl Lane<'_> {
-    /// Submits a group. If the log refuses it, submits its appends one by one, up to the one that
-    /// is refused.
+    /// Submits a group. If the log refuses the group, resubmits its appends individually, so that
+    /// those before the offending append still succeed.
     async fn submit(&mut self, group: Group) -> Vec<PendingResponse> {
         let mut responses = Vec::new();
         let mut groups = VecDeque::from([group]);
@@ -291,7 +292,7 @@ async fn send_responses(
         };
 
         frames.extend(responses.iter().map(encode_response));
-        if frames.len() >= RESPONSES_AT_ONCE {
+        if frames.len() >= RESPONSES_PER_WRITE {
             flush(&client, &mut sender, &mut frames).await?;
         }
     }

@@ -1,14 +1,16 @@
-//! Changes the logs at the request of an operator: `log add`, `log set`, and `member`.
+//! Handles the operator commands that change the set of logs or their members: `log add`, `log
+//! set`, and `member`.
 //!
 //! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
 //! which holds the streams under one name prefix. In the code and in messages, that prefix is also
 //! called the log's *folder*.
 //!
-//! A log is added in two steps. First log 1 lists it, and all members of log 1 create it. Then it
-//! gets its prefix. An operator can retry the request after each failure: it finishes what it has
-//! begun, and creates no other log. `dry_run` describes a change before it is made.
+//! A log is added in two steps. First the log is entered in the list, and all members of log 1
+//! create it. Then the log is assigned its prefix. The request is idempotent: a retry after a
+//! failure completes the change, and creates no additional log. `dry_run` describes a change before
+//! it is made.
 //!
-//! Bounds: [`OPEN_MAX`] for the first step.
+//! Bounds: [`OPEN_TIMEOUT`] for the first step.
 
 mod dry_run;
 
@@ -33,7 +35,7 @@ use crate::wire::streams::{LogChange, LogLimits, NewLogs};
 /// Maximum number of logs in a cluster, including log 1.
 pub(super) const LOGS_MAX: u32 = 12;
 /// How long to wait for all members to open new logs.
-const OPEN_MAX: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn refused(text: impl Into<String>) -> Failure {
@@ -47,8 +49,8 @@ impl Process {
         let (log, mut list) = self.current_list().await?;
 
         let next = list.logs.last().map_or(2, |last| last.number + 1);
-        // `confirm` is the number of the first new log. On a retry, that log is already in the
-        // list, so `first` is less than `next`.
+        // `confirm` is `None` in a dry run, and otherwise the number of the first new log. On a
+        // retry, that log is already in the list, so `first` is less than `next`.
         let first = request.confirm.unwrap_or(next);
         if first < 2 {
             return Err(refused(
@@ -59,9 +61,10 @@ impl Process {
             self.check_new_logs(log, request, &list, next)?;
         }
         if let Some(lost) = request.lost {
-            self.check_lost(&list, request, lost).await?;
+            self.check_log_is_lost(&list, request, lost).await?;
         }
 
+        // A count of 0 is treated as 1.
         let count = request.count.max(1);
         let logs: Vec<u32> = (first..first.saturating_add(count.min(LOGS_MAX))).collect();
         if request.confirm.is_none() {
@@ -70,13 +73,14 @@ impl Process {
         }
 
         // Step 1: list the logs without their prefix, so that the members create them.
-        let id_base = random().map_err(|error| refused(error.to_string()))?;
+        let random_id_base = random().map_err(|error| refused(error.to_string()))?;
         if first == next {
             for &number in &logs {
-                let entry = new_entry(request, first, number, id_base.wrapping_add(number.into()));
+                let entry =
+                    new_entry(request, first, number, random_id_base.wrapping_add(number.into()));
                 list.logs.push(LogEntry { folder: None, ..entry });
             }
-            self.change_list(log, &mut list).await?;
+            self.append_new_list(log, &mut list).await?;
         }
 
         // Step 2: give the logs their prefix, once they are open everywhere.
@@ -92,27 +96,28 @@ impl Process {
         list.logs.retain(|entry| Some(entry.number) != request.lost);
         self.wait_until_open(&logs).await?;
         if entries_before != list.logs {
-            self.change_list(log, &mut list).await?;
+            self.append_new_list(log, &mut list).await?;
         }
 
         self.wait_until_list_is_copied(&list).await;
         Ok(LogChange { logs, is_done: true, effects: Vec::new() })
     }
 
-    /// Waits up to [`OPEN_MAX`] until all logs have the list. New streams can then be created in
-    /// the new logs at once.
+    /// Waits up to [`OPEN_TIMEOUT`] until all logs have the list. New streams can then be created
+    /// in the new logs at once.
     async fn wait_until_list_is_copied(&self, list: &LogList) {
         let lacks_list = |entry: &LogEntry| {
             self.node_of(entry.number).log().is_none_or(|log| log.needs_logs(list))
         };
-        let deadline = Instant::now() + OPEN_MAX;
+        let deadline = Instant::now() + OPEN_TIMEOUT;
         while list.logs.iter().any(lacks_list) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Checks that new logs may replace the log `lost`: no member has a copy of it.
-    async fn check_lost(
+    /// Checks that new logs may replace the log `lost`, which requires that no member has a copy of
+    /// that log.
+    async fn check_log_is_lost(
         &self,
         list: &LogList,
         request: &NewLogs,
@@ -169,7 +174,7 @@ impl Process {
         entry.retain_bytes = changed_limit(entry.retain_bytes, request.retain_bytes);
         let effects = dry_run::effects_of_limits(entry, &self.node_of(request.log).status());
         if request.confirm {
-            self.change_list(log, &mut list).await?;
+            self.append_new_list(log, &mut list).await?;
         }
         Ok(LogChange { logs: vec![request.log], is_done: request.confirm, effects })
     }
@@ -189,12 +194,12 @@ impl Process {
     }
 
     /// Appends a new version of the list to log 1, and waits until this node has applied it.
-    async fn change_list(&self, log: &Arc<Log>, list: &mut LogList) -> Result<(), Failure> {
+    async fn append_new_list(&self, log: &Arc<Log>, list: &mut LogList) -> Result<(), Failure> {
         list.version += 1;
         log.set_logs(list).await?;
         let is_current = |known: &CommittedLogs| known.list.version >= list.version;
         // The event loop reports the new list soon, unless the log is closed.
-        let _ = timeout(OPEN_MAX, self.logs.known.clone().wait_for(is_current)).await;
+        let _ = timeout(OPEN_TIMEOUT, self.logs.known.clone().wait_for(is_current)).await;
         Ok(())
     }
 
@@ -202,16 +207,16 @@ impl Process {
     /// 1 is also a member of all other logs. An operator can retry the change.
     pub(super) async fn change_member(&self, log: &Log, change: MembershipChange) -> Response {
         // Right after a start, the list may not be known yet.
-        let has_others =
+        let has_other_logs =
             !self.logs.list().logs.is_empty() || !self.node.site.directories().is_empty();
-        if log.site.log_number() != 1 || !has_others {
+        if log.site.log_number() != 1 || !has_other_logs {
             return log.change_member(change).await;
         }
 
         if let Err(failure) = log.check_membership_change(change) {
             return Response::Failed(failure);
         }
-        // No log is added until log 1 has changed its members, too.
+        // Hold the lock, so that no log is added until log 1 has changed its members, too.
         let _changing = self.logs.changing.lock().await;
         if let Err(failure) = self.change_member_of_other_logs(change).await {
             return Response::Failed(failure);
@@ -312,7 +317,7 @@ impl Process {
 
     /// Waits until all members of log 1 have opened these logs.
     async fn wait_until_open(&self, logs: &[u32]) -> Result<(), Failure> {
-        let deadline = Instant::now() + OPEN_MAX;
+        let deadline = Instant::now() + OPEN_TIMEOUT;
         let list = self.logs.list();
         while let Some(text) = logs.iter().find_map(|log| self.why_not_open(*log, &list)) {
             if Instant::now() > deadline {
@@ -335,10 +340,10 @@ impl Process {
         }
 
         let members = status.members;
-        let because = status
+        let reason = status
             .not_ready_because
             .unwrap_or_else(|| format!("only the nodes {members:?} have it"));
-        Some(format!("log {log} is not open everywhere: {because}"))
+        Some(format!("log {log} is not open everywhere: {reason}"))
     }
 }
 
@@ -367,7 +372,7 @@ fn new_entry(request: &NewLogs, first: u32, number: u32, log_id: u128) -> LogEnt
     }
 }
 
-/// A retention limit after a request, in which `None` keeps the limit and 0 removes it.
+/// Applies a requested change to a retention limit: `None` keeps the limit, and 0 removes it.
 fn changed_limit(current: Option<u64>, requested: Option<u64>) -> Option<u64> {
     requested.or(current).filter(|limit| *limit > 0)
 }

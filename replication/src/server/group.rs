@@ -5,8 +5,9 @@
 //! acknowledgement. A group pays that cost once. Each append still gets a response of its own.
 //!
 //! Invariants
-//!  GROUP-1. A group has the same effect as its appends one by one: records and sequence numbers
-//!      follow each other. Test: `only_consecutive_appends_are_grouped`.
+//!  GROUP-1. A group has the same effect as its appends submitted individually: only appends with
+//!      consecutive sequence numbers, or without any, are grouped. Test:
+//!      `only_consecutive_appends_are_grouped`.
 //!  GROUP-2. One invalid append must not fail the others. If the log refuses a group, each of its
 //!      appends is retried alone. Test: `grouped_appends_are_answered_one_by_one`.
 //!
@@ -17,8 +18,8 @@ use cairnlog_engine::{Config, Lsn};
 use crate::wire::request::{Ack, Request, Sequence};
 use crate::wire::streams::StreamPart;
 
-/// Maximum bytes of the records of a group. A group of this size fits in the smallest segment.
-/// Longer appends gain nothing from a group.
+/// Maximum total size of a group's records. A group of this size fits in a segment of the minimum
+/// size. Larger appends gain nothing from grouping.
 const GROUP_BYTES_MAX: usize = 32 << 10;
 /// The per-record overhead that is counted in the size of a group.
 const RECORD_OVERHEAD_BYTES: usize = 8;
@@ -39,7 +40,7 @@ pub(super) struct Group {
     /// The size of the records with their overhead.
     pub(super) bytes: usize,
     /// False for an append that the log might refuse, which must stay alone.
-    may_join: bool,
+    is_groupable: bool,
 }
 
 impl Group {
@@ -49,8 +50,9 @@ impl Group {
             Request::Append { ack, expected_lsn, sequence, records } => {
                 let are_within_limit =
                     records.iter().all(|record| record.len() <= limits.record_bytes_max);
-                let may_join = expected_lsn.is_none() && !records.is_empty() && are_within_limit;
-                Some(Group { may_join, ..Group::to_log(ack, expected_lsn, sequence, records) })
+                let is_groupable =
+                    expected_lsn.is_none() && !records.is_empty() && are_within_limit;
+                Some(Group { is_groupable, ..Group::to_log(ack, expected_lsn, sequence, records) })
             }
             Request::AppendToStreams { ack, sequence, parts } => {
                 Some(Group::to_streams(ack, sequence, parts))
@@ -74,7 +76,7 @@ impl Group {
             bytes: bytes_of(&records),
             records,
             parts: Vec::new(),
-            may_join: false,
+            is_groupable: false,
         }
     }
 
@@ -87,7 +89,7 @@ impl Group {
             bytes: parts.iter().map(|part| part.description.len() + bytes_of(&part.records)).sum(),
             records: Vec::new(),
             parts,
-            may_join: false,
+            is_groupable: false,
         }
     }
 
@@ -100,8 +102,8 @@ impl Group {
     #[must_use]
     pub(super) fn join(&mut self, next: Group, limits: &Config) -> Option<Group> {
         let bytes = self.bytes + next.bytes;
-        let can_join = self.may_join
-            && next.may_join
+        let can_join = self.is_groupable
+            && next.is_groupable
             && bytes <= GROUP_BYTES_MAX.min(limits.batch_bytes_max)
             && self.ack == next.ack
             && self.is_continued_by(next.sequence);
@@ -213,7 +215,7 @@ mod tests {
         assert_eq!(alone.len(), 3);
         let came = [append(Some(5), &[1, 2]), append(Some(7), &[3]), append(Some(8), &[4, 5])];
         for (alone, came) in alone.into_iter().zip(came) {
-            assert_eq!(alone, Group { may_join: false, ..came });
+            assert_eq!(alone, Group { is_groupable: false, ..came });
         }
     }
 }

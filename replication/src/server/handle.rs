@@ -32,7 +32,7 @@ pub(super) const LANES_MAX: u32 = 1 << 16;
 pub struct Server {
     pub(crate) process: Arc<Process>,
     local_addr: SocketAddr,
-    /// Receives the reason if the server fails, once.
+    /// Yields the error, once, if the server fails.
     failed: Arc<tokio::sync::Mutex<mpsc::Receiver<ServerError>>>,
     task: NodeTask,
 }
@@ -63,7 +63,8 @@ impl Server {
         Server::run(config, endpoint, event_sink, storage)
     }
 
-    /// Starts a node with an open log, or one whose log must be created first.
+    /// Starts the node of log 1 and the server's tasks. `storage` is `None` on a witness, or if the
+    /// log has yet to be created.
     fn run(
         config: ServerConfig,
         endpoint: Endpoint,
@@ -106,7 +107,7 @@ impl Server {
         self.local_addr
     }
 
-    /// Problems of the system that slow the server down, in sentences for an operator.
+    /// Warnings for an operator about system settings that slow the server down.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         self.process.node.site.endpoint.warnings()
@@ -127,7 +128,7 @@ impl Server {
         }
     }
 
-    /// The nodes of all logs, that of log 1 first.
+    /// The nodes of all logs, starting with log 1.
     pub(super) fn node_slots(&self) -> Vec<NodeSlot> {
         let first = NodeSlot { node: Arc::clone(&self.process.node), task: Arc::clone(&self.task) };
         let mut slots = vec![first];
@@ -137,7 +138,7 @@ impl Server {
 }
 
 impl ServerConfig {
-    /// Checks the settings against each other, and the certificates.
+    /// Checks that the settings are consistent, and that the certificates are valid.
     ///
     /// # Errors
     /// [`ServerError::Config`] or [`ServerError::Transport`] describes the problem.

@@ -46,10 +46,10 @@ use crate::status::report::{LogStatus, Role};
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A log that cannot be opened is tried again after this time.
 const REOPEN_DELAY: Duration = Duration::from_secs(2);
-/// `/readyz` does not wait for a log that has had no leader for this time.
+/// The readiness endpoint `/readyz` does not wait for a log that has had no leader for this time.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 /// Time limit for appending the list to a log. Without a quorum, the append would never end.
-const APPEND_MAX: Duration = Duration::from_secs(5);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The node of one log, and the task of its event loop.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ pub(super) struct NodeSlot {
     pub(super) task: NodeTask,
 }
 
-/// The slots by the number of their log.
+/// The slots, keyed by log number.
 type Slots = BTreeMap<u32, NodeSlot>;
 
 /// What a node does if its log has no directory yet.
@@ -72,7 +72,7 @@ enum IfMissing {
 
 /// The nodes of the logs besides log 1.
 pub(crate) struct Logs {
-    /// The committed list of log 1, as far as this node knows it.
+    /// The list of logs that log 1 has committed, as far as this node knows.
     pub(super) known: watch::Receiver<CommittedLogs>,
     slots: Mutex<Slots>,
     /// The logs that have not caught up on this node since it started. They keep the node from
@@ -113,7 +113,7 @@ impl Logs {
         self.slots.lock().values().map(|slot| Arc::clone(&slot.node)).collect()
     }
 
-    /// The lowest log that has not caught up on this node since its start.
+    /// The lowest-numbered log that has not caught up since this node started.
     pub(super) fn first_late_log(&self) -> Option<u32> {
         self.late.lock().first().copied()
     }
@@ -171,7 +171,7 @@ impl Process {
             let failing = FailureReporter { sender: mpsc::channel(1).0, event_sink: None };
             let task = NodeTask::default();
             let opening = Opening { node: Arc::clone(&node), failing, task, may_begin: true };
-            // The register needs a directory, as that of log 1 does.
+            // Like log 1's register, this register needs a directory.
             if let Err(error) = opening.begin(None) {
                 node.close(error.to_string());
             }
@@ -197,14 +197,15 @@ fn upgrade_if_running(process: &Weak<Process>) -> Option<Arc<Process>> {
     process.upgrade().filter(|process| !process.node.site.is_shutting_down())
 }
 
-/// Opens the logs in the list and spreads their leaders, until the process ends.
+/// Opens the listed logs and balances their leaders across the nodes, until the process ends.
 pub(super) async fn manage_logs(
     weak_process: Weak<Process>,
     mut known: watch::Receiver<CommittedLogs>,
 ) {
     // Most servers have only log 1, and wait here forever.
-    let has_others = |known: &CommittedLogs| !known.list.logs.is_empty() || !known.is_newest;
-    if known.wait_for(has_others).await.is_err() {
+    let may_have_other_logs =
+        |known: &CommittedLogs| !known.list.logs.is_empty() || !known.is_newest;
+    if known.wait_for(may_have_other_logs).await.is_err() {
         return;
     }
 
@@ -256,7 +257,7 @@ async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: 
             slot.node.abandon();
             slot = process.replace_node(&mut process.logs.slots.lock(), number, log_id);
         }
-        let copy_bytes = measure_copy(slot.node.site.config.directory.clone()).await;
+        let copy_bytes = local_copy_bytes(slot.node.site.config.directory.clone()).await;
         slot.node.set_closed_bytes(copy_bytes);
         slot.node.close(error.to_string());
         if was_open {
@@ -270,7 +271,7 @@ async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: 
 
 /// The size of this node's copy of a closed log. If the disk hangs, returns `UNKNOWN_BYTES`, so
 /// that the log is not mistaken for lost.
-async fn measure_copy(directory: PathBuf) -> u64 {
+async fn local_copy_bytes(directory: PathBuf) -> u64 {
     let measuring = tokio::task::spawn_blocking(move || segment_bytes(&directory));
     match timeout(CHECK_INTERVAL, measuring).await {
         Ok(bytes) => bytes.unwrap_or_default(),
@@ -285,8 +286,8 @@ fn segment_bytes(directory: &Path) -> u64 {
     segments.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
-/// Applies the list to an open log until the log fails. Returns the reason, or `None` if the
-/// process ends.
+/// Periodically applies the list of logs to an open log, and updates its readiness, until the log
+/// fails. Returns the reason, or `None` if the process ends.
 async fn maintain(
     weak_process: &Weak<Process>,
     node: &Arc<LocalNode>,
@@ -314,7 +315,8 @@ async fn maintain(
     }
 }
 
-/// Opens the log of a node and starts its event loop. Returns the receiver of its failure.
+/// Opens the log of a node and starts its event loop. Returns a channel that yields the error if
+/// the log fails.
 async fn open(
     slot: &NodeSlot,
     if_missing: IfMissing,
@@ -328,10 +330,10 @@ async fn open(
         return Err(ServerError::Config(text.to_owned()));
     }
 
-    let found = open_or_create_if_alone(config, &node.site.event_sink, may_begin).await?;
-    let copy_bytes = if found.is_some() { UNKNOWN_BYTES } else { 0 };
+    let storage = open_or_create_if_alone(config, &node.site.event_sink, may_begin).await?;
+    let copy_bytes = if storage.is_some() { UNKNOWN_BYTES } else { 0 };
     node.set_closed_bytes(copy_bytes);
-    if found.is_none() && config.replicas().count() <= 1 {
+    if storage.is_none() && config.replicas().count() <= 1 {
         return Err(ServerError::Config(format!(
             "there is no log in {}, but this server had one there. Mount its disk, copy the \
              directory back, or restore this log from the backup (`restore --log`)",
@@ -347,7 +349,7 @@ async fn open(
     if !*ending {
         let node = Arc::clone(node);
         let task = Arc::clone(task);
-        Opening { node, failing, task, may_begin }.begin(found)?;
+        Opening { node, failing, task, may_begin }.begin(storage)?;
     }
     Ok(failed)
 }
@@ -365,7 +367,7 @@ async fn may_expire(log: &Arc<Log>) -> bool {
 }
 
 impl Process {
-    /// Creates a node for a log, and replaces the node that the log had.
+    /// Creates a node for a log, replacing the log's previous node if there is one.
     fn replace_node(&self, slots: &mut Slots, number: u32, log_id: Option<u128>) -> NodeSlot {
         let mut config = self.node.site.config.clone();
         config.directory = config.directory.join(LOGS_DIRECTORY).join(number.to_string());
@@ -460,13 +462,14 @@ impl Process {
         // each such log: either the log is listed with its prefix, or it is absent and a later log
         // has replaced it.
         let newest = list.logs.last().map_or(1, |log| log.number);
-        let is_settled = |number: u32| match list.logs.iter().find(|log| log.number == number) {
+        let is_accounted_for = |number: u32| match list.logs.iter().find(|log| log.number == number)
+        {
             Some(log) => log.folder.is_some(),
             None => number < newest,
         };
-        if unresponsive.into_iter().all(is_settled) {
+        if unresponsive.into_iter().all(is_accounted_for) {
             // The next round tries again.
-            let _ = timeout(APPEND_MAX, log.set_logs(&list)).await;
+            let _ = timeout(APPEND_TIMEOUT, log.set_logs(&list)).await;
         }
     }
 
@@ -485,12 +488,12 @@ impl Process {
             && committed.is_newest
         {
             // The next round tries again.
-            let _ = timeout(APPEND_MAX, log.set_logs(&committed.list)).await;
+            let _ = timeout(APPEND_TIMEOUT, log.set_logs(&committed.list)).await;
         }
     }
 
     async fn apply_retention(&self, log: &Arc<Log>, entry: &LogEntry) {
-        // SERVER-LOGS-3. A node that was away, or still copies log 1, may have an old list.
+        // SERVER-LOGS-3. A node that was offline, or is still copying log 1, may have an old list.
         let first = self.node.status();
         let is_member = matches!(first.role, Role::Leader | Role::Follower);
         let has_current_list = first.is_ready && is_member && self.logs.is_list_newest();

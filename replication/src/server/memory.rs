@@ -1,4 +1,4 @@
-//! Limits the memory of all clients together.
+//! Limits the total memory that the server uses for its clients.
 //!
 //! The limit is divided into *shares*, each a semaphore for one purpose. Every connection also has
 //! a small reserve of its own, so that it can always make progress. The shares are granted first
@@ -27,7 +27,7 @@
 //!      share. A request takes memory for its frame, then for its records, then the log's capacity
 //!      for appends. It acquires from the share of its log before the share of all logs. The shares
 //!      for disk reads and responses are independent of this order. The callers ensure this. Test:
-//!      `a_storm_stays_below_the_bound` of the command line.
+//!      `a_storm_stays_below_the_bound` in the CLI's tests.
 //!  CLIENT-MEMORY-2. Appends that wait for a quorum do not block reads, and reads do not block
 //!      appends: they have separate shares.
 //!  CLIENT-MEMORY-3. A client is disconnected if it holds memory that others need, and sends or
@@ -74,35 +74,35 @@ const RESERVED_LANES: usize = 2;
 const WINDOWS_PER_CONNECTION: usize = 3;
 #[expect(clippy::cast_possible_truncation, reason = "16 KiB")]
 const WINDOW_BYTES_MIN: usize = CLIENT_WINDOW_BYTES_MIN as usize;
-/// Memory that each connection always has.
+/// The fixed amount of memory that is reserved for each connection.
 const CONNECTION_BYTES: usize =
     WINDOWS_PER_CONNECTION * WINDOW_BYTES_MIN + 2 * RESERVED_BYTES + RESERVED_LANES * LANE_BYTES;
 /// The window of a new connection is at most the free window memory divided by this, but never
 /// below the minimum.
 const WINDOWS_DIVISOR: usize = 6;
-/// Memory of an append until its response is sent.
+/// Memory that an append occupies until its response is sent.
 const PENDING_APPEND_BYTES: usize = 256;
 /// The minimum encoded size of a record in a frame.
 const RECORD_BYTES_MIN: usize = 8;
 /// Memory of a decoded record besides its content.
 const RECORD_OVERHEAD_BYTES: usize = 48;
-/// A batch of short records, and the overhead of one long record.
+/// Enough memory for a batch of short records, or for the overhead of one long record.
 const USUAL_BATCH_BYTES: usize = 1 << 20;
-/// Interval between two checks of a client that holds memory which others need, and the number of
-/// checks before it is disconnected.
+/// A client that holds memory which other clients need is checked at this interval, and is
+/// disconnected after [`IDLE_CHECKS_MAX`] consecutive checks find it idle.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_CHECKS_MAX: u32 = 5;
 /// A client that transfers less than this between two checks counts as idle. Frames and responses
 /// are transferred in parts of this size.
 pub(super) const PART_BYTES: usize = 128 << 10;
 /// The approximate number of packets needed for [`PART_BYTES`].
-const PART_PIECES: u64 = 100;
+const PACKETS_PER_PART: u64 = 100;
 /// Usual size of a long response.
 const RESPONSE_BYTES: usize = 512 << 10;
 /// Memory for reading one long response while another one is sent.
 const READ_AHEAD_BYTES: usize = 4 * RESPONSE_BYTES + USUAL_BATCH_BYTES;
 
-/// A share of the memory. Tasks get it in the order of their requests.
+/// A share of the memory. Waiting tasks are served in FIFO order.
 #[derive(Debug)]
 struct Share {
     free: Arc<Semaphore>,
@@ -142,7 +142,8 @@ impl Share {
     }
 }
 
-/// Memory to read a response: the batch and the response, each of which may be one long record.
+/// The memory for one disk read. It covers the batch that is read and the response that is built,
+/// each of which may hold a record of the maximum size.
 fn read_bytes(record_bytes_max: usize) -> usize {
     2 * (record_bytes_max + USUAL_BATCH_BYTES)
 }
@@ -208,22 +209,27 @@ impl ClientMemory {
 
     /// The smallest limit that is enough to append and read records of this length.
     pub(super) fn bytes_min(record_bytes_max: usize) -> u64 {
-        // The share for reads needs the most. The other shares then hold such a record, too.
+        // The share for disk reads is the bottleneck. If it is large enough, so are the others.
         let parts = PARTS as u64;
         (parts * read_bytes(record_bytes_max) as u64 / READ_PARTS as u64).next_multiple_of(parts)
     }
 
-    /// The metrics for the status: name, help, value. Reserved memory is at least the used memory.
+    /// The metrics for the status, as (name, help text, value). They report reserved memory, which
+    /// is an upper bound for the memory in use.
     pub(super) fn counters(&self) -> [(&'static str, &'static str, f64); 2] {
         let ClientMemory { connections, extra, responses, reads, .. } = self;
         let Requests { frames, records } = &self.requests;
         let shares = [connections, extra, frames, records, responses, reads];
         let used: usize = shares.into_iter().map(Share::used_bytes).sum();
         #[expect(clippy::cast_precision_loss, reason = "it does not matter for metrics")]
-        let number = |bytes| bytes as f64;
+        let as_metric = |bytes| bytes as f64;
         [
-            ("client_memory_bytes", "Memory reserved for clients.", number(used as u64)),
-            ("client_memory_max_bytes", "Limit of the memory for clients.", number(self.bytes_max)),
+            ("client_memory_bytes", "Memory reserved for clients.", as_metric(used as u64)),
+            (
+                "client_memory_max_bytes",
+                "Limit of the memory for clients.",
+                as_metric(self.bytes_max),
+            ),
         ]
     }
 
@@ -236,7 +242,7 @@ impl ClientMemory {
         of_log.into_iter().chain([&self.requests])
     }
 
-    /// Admits a client; `None` if there are too many.
+    /// Admits a client. Returns `None` if there is no memory for another connection.
     pub(super) fn admit(
         self: &Arc<ClientMemory>,
         connection: ClientConnection,
@@ -318,7 +324,7 @@ impl RequestBudget {
         self.frames.extend(other.frames);
     }
 
-    /// Releases the memory for records beyond `count`.
+    /// Shrinks the reservation for decoded records to what `count` records need.
     pub(super) fn shrink_to_records(&mut self, count: usize) {
         shrink_each(&mut self.records, count * RECORD_OVERHEAD_BYTES);
     }
@@ -392,7 +398,7 @@ impl Client {
 
         let bytes = length + PENDING_APPEND_BYTES;
         let mut frames = Vec::new();
-        if is_short(length) {
+        if fits_connection_reserve(length) {
             frames.push(self.requests.take(bytes).await);
         } else {
             for share in self.common_shares() {
@@ -404,7 +410,7 @@ impl Client {
 
     /// Adds memory for the records of a long frame that has arrived. Waits if necessary.
     pub(super) async fn reserve_for_records(&self, budget: &mut RequestBudget, length: usize) {
-        if is_short(length) {
+        if fits_connection_reserve(length) {
             return;
         }
         let records_max = (length / RECORD_BYTES_MIN).min(RECORDS_MAX);
@@ -415,7 +421,7 @@ impl Client {
 
     /// Memory for a short frame, if it is available at once.
     pub(super) fn try_request_budget(&self, length: usize) -> Option<RequestBudget> {
-        if !is_short(length) {
+        if !fits_connection_reserve(length) {
             return None;
         }
         let bytes = length + PENDING_APPEND_BYTES;
@@ -478,15 +484,15 @@ impl Client {
             || if holds == Holds::Frame { self.connection.received_pieces() } else { 0 };
         let mut transfer = pin!(transfer);
         let mut idle_checks = 0;
-        let mut pieces_before = received_pieces();
+        let mut frames_before = received_pieces();
         while idle_checks < IDLE_CHECKS_MAX {
             if let Ok(result) = timeout(IDLE_CHECK_INTERVAL, &mut transfer).await {
                 return result;
             }
             let is_needed = self.is_needed_by_others(holds);
-            let is_active = received_pieces() >= pieces_before + PART_PIECES;
+            let is_active = received_pieces() >= frames_before + PACKETS_PER_PART;
             if is_active {
-                pieces_before = received_pieces();
+                frames_before = received_pieces();
             }
             idle_checks = if is_needed && !is_active { idle_checks + 1 } else { 0 };
         }
@@ -500,7 +506,7 @@ impl Client {
 }
 
 /// Whether a frame of this length fits into the reserve of a connection.
-fn is_short(length: usize) -> bool {
+fn fits_connection_reserve(length: usize) -> bool {
     length + PENDING_APPEND_BYTES <= RESERVED_BYTES
 }
 

@@ -30,10 +30,10 @@ use crate::wire::streams::StreamRequest;
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 /// The time limit for a request for the list of logs.
 const LIST_DEADLINE: Duration = Duration::from_secs(3);
-/// The pause between two checks whether the log is open.
+/// How often to poll whether the log is open.
 const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The client of one node. It is created at its first use.
+/// The client of one node. It is created on first use.
 #[derive(Default)]
 pub(super) struct NodeClient(OnceLock<RunningClient>);
 
@@ -80,7 +80,8 @@ impl LocalNode {
     /// A client of this log. It knows the leader if this node does.
     pub(crate) fn client(self: &Arc<Self>) -> &Client {
         let other_nodes: &dyn Any = self.other_nodes();
-        let NodeClient(cell) = other_nodes.downcast_ref().expect("a server gives each node one");
+        let NodeClient(cell) =
+            other_nodes.downcast_ref().expect("a server gives each node a `NodeClient`");
         let client = &cell.get_or_init(|| self.start_client()).client;
         self.report_leader_to(client);
         client
@@ -180,8 +181,8 @@ impl LocalNode {
     }
 }
 
-/// Reports each new leader to the client. The client would notice a killed leader only when its
-/// connection times out.
+/// Reports each new leader to the client. Without these reports, the client would notice a killed
+/// leader only when its connection times out.
 async fn follow_leader(weak: Weak<LocalNode>, client: Client) {
     let mut leaders = loop {
         let Some(node) = weak.upgrade() else { return };

@@ -3,12 +3,12 @@
 //! A read that *follows* waits for new records at the end, like `tail -f`. A *budget* is a
 //! reservation of the memory that all clients share.
 //!
-//! `node::read` decides which records a client may see here, and reads them in threads that may
-//! wait for the disk.
+//! `node::read` decides which records are visible to a client on this node, and reads them on
+//! blocking threads.
 //!
 //! Invariants
-//!  SERVER-READ-1. The records of a response are those of one stream, or of the log, in order and
-//!      without a gap. Test: `a_reader_survives_failover` in `tests/streams.rs`.
+//!  SERVER-READ-1. A response contains consecutive records from one stream, or from the log, in
+//!      order. Test: `a_reader_survives_failover` in `tests/streams.rs`.
 //!
 //! Bounds: `memory` limits the size of responses. At most one response is read ahead, which keeps
 //! its segment open.
@@ -74,7 +74,7 @@ impl From<TransportError> for ReadError {
     }
 }
 
-/// The last response to a read.
+/// Converts the result of a read into its final response.
 pub(super) fn response(result: Result<Lsn, ReadError>) -> Result<Response, TransportError> {
     match result {
         Ok(next) => Ok(Response::End(next)),
@@ -123,15 +123,15 @@ pub(super) async fn read(
         }
 
         let range = engine.first_lsn()..visible_lsn.max(engine.first_lsn());
-        // Without a start the read begins with the oldest record that is left now.
+        // Without a start LSN, begin at the oldest record that is still stored.
         let start = next.unwrap_or(range.start);
         if start > range.end && !follows && !has_committed {
             // This node's commit point may be stale. Only a leader that has committed in its own
             // epoch can say that the record does not exist, so redirect the client.
             return Err(log.not_leading().into());
         }
-        let is_after_leaders_end = start > engine.end_lsn() && log.leads();
-        if start < range.start || (start > range.end && (!follows || is_after_leaders_end)) {
+        let is_beyond_leader_end = start > engine.end_lsn() && log.leads();
+        if start < range.start || (start > range.end && (!follows || is_beyond_leader_end)) {
             return Err(out_of_range(start, range, "").into());
         }
 
@@ -159,7 +159,7 @@ pub(super) async fn read(
             }))) if next.is_none() && records_left == count_max => {}
             Err(ended) => return Err(ended),
         }
-        // Sending may have taken long.
+        // Restart the stall timer: time spent sending to a slow client is not a stall.
         stall.renew();
     }
 }
@@ -179,12 +179,13 @@ pub(super) async fn read_stream(
         log.catch_up(None).await?;
     }
     // A leader that lacks the records before `min_lsn` will never get them, so it does not wait.
-    let may_get = |lsn: &Lsn| !log.leads() || *lsn <= log.engine().end_lsn();
-    let min_lsn = wanted.min_lsn.filter(may_get);
+    let is_reachable_lsn = |lsn: &Lsn| !log.leads() || *lsn <= log.engine().end_lsn();
+    let min_lsn = wanted.min_lsn.filter(is_reachable_lsn);
 
     let mut stall = StallDetector::new();
     let mut records_left = wanted.count.unwrap_or(u64::MAX);
-    // Once everything below this LSN is committed, the stream is closed for good.
+    // Set while the stream is closed. The close is final once everything below this LSN is
+    // committed.
     let mut closed_lsn = None;
     let mut open_cursor = None;
     loop {
@@ -196,10 +197,13 @@ pub(super) async fn read_stream(
             continue;
         }
         let Some(cursor) = open_cursor.take() else {
-            let begins = find_first_record(log, wanted.clone()).await?;
-            send_response(sender, &Response::Json(json(&begins))).await?;
-            open_cursor =
-                Some(RecordCursor::of_stream(&wanted.stream, begins.id, begins.first_sequence));
+            let read_start = find_first_record(log, wanted.clone()).await?;
+            send_response(sender, &Response::Json(json(&read_start))).await?;
+            open_cursor = Some(RecordCursor::of_stream(
+                &wanted.stream,
+                read_start.id,
+                read_start.first_sequence,
+            ));
             continue;
         };
         if records_left == 0 {
@@ -216,7 +220,7 @@ pub(super) async fn read_stream(
             };
         open_cursor = Some(cursor);
         if records_left < records_left_before {
-            // Sending may have taken long.
+            // Restart the stall timer: time spent sending to a slow client is not a stall.
             stall.renew();
         }
 
@@ -284,8 +288,9 @@ async fn wait_until_visible(
     Ok(())
 }
 
-/// Sends at most `records_left` records, and counts them down. While one response is sent, the next
-/// one is read, if there is memory for both. Otherwise this returns after one response.
+/// Sends at most `records_left` records, and subtracts the number sent from `records_left`. If the
+/// budget covers two responses, the next response is read while the current one is sent. Otherwise
+/// this function returns after one response.
 async fn send_records(
     log: &Arc<Log>,
     client: &Client,

@@ -4,8 +4,7 @@
 //! a sequence of appends. A *lineage* is one history of a log; a restore or a forced recovery
 //! starts a new one.
 //!
-//! Any bytes from a client lead to a response or to the end of the
-//! connection, never to a panic.
+//! Client input never causes a panic: the server either responds or closes the connection.
 //!
 //! Bounds: the transport limits the lanes of a connection, the log limits pending appends, and
 //! `memory` limits the memory of all clients.
@@ -34,11 +33,11 @@ use crate::wire::streams::{Committed, LogChange, StreamRequest};
 use crate::wire::timed::take_response_format;
 
 /// How long a new lane may wait for memory. Later lanes of the same connection queue behind it.
-const LANE_WAIT: Duration = Duration::from_secs(2);
+const LANE_MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection that receives nothing for this time, or three round trips, is considered stalled.
-const STALL_MIN: Duration = Duration::from_millis(200);
+const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 /// The first request must arrive within this time.
-const FIRST_REQUEST_MAX: Duration = Duration::from_secs(10);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Accepts the connections of clients and of other nodes.
 pub(super) async fn accept(process: Arc<Process>) {
@@ -50,7 +49,7 @@ pub(super) async fn accept(process: Arc<Process>) {
                     Arc::clone(&process.node_for_peer_connection(connection.log()).site.peers);
                 tokio::spawn(async move { peers.serve(connection).await });
             }
-            // The caller has this node's own number.
+            // Reject a peer that claims this node's own id.
             Accepted::Peer(connection) => connection.close(),
             Accepted::Client(connection) => {
                 tokio::spawn(serve(Arc::clone(&process), connection));
@@ -59,7 +58,7 @@ pub(super) async fn accept(process: Arc<Process>) {
     }
 }
 
-/// Serves a client until its connection or the server ends.
+/// Serves a client until its connection closes or the server shuts down.
 async fn serve(process: Arc<Process>, connection: ClientConnection) {
     let site = &process.node.site;
     let address = connection.remote_addr().to_string();
@@ -83,7 +82,7 @@ async fn serve(process: Arc<Process>, connection: ClientConnection) {
 async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &ClientConnection) {
     let mut ending = process.node.site.ending.subscribe();
     let log = connection.log();
-    let mut wait = LANE_WAIT;
+    let mut wait = LANE_MEMORY_TIMEOUT;
     loop {
         let lane = tokio::select! {
             // Open lanes still get their responses. The connection ends with the endpoint.
@@ -102,11 +101,14 @@ async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &
             wait = Duration::ZERO;
             let (mut sender, _) = lane.split();
             // Ignore errors: the client may have disconnected.
-            let _ = timeout(LANE_WAIT, send_last_response(&mut sender, &Response::Failed(busy())))
-                .await;
+            let _ = timeout(
+                LANE_MEMORY_TIMEOUT,
+                send_last_response(&mut sender, &Response::Failed(busy())),
+            )
+            .await;
             continue;
         };
-        wait = LANE_WAIT;
+        wait = LANE_MEMORY_TIMEOUT;
 
         let process = process.of_log(log);
         let client = Arc::clone(client);
@@ -161,17 +163,18 @@ pub(super) async fn receive(
 }
 
 /// Waits for the memory for a frame. Returns `None` if the connection stalls while another of its
-/// lanes is in the middle of a frame, because the waiting lane may be what blocks it.
+/// lanes is in the middle of a frame, because this lane's unread bytes may be what blocks the other
+/// lane.
 async fn wait_for_budget(client: &Client, frame_bytes: usize) -> Option<RequestBudget> {
     let mut budget = pin!(client.request_budget(frame_bytes));
     loop {
-        let pieces_before = client.connection.received_pieces();
-        let stall = STALL_MIN.max(3 * client.connection.round_trip());
-        if let Ok(budget) = timeout(stall, &mut budget).await {
+        let frames_before = client.connection.received_pieces();
+        let stall_timeout = STALL_TIMEOUT_MIN.max(3 * client.connection.round_trip());
+        if let Ok(budget) = timeout(stall_timeout, &mut budget).await {
             return Some(budget);
         }
 
-        let is_stalled = client.connection.received_pieces() == pieces_before;
+        let is_stalled = client.connection.received_pieces() == frames_before;
         if is_stalled && client.has_incomplete_frame() {
             return None;
         }
@@ -191,7 +194,7 @@ async fn serve_lane(
     lane: Lane,
 ) -> Result<(), TransportError> {
     let (mut sender, mut receiver) = lane.split();
-    if timeout(FIRST_REQUEST_MAX, receiver.next_length()).await.is_err() {
+    if timeout(FIRST_REQUEST_TIMEOUT, receiver.next_length()).await.is_err() {
         return Ok(());
     }
     let (mut frame, budget) = match receive(client, &mut receiver).await? {
@@ -279,7 +282,8 @@ async fn serve_json_request(
         return Ok(located.map_or_else(Response::from, |located| Response::Json(json(&located))));
     }
 
-    // If the JSON matches no type, the error of this most common type is reported.
+    // If the JSON matches none of the types, report the parse error for `StreamRequest`, the most
+    // common type.
     let error = match serde_json::from_str::<StreamRequest>(request) {
         Ok(request) => return serve_stream_request(process, log, client, request, sender).await,
         Err(error) => error,
@@ -349,8 +353,8 @@ async fn report_commits(log: &Log, sender: &mut LaneSender) -> Result<(), Transp
     }
 }
 
-/// Sends the leader to a client, now and after each change, until the client disconnects or this
-/// node shuts down.
+/// Reports the current leader to a client, and then each new leader, until the client disconnects
+/// or this node shuts down.
 async fn watch_leader(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
     let mut ending = log.site.ending.subscribe();
     let mut leaders = log.leaders();

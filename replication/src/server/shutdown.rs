@@ -21,10 +21,11 @@ use crate::driver::storage::{Storage, StorageError};
 use crate::events::{Event, EventKind};
 
 /// Longest wait for log 1 to close.
-const CLOSE_FIRST_LOG_MAX: Duration = Duration::from_secs(40);
+const FIRST_LOG_CLOSE_TIMEOUT: Duration = Duration::from_secs(40);
 /// Longest wait for the other logs, after log 1 has closed.
-const CLOSE_OTHER_LOGS_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for the requests in flight, for the registers, and for the last users of a log.
+const OTHER_LOGS_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of each of three waits: for the requests in flight, for the registers to close, and
+/// for the last references to a log to be dropped.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// A node whose event loop was told to stop.
@@ -48,7 +49,7 @@ impl Server {
         event_sink.emit(Event::new(EventKind::Stopping));
 
         self.hand_over_leadership().await;
-        self.pass_claims().await;
+        self.wait_for_claim_transfers().await;
 
         // From now on, no further log is opened.
         site.ending.send_replace(true);
@@ -98,7 +99,7 @@ impl Server {
         }
     }
 
-    async fn pass_claims(&self) {
+    async fn wait_for_claim_transfers(&self) {
         let mut tasks = JoinSet::new();
         for slot in self.node_slots() {
             if let Some(log) = slot.node.log().cloned() {
@@ -128,7 +129,7 @@ async fn close_registers(slots: &[NodeSlot]) {
     drop(timeout(GRACE_PERIOD, tasks.join_all()).await);
 }
 
-/// Closes all logs at the same time. Returns the end of log 1, which is the first of `nodes`.
+/// Closes all logs at the same time. Returns the end LSN of log 1, which is the first of `nodes`.
 async fn close_logs(nodes: Vec<StoppingNode>) -> Result<Option<Lsn>, ServerError> {
     let mut tasks = Vec::new();
     for node in nodes {
@@ -136,13 +137,13 @@ async fn close_logs(nodes: Vec<StoppingNode>) -> Result<Option<Lsn>, ServerError
     }
     let mut tasks = tasks.into_iter();
 
-    let first = tasks.next().expect("log 1 is always there");
-    let Ok(joined) = timeout(CLOSE_FIRST_LOG_MAX, first).await else {
+    let first = tasks.next().expect("every server has log 1");
+    let Ok(joined) = timeout(FIRST_LOG_CLOSE_TIMEOUT, first).await else {
         return Err(io::Error::from(io::ErrorKind::TimedOut).into());
     };
     let end_lsn = joined.map_err(io::Error::other)??;
 
-    let deadline = tokio::time::Instant::now() + CLOSE_OTHER_LOGS_MAX;
+    let deadline = tokio::time::Instant::now() + OTHER_LOGS_CLOSE_TIMEOUT;
     for task in tasks {
         // The disk of another log may hang for longer. That log is then not closed cleanly, and its
         // next start takes longer.
@@ -153,7 +154,7 @@ async fn close_logs(nodes: Vec<StoppingNode>) -> Result<Option<Lsn>, ServerError
     Ok(end_lsn)
 }
 
-/// Waits for the event loop of a node, and closes its log. Returns the end of the log.
+/// Waits for the event loop of a node, and closes its log. Returns the log's end LSN.
 async fn close_after_event_loop(node: StoppingNode) -> Result<Option<Lsn>, ServerError> {
     let StoppingNode { storage, event_loop } = node;
     if let Some(event_loop) = event_loop {
@@ -163,7 +164,7 @@ async fn close_after_event_loop(node: StoppingNode) -> Result<Option<Lsn>, Serve
     Ok(closing.await.map_err(io::Error::other)??)
 }
 
-/// Syncs the log, and closes it when no task uses it any more. Returns its end.
+/// Syncs the log, and closes it when no task uses it any more. Returns the log's end LSN.
 fn close_log(mut storage: Arc<Storage>) -> Result<Lsn, StorageError> {
     // Leave the leader role, so that no more appends are accepted.
     storage.replica().follow();

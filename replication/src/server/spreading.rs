@@ -1,10 +1,10 @@
-//! Spreads the leaders of several logs over the nodes.
+//! Balances the leaders of several logs across the nodes.
 //!
-//! Each log ranks the members: log *k* starts with the *k*-th member and wraps around. Its leader
-//! hands over to the best-ranked node ahead of itself that has been caught up for 60 s. If that
-//! node gives the leadership back while it is still running, its disk was full or slow, so the next
-//! wait is twice as long, up to [`WAIT_MAX`]. A leader that an operator has promoted also waits for
-//! [`WAIT_MAX`].
+//! Each log has an order of preferred leaders: log *k* starts with the *k*-th member and wraps
+//! around. A leader hands over to the most preferred node that ranks above it and has been caught
+//! up for `spreads_after` (60 s). If that node gives the leadership back while it is still running,
+//! its disk was full or slow, so the next wait is twice as long, up to [`WAIT_MAX`]. A leader that
+//! an operator has promoted also waits for [`WAIT_MAX`].
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -82,7 +82,7 @@ impl Spreading {
             let since = self.caught_up_since.get(node);
             since.is_some_and(|since| observation.now.duration_since(*since) >= self.wait)
         })?;
-        // If that node does not take over, this one tries again after another wait.
+        // Restart the timers, so that a failed handover is retried only after another full wait.
         self.caught_up_since.clear();
         self.handed_to = Some(next);
         Some(next)
@@ -109,8 +109,8 @@ impl Spreading {
                 if is_promoted { WAIT_MAX } else { (2 * self.wait).clamp(wait_min, WAIT_MAX) };
         }
 
-        // The longer wait is for a successor that runs but gave the log back, not for one that
-        // died.
+        // Keep the longer wait only if the successor is still running and gave the leadership back.
+        // If the successor died, reset the wait.
         let is_successor_running =
             self.handed_to.is_some_and(|node| status.connected.contains(&node));
         if !is_successor_running && !is_promoted {
@@ -129,8 +129,8 @@ fn preferred_nodes(observation: &Observation<'_>) -> impl Iterator<Item = NodeId
     let members = &observation.status.members;
     // Logs are numbered from 1. `max(1)` avoids a division by zero while no members are known.
     let first = usize::try_from(observation.log - 1).unwrap_or(0) % members.len().max(1);
-    let circle = members[first..].iter().chain(&members[..first]);
-    circle.copied().take_while(|node| *node != observation.own_node)
+    let preference_order = members[first..].iter().chain(&members[..first]);
+    preference_order.copied().take_while(|node| *node != observation.own_node)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Describes what a change of the logs means for users, before an operator confirms it.
+//! Describes how adding a log or changing its limits would affect users, before an operator
+//! confirms it.
 //!
 //! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
 //! which holds the streams under one name prefix. A *consumer* is a named position in a stream or
@@ -22,7 +23,7 @@ use crate::wire::streams::NewLogs;
 
 const STREAMS_COUNTED_MAX: usize = 10_000;
 /// Maximum number of consumers that a description lists.
-const CONSUMERS_NAMED_MAX: usize = 20;
+const CONSUMERS_LISTED_MAX: usize = 20;
 const MB: u64 = 1_000_000;
 
 /// A subject and a sentence about it, as an entry of `LogChange::effects`.
@@ -35,8 +36,8 @@ fn effect(subject: &str, text: impl Into<String>) -> (String, String) {
 #[derive(Default)]
 struct PrefixUsage {
     streams: usize,
-    /// The alphabetically first consumers. One more than [`CONSUMERS_NAMED_MAX`] is kept, to detect
-    /// that the list is incomplete.
+    /// The alphabetically first consumers. One more than [`CONSUMERS_LISTED_MAX`] is kept, to
+    /// detect that the list is incomplete.
     consumers: BTreeSet<String>,
 }
 
@@ -53,19 +54,19 @@ impl PrefixUsage {
     fn add(&mut self, other: PrefixUsage) {
         self.streams += other.streams;
         self.consumers.extend(other.consumers);
-        while self.consumers.len() > CONSUMERS_NAMED_MAX + 1 {
+        while self.consumers.len() > CONSUMERS_LISTED_MAX + 1 {
             self.consumers.pop_last();
         }
     }
 
-    /// What a new log for the prefix means for the workers of these consumers.
+    /// Describes how a new log for the prefix affects the workers of these consumers.
     fn effect_on_workers(&self, prefix: &str) -> Option<String> {
         if self.consumers.is_empty() {
             return None;
         }
         let names: Vec<&str> =
-            self.consumers.iter().take(CONSUMERS_NAMED_MAX).map(String::as_str).collect();
-        let more = if self.consumers.len() > CONSUMERS_NAMED_MAX { ", and others" } else { "" };
+            self.consumers.iter().take(CONSUMERS_LISTED_MAX).map(String::as_str).collect();
+        let more = if self.consumers.len() > CONSUMERS_LISTED_MAX { ", and others" } else { "" };
         Some(format!(
             "these consumers process streams below {prefix}, and can store the results of a new \
              stream only in its log: {}{more}",
@@ -75,7 +76,8 @@ impl PrefixUsage {
 }
 
 impl Process {
-    /// What new logs mean for users. `log` is log 1, and `first` the number of the first new log.
+    /// Describes the effects of adding logs. `log` is log 1, and `first` the number of the first
+    /// new log.
     pub(super) async fn effects_of_new_logs(
         &self,
         log: &Arc<Log>,
@@ -83,7 +85,7 @@ impl Process {
         first: u32,
     ) -> Result<Vec<(String, String)>, Failure> {
         let prefix = &request.folder;
-        let (usage, readers) = self.find_users(log, prefix).await?;
+        let (usage, readers) = self.find_affected_users(log, prefix).await?;
         // A symbolic link at this path may lead to another disk.
         let directory =
             self.node.site.config.directory.join(LOGS_DIRECTORY).join(first.to_string());
@@ -126,7 +128,7 @@ impl Process {
 
     /// Returns the usage of a prefix in all logs, and the comma-separated names of the consumers
     /// that read all of log 1.
-    async fn find_users(
+    async fn find_affected_users(
         &self,
         first_log: &Arc<Log>,
         prefix: &str,
@@ -150,7 +152,7 @@ impl Process {
         Ok((usage, readers))
     }
 
-    /// How to get a lost log back, instead of replacing it.
+    /// Advice on restoring a lost log from a backup, instead of replacing the log.
     fn restore_advice(&self, log: u32) -> String {
         let config = &self.node.site.config;
         let url = config.backup.as_ref().map_or("URL".to_owned(), ToString::to_string);
@@ -163,7 +165,7 @@ impl Process {
     }
 }
 
-/// What the retention limits of `entry` remove from a log with this status.
+/// Describes what the retention limits in `entry` would delete from a log with this status.
 pub(super) fn effects_of_limits(entry: &LogEntry, status: &Status) -> Vec<(String, String)> {
     let mut removed = Vec::new();
     if let Some(age) = entry.retain_seconds {
