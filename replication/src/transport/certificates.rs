@@ -30,8 +30,8 @@ const NODES_MAX: u64 = 1024;
 /// Ten years.
 const VALIDITY: Duration = Duration::from_secs(3652 * 24 * 3600);
 /// Certificates are backdated by this much, because the clocks of machines differ.
-const BACKDATED: Duration = Duration::from_secs(3600);
-/// Hosts in the certificate of each node.
+const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(3600);
+/// Host names and addresses that every node certificate is valid for.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 const SECRET_MODE: u32 = 0o600;
 const PUBLIC_MODE: u32 = 0o644;
@@ -53,7 +53,7 @@ impl Authority {
     /// Creates an authority.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator fails.
     pub fn new() -> Result<Authority, TransportError> {
         let params = Authority::params()?;
         let key = KeyPair::generate().map_err(crypto_error)?;
@@ -150,7 +150,7 @@ impl Authority {
 /// certificates are issued. Returns the nodes that got a new certificate.
 ///
 /// # Errors
-/// No certificate is missing, there are too many nodes, or a file cannot be written.
+/// All nodes already have certificates, there are too many nodes, or a file cannot be written.
 pub fn make_development_certificates(
     out: &Path,
     nodes: u64,
@@ -191,14 +191,14 @@ pub fn make_development_certificates_for(
     let authority =
         if has_authority { Authority::from_folder(&ca_folder)? } else { Authority::new()? };
     // A new CA is written here, and renamed to `ca` once everything else is complete.
-    let unfinished = out.join("ca.unfinished");
+    let temporary_path = out.join("ca.unfinished");
     for node in &missing {
         let folder = folder_of(*node);
         if hosts.is_empty() {
             authority.write_node_for(&folder, *node, &development_hosts(out, *node)?)?;
         } else {
             authority.write_node_for(&folder, *node, hosts)?;
-            save_hosts(if has_authority { &ca_folder } else { &unfinished }, *node, hosts)?;
+            save_hosts(if has_authority { &ca_folder } else { &temporary_path }, *node, hosts)?;
         }
     }
     if has_authority {
@@ -206,8 +206,8 @@ pub fn make_development_certificates_for(
     }
 
     authority.write_client(&out.join("client"))?;
-    authority.write(&unfinished, None, authority.issuer.key())?;
-    fs::rename(&unfinished, &ca_folder).map_err(|error| file_error(&ca_folder, error))?;
+    authority.write(&temporary_path, None, authority.issuer.key())?;
+    fs::rename(&temporary_path, &ca_folder).map_err(|error| file_error(&ca_folder, error))?;
     sync_folder(out)?;
     Ok(missing)
 }
@@ -225,7 +225,7 @@ pub fn development_hosts(out: &Path, node: NodeId) -> Result<Vec<String>, Transp
     }
 }
 
-/// Keeps the hosts of a node beside the authority, because a renewal deletes the node's folder.
+/// Saves a node's hosts in the CA's folder, because a renewal deletes the node's folder.
 fn save_hosts(authority: &Path, node: NodeId, hosts: &[String]) -> Result<(), TransportError> {
     fs::create_dir_all(authority).map_err(|error| file_error(authority, error))?;
     write_file(&hosts_file(authority, node), &(hosts.join("\n") + "\n"), PUBLIC_MODE)
@@ -241,27 +241,27 @@ fn params(common_name: &str, names: Vec<String>) -> Result<CertificateParams, Tr
     let now = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .map_err(|_| TransportError::Making("the clock stands before 1970".to_owned()))?;
-    let epoch = date_time_ymd(1970, 1, 1);
-    params.not_before = epoch + now.saturating_sub(BACKDATED);
-    params.not_after = epoch + now + VALIDITY;
+    let unix_epoch = date_time_ymd(1970, 1, 1);
+    params.not_before = unix_epoch + now.saturating_sub(CLOCK_SKEW_ALLOWANCE);
+    params.not_after = unix_epoch + now + VALIDITY;
     Ok(params)
 }
 
 /// Writes under a temporary name first: a file with its final name is complete and synced.
 fn write_file(file: &Path, text: &str, mode: u32) -> Result<(), TransportError> {
-    let unfinished = file.with_extension("pem.unfinished");
+    let temporary_path = file.with_extension("pem.unfinished");
     let write = || {
         // A file left by an interrupted run may have other permissions, so don't reuse it.
-        if let Err(error) = fs::remove_file(&unfinished)
+        if let Err(error) = fs::remove_file(&temporary_path)
             && error.kind() != io::ErrorKind::NotFound
         {
             return Err(error);
         }
         let mut options = OpenOptions::new();
-        let mut opened = options.write(true).create_new(true).mode(mode).open(&unfinished)?;
+        let mut opened = options.write(true).create_new(true).mode(mode).open(&temporary_path)?;
         opened.write_all(text.as_bytes())?;
         opened.sync_all()?;
-        fs::rename(&unfinished, file)
+        fs::rename(&temporary_path, file)
     };
     write().map_err(|error| file_error(file, error))?;
     file.parent().map_or(Ok(()), sync_folder)

@@ -17,7 +17,7 @@ use super::greeting;
 use super::writer::ABANDONED;
 
 /// Frames that are sent together are concatenated into chunks of up to this many bytes.
-const JOINED_BYTES: usize = 8 << 10;
+const CHUNK_BYTES_MAX: usize = 8 << 10;
 
 /// Counts the connection of a client against the limits of the endpoint that accepted it.
 #[derive(Debug)]
@@ -26,7 +26,8 @@ pub(super) struct ClientPermits {
     pub(super) _client: OwnedSemaphorePermit,
 }
 
-/// Held by a connection and all its lanes. `None` on the side of the client.
+/// Shared by a connection and all its lanes, so that the permits are released when the last of them
+/// is dropped. Contains `None` on the client side.
 type Permit = Arc<Option<ClientPermits>>;
 
 /// A connection between a client and a node, as seen from either side. It ends when it is closed,
@@ -34,7 +35,7 @@ type Permit = Arc<Option<ClientPermits>>;
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
     connection: Connection,
-    /// The protocol version of the node; 0 on the node itself.
+    /// On the client side, the node's protocol version. 0 on the node's side.
     version: u8,
     permit: Permit,
 }
@@ -100,8 +101,8 @@ impl ClientConnection {
         Ok(Lane { sender, receiver })
     }
 
-    /// Sets the limits of received and of sent bytes in flight, for all lanes together. A node
-    /// calls this to bound the memory that a client uses.
+    /// Sets the receive and send flow-control windows, for all lanes together. A node calls this to
+    /// bound the memory that a client uses.
     pub fn set_windows(&self, bytes: u64) {
         self.connection.set_receive_window(VarInt::from_u64(bytes).unwrap_or(VarInt::MAX));
         self.connection.set_send_window(bytes);
@@ -172,7 +173,7 @@ impl LaneSender {
         let mut chunks: Vec<Vec<u8>> = Vec::new();
         for frame in frames {
             match chunks.last_mut() {
-                Some(last) if last.len() + frame.len() <= JOINED_BYTES => last.extend(frame),
+                Some(last) if last.len() + frame.len() <= CHUNK_BYTES_MAX => last.extend(frame),
                 _ => chunks.push(frame),
             }
         }
@@ -228,8 +229,8 @@ pub struct LaneReceiver {
 }
 
 impl LaneReceiver {
-    /// The next frame without its length; `None` if the other side has finished. Cancel-safe:
-    /// dropping the future loses nothing.
+    /// The next frame, without its length prefix; `None` if the other side has finished.
+    /// Cancel-safe: dropping the future loses nothing.
     ///
     /// # Errors
     /// [`TransportError::Frame`] for a length over the limit or an incomplete frame;

@@ -1,13 +1,14 @@
 //! A QUIC socket that connects to nodes and accepts connections. `security` and `greeting` decide
 //! who is accepted.
 //!
-//! A *throw-away certificate* is a self-signed one that a server generates if none is configured;
-//! with it, the other side is not verified. The *greeting* is the first message on a connection,
-//! with the sender's node number and protocol version. A server can host several logs, numbered
-//! from 1: they share the socket, but each connection belongs to one log.
+//! A *throw-away certificate* is a self-signed certificate that a server generates if none is
+//! configured. In that mode the other side is not verified. The *greeting* is the first message on
+//! a connection, with the sender's node number and protocol version. A server can host several
+//! logs, numbered from 1: they share the socket, but each connection belongs to one log.
 //!
 //! Invariants
-//!  ENDPOINT-1. A slow or failed handshake delays no other: each runs in its own task.
+//!  ENDPOINT-1. A slow or failed handshake does not delay other handshakes: each runs in its own
+//!      task.
 //!  ENDPOINT-2. At most `Limits::connections_max` clients are connected, and other nodes can still
 //!      connect at that limit. Test: `too_many_connections_are_refused` in `tests/quic.rs`.
 //!  ENDPOINT-3. A throw-away certificate works on loopback addresses only. Test:
@@ -16,7 +17,7 @@
 //!      `certificates_are_renewed` in `tests/quic.rs`.
 //!
 //! Bounds: `Limits::handshake_max` for a handshake with its greeting, on either side;
-//! [`ACCEPTED_MAX`] connections wait to be accepted.
+//! [`ACCEPT_QUEUE_CAPACITY`] connections wait to be accepted.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -52,15 +53,15 @@ use crate::protocol::node_id::NodeId;
 /// Connections allowed in addition to the limit for clients. Each peer needs two while a new
 /// connection replaces an old one, and a caller needs one until it is refused.
 const NODE_CONNECTIONS_MAX: usize = 64;
-/// Time for the other sides to notice that this endpoint closes.
-const CLOSE_MAX: Duration = Duration::from_secs(1);
+/// How long [`Endpoint::close`] waits for the other sides to notice the close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Capacity of the queue of connections that wait for [`Endpoint::accept`].
-const ACCEPTED_MAX: usize = 64;
+const ACCEPT_QUEUE_CAPACITY: usize = 64;
 /// The QUIC error code for a normal close.
 const CLOSED: VarInt = VarInt::from_u32(0);
 /// A placeholder for the server name that rustls requires. It is neither sent nor verified: the
 /// node number in the certificate is checked after the handshake instead.
-const CALLED_NAME: &str = "node.cairnlog";
+const PLACEHOLDER_SERVER_NAME: &str = "node.cairnlog";
 
 /// An accepted connection.
 #[derive(Debug)]
@@ -71,7 +72,7 @@ pub enum Accepted {
     Client(ClientConnection),
 }
 
-/// A QUIC socket. Clones share it. After the last one is dropped, no connection is accepted;
+/// A QUIC socket. Clones share it. After the last clone is dropped, no connection is accepted;
 /// existing connections remain until they are dropped.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
@@ -140,11 +141,11 @@ impl Endpoint {
     /// # Errors
     /// [`TransportError::Bind`] if no socket is available.
     pub fn client(security: &Security, limits: &Limits) -> Result<Endpoint, TransportError> {
-        let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-        Endpoint::open(any, security, limits, None).or_else(|_| {
+        let wildcard = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
+        Endpoint::open(wildcard, security, limits, None).or_else(|_| {
             // For machines without IPv6.
-            let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-            Endpoint::open(any, security, limits, None)
+            let wildcard = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+            Endpoint::open(wildcard, security, limits, None)
         })
     }
 
@@ -173,7 +174,7 @@ impl Endpoint {
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)
             .map_err(bind_error)?;
 
-        let (sender, receiver) = mpsc::channel(ACCEPTED_MAX);
+        let (sender, receiver) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
         let inner = Arc::new(Inner {
             verification: security.verification(),
             local_addr: quinn.local_addr().map_err(bind_error)?,
@@ -208,8 +209,8 @@ impl Endpoint {
         self.log
     }
 
-    /// Reads the certificates again from a folder; see [`Security::from_folder`]. New connections
-    /// use them. Returns whether they differ from the current ones.
+    /// Reloads the certificates from a folder; see [`Security::from_folder`]. New connections use
+    /// them. Returns whether they differ from the current ones.
     ///
     /// # Errors
     /// As for [`Security::from_folder`]; also if the certificate belongs to another node or is not
@@ -243,11 +244,11 @@ impl Endpoint {
     /// The settings for connections of this handle's log. The settings of log 1 are cached; those
     /// of other logs are derived on each call.
     fn outgoing(&self) -> Result<OutgoingSettings, TransportError> {
-        let of_first_log = self.inner.outgoing.lock().clone();
+        let first_log_settings = self.inner.outgoing.lock().clone();
         if self.log == 1 {
-            return Ok(of_first_log);
+            return Ok(first_log_settings);
         }
-        outgoing_settings(&of_first_log.security, &self.inner.limits, self.log)
+        outgoing_settings(&first_log_settings.security, &self.inner.limits, self.log)
     }
 
     /// The validity periods of the certificates in use. Empty for a throw-away certificate.
@@ -255,8 +256,8 @@ impl Endpoint {
         self.inner.outgoing.lock().security.certificates()
     }
 
-    /// Sets whether new connections are accepted, which is the default. Otherwise every caller is
-    /// refused at once, and can try another node.
+    /// Sets whether new connections are accepted; by default they are. While they are not, every
+    /// caller is refused at once, and can try another node.
     pub fn let_in(&self, is_accepting: bool) {
         self.inner.is_accepting.store(is_accepting, Ordering::Relaxed);
     }
@@ -274,7 +275,7 @@ impl Endpoint {
         self.inner.local_addr
     }
 
-    /// Problems of the socket that reduce throughput.
+    /// Warnings about socket settings that reduce throughput.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         self.inner.warnings.clone()
@@ -286,12 +287,12 @@ impl Endpoint {
         self.inner.accepted.lock().await.recv().await
     }
 
-    /// Connects to a node. Tries its addresses (`host:port`) in order, IPv4 first, each for the
-    /// time of a handshake. `own` is the number of this node.
+    /// Connects to a node. Tries its addresses (`host:port`) in order, IPv4 first, each with the
+    /// handshake timeout. `own` is the number of this node.
     ///
     /// # Errors
-    /// [`TransportError::NotThatNode`] if another node responded and this one did not; otherwise
-    /// the error of the last address.
+    /// [`TransportError::NotThatNode`] if only a node other than `peer` responded; otherwise the
+    /// error of the last address.
     pub async fn connect_peer(
         &self,
         own: NodeId,
@@ -325,7 +326,7 @@ impl Endpoint {
         peer: NodeId,
     ) -> Result<PeerConnection, TransportError> {
         with_handshake_timeout(self.inner.limits.handshake_max(), target, async {
-            let connection = self.call(self.outgoing()?.peers, target).await?;
+            let connection = self.dial(self.outgoing()?.peers, target).await?;
             greeting::call_peer(connection, self.inner.verification, own, peer).await
         })
         .await
@@ -338,7 +339,8 @@ impl Endpoint {
     /// [`TransportError::Connect`] if no node responds, or if it does not accept this client.
     pub async fn connect_server(&self, address: &str) -> Result<ClientConnection, TransportError> {
         let targets = self.resolve(address).await?;
-        // Divide 1.4 handshake timeouts among the addresses. `max(1)` avoids a division by zero.
+        // Each address gets at most one handshake timeout, and all addresses together at most 1.4
+        // timeouts. `max(1)` avoids a division by zero.
         let count = u32::try_from(targets.len()).unwrap_or(u32::MAX).max(1);
         let handshake_max = self.inner.limits.handshake_max();
         let time_per_target = handshake_max.min(handshake_max * 7 / 5 / count);
@@ -354,7 +356,7 @@ impl Endpoint {
                 }
             };
             let handshake = with_handshake_timeout(time_per_target, target, async {
-                let connection = self.call(self.outgoing()?.servers, target).await?;
+                let connection = self.dial(self.outgoing()?.servers, target).await?;
                 greeting::call_server(connection).await
             });
             // Mark the address as unresponsive in advance, because the caller may drop this future
@@ -399,12 +401,12 @@ impl Endpoint {
         Ok(target)
     }
 
-    async fn call(
+    async fn dial(
         &self,
         config: ClientConfig,
         target: SocketAddr,
     ) -> Result<quinn::Connection, TransportError> {
-        let connecting = self.inner.quinn.connect_with(config, target, CALLED_NAME);
+        let connecting = self.inner.quinn.connect_with(config, target, PLACEHOLDER_SERVER_NAME);
         let connecting = connecting.map_err(|error| connect_error(target, error))?;
         connecting.await.map_err(TransportError::of_connection)
     }
@@ -413,7 +415,7 @@ impl Endpoint {
     pub async fn close(&self) {
         self.inner.quinn.close(CLOSED, b"the endpoint is closed");
         // Peers that miss the close find out through their idle timeout.
-        let _ = timeout(CLOSE_MAX, self.inner.quinn.wait_idle()).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.inner.quinn.wait_idle()).await;
     }
 }
 
@@ -425,8 +427,8 @@ fn incoming_settings(security: &Security, limits: &Limits) -> Result<ServerConfi
     let crypto = QuicServerConfig::try_from(security.server_config()?).map_err(crypto_error)?;
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(limits.server_config());
-    // Limits connection attempts that `accept` has not handled yet. It handles them at once, so few
-    // ever wait.
+    // Limits the backlog of connection attempts. The backlog is normally short, because `accept`
+    // handles each attempt at once.
     config.max_incoming(limits.connections_max.max(1));
     Ok(config)
 }
@@ -451,11 +453,11 @@ fn outgoing_settings(
 /// Runs a handshake with a time limit. If the connection closes during the handshake, that is
 /// reported as a failure to connect.
 async fn with_handshake_timeout<T>(
-    time_max: Duration,
+    time_limit: Duration,
     target: SocketAddr,
     call: impl Future<Output = Result<T, TransportError>>,
 ) -> Result<T, TransportError> {
-    match timeout(time_max, call).await {
+    match timeout(time_limit, call).await {
         Ok(Err(TransportError::Closed(reason))) => Err(connect_error(target, reason)),
         Ok(result) => result,
         Err(_) => Err(connect_error(target, "it did not answer in time")),
@@ -499,8 +501,8 @@ async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::S
 
         // Under load, make callers prove their source address with a QUIC Retry packet.
         let limits = &endpoint.limits;
-        let is_crowded = endpoint.permits.available_permits() < limits.connections_max / 2;
-        if is_crowded && incoming.may_retry() && !incoming.remote_address_validated() {
+        let is_under_load = endpoint.permits.available_permits() < limits.connections_max / 2;
+        if is_under_load && incoming.may_retry() && !incoming.remote_address_validated() {
             // Fails only if a retry is not allowed.
             let _ = incoming.retry();
             continue;

@@ -14,8 +14,8 @@ const REFUSED: u64 = 2;
 /// QUIC reports a TLS alert as the sum of this code and the alert's number.
 const FIRST_ALERT_CODE: u64 = 0x100;
 /// The TLS alerts about certificates: `bad_certificate` to `certificate_unknown`, `unknown_ca`,
-/// `access_denied`, `decrypt_error` and `certificate_required`. Other alerts are faults of another
-/// kind, for example an unknown protocol.
+/// `access_denied`, `decrypt_error` and `certificate_required`. Other alerts, such as an unknown
+/// protocol, have nothing to do with certificates.
 const CERTIFICATE_ALERTS: [u64; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
 
 /// Why a connection failed or could not be made.
@@ -30,7 +30,7 @@ pub enum TransportError {
         /// The problem.
         reason: String,
     },
-    /// A certificate could not be made or used. Report this.
+    /// A certificate could not be generated or used. Please report this as a bug.
     #[error("a certificate could not be made or used: {0}")]
     Making(String),
     /// No certificates are configured, so the connection is not authenticated, but other machines
@@ -42,7 +42,7 @@ pub enum TransportError {
     Bind {
         /// The address.
         address: SocketAddr,
-        /// The error of the system.
+        /// The operating system's error.
         source: io::Error,
     },
     /// No suitable node responded at this address. Retry later, or try another address.
@@ -66,7 +66,7 @@ pub enum TransportError {
     NotThatNode {
         /// The requested node.
         wanted: NodeId,
-        /// The node that responded, if it was one.
+        /// The node that responded. `None` if the responder did not identify itself as a node.
         found: Option<NodeId>,
     },
     /// The connection or stream has ended. Connect again.

@@ -1,4 +1,4 @@
-//! Reads frames from a QUIC stream piece by piece. The reader stores a partial frame, so that a
+//! Reads frames from a QUIC stream incrementally. The reader stores a partial frame, so that a
 //! dropped future loses nothing.
 //!
 //! A frame is a 4-byte length prefix followed by that many bytes.
@@ -23,7 +23,7 @@ use quinn::{RecvStream, VarInt};
 use super::error::TransportError;
 use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 
-/// Bytes read at once.
+/// Maximum number of bytes per read from quinn.
 pub(super) const STEP_BYTES: usize = 64 << 10;
 
 /// A frame without its length prefix. `head` holds the first `head_bytes` bytes (see
@@ -41,7 +41,7 @@ pub(super) enum Step {
     More,
     /// A complete frame.
     Frame(Frame),
-    /// The other side has finished the stream after a frame.
+    /// The other side has finished the stream at a frame boundary.
     End,
 }
 
@@ -76,7 +76,8 @@ pub(super) struct FrameReader {
 }
 
 impl FrameReader {
-    /// Keeps the first `head_bytes` of each frame separate, so that the rest need not be moved.
+    /// Creates a reader that puts the first `head_bytes` of each frame into a separate buffer, so
+    /// that the caller can use the rest of the frame without copying it.
     pub(super) fn new(stream: RecvStream, head_bytes: usize) -> FrameReader {
         FrameReader {
             stream,
@@ -101,10 +102,10 @@ impl FrameReader {
 
     /// Reads until the frame is complete or `bytes` more bytes have arrived.
     pub(super) async fn read_part(&mut self, bytes: usize) -> Result<Step, TransportError> {
-        let before = self.frame.body.len();
+        let length_before = self.frame.body.len();
         loop {
             match self.read_some().await? {
-                Step::More if self.frame.body.len() < before + bytes => {
+                Step::More if self.frame.body.len() < length_before + bytes => {
                     tokio::task::consume_budget().await;
                 }
                 step => return Ok(step),
@@ -112,8 +113,8 @@ impl FrameReader {
         }
     }
 
-    /// Makes one step: reads up to [`STEP_BYTES`] if the buffer is empty, and adds the buffered
-    /// bytes to the current frame.
+    /// Performs one read step: reads up to [`STEP_BYTES`] if the buffer is empty, and adds the
+    /// buffered bytes to the current frame.
     pub(super) async fn read_some(&mut self) -> Result<Step, TransportError> {
         if self.prefix_filled == LENGTH_BYTES {
             // If an earlier call rejected the length, fail again instead of waiting for data.
@@ -125,7 +126,7 @@ impl FrameReader {
         self.assemble_buffered()
     }
 
-    /// Waits for data. Returns false if the other side has finished after a frame.
+    /// Waits for data. Returns false if the other side has finished the stream at a frame boundary.
     async fn read_chunk(&mut self) -> Result<bool, TransportError> {
         let read = self.stream.read_chunk(STEP_BYTES, true).await;
         match read.map_err(TransportError::of_read)? {
@@ -202,8 +203,8 @@ impl FrameReader {
 fn fill(buffer: &mut Vec<u8>, length: usize, source: &mut Bytes) {
     let missing = length - buffer.len();
     let chunk = source.split_to(source.len().min(missing));
-    // The whole length is reserved at once. The system provides memory only for pages that are
-    // written.
+    // The whole length is reserved at once. That is cheap, because the OS commits only the pages
+    // that are written.
     buffer.reserve_exact(missing);
     buffer.extend_from_slice(&chunk);
 }

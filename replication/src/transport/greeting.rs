@@ -1,10 +1,10 @@
 //! The greeting: the first bytes of a connection, with which each side identifies itself.
 //!
 //! After the TLS handshake, a calling node opens the *control stream*, which later carries all
-//! protocol messages but heartbeats and log data. It sends its node number and protocol version
-//! there, and the other node responds with its own. A client sends no greeting, and receives the
-//! node's on a unidirectional QUIC stream. In both cases the caller waits for the node's greeting,
-//! which shows that the connection was accepted.
+//! protocol messages except heartbeats and log data. The caller sends its node number and protocol
+//! version on that stream, and the other node responds with its own. A client sends no greeting,
+//! and receives the node's greeting on a unidirectional QUIC stream. In both cases the caller waits
+//! for the node's greeting, which shows that the connection was accepted.
 //!
 //! Invariants
 //!  GREETING-1. With certificates, the node number in the certificate is authoritative. A different
@@ -13,7 +13,8 @@
 //!  GREETING-2. Only the holder of a node's certificate can connect as a node. Test:
 //!      `a_client_cannot_connect_as_a_node` in `tests/quic.rs`.
 //!
-//! Bounds: [`GREETING_BYTES`] are read. Without certificates, only the greeting identifies a node.
+//! Bounds: a greeting is exactly [`GREETING_BYTES`] long. Without certificates, only the greeting
+//! identifies a node.
 
 use std::sync::Arc;
 
@@ -67,7 +68,7 @@ fn greeting(node: Option<NodeId>) -> [u8; GREETING_BYTES] {
     encode(&(node.map_or(0, NodeId::get), MAGIC, VERSION))
 }
 
-fn parse(bytes: [u8; GREETING_BYTES]) -> Result<Greeting, Fault> {
+fn parse_greeting(bytes: [u8; GREETING_BYTES]) -> Result<Greeting, Fault> {
     let (number, magic, version): (_, [u8; 7], u8) = Decoder::new(&bytes).take()?;
     if magic != MAGIC || version < VERSION_MIN {
         return Err(Fault::Field);
@@ -81,7 +82,7 @@ async fn read_greeting(stream: &mut RecvStream) -> Result<Greeting, TransportErr
         ReadExactError::FinishedEarly(_) => TransportError::Frame(Fault::Short),
         ReadExactError::ReadError(error) => TransportError::of_read(error),
     })?;
-    Ok(parse(bytes)?)
+    Ok(parse_greeting(bytes)?)
 }
 
 /// The other side's certificate.
@@ -90,7 +91,8 @@ pub(super) fn certificate_of(connection: &Connection) -> Option<CertificateDer<'
     chain.into_iter().next()
 }
 
-/// The ALPN protocol of a connection, and the number of its log. A server can host several logs.
+/// The negotiated ALPN protocol of a connection, and the number of its log. A server can host
+/// several logs.
 fn protocol_of(connection: &Connection) -> Option<(Vec<u8>, u32)> {
     let data = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
     split_protocol(&data.protocol?)
@@ -221,7 +223,7 @@ async fn accept_client(
     let mut stream = connection.open_uni().await.map_err(TransportError::of_connection)?;
     let written = stream.write_all(&greeting(own)).await;
     written.map_err(TransportError::of_write)?;
-    // Fails only if the client does not read it.
+    // Fails only if the client does not read the greeting.
     let _ = stream.finish();
     // Clients do not send their version, so it is 0 here.
     Ok(Accepted::Client(ClientConnection::new(connection, 0, Some(permits))))
@@ -234,14 +236,14 @@ mod tests {
     #[test]
     fn greetings_come_back() {
         for node in [None, NodeId::new(1), NodeId::new(u64::MAX)] {
-            assert_eq!(parse(greeting(node)), Ok(Greeting { node, version: VERSION }));
+            assert_eq!(parse_greeting(greeting(node)), Ok(Greeting { node, version: VERSION }));
         }
         // All but the version.
         let front = greeting(NodeId::new(0x0102_0304_0506_0708))[..15].to_vec();
         crate::golden_tests::assert_kept("greeting", [("Greeting", front)]);
         let mut other = greeting(None);
         other[14] += 1;
-        assert_eq!(parse(other), Err(Fault::Field));
+        assert_eq!(parse_greeting(other), Err(Fault::Field));
     }
 
     /// K10: a greeting of a newer version is accepted, and one of a version that is too old is
@@ -251,7 +253,7 @@ mod tests {
         let of_version = |version| {
             let mut bytes = greeting(NodeId::new(7));
             bytes[15] = version;
-            parse(bytes)
+            parse_greeting(bytes)
         };
         let newer = Greeting { node: NodeId::new(7), version: VERSION + 1 };
         assert_eq!(of_version(VERSION + 1), Ok(newer));

@@ -4,10 +4,10 @@
 //! stream between a client and a node.
 //!
 //! Invariants
-//!  QUIC-LIMITS-1. Between nodes, a QUIC stream that is not read never blocks another one of the
-//!      connection: the connection's window is the sum of their windows. The same holds for lanes
-//!      from a node to a client; lanes to a node share a window.
-//!      Test: `streams_do_not_share_windows`.
+//!  QUIC-LIMITS-1. Between nodes, a QUIC stream that is not read never blocks another stream on the
+//!      same connection, because the connection's window is the sum of the streams' windows. The
+//!      same holds for lanes from a node to a client; lanes to a node share a window. Test:
+//!      `streams_do_not_share_windows`.
 //!
 //! Bounds: a connection between nodes buffers at most ([`DATA_STREAMS_MAX`] + 1) windows of
 //! received bytes and one more of sent bytes. The server chooses how much it buffers for each
@@ -25,7 +25,8 @@ use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig
 /// older ones that are being reset.
 pub(super) const DATA_STREAMS_MAX: u32 = 3;
 const WINDOW_BYTES_MIN: u64 = 4 << 20;
-/// The window of a client's connection, and of a caller that has not identified itself as a node.
+/// The minimum window of a client's connection. It also applies to any caller that has not
+/// identified itself as a node.
 pub(crate) const CLIENT_WINDOW_BYTES_MIN: u64 = 16 << 10;
 /// More than any network needs, and less than a QUIC integer can hold.
 const WINDOW_BYTES_MAX: u64 = 1 << 32;
@@ -38,8 +39,7 @@ pub(super) const PACKET_BYTES_MAX: u16 = 6550;
 /// is every second packet.
 const PACKETS_PER_ACK: u32 = 10;
 const ACK_DELAY: Duration = Duration::from_millis(4);
-/// quinn's default for the bytes that a new connection sends without an acknowledgement: less than
-/// two packets of the largest size.
+/// quinn's default initial congestion window, which is less than two packets of the largest size.
 const INITIAL_WINDOW_BYTES_MIN: u64 = 12_000;
 /// Range for the round trip that a connection assumes before it has measured one. The upper end is
 /// quinn's default, which is meant for the internet.
@@ -52,7 +52,7 @@ const LANES_MAX: u32 = 1 << 16;
 /// enough.
 const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 
-/// Limits of connections. The defaults suit nodes in one building on a gigabit network.
+/// Limits of connections. The defaults suit nodes in one data center on a gigabit network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Target throughput of a QUIC stream.
@@ -105,14 +105,13 @@ impl Limits {
         self.bandwidth_bytes_per_second.saturating_mul(self.round_trip_ms) / 1000
     }
 
-    /// The initial congestion window: two fifths of the bandwidth-delay
-    /// product.
+    /// The initial congestion window: two fifths of the bandwidth-delay product.
     fn initial_window_bytes(&self) -> u64 {
         (self.bandwidth_delay_bytes() / 5 * 2).clamp(INITIAL_WINDOW_BYTES_MIN, self.window_bytes())
     }
 
-    /// Time limit for a handshake with its greeting, on either side. It takes three round trips if
-    /// no packet is lost.
+    /// The timeout for a handshake, including the first message in which a node identifies itself.
+    /// Without packet loss this takes three round trips; the timeout allows for at least six.
     pub(super) fn handshake_max(&self) -> Duration {
         let ms = self.round_trip_ms.saturating_mul(6).clamp(HANDSHAKE_MS_MIN, IDLE_MS_MAX);
         Duration::from_millis(ms)
@@ -125,29 +124,29 @@ impl Limits {
 
     /// quinn's settings for connecting to a node as a node.
     pub(super) fn peer_config(&self) -> Arc<TransportConfig> {
-        self.for_calling(self.keep_alive_ms, self.connection_window_bytes())
+        self.outgoing_config(self.keep_alive_ms, self.connection_window_bytes())
     }
 
     /// quinn's settings for connecting to a node as a client.
     pub(super) fn client_config(&self) -> Arc<TransportConfig> {
         // A slow reader must not block responses on other lanes.
         let window_bytes = self.window_bytes() * u64::from(self.lanes_max.clamp(1, LANES_MAX));
-        self.for_calling(self.client_keep_alive_ms, window_bytes)
+        self.outgoing_config(self.client_keep_alive_ms, window_bytes)
     }
 
-    fn for_calling(&self, keep_alive_ms: u64, window_bytes: u64) -> Arc<TransportConfig> {
+    fn outgoing_config(&self, keep_alive_ms: u64, window_bytes: u64) -> Arc<TransportConfig> {
         // The node opens no bidirectional streams.
-        let mut config = self.transport(0, window_bytes);
+        let mut config = self.base_config(0, window_bytes);
 
         // Only the connecting side requests fewer acknowledgements. A node may have a small send
         // window for a client. If that client delayed its acknowledgements, the node would stall
         // after each window.
-        let mut acknowledging = AckFrequencyConfig::default();
-        acknowledging
+        let mut ack_frequency = AckFrequencyConfig::default();
+        ack_frequency
             .ack_eliciting_threshold(VarInt::from_u32(PACKETS_PER_ACK))
             .max_ack_delay(Some(ACK_DELAY));
         config
-            .ack_frequency_config(Some(acknowledging))
+            .ack_frequency_config(Some(ack_frequency))
             .keep_alive_interval(Some(Duration::from_millis(keep_alive_ms.max(1))));
         Arc::new(config)
     }
@@ -155,12 +154,12 @@ impl Limits {
     /// quinn's settings for accepting connections. The receive window is small until the caller has
     /// identified itself. Only the caller sends keep-alives.
     pub(super) fn server_config(&self) -> Arc<TransportConfig> {
-        Arc::new(self.transport(self.lanes_max.max(1), CLIENT_WINDOW_BYTES_MIN))
+        Arc::new(self.base_config(self.lanes_max.max(1), CLIENT_WINDOW_BYTES_MIN))
     }
 
-    /// The other side may open `streams_max` bidirectional streams, and send `receive_window` bytes
-    /// on all of them.
-    fn transport(&self, streams_max: u32, receive_window: u64) -> TransportConfig {
+    /// The settings that both sides use. The other side may open `streams_max` bidirectional
+    /// streams, and send `receive_window` bytes on all of them.
+    fn base_config(&self, streams_max: u32, receive_window: u64) -> TransportConfig {
         let idle_ms = self.idle_ms.max(self.round_trip_ms.saturating_mul(3));
         let idle = var_int(idle_ms.clamp(1, IDLE_MS_MAX));
         let initial_round_trip_ms =

@@ -6,7 +6,7 @@
 //! Invariants
 //!  RESOLVER-1. A caller waits more than 100 ms for a lookup only if no address is cached.
 //!      Test: `an_answer_that_came_late_is_had_next_time`.
-//!  RESOLVER-2. Every address of a name gets its turn. Test: `each_address_has_its_turn`.
+//!  RESOLVER-2. Every address of a name is eventually tried. Test: `each_address_has_its_turn`.
 //!  RESOLVER-3. A failure of the resolver is not mistaken for a name that does not exist.
 //!      Test: `only_the_resolver_knows_a_name`.
 //!
@@ -43,11 +43,11 @@ pub(crate) enum NameError {
 /// A cache of resolved names, which also remembers which addresses respond.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
-    known: Mutex<HashMap<String, Arc<Name>>>,
+    known: Mutex<HashMap<String, Arc<CacheEntry>>>,
 }
 
 #[derive(Debug, Default)]
-struct Name {
+struct CacheEntry {
     is_lookup_running: AtomicBool,
     found: watch::Sender<Resolution>,
 }
@@ -106,23 +106,24 @@ impl Names {
         self.find_with_lookup(address, wait, lookup).await
     }
 
-    /// Records that an address of `host:port` has not responded, so far.
+    /// Records that `target`, one of the addresses that `address` resolves to, has not responded
+    /// yet.
     pub(crate) fn mark_unresponsive(&self, address: &str, target: SocketAddr) {
-        self.update_quietly(address, |found| {
+        self.update_without_notifying(address, |found| {
             found.unresponsive_since.insert(target, Instant::now());
         });
     }
 
-    /// Records that an address of `host:port` has responded.
+    /// Records that `target`, one of the addresses that `address` resolves to, has responded.
     pub(crate) fn mark_responsive(&self, address: &str, target: SocketAddr) {
-        self.update_quietly(address, |found| {
+        self.update_without_notifying(address, |found| {
             found.unresponsive_since.remove(&target);
             found.last_responder = Some(target);
         });
     }
 
-    /// Changes what is known of a name, without waking the callers that wait for a lookup.
-    fn update_quietly(&self, address: &str, update: impl FnOnce(&mut Resolution)) {
+    /// Updates the cache entry of a name, without waking the callers that wait for a lookup.
+    fn update_without_notifying(&self, address: &str, update: impl FnOnce(&mut Resolution)) {
         self.name(address).found.send_if_modified(|found| {
             update(found);
             false
@@ -134,7 +135,7 @@ impl Names {
         self.name(address).found.borrow().addresses.len() > 1
     }
 
-    fn name(&self, address: &str) -> Arc<Name> {
+    fn name(&self, address: &str) -> Arc<CacheEntry> {
         let mut known = self.known.lock();
         Arc::clone(known.entry(address.to_owned()).or_default())
     }
@@ -187,7 +188,7 @@ impl From<LookupError> for NameError {
     }
 }
 
-/// Asks the resolver of the system. Blocks.
+/// Queries the system's resolver. This call blocks.
 fn look_up(address: &str) -> Result<Vec<SocketAddr>, NameError> {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let port = port.parse().map_err(|_| NameError::Failed("it has no port".to_owned()))?;

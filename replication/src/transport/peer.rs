@@ -1,9 +1,9 @@
 //! A connection between two nodes.
 //!
 //! Heartbeats and their responses are datagrams. Log data uses a *data stream*, a unidirectional
-//! QUIC stream. There is one for each *flow*, a consecutive range of the log that a leader sends to
-//! a follower; a newer flow supersedes the previous one. All other messages use the bidirectional
-//! *control stream*.
+//! QUIC stream. There is one data stream for each *flow*, a consecutive range of the log that a
+//! leader sends to a follower; a newer flow supersedes the previous one. All other messages use the
+//! bidirectional *control stream*.
 //!
 //! Invariants
 //!  PEER-CONNECTION-1. Heartbeats and control messages never wait for log data: they have
@@ -34,7 +34,7 @@ use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 
-/// Bytes of a [`Message::Batches`] before the batches: its kind, and the fields `flow`, `after`,
+/// The length of a [`Message::Batches`] header: the message kind, and the fields `flow`, `after`,
 /// `end` and `commit_lsn`.
 const BATCHES_HEAD_BYTES: usize = 4 + 8 + 2 * 8 + 36 + 8;
 /// The priority of the control stream; others have 0.
@@ -188,7 +188,8 @@ impl PeerConnection {
         self.inner.connection.close(NUMBER_TAKEN, connected.to_string().as_bytes());
     }
 
-    /// If the other side refused this node's number: the address of the server that has the number.
+    /// If the other side refused this node because its number is already in use, returns the
+    /// address of the server that uses the number.
     pub(crate) fn number_taken_by(&self) -> Option<String> {
         match self.inner.connection.close_reason()? {
             ConnectionError::ApplicationClosed(close) if close.error_code == NUMBER_TAKEN => {
@@ -215,7 +216,7 @@ impl PeerConnection {
         self.inner.connection.close_reason().is_none()
     }
 
-    /// Length of the longest packets that the path is known to accept.
+    /// The current path MTU, in bytes.
     #[must_use]
     pub fn packet_bytes(&self) -> u16 {
         self.inner.connection.stats().path.current_mtu
@@ -275,12 +276,12 @@ impl Receiving {
 /// Encodes a [`Message::Batches`] in two pieces, so that the batches are not copied.
 fn encode_batches(mut message: Message) -> Vec<Vec<u8>> {
     let Message::Batches { bytes, .. } = &mut message else {
-        unreachable!("only batches go this way")
+        unreachable!("the caller passes only `Batches`")
     };
     let body = std::mem::take(bytes);
     let mut head = frame::encode(&message);
     let length = u32::try_from(head.len() - LENGTH_BYTES + body.len());
-    let length = length.expect("pieces of the log are a few megabytes");
+    let length = length.expect("a message with batches is far below 4 GiB");
     head[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     if body.is_empty() { vec![head] } else { vec![head, body] }
 }

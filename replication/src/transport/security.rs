@@ -3,18 +3,19 @@
 //! is installed.
 //!
 //! The *authority* is the certificate authority (CA) in `ca.pem`. A *throw-away certificate* is a
-//! self-signed one that a server generates if none is configured; with it, the other side is not
-//! verified. A server can host several logs, numbered from 1, and the ALPN protocol name selects
-//! the log of a connection.
+//! self-signed certificate that a server generates if none is configured. In that mode the other
+//! side is not verified. A server can host several logs, numbered from 1, and the ALPN protocol
+//! name selects the log of a connection.
 //!
 //! Invariants
 //!  SECURITY-1. With certificates, both sides must present a certificate from the same authority.
-//!      The server's must be for `node-N.cairnlog` and allow server authentication; the caller's
-//!      must allow client authentication. Tests: `certificates_of_another_authority_are_refused`,
+//!      The server's certificate must be for `node-N.cairnlog` and allow server authentication; the
+//!      caller's certificate must allow client authentication. Tests:
+//!      `certificates_of_another_authority_are_refused`,
 //!      `connections_without_a_certificate_are_refused` in `tests/quic.rs`.
 //!  SECURITY-2. Debug output and errors never contain a key.
 //!
-//! Bounds: a file has at most [`FILE_BYTES_MAX`].
+//! Bounds: a certificate or key file is at most [`FILE_BYTES_MAX`] long.
 
 use std::fmt;
 use std::fs::File;
@@ -54,7 +55,7 @@ const LOG_SEPARATOR: &str = "/log-";
 pub(crate) const LOG_MAX: u32 = 24;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The name of a protocol, for the connections of this log.
+/// The ALPN name that selects `protocol` and `log`.
 pub(super) fn protocol_of(protocol: &[u8], log: u32) -> Vec<u8> {
     let suffix = if log > 1 { format!("{LOG_SEPARATOR}{log}") } else { String::new() };
     [protocol, suffix.as_bytes()].concat()
@@ -93,9 +94,9 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
 /// How the other side of a connection is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verification {
-    /// Its certificate must be signed by the authority.
+    /// The other side's certificate must be signed by the authority.
     Certificates,
-    /// Not at all, because this side has a throw-away certificate or none.
+    /// The other side is not verified, because this side has a throw-away certificate or none.
     None,
 }
 
@@ -166,8 +167,8 @@ impl Security {
         Ok(security)
     }
 
-    /// No certificate, for clients of servers with a throw-away one. Works on loopback addresses
-    /// only.
+    /// Settings without a certificate, for clients of a server that has a throw-away certificate.
+    /// Works on loopback addresses only.
     #[must_use]
     pub fn without_certificate() -> Security {
         Security {
@@ -185,7 +186,7 @@ impl Security {
     /// and clients need no certificate. Works on loopback addresses only.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator fails.
     #[cfg(feature = "server")]
     pub fn throw_away() -> Result<Security, TransportError> {
         let generated = rcgen::generate_simple_self_signed(vec!["throw-away.cairnlog".to_owned()])
@@ -196,7 +197,8 @@ impl Security {
         Ok(Security { chain, key: Arc::new(key), ..Security::without_certificate() })
     }
 
-    /// Whether the other side is not verified.
+    /// Whether this side has a throw-away certificate or none, and so does not verify the other
+    /// side.
     #[must_use]
     pub fn is_throw_away(&self) -> bool {
         self.roots.is_none()
@@ -252,8 +254,9 @@ impl Security {
         let mut config = builder
             .with_single_cert(self.chain.clone(), self.key.clone_key())
             .map_err(crypto_error)?;
-        let of_log = |log| [PEER_PROTOCOL, CLIENT_PROTOCOL].map(|name| protocol_of(name, log));
-        config.alpn_protocols = (1..=LOG_MAX).flat_map(of_log).collect();
+        let protocols_for_log =
+            |log| [PEER_PROTOCOL, CLIENT_PROTOCOL].map(|name| protocol_of(name, log));
+        config.alpn_protocols = (1..=LOG_MAX).flat_map(protocols_for_log).collect();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;
@@ -296,8 +299,8 @@ impl Security {
         Ok(config)
     }
 
-    /// TLS settings for connecting to another server, which is identified by the name in its
-    /// certificate.
+    /// TLS settings for connecting to a server that is not a node, such as etcd. The server's
+    /// certificate is verified against its host name.
     #[cfg(feature = "etcd")]
     pub(crate) fn for_calling_by_name(&self) -> Result<ClientConfig, TransportError> {
         let roots = self.roots.clone().ok_or_else(|| {
@@ -381,7 +384,7 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-/// rustls 0.23.49 deprecates the provider of ring, because it has no post-quantum key exchange.
+/// rustls 0.23.49 deprecates the `ring` provider, because it has no post-quantum key exchange.
 #[allow(deprecated, reason = "the workspace has ring alone")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())

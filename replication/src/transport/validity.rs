@@ -82,7 +82,7 @@ impl CertificateStatus {
         (self.is_valid() && left_ms <= WARNING_MS).then_some(left_ms / DAY_MS)
     }
 
-    /// A sentence for an operator, if the certificate is not currently valid, or expires within 30
+    /// A warning for an operator, if the certificate is not currently valid, or expires within 30
     /// days.
     #[must_use]
     pub fn warning(&self) -> Option<String> {

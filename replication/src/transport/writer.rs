@@ -6,7 +6,7 @@
 //! queued, and the writer's background task sends it.
 //!
 //! Invariants
-//!  QUIC-WRITER-1. The bytes of one flow leave in order. Test: `messages_keep_their_order` in
+//!  QUIC-WRITER-1. The bytes of one flow are sent in order. Test: `messages_keep_their_order` in
 //!      `tests/quic.rs`.
 //!  QUIC-WRITER-2. Either `WriterState` or the background task owns the stream. No caller writes
 //!      directly while the task owns the stream or data is queued. Asserted in `next_piece`.
@@ -37,7 +37,7 @@ pub(super) const ONLY_FLOW: u64 = 0;
 pub(super) struct Writer {
     connection: Connection,
     state: Mutex<WriterState>,
-    /// Notified when data waits, or the flow has changed.
+    /// Notified when data is queued, or the flow has changed.
     work: Notify,
 }
 
@@ -60,7 +60,7 @@ struct OwnedStream {
 }
 
 /// Result of an attempt to write without waiting.
-enum Attempt {
+enum WriteOutcome {
     Done,
     /// These pieces did not fit.
     Partial(Vec<Vec<u8>>),
@@ -102,9 +102,9 @@ impl Writer {
             && let Some(stream) = &mut state.idle_stream
         {
             match try_write(stream, pieces) {
-                Attempt::Done => return,
-                Attempt::Partial(rest) => pieces = rest,
-                Attempt::Failed => {
+                WriteOutcome::Done => return,
+                WriteOutcome::Partial(rest) => pieces = rest,
+                WriteOutcome::Failed => {
                     // The other side has stopped the stream, or the connection has ended. Drop the
                     // rest of this flow.
                     state.idle_stream = None;
@@ -205,15 +205,15 @@ impl Writer {
     }
 }
 
-/// Writes what fits without waiting.
-fn try_write(stream: &mut SendStream, pieces: Vec<Vec<u8>>) -> Attempt {
+/// Writes as much as flow control allows, without waiting.
+fn try_write(stream: &mut SendStream, pieces: Vec<Vec<u8>>) -> WriteOutcome {
     let mut chunks: Vec<_> = pieces.into_iter().map(Into::into).collect();
     while let Some(result) = poll_once(stream.write_chunks(chunks.as_mut_slice())) {
-        let Ok(written) = result else { return Attempt::Failed };
+        let Ok(written) = result else { return WriteOutcome::Failed };
         chunks.drain(..written.chunks);
         if chunks.is_empty() {
-            return Attempt::Done;
+            return WriteOutcome::Done;
         }
     }
-    Attempt::Partial(chunks.into_iter().map(Vec::from).collect())
+    WriteOutcome::Partial(chunks.into_iter().map(Vec::from).collect())
 }
