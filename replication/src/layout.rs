@@ -42,7 +42,7 @@ impl<const MAX: usize> Layout<String> for Text<MAX> {
     }
 }
 
-/// Bytes with their length and CRC-32 (4 bytes each).
+/// A byte array, preceded by its length and its CRC-32 (4 bytes each).
 #[derive(Debug)]
 pub(crate) struct Checked;
 
@@ -133,7 +133,8 @@ impl Layout<Vec<u8>> for CheckedRest {
 #[derive(Debug)]
 pub(crate) struct UpTo<const MAX: usize, C = Same>(PhantomData<C>);
 
-/// Encodes a count. A count that does not fit exceeds every limit, so the frame is refused.
+/// Encodes a count. A count above `u32::MAX` saturates. That value exceeds every limit, so the
+/// receiver rejects the frame.
 pub(crate) fn put_count(count: usize, out: &mut impl Sink) {
     put(&u32::try_from(count).unwrap_or(u32::MAX), out);
 }
@@ -210,7 +211,7 @@ impl<K: Layout + Ord, V: Layout, const MAX: usize> Layout<BTreeMap<K, V>> for Up
     }
 }
 
-/// As [`UpTo`], but only the last items are sent if there are more.
+/// Like [`UpTo`], but a list of more than `MAX` items is truncated to its last `MAX` items.
 #[derive(Debug)]
 pub(crate) struct Newest<const MAX: usize>;
 

@@ -6,7 +6,8 @@
 //! - *Parity* is error-correction data for a sealed segment.
 //! - A *fork file* preserves records that were truncated from the log.
 //!
-//! The names in backticks at the end of a description are the event's fields.
+//! The names in backticks at the end of a description are the event's fields. A *learner* is a node
+//! that copies the log but does not count for a quorum.
 //!
 //! Names, levels and fields are an interface for operators and their scripts: a name never changes
 //! its meaning.
@@ -59,9 +60,9 @@ struct KindRow {
     text: &'static str,
 }
 
-/// Declares the kinds in the order of the manual: the discriminant of each one in [`EventKind`],
-/// its level, name and text. Names, levels and discriminants of released kinds never change. A new
-/// kind gets the next discriminant.
+/// Declares the kinds, in the order in which the manual lists them. Each line gives a kind's
+/// discriminant in [`EventKind`], its level, its name and its message. Names, levels and
+/// discriminants of released kinds never change. A new kind gets the next discriminant.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $at:literal => $kind:ident: $level:ident, $name:literal, $text:literal;)*) => {
         /// The kind of an event. Each variant lists its fields.
@@ -108,17 +109,17 @@ kinds! {
     /// without a leader as far as this node knows.
     10 => Leads: Info, "leads", "this node is the leader";
     /// This leader asks another node to lead, because its own disk is full or much slower than
-    /// theirs. `node`.
+    /// those of the followers. `node`.
     11 => HandsOver: Warn, "hands_over", "the disk is full or slow: asking another node to lead";
     /// This node stopped leading. `epoch`.
     12 => LeadershipLost: Warn, "leadership_lost", "this node stopped leading";
-    /// No node has led for 10 s. `reason`: why, and the next step.
+    /// The cluster has had no leader for 10 s. `reason`: the cause, and what to do.
     53 => NoLeader: Error, "no_leader", "no node leads: nothing can be appended";
-    /// This node cannot get an epoch, and so cannot become the leader: the register of epochs does
-    /// not answer, is full, or belongs to another cluster. `reason`.
+    /// This node cannot get an epoch, and so cannot become the leader: the register does not
+    /// respond, is full, or belongs to another cluster. `reason`.
     13 => RegisterSilent: Warn, "register_silent",
         "the epoch register does not answer: no node can get a new epoch from it";
-    /// The register of epochs answers again.
+    /// The register responds again.
     14 => RegisterAnswers: Info, "register_answers", "the epoch register answers again";
     /// This node follows a leader. `node`, `epoch`.
     15 => Follows: Info, "follows", "this node follows a leader";
@@ -126,14 +127,14 @@ kinds! {
     16 => LeaderLost: Warn, "leader_lost", "no heartbeats from the leader";
     /// The heartbeats of the leader arrive again. `node`.
     17 => LeaderHeard: Info, "leader_heard", "heartbeats from the leader arrive again";
-    /// This node voted for another one: it accepts no other leader in this epoch, and no lower
+    /// This node voted for another node: it accepts no other leader in this epoch, and no lower
     /// epoch. `node`, `epoch`.
     18 => Promised: Info, "promised", "this node promised an epoch to another node";
-    /// The leader acknowledges `quorum` and `all` at `local`. `reason`; `changes` if the state
-    /// changed several times since the last event.
+    /// The leader acknowledges appends at level `local` although they request `quorum` or `all`.
+    /// `reason`; `changes` if the state changed several times since the last event.
     19 => DegradedBegan: Warn, "degraded_began",
         "appends are acknowledged below the requested level";
-    /// The leader acknowledges appends at their own level again. `changes`.
+    /// The leader acknowledges appends at the requested level again. `changes`.
     20 => DegradedEnded: Info, "degraded_ended",
         "appends are acknowledged at the requested level again";
     /// The ack level `all` no longer waits for a follower. `node`.
@@ -145,12 +146,12 @@ kinds! {
     /// Retention no longer waits for a follower, which must replace its log. `node`.
     23 => FollowerLetGo: Warn, "follower_let_go",
         "retention no longer waits for this follower: it must replace its log";
-    /// A peer needs records that this node has trimmed, and cannot replace its log from here.
+    /// A peer needs records that this node has trimmed, and cannot rebuild its log from this node.
     /// `node`.
     24 => PeerTooFarBehind: Warn, "peer_too_far_behind",
         "the peer needs records that are trimmed here";
-    /// A peer's directory is an older copy of itself, for example after a restore from a backup. It
-    /// does not count for a quorum before it has all records again. `node`.
+    /// A peer's directory is an older copy of itself, for example after a restore from a backup.
+    /// The peer does not count for a quorum until it has caught up. `node`.
     25 => PeerCameWithLess: Error, "peer_came_with_less",
         "the directory of the peer is an older copy of itself: it counts when it has all records again";
     /// A peer violated the protocol. `node`.
@@ -224,7 +225,7 @@ kinds! {
     /// A segment was repaired with data from a peer. `segment`.
     35 => SegmentMended: Info, "segment_mended", "a segment was repaired from a peer";
     /// Records that were durable here are damaged or lost. The node does not count for a quorum
-    /// until it has them again. `lsn`: all of them are below it.
+    /// until it has them again. `lsn`: an upper bound for the lost records.
     36 => RecordsMissing: Error, "records_missing", "records that were durable are damaged or lost";
     /// The node has the lost records again, and counts for a quorum.
     37 => RecordsRefilled: Info, "records_refilled", "the damaged or lost records are restored";
@@ -233,13 +234,12 @@ kinds! {
     /// Replicas have different records in a sealed segment. `segment`, `node`: the replica that
     /// differs from the majority, if known.
     39 => DigestsDiffer: Error, "digests_differ", "replicas have different records in a segment";
-    /// The disk does not answer, so nothing becomes durable. `stalled_ms`.
+    /// The disk is unresponsive, so nothing becomes durable. `stalled_ms`.
     40 => DiskStalled: Error, "disk_stalled", "the disk does not answer";
-    /// The disk answers again. `stalled_ms`.
+    /// The disk responds again. `stalled_ms`.
     41 => DiskAnswers: Info, "disk_answers", "the disk answers again";
-    /// The log refuses records, for example on a full disk. It accepts them again by itself,
-    /// without a restart. `reason`; `changes` if the state changed several times since the last
-    /// event.
+    /// The log refuses records, for example on a full disk. It recovers automatically, without a
+    /// restart. `reason`; `changes` if the state changed several times since the last event.
     42 => StorageRefuses: Error, "storage_refuses", "records cannot be stored at the moment";
     /// The log accepts records again. `changes`.
     43 => StorageTakes: Info, "storage_takes", "records are stored again";
@@ -252,13 +252,13 @@ kinds! {
     /// A certificate expires within 30 days. Repeated once a day. `certificate`: `own`,
     /// `authority`, or `node-N` for a connected node; `days`.
     63 => CertificateEnds: Warn, "certificate_ends", "a certificate ends soon: replace its files";
-    /// A certificate has expired, or is not valid yet. Unless it is the authority's, new
-    /// connections with it fail. Repeated once a day. `certificate`, `reason`.
+    /// A certificate has expired, or is not valid yet. New connections that use the certificate
+    /// fail, unless it is the CA's. Repeated once a day. `certificate`, `reason`.
     64 => CertificateInvalid: Error, "certificate_invalid",
         "a certificate is not valid today: replace its files";
     /// The server was asked to stop. It finishes the requests in flight, and syncs the log.
     65 => Stopping: Info, "stopping", "finishing requests and syncing the log";
-    /// The log is synced and closed, and the server ends. `end_lsn`, if the log was open.
+    /// The log is synced and closed, and the server exits. `end_lsn`, if the log was open.
     66 => Stopped: Info, "stopped", "the log is closed, and the server ends";
     /// The server cannot continue, for example after a failed write, which poisons the log.
     /// `reason`.
@@ -272,13 +272,13 @@ kinds! {
     48 => ClientGone: Debug, "client_gone", "a client disconnected";
     /// The server refused a client, because its memory for clients is used up. `address`.
     49 => ClientRefused: Debug, "client_refused", "a client was refused: no memory is left for it";
-    /// The server disconnected a client that held memory which others needed, and was idle.
+    /// The server disconnected an idle client that held memory which other clients needed.
     /// `address`.
     50 => ClientCutOff: Warn, "client_cut_off",
         "an idle client was disconnected: it held memory that others needed";
-    /// Events were not read in time, and are missing here. `events`: their number.
+    /// Events were dropped because the queue was full. `events`: how many.
     51 => EventsLost: Warn, "events_lost", "events were not read in time";
-    /// Messages of other nodes are repeatedly late, so this node waits longer before it starts an
+    /// Messages from other nodes are repeatedly late, so this node waits longer before it starts an
     /// election. `backoff_ms`.
     70 => TimeoutsExtended: Info, "timeouts_extended",
         "messages of other nodes are late: the election timeouts back off";
@@ -311,7 +311,7 @@ impl EventKind {
         self.row().level
     }
 
-    /// A short text for people.
+    /// A short human-readable message.
     #[must_use]
     pub fn text(self) -> &'static str {
         self.row().text
@@ -358,7 +358,7 @@ impl Event {
         Event { kind, fields: Vec::new() }
     }
 
-    /// Adds a number.
+    /// Adds a numeric field.
     #[must_use]
     pub fn number(mut self, name: &'static str, value: u64) -> Event {
         self.fields.push((name, Value::Number(value)));
@@ -384,8 +384,8 @@ impl Event {
         self.number("epoch", epoch.get())
     }
 
-    /// Adds the range of removed records and the fork file with them. Adds nothing if the range is
-    /// empty.
+    /// Adds the range of truncated records, and the fork file that preserves them. Adds nothing if
+    /// the range is empty.
     #[must_use]
     pub fn given_up(self, lsns: &LsnRange, fork: Option<&str>) -> Event {
         if lsns.is_empty() {
@@ -404,8 +404,8 @@ impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.kind.name(), self.kind.text())?;
         for (index, (name, value)) in self.fields.iter().enumerate() {
-            let gap = if index == 0 { ": " } else { " " };
-            write!(f, "{gap}{name}={value}")?;
+            let separator = if index == 0 { ": " } else { " " };
+            write!(f, "{separator}{name}={value}")?;
         }
         Ok(())
     }

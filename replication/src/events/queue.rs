@@ -1,8 +1,8 @@
-//! A bounded queue between a server and the thread that prints its events, and the counters of all
-//! events.
+//! A bounded queue between a server and the thread that prints its events, and a counter for each
+//! kind of event.
 //!
-//! The server never waits for the queue. If it is full, new events are lost, and an `events_lost`
-//! event takes their place.
+//! The server never waits for the queue. If the queue is full, new events are dropped, and an
+//! `events_lost` event takes their place.
 //!
 //! Invariants
 //!  EVENT-QUEUE-1. Events keep their order. Where events are missing, their number is reported.
@@ -206,12 +206,12 @@ impl EventSink {
         self.emit(event);
     }
 
-    /// Counts an event without sending it, for kinds that are too frequent.
+    /// Counts an event without sending it, for kinds that occur too often to print.
     pub fn count(&self, kind: EventKind) {
         self.counts[kind as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Sends an event that was counted before.
+    /// Sends an event without counting it. The caller has already called [`EventSink::count`].
     pub fn say(&self, event: Event) {
         if let Some(sender) = &self.sender {
             sender.send(match self.log {

@@ -34,9 +34,9 @@ pub struct MismatchStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AtRisk {
-    /// An upper limit for the number of records.
+    /// An upper bound on the number of records.
     pub records: u64,
-    /// An upper limit for their bytes in the log.
+    /// An upper bound on the size of these records in the log, in bytes.
     pub bytes: u64,
     /// The longest time since a majority last had all records, in milliseconds.
     pub ms: u64,
@@ -50,12 +50,13 @@ pub struct BackupStatus {
     pub url: String,
     /// The backup has the records below this LSN.
     pub end_lsn: u64,
-    /// When its newest record was appended, in milliseconds since 1970. `None` without records.
+    /// When the backup's newest record was appended, in milliseconds since 1970. `None` without
+    /// records.
     pub last_record_ms: Option<u64>,
-    /// Milliseconds since the backup had every committed record. If it never had them, since the
-    /// server began to write it.
+    /// Milliseconds since the backup was last caught up with the committed records. If it never
+    /// was, milliseconds since the server started backing up.
     pub age_ms: u64,
-    /// Why it cannot be written or read.
+    /// Why the backup cannot be written or read.
     pub error: Option<String>,
 }
 
@@ -63,9 +64,9 @@ pub struct BackupStatus {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LogStatus {
-    /// Its number, its prefix and its limits. A witness knows only the number.
+    /// The log's number, prefix and retention limits. A witness knows only the number.
     pub entry: LogEntry,
-    /// Its status on this node.
+    /// The log's status on this node.
     pub status: Status,
 }
 
@@ -75,13 +76,13 @@ pub struct LogStatus {
 pub struct Status {
     /// The number of this node.
     pub node_id: u64,
-    /// The version of its program.
+    /// The version of Cairnlog that the node runs.
     pub version: &'static str,
-    /// The commit that its program was built from, if that is known.
+    /// The Git commit that the node's binary was built from, if known.
     pub build_commit: Option<String>,
-    /// Its role.
+    /// The node's role.
     pub role: Role,
-    /// The node that leads, if this one knows it.
+    /// The current leader, if this node knows it.
     pub leader: Option<u64>,
     /// The leader's address for clients, if this node knows it.
     pub leader_address: Option<String>,
@@ -90,7 +91,8 @@ pub struct Status {
     /// The voting members, as far as this node knows.
     pub members: Vec<u64>,
     /// On a leader with automatic failover: how long appends would wait if it failed now, in
-    /// milliseconds. `None` also if too few nodes would be left.
+    /// milliseconds. `None` on other nodes, and if too few nodes would remain to elect a new
+    /// leader.
     pub failover_ms: Option<u64>,
     /// The id of the log. It changes if the log is wiped and created again.
     pub log_id: Option<u128>,
@@ -113,18 +115,18 @@ pub struct Status {
     pub is_forming: bool,
     /// Liveness: whether this process is healthy, regardless of the other nodes.
     pub is_live: bool,
-    /// Whether the node does what its role promises: a leader commits, a follower receives
-    /// heartbeats from its leader.
+    /// Readiness: whether the node is working in its role. A leader can commit, and a follower
+    /// receives heartbeats from its leader.
     pub is_ready: bool,
     /// Why the node is not ready.
     pub not_ready_because: Option<String>,
-    /// How far the clock of this node is ahead of that of most nodes, in milliseconds; negative if
-    /// it is behind. Timestamps of records follow the clock of the majority.
+    /// How far this node's clock is ahead of the majority's clock, in milliseconds; negative if it
+    /// is behind. Timestamps of records follow the clock of the majority.
     pub clock_ahead_ms: i64,
     /// How far the timestamp of the newest record is in the future, in milliseconds. New records
     /// get the same timestamp until the clock catches up.
     pub dates_ahead_ms: u64,
-    /// Bytes of the log's segments.
+    /// The total size of the log's segments, in bytes.
     pub log_bytes: u64,
     /// The longest record that the log accepts, in bytes. `None` on a witness.
     pub record_bytes_max: Option<usize>,
@@ -138,8 +140,8 @@ pub struct Status {
     pub damaged_segments: Vec<u64>,
     /// Sealed segments that differ between replicas.
     pub mismatches: Vec<MismatchStatus>,
-    /// This node has lost records below this LSN that it had on disk. It does not count towards a
-    /// quorum until it has copied them from a leader.
+    /// Set if this node has lost durable records, all of them below this LSN. It does not count
+    /// towards a quorum until it has copied them from a leader.
     pub missing_lsn: Option<u64>,
     /// On a leader: its followers.
     pub followers: Vec<FollowerStatus>,

@@ -1,7 +1,7 @@
 //! Requests about claims, sent as JSON in a `Request::Streams`.
 //!
 //! A *claim* is a lease that gives one worker a range of a stream's records. Its *holder* is a
-//! token that distinguishes it from later claims of the same records.
+//! token that distinguishes the claim from later claims of the same records.
 //!
 //! Servers and clients before [`CLAIMS_VERSION`] refuse unknown fields. So the JSON of a [`Claim`]
 //! cannot change, and [`HeldClaim`] carries the newer fields beside it.
@@ -15,7 +15,7 @@ use super::streams::{Claim, ClaimOptions};
 
 /// The first protocol version that supports [`ClaimRequest`].
 pub(crate) const CLAIMS_VERSION: u8 = 9;
-/// An error quotes this many characters of a name that is too long.
+/// An error about an overlong name quotes this many of its characters.
 const QUOTED_CHARS: usize = 32;
 
 /// A request about claims. All but `TakeClaim` are idempotent.
@@ -53,11 +53,11 @@ impl From<HeldClaim> for Claim {
     }
 }
 
-/// Some of the claims of a former leader.
+/// One page of the claims that a former leader passes to its successor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClaimsPage {
     pub(crate) claims: Vec<PassedClaim>,
-    /// The claims reflect all commits of consumers before this LSN.
+    /// The claims reflect all consumer position commits before this LSN.
     pub(crate) next_lsn: Lsn,
 }
 

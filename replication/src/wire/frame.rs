@@ -1,8 +1,8 @@
-//! Puts messages between nodes into frames.
+//! Encodes and decodes the frames of messages between nodes.
 //!
-//! A frame has the length of the rest (4 bytes), the kind of message (4), and its fields, as
-//! [`Message`](crate::protocol::message::Message) declares them. `layout` defines the encoding of
-//! each field type.
+//! A frame consists of a length prefix (4 bytes), the message kind (4 bytes), and the message's
+//! fields, as [`Message`](crate::protocol::message::Message) declares them. `layout` defines the
+//! encoding of each field type.
 //!
 //! Invariants
 //!  FRAME-1. Every message survives a round trip through the encoding. Test:
@@ -19,7 +19,7 @@ use crate::protocol::message::Message;
 pub use crate::layout::Malformed as Fault;
 pub use crate::protocol::members::MEMBERS_MAX;
 
-/// Length of the length prefix.
+/// The size of the length prefix, in bytes.
 pub const LENGTH_BYTES: usize = 4;
 /// The longest frame: the largest batch, and space for the fields before it.
 pub const FRAME_BYTES_MAX: usize = (32 << 20) + (64 << 10);
@@ -35,7 +35,7 @@ pub fn length(bytes: [u8; LENGTH_BYTES]) -> Result<usize, Fault> {
     }
 }
 
-/// Encodes a message as a frame with its length.
+/// Encodes a message as a frame, including the length prefix.
 #[must_use]
 pub fn encode(message: &Message) -> Vec<u8> {
     finish(begin(message, 0))
@@ -49,15 +49,15 @@ pub(super) fn begin<T: Layout>(message: &T, capacity: usize) -> Vec<u8> {
     frame
 }
 
-/// Writes the length of a frame.
+/// Fills in the length prefix of a frame.
 pub(super) fn finish(mut frame: Vec<u8>) -> Vec<u8> {
-    // A length that does not fit is over the limit, and the frame is refused.
+    // Saturate: `u32::MAX` exceeds the frame limit, so the receiver rejects the frame.
     let length = u32::try_from(frame.len() - LENGTH_BYTES).unwrap_or(u32::MAX);
     frame[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     frame
 }
 
-/// Decodes a frame without its length.
+/// Decodes a message. `frame` excludes the length prefix.
 ///
 /// # Errors
 /// See [`Fault`].

@@ -1,7 +1,8 @@
 //! Encodes messages as bytes.
 //!
-//! [`frame`] has the messages between nodes, [`request`] those between clients and nodes, with
-//! their frames in [`request_codec`]. No input causes a panic, or an allocation larger than itself.
+//! [`frame`] encodes the messages between nodes. [`request`] defines the messages between clients
+//! and nodes, and [`request_codec`] encodes them. Decoding never panics, and checks each declared
+//! length against the input before it allocates.
 
 pub(crate) mod claims;
 pub mod frame;

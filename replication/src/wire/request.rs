@@ -1,5 +1,5 @@
-//! Requests of clients and the responses of nodes, with their numbers and fields on the network.
-//! `request_codec` puts them into frames.
+//! The client protocol: requests and responses, with their wire tags and fields. `request_codec`
+//! encodes them as frames.
 //!
 //! In `layout!`, the number before a variant is its tag on the wire, and `as` selects the encoding
 //! of a field. An *epoch* is like a Raft term. A *lineage* is one history of the log; a restore or
@@ -49,7 +49,8 @@ pub const RECORDS_MAX: usize = 65_536;
 pub const APPENDS_IN_FLIGHT_MAX: usize = 1024;
 /// Longest text in a response, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4096;
-/// What fits into a frame after its kind and the length of the text.
+/// The longest JSON string: a frame, less 4 bytes each for the message kind and the string's
+/// length.
 pub(super) const JSON_BYTES_MAX: usize = FRAME_BYTES_MAX - 8;
 
 layout! {
@@ -182,10 +183,10 @@ layout! {
         pub lsn: Lsn,
         /// The epoch in which it was appended.
         pub epoch: Epoch,
-        /// When it was appended, in milliseconds since 1970.
+        /// When the record was appended, in milliseconds since 1970.
         pub time_ms: u64,
-        /// The content. It shares memory with the other records of its response, about 512 KiB:
-        /// copy it to keep it for long.
+        /// The content. It shares a buffer of about 512 KiB with the other records of its response,
+        /// so copy it if you keep it for long.
         pub data: Bytes as Checked,
     }
 
@@ -205,7 +206,7 @@ layout! {
         },
         /// Some records; more follow.
         66 => Records(Vec<WireRecord> as UpTo<RECORDS_MAX>),
-        /// The next number of a producer; 0 if the log has no record of it.
+        /// The next sequence number of a producer; 0 if the log has no record from that producer.
         70 => NextSequence(u64),
         /// The leader, as far as the responding node knows.
         71 => Leader {
@@ -239,8 +240,8 @@ layout! {
             /// For each part, the position of its records in the stream.
             places: Vec<StreamPlace> as UpTo<{ usize::MAX }, StreamPlaceLayout>,
         },
-        /// A stream refuses the request. Nothing was done, and a retry does not help. A
-        /// [`StreamRefusal`] as JSON.
+        /// A stream has rejected the request. Nothing was done, and a retry does not help. Contains
+        /// a [`StreamRefusal`] as JSON.
         75 => StreamRefused(String as Text<JSON_BYTES_MAX>),
     }
 
@@ -255,7 +256,7 @@ layout! {
         2 => Unknown,
     }
 
-    /// The reason of a failure.
+    /// The reason for a failure.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum Reason: u8 {
         /// This node is not the leader. Contains the leader's number and address, if they are
@@ -270,16 +271,18 @@ layout! {
         /// missing records were never sent, or were lost. Records acknowledged at `quorum` are lost
         /// only if an operator let a node continue without the others.
         9 => Gap(u64),
-        /// The record was trimmed, or does not exist yet. The node has the records of this range.
+        /// The record was trimmed, or does not exist yet. Contains the range of records that the
+        /// node has.
         3 => OutOfRange(LsnRange),
-        /// The node has another log, with this id. A client detects this: no node sends it.
+        /// The node stores a different log, with this id. The client raises this error itself; no
+        /// node sends it.
         10 => AnotherLog(u128),
         /// The request is invalid.
         4 => Invalid,
         /// The node's storage has failed or is full.
         5 => Storage,
-        /// The node cannot do it at the moment, for example because it has no log yet or no memory
-        /// left.
+        /// The node cannot handle the request at the moment, for example because it has no log yet
+        /// or no memory left.
         6 => Busy,
         /// The request timed out.
         7 => TimedOut,
@@ -294,7 +297,7 @@ layout! {
         pub outcome: Outcome,
         /// The reason.
         pub reason: Reason,
-        /// An explanation for people.
+        /// A human-readable explanation.
         pub text: String as Text<TEXT_BYTES_MAX>,
     }
 }
@@ -303,7 +306,7 @@ layout! {
 /// and the number of the request.
 struct StreamPlaceLayout;
 
-/// Encodes a [`StreamPlace`] without the number of a request.
+/// The wire value of `StreamPlace::request` if that field is `None`.
 const NO_REQUEST: u64 = u64::MAX;
 
 layout! {

@@ -1,8 +1,8 @@
-//! Puts requests and responses into frames.
+//! Encodes and decodes the frames of client requests and responses.
 //!
-//! A frame has the same format as between nodes (see `frame`): length, kind, fields. The kinds do
-//! not overlap, so a frame sent on the wrong *lane* (QUIC stream) is refused. `request` declares
-//! the kinds and fields.
+//! A frame has the same format as between nodes (see `frame`): length, kind, fields. The kinds of
+//! requests, responses and node messages do not overlap, so a frame sent on the wrong *lane* (QUIC
+//! stream) is refused. `request` declares the kinds and fields.
 //!
 //! Invariants
 //!  CODEC-1. Every message survives a round trip, except that long strings are truncated.
@@ -23,19 +23,19 @@ use super::frame::{Fault, LENGTH_BYTES, begin, finish};
 use super::request::{Ack, RECORDS_MAX, Request, Response, Sequence};
 use crate::layout::{Checked, Decoder, put, put_count};
 
-/// Length of the kind of a message, which follows the length prefix.
+/// The size of the message kind, which follows the length prefix.
 const KIND_BYTES: usize = 4;
-/// Length of the number of records in a frame.
+/// The size of a frame's record count.
 pub(crate) const COUNT_BYTES: usize = 4;
-/// Offset of the number of records in a [`Response::Records`].
+/// The offset of the record count in a [`Response::Records`].
 const COUNT_OFFSET: usize = LENGTH_BYTES + KIND_BYTES;
-/// Length and checksum before the content of a record.
+/// The size of the length and checksum that precede a record's content.
 const RECORD_HEADER_BYTES: usize = 8;
-/// LSN, epoch and time of a record in a response.
+/// The size of a record's LSN, epoch and time in a response.
 const RECORD_METADATA_BYTES: usize = 24;
-/// Greatest length of the options of an append: ack level (1), expected LSN (9), sequence (25).
+/// The maximum size of an append's options: ack level (1), expected LSN (9), sequence (25).
 const APPEND_OPTIONS_BYTES: usize = 1 + 9 + 25;
-/// Greatest length of an append without its records.
+/// The maximum size of an append frame, excluding its records.
 const APPEND_HEADER_BYTES: usize = LENGTH_BYTES + KIND_BYTES + APPEND_OPTIONS_BYTES + COUNT_BYTES;
 
 // The kinds of requests that older servers do not support, as `Request` declares them.
@@ -65,7 +65,7 @@ pub(crate) fn required_feature(frame: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Encodes a request as a frame with its length.
+/// Encodes a request as a frame, including the length prefix.
 ///
 /// Never fails: a request over the limits becomes a frame that every node refuses.
 #[must_use]
@@ -73,7 +73,7 @@ pub fn encode_request(request: &Request) -> Vec<u8> {
     finish(begin(request, 0))
 }
 
-/// Encodes a [`Request::Append`] as a frame with its length, without owning the records.
+/// Encodes a [`Request::Append`] from borrowed records as a frame, including the length prefix.
 ///
 /// Never fails; see [`encode_request`].
 pub fn encode_append<R: AsRef<[u8]>>(
@@ -94,7 +94,7 @@ pub fn encode_append<R: AsRef<[u8]>>(
     finish(frame)
 }
 
-/// Decodes a frame without its length as a request.
+/// Decodes a request. `frame` excludes the length prefix.
 ///
 /// # Errors
 /// See [`Fault`]. Close the lane.
@@ -110,7 +110,7 @@ pub fn decode_request(frame: &[u8]) -> Result<Request, Fault> {
     Ok(request)
 }
 
-/// Encodes a response as a frame with its length. Long strings are truncated.
+/// Encodes a response as a frame, including the length prefix. Long strings are truncated.
 ///
 /// Never fails: a response over the limits becomes a frame that every client refuses.
 #[must_use]
@@ -118,7 +118,8 @@ pub fn encode_response(response: &Response) -> Vec<u8> {
     finish(begin(response, 0))
 }
 
-/// Decodes a frame without its length as a response. Its records share the frame's memory.
+/// Decodes a response. `frame` excludes the length prefix. The response's records share the frame's
+/// memory.
 ///
 /// # Errors
 /// See [`Fault`]. Close the lane.
@@ -166,10 +167,10 @@ impl RecordsFrame {
         self.frame.len()
     }
 
-    /// The frame with its length.
+    /// Returns the finished frame, including the length prefix.
     #[must_use]
     pub fn finish(mut self) -> Vec<u8> {
-        // A number that does not fit is over the limit, and the frame is refused.
+        // Saturate: `u32::MAX` exceeds the record limit, so the receiver rejects the frame.
         let count = u32::try_from(self.count).unwrap_or(u32::MAX);
         self.frame[COUNT_OFFSET..][..COUNT_BYTES].copy_from_slice(&count.to_le_bytes());
         finish(self.frame)

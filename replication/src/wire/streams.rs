@@ -2,8 +2,8 @@
 //! they can gain fields.
 //!
 //! A *stream* is a named sequence of records within a log, and a cluster can have several logs. A
-//! *claim* is a lease that gives one worker a range of a stream's records. In the description of a
-//! request, the type after the colon is that of the response.
+//! *claim* is a lease that gives one worker a range of a stream's records. The description of each
+//! request ends with its response type.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ layout! {
     /// Records for one stream, as a part of an append.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct StreamPart {
-        /// Everything but the records: `StreamAppend::description`.
+        /// The stream and the options of this part, as encoded by `StreamAppend::description`.
         pub description: String as Text<JSON_BYTES_MAX>,
         /// The records.
         pub records: Vec<Vec<u8>> as UpTo<RECORDS_MAX, Checked>,
@@ -43,7 +43,7 @@ pub enum StreamRequest {
     Look {
         /// Its name.
         stream: String,
-        /// How it is used.
+        /// The kind of access to record.
         kind: StreamUse,
     },
     /// How far the leader has committed: a [`Committed`] that covers everything acknowledged at
@@ -56,7 +56,7 @@ pub enum StreamRequest {
     WatchCommits,
     /// List streams by name: `StreamInfo`s.
     List {
-        /// The start of their names.
+        /// List only streams whose names start with this prefix.
         #[serde(default)]
         prefix: String,
         /// Begin after this name.
@@ -142,23 +142,23 @@ impl ClaimOptions {
 pub struct Claim {
     /// The name of the stream.
     pub stream: String,
-    /// Distinguishes the stream from others that have or had its name.
+    /// Distinguishes the stream from earlier or later streams with the same name.
     pub id: String,
     /// The consumer.
     pub consumer: String,
-    /// The position of the consumer.
+    /// The consumer's committed position: the sequence number at which the claim starts.
     pub from: u64,
     /// The sequence number after the last record.
     pub to: u64,
-    /// The number of the first record. If it is above `from`, the records between them were removed
-    /// before the consumer could process them.
+    /// The sequence number of the first record. If it is above `from`, the records in `from..first`
+    /// were removed before the consumer could process them.
     pub first: u64,
-    /// How often the first record was given to a worker, this time included. After a crash of the
-    /// leader, the count starts again at 1.
+    /// How many times the first record has been delivered to a worker, including this time. After a
+    /// crash of the leader, the count starts again at 1.
     pub attempt: u32,
-    /// Whether the first record was alone in a claim that expired. A record that has only failed
-    /// together with others may not be the cause of the failure. Always false from a server of
-    /// version 0.1.0.
+    /// Whether the first record was the only record of an earlier claim that expired. A record that
+    /// has only failed together with others may not be the cause of the failure. Always false from
+    /// a server of version 0.1.0.
     #[serde(skip)]
     pub has_failed_alone: bool,
     /// Distinguishes this claim from later claims of the same records, so that a late worker cannot
@@ -181,7 +181,7 @@ impl Claim {
     }
 }
 
-/// New logs, which get all new streams of a prefix.
+/// A request to create logs that store all streams which are created under a prefix from then on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewLogs {
@@ -189,9 +189,9 @@ pub struct NewLogs {
     pub folder: String,
     /// How many logs share the prefix.
     pub count: u32,
-    /// How long they keep their records. 0 or `None`: for ever.
+    /// How long the logs retain their records. 0 or `None` means no limit.
     pub retain_seconds: Option<u64>,
-    /// How many bytes each of them keeps. 0 or `None`: all.
+    /// How many bytes each log retains. 0 or `None` means no limit.
     pub retain_bytes: Option<u64>,
     /// The number of the first new log, which makes the request idempotent. `None` is a dry run.
     pub confirm: Option<u32>,
@@ -200,21 +200,22 @@ pub struct NewLogs {
     pub lost: Option<u32>,
 }
 
-/// Limits of a log.
+/// A request to change the retention limits of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogLimits {
     /// The number of the log.
     pub log: u32,
-    /// How long the log keeps its records. 0: for ever. `None` leaves the limit unchanged.
+    /// How long the log retains its records. 0 means no limit, and `None` leaves the limit
+    /// unchanged.
     pub retain_seconds: Option<u64>,
-    /// How many bytes the log keeps. 0: all. `None` leaves the limit unchanged.
+    /// How many bytes the log retains. 0 means no limit, and `None` leaves the limit unchanged.
     pub retain_bytes: Option<u64>,
     /// Whether to apply the limits. False is a dry run.
     pub confirm: bool,
 }
 
-/// What a change of the logs does.
+/// The response to a request that adds logs or changes a log's limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogChange {
     /// The numbers of the logs.
@@ -242,8 +243,8 @@ pub struct Committed {
 pub struct StreamRead {
     /// The name of the stream.
     pub stream: String,
-    /// Its id, if records of it were read before. This detects that the stream was deleted and
-    /// created again.
+    /// The stream's id, if the reader knows it from an earlier read. It lets the server detect that
+    /// the stream was deleted and created again.
     pub id: Option<Lsn>,
     /// The first record.
     pub from: StreamStart,
@@ -262,7 +263,7 @@ pub enum StreamStart {
     /// The oldest record that is kept.
     #[default]
     Oldest,
-    /// The record with this number.
+    /// The record with this sequence number.
     Sequence(u64),
     /// The first record that was appended at or after this time, in milliseconds since 1970.
     TimeMs(u64),

@@ -31,18 +31,18 @@ pub(crate) enum ResponseFormat {
     Timed,
 }
 
-/// Turns the frame of an append to streams, with its length, into the timed request.
+/// Turns an append to streams into the timed request. `frame` includes the length prefix.
 pub(crate) fn convert_to_timed(frame: &mut [u8]) {
     replace_kind(&mut frame[LENGTH_BYTES..], PLAIN_KIND, TIMED_KIND);
 }
 
-/// Whether a frame, with its length, is the timed request.
+/// Whether a frame is the timed request. `frame` includes the length prefix.
 pub(crate) fn is_timed(frame: &[u8]) -> bool {
     frame[LENGTH_BYTES..].starts_with(&TIMED_KIND.to_le_bytes())
 }
 
-/// Turns the timed request, without its length, into the plain one. Returns false for any other
-/// frame, and leaves that frame unchanged.
+/// Turns the timed request into the plain request. `frame` excludes the length prefix. Returns
+/// false for any other frame, and leaves that frame unchanged.
 pub(crate) fn convert_to_plain(frame: &mut [u8]) -> bool {
     replace_kind(frame, TIMED_KIND, PLAIN_KIND)
 }
