@@ -21,7 +21,7 @@ use cairnlog_replication::frontend::{AccessError, AccessPolicy, Caller, Permissi
 
 use super::common::HttpError;
 
-const USE_TOKENS: &str = "start the server with --token-file, and send a token";
+const TOKEN_ADVICE: &str = "start the server with --token-file, and send a token";
 
 /// Returns the permissions of a request, or the error (401 or 403) that denies it access.
 pub(super) fn authorize(
@@ -68,7 +68,7 @@ fn unauthorized(message: String) -> HttpError {
     HttpError::new(StatusCode::UNAUTHORIZED, message).with_header("www-authenticate", "Bearer")
 }
 
-/// Refuses a request that a browser sends for a page of another site.
+/// Rejects a request that a browser sends on behalf of a web page from another site.
 fn check_origin(headers: &HeaderMap) -> Result<(), HttpError> {
     if is_local_origin(headers) {
         return Ok(());
@@ -77,10 +77,12 @@ fn check_origin(headers: &HeaderMap) -> Result<(), HttpError> {
         Some(url) => format!("{url:?}"),
         None => "another site".to_owned(),
     };
-    Err(forbidden(format!("pages of {site} may not use the streams of this machine: {USE_TOKENS}")))
+    Err(forbidden(format!(
+        "pages of {site} may not use the streams of this machine: {TOKEN_ADVICE}"
+    )))
 }
 
-/// Refuses a request for a public host name. A site can make its own name resolve to this machine
+/// Rejects a request for a public host name. A site can make its own name resolve to this machine
 /// (DNS rebinding), and the browser then sends no foreign origin.
 fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), HttpError> {
     let host = match (uri.authority(), headers.get(HOST)) {
@@ -97,18 +99,18 @@ fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), HttpError> {
     }
     Err(forbidden(format!(
         "the header `Host: {host}` names another machine, and without tokens only programs that \
-         ask for localhost may use streams: {USE_TOKENS}. Or ask for localhost. A proxy that does \
+         ask for localhost may use streams: {TOKEN_ADVICE}. Or ask for localhost. A proxy that does \
          so lets all its visitors use all streams"
     )))
 }
 
-/// Refuses every request from a proxy. A loopback address in the proxy's header proves nothing: it
-/// may be that of a second proxy on this machine.
+/// Rejects every request from a proxy. A loopback address in the proxy's header proves nothing: the
+/// address may belong to a second proxy on this machine.
 fn check_not_forwarded(headers: &HeaderMap) -> Result<(), HttpError> {
     let Some((name, value)) = proxy_header(headers) else { return Ok(()) };
     Err(forbidden(format!(
         "a proxy passed this request on (`{name}` is {value:?}), perhaps for another machine, and \
-         without tokens only programs on this machine may use streams: {USE_TOKENS}"
+         without tokens only programs on this machine may use streams: {TOKEN_ADVICE}"
     )))
 }
 
@@ -126,7 +128,7 @@ pub(super) fn needs_content_length(version: Version, headers: &HeaderMap) -> boo
     version < Version::HTTP_11 || proxy_header(headers).is_some()
 }
 
-/// Whether the request comes from a web page of this machine, or from no web page at all.
+/// Whether the request comes from a web page that this machine serves, or from no web page at all.
 pub(super) fn is_local_origin(headers: &HeaderMap) -> bool {
     if let Some(origin) = headers.get(ORIGIN) {
         return is_local_url(origin);

@@ -21,7 +21,7 @@ const EXPOSED_HEADERS: &str = "etag, location, stream-next-offset, stream-cursor
     stream-up-to-date, stream-closed, stream-ttl, stream-expires-at, stream-sse-data-encoding, \
     producer-epoch, producer-seq, producer-expected-seq, producer-received-seq, retry-after, \
     cairnlog-ack, s2-provision-result";
-const PREFLIGHT_CACHED_SECONDS: &str = "600";
+const PREFLIGHT_MAX_AGE_SECONDS: &str = "600";
 
 /// Returns the value of `Access-Control-Allow-Origin`. If the server requires tokens, every origin
 /// is allowed. Otherwise only pages served from this machine are allowed.
@@ -33,7 +33,7 @@ pub(super) fn allowed_origin(policy: &AccessPolicy, request: &HeaderMap) -> Opti
     is_local_origin(request).then(|| origin.clone())
 }
 
-/// Adds the headers for browsers to a response of the API.
+/// Adds the CORS and browser security headers to an API response.
 pub(super) fn add_headers(response: &mut HeaderMap, allowed_origin: Option<HeaderValue>) {
     response.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response.insert(RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
@@ -55,10 +55,11 @@ pub(super) fn preflight(request: &HeaderMap) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert("access-control-allow-methods", HeaderValue::from_static(ALLOWED_METHODS));
     headers.insert("access-control-allow-headers", HeaderValue::from_static(ALLOWED_HEADERS));
-    // Tracing tools add headers of their own to the requests of a page.
+    // Also allow every header that the browser asks for, because tracing tools add their own
+    // headers to a page's requests.
     if let Some(requested) = request.get("access-control-request-headers") {
         headers.append("access-control-allow-headers", requested.clone());
     }
-    headers.insert("access-control-max-age", HeaderValue::from_static(PREFLIGHT_CACHED_SECONDS));
+    headers.insert("access-control-max-age", HeaderValue::from_static(PREFLIGHT_MAX_AGE_SECONDS));
     response
 }

@@ -1,17 +1,18 @@
 //! The HTTP side of a server: two protocols for streams, probes and metrics, and the web UI.
 //!
-//! A module imports only from the modules in the rows below its own, and accesses streams only
-//! through `cairnlog_replication::frontend`. `tests/tidy.rs` checks both rules.
+//! The table lists the modules from the top layer down. A module imports only from lower layers,
+//! and accesses streams only through `cairnlog_replication::frontend`. `tests/tidy.rs` checks both
+//! rules.
 //!
-//! | module | does |
+//! | module | purpose |
 //! | --- | --- |
-//! | `site` | routes each request, and adds the headers for browsers (`cors`) |
+//! | `site` | routes each request, and adds the CORS headers (`cors`) |
 //! | `connections` | accepts and limits connections |
 //! | `page` | serves the web UI |
 //! | `monitoring` | reports probes, status and metrics |
 //! | `s2`, `durable` | the S2 API at `/v1/streams`, and Durable Streams at `/v1/stream/` |
 //! | `cors` | decides which web pages may see a response |
-//! | `access` | finds the permissions of a request |
+//! | `access` | authorizes a request |
 //! | `common` | parses requests, and builds responses and errors |
 
 mod access;

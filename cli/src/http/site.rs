@@ -277,19 +277,19 @@ fn router() -> Router {
         CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(is_compressible);
 
     Router::new()
-        .route("/livez", probe(probes::livez))
-        .route("/readyz", probe(probes::readyz))
-        .route("/status", probe(probes::status))
-        .route("/metrics", probe(probes::metrics))
+        .route("/livez", probe_route(probes::livez))
+        .route("/readyz", probe_route(probes::readyz))
+        .route("/status", probe_route(probes::status))
+        .route("/metrics", probe_route(probes::metrics))
         .fallback(async |Extension(state): Extension<RouteState>, request: Request<Body>| {
             state.site.route(state.caller, request).await
         })
         .layer(compression)
 }
 
-/// The route of a probe. Some load balancers probe with `HEAD` or `OPTIONS`, so these get the
-/// response of `GET`. axum adds `HEAD` by itself.
-fn probe(report: fn(&Observed) -> Report) -> MethodRouter {
+/// Builds the route for a probe. Some load balancers probe with `HEAD` or `OPTIONS`, so these
+/// methods get the same response as `GET`. axum adds `HEAD` by itself.
+fn probe_route(report: fn(&Observed) -> Report) -> MethodRouter {
     let methods = MethodFilter::GET.or(MethodFilter::OPTIONS);
     on(methods, async move |Extension(state): Extension<RouteState>, head: Parts| {
         report(&state.site.observe_for_caller(state.caller, &head))

@@ -21,8 +21,9 @@ use super::{HttpError, compression};
 pub(in crate::http) const RECORDS_MAX: usize = 65_536;
 const BODY_BYTES_MAX: usize = 16 << 20;
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
-/// A body of unknown length reserves its memory in doubling steps, beginning with this one.
-const FIRST_STEP_BYTES: usize = 64 << 10;
+/// The smallest reservation for a body of unknown length. The reservation doubles as the body
+/// grows.
+const FIRST_RESERVATION_BYTES: usize = 64 << 10;
 
 /// A complete, decompressed body. It holds its part of the request budget until it is dropped.
 #[derive(Debug)]
@@ -43,6 +44,7 @@ pub(in crate::http) async fn receive(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<ReceivedBody, HttpError> {
+    // Reject an oversized body by its declared length, before reading any of it.
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(too_long_error());
     }
@@ -66,7 +68,7 @@ pub(in crate::http) async fn receive(
         if length > reserved_bytes.max(MemoryBudget::UNCOUNTED_BYTES_MAX) {
             // If the length is known, all of it is reserved in one step. Otherwise several bodies
             // could each hold part of the memory that they need, and wait for each other.
-            let next_step = (2 * length).clamp(FIRST_STEP_BYTES, BODY_BYTES_MAX);
+            let next_step = (2 * length).clamp(FIRST_RESERVATION_BYTES, BODY_BYTES_MAX);
             let needed_bytes = known_length.unwrap_or(next_step);
             reservation.merge(memory.reserve(needed_bytes - reserved_bytes).await?);
             reserved_bytes = needed_bytes;
@@ -94,7 +96,7 @@ async fn next_frame(
     frame.transpose().map_err(|error| read_error(&error))
 }
 
-/// The data of a body so far. Most bodies have a single frame, which needs no copy.
+/// The body data received so far. Most bodies have a single frame, which needs no copy.
 enum Buffer {
     Empty,
     Single(Bytes),

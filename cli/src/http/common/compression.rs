@@ -25,10 +25,10 @@ use super::request::header;
 /// High enough for a client that gzips each record separately. A limit is needed because each
 /// member costs a new decoder, even if the member is empty.
 const MEMBERS_MAX: usize = 65_536;
-/// An empty member results only from compressing an empty file, so few are expected.
+/// An empty member results only from compressing an empty file, so few empty members are expected.
 const EMPTY_MEMBERS_MAX: usize = 1024;
 /// The maximum number of bytes that one step of the gzip decoder produces.
-const OUTPUT_BYTES: usize = 4096;
+const OUTPUT_BUFFER_BYTES: usize = 4096;
 
 /// Returns a body that yields the decompressed bytes of `body`, according to its
 /// `Content-Encoding`.
@@ -101,7 +101,7 @@ struct GzipMembers<R> {
 impl<R: AsyncBufRead + Unpin> GzipMembers<R> {
     /// The next decompressed bytes, with the state for the next call. `None` after the last member.
     async fn next_output(mut self) -> Result<Option<(Bytes, Self)>, BoxError> {
-        let mut output = BytesMut::with_capacity(OUTPUT_BYTES);
+        let mut output = BytesMut::with_capacity(OUTPUT_BUFFER_BYTES);
         while self.decoder.read_buf(&mut output).await? == 0 {
             // The current member is exhausted. Any remaining input begins another member.
             let mut rest = self.decoder.into_inner();

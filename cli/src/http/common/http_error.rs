@@ -14,9 +14,9 @@ use super::response::header_value;
 /// sequence number.
 const PERMANENT_FAILURE: StatusCode = StatusCode::UNPROCESSABLE_ENTITY;
 
-/// A message may quote parts of its request, and so be very long. [`shorten`] keeps this many bytes
-/// of its start, and as many of its end, which states the problem.
-const KEPT_BYTES: usize = 1024;
+/// A message may quote parts of its request, and so be very long. [`elide_middle`] keeps this many
+/// bytes at each end, because the problem is stated at the end.
+const MESSAGE_EDGE_BYTES: usize = 1024;
 
 const RETRY_AFTER_SECONDS: u32 = 1;
 
@@ -32,7 +32,7 @@ pub(in crate::http) struct HttpError {
 
 impl HttpError {
     pub(in crate::http) fn new(status: StatusCode, message: impl Into<String>) -> HttpError {
-        HttpError { status, message: shorten(message.into()), headers: Vec::new(), json: None }
+        HttpError { status, message: elide_middle(message.into()), headers: Vec::new(), json: None }
     }
 
     /// The request is malformed.
@@ -45,13 +45,14 @@ impl HttpError {
         HttpError::new(StatusCode::UNPROCESSABLE_ENTITY, message)
     }
 
-    /// A retry may succeed. The request must have stored nothing.
+    /// A temporary failure (503). Use it only if the request has stored nothing, so that a retry is
+    /// safe.
     pub(in crate::http) fn retry_later(message: impl Into<String>) -> HttpError {
         HttpError::new(StatusCode::SERVICE_UNAVAILABLE, message)
             .with_header("retry-after", RETRY_AFTER_SECONDS)
     }
 
-    /// A condition of the request does not hold.
+    /// A precondition of the request has failed (412).
     pub(in crate::http) fn condition_failed(stream: &str) -> HttpError {
         let message = format!(
             "the stream {stream:?} is not as the condition of the request says: look at it, then \
@@ -60,8 +61,8 @@ impl HttpError {
         HttpError::new(StatusCode::PRECONDITION_FAILED, message)
     }
 
-    /// The stream was deleted by a concurrent request. The failing request must have stored
-    /// nothing.
+    /// The stream was deleted by a concurrent request. The client retries, so use this error only
+    /// if the request has stored nothing.
     pub(in crate::http) fn deleted_concurrently(stream: &str) -> HttpError {
         HttpError::retry_later(format!(
             "the stream {stream:?} was deleted during this request: try again"
@@ -126,12 +127,12 @@ impl HttpError {
 }
 
 /// Cuts the middle out of a message that is too long.
-fn shorten(message: String) -> String {
-    if message.len() <= 2 * KEPT_BYTES {
+fn elide_middle(message: String) -> String {
+    if message.len() <= 2 * MESSAGE_EDGE_BYTES {
         return message;
     }
 
-    let mut cut = KEPT_BYTES..message.len() - KEPT_BYTES;
+    let mut cut = MESSAGE_EDGE_BYTES..message.len() - MESSAGE_EDGE_BYTES;
     while !message.is_char_boundary(cut.start) {
         cut.start -= 1;
     }
@@ -148,7 +149,8 @@ impl From<StreamError> for HttpError {
             StreamError::Unknown(_) | StreamError::Deleted(_) | StreamError::Expired(_) => {
                 with_status(StatusCode::NOT_FOUND)
             }
-            // `LeftToBranches`: the stream was deleted, but its branches still use its records.
+            // `LeftToBranches`: the stream was deleted, but streams that were forked from it still
+            // use its records.
             StreamError::LeftToBranches(_) | StreamError::OutOfRange { .. } => {
                 with_status(StatusCode::GONE)
             }
@@ -160,7 +162,7 @@ impl From<StreamError> for HttpError {
             // The consumer is not at the position that its commit expected.
             StreamError::Position { position, .. } => with_status(StatusCode::PRECONDITION_FAILED)
                 .with_json(json!({"position_mismatch": position})),
-            // The stream is no longer the one from which a worker leased its records.
+            // A worker's lease on records refers to an earlier incarnation of the stream.
             StreamError::Claim { found, .. } => with_status(StatusCode::PRECONDITION_FAILED)
                 .with_json(json!({"id_mismatch": found})),
             StreamError::Exists(_) => {
@@ -169,7 +171,8 @@ impl From<StreamError> for HttpError {
             StreamError::Closed { .. } => {
                 with_status(StatusCode::CONFLICT).with_header("stream-closed", true)
             }
-            // `Mark`: the `Stream-Seq` header does not sort after that of the previous append.
+            // `Mark`: the `Stream-Seq` header does not sort after the value that the previous
+            // append sent.
             StreamError::Mark { .. } | StreamError::ContentType { .. } => {
                 with_status(StatusCode::CONFLICT)
             }
@@ -177,6 +180,7 @@ impl From<StreamError> for HttpError {
             StreamError::Number { number, expected, .. } => with_status(StatusCode::CONFLICT)
                 .with_header("producer-expected-seq", expected)
                 .with_header("producer-received-seq", number),
+            // A newer epoch has fenced the idempotent producer.
             StreamError::Fenced { epoch, .. } => {
                 with_status(StatusCode::FORBIDDEN).with_header("producer-epoch", epoch)
             }
@@ -208,7 +212,7 @@ impl From<ClientError> for HttpError {
             ClientError::Final(reason) if kind == ErrorKind::Invalid => {
                 HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, reason.text)
             }
-            // An operator has to act first.
+            // A retry cannot succeed until an operator has fixed the cause.
             ClientError::Final(reason) if matches!(kind, ErrorKind::Storage | ErrorKind::Other) => {
                 HttpError::new(PERMANENT_FAILURE, reason.text)
             }

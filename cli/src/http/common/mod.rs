@@ -18,8 +18,8 @@ use cairnlog_replication::frontend::{
 
 pub(super) use self::http_error::HttpError;
 
-/// The maximum number of attempts for a request that races with other requests that change its
-/// stream. A request is retried only if it has stored nothing.
+/// The maximum number of attempts for a request that races with concurrent changes to its stream. A
+/// request is retried only if it has stored nothing.
 pub(super) const ATTEMPTS_MAX: usize = 8;
 /// The upper bound of [`renewal_interval`].
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(15);

@@ -22,8 +22,8 @@ pub(in crate::http) fn header<'a>(
     Ok(Some(text))
 }
 
-/// Returns the decoded names and values of a query. A name or value that cannot be decoded becomes
-/// an empty string.
+/// Returns the decoded name-value pairs in the query string. A name or value that cannot be decoded
+/// becomes an empty string.
 pub(in crate::http) fn query_pairs(uri: &Uri) -> impl Iterator<Item = (String, String)> {
     let fields = uri.query().unwrap_or_default().split('&').filter(|field| !field.is_empty());
     fields.map(|field| {

@@ -16,7 +16,8 @@ pub(in crate::http) const EVENT_STREAM: &str = "text/event-stream";
 #[derive(Clone, Copy, Debug)]
 pub(in crate::http) struct Resumable;
 
-/// Formats a header value. Callers pass numbers or validated text; anything else becomes empty.
+/// Formats a header value. Text that is not allowed in a header yields an empty value, but callers
+/// pass only numbers or validated text.
 pub(in crate::http) fn header_value(value: impl ToString) -> HeaderValue {
     HeaderValue::from_str(&value.to_string()).unwrap_or(HeaderValue::from_static(""))
 }

@@ -18,8 +18,8 @@ pub(super) struct Activity {
     requests: AtomicUsize,
     /// How many of the `requests` are writes.
     writes: AtomicUsize,
-    has_had_request: AtomicBool,
-    /// The consecutive sweeps that have found no request in flight.
+    has_received_request: AtomicBool,
+    /// The number of consecutive sweeps that have found no request in flight.
     idle_sweeps: AtomicU32,
     is_closing: watch::Sender<bool>,
 }
@@ -31,12 +31,12 @@ impl Activity {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.writes.fetch_add(usize::from(is_write), Ordering::Relaxed);
         self.idle_sweeps.store(0, Ordering::Relaxed);
-        self.has_had_request.store(true, Ordering::Relaxed);
+        self.has_received_request.store(true, Ordering::Relaxed);
         InFlight { activity: self, is_write }
     }
 
-    pub(super) fn has_had_request(&self) -> bool {
-        self.has_had_request.load(Ordering::Relaxed)
+    pub(super) fn has_received_request(&self) -> bool {
+        self.has_received_request.load(Ordering::Relaxed)
     }
 
     pub(super) fn has_write_in_flight(&self) -> bool {
@@ -48,8 +48,8 @@ impl Activity {
         self.idle_sweeps.load(Ordering::Relaxed) > 0
     }
 
-    /// Counts one more idle sweep, or resets the count if a request is in flight. Returns the new
-    /// count.
+    /// Increments the count of idle sweeps, or resets the count if a request is in flight. Returns
+    /// the new count.
     pub(super) fn update_idle_sweeps(&self) -> u32 {
         if self.requests.load(Ordering::Relaxed) > 0 {
             self.idle_sweeps.store(0, Ordering::Relaxed);

@@ -31,12 +31,12 @@ const HEAD_BYTES_MAX: u16 = 16 << 10;
 /// Limits the unsent bytes that the kernel buffers. Writes then complete in small steps, so a slow
 /// client is seen to make progress and does not hit the write timeout.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
-/// The first byte of a connection with TLS.
+/// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The first bytes of HTTP/2 without TLS.
 const HTTP2_PREFACE: &[u8] = b"PRI";
 /// The delay before peeking again at a socket that has received only part of [`HTTP2_PREFACE`].
-const PEEK_PAUSE: Duration = Duration::from_millis(1);
+const PEEK_RETRY_DELAY: Duration = Duration::from_millis(1);
 const HTTP2_REQUESTS_MAX: u32 = 256;
 /// The flow-control window, both for the connection and for each request.
 const HTTP2_WINDOW_BYTES: u32 = 1 << 20;
@@ -66,12 +66,13 @@ pub(super) struct Connection<H> {
 }
 
 impl<H: Handler> Connection<H> {
-    /// Serves requests until either side closes the connection. An error closes it silently.
+    /// Serves requests until either side closes the connection. On an error, the connection is
+    /// closed without a log message.
     pub(super) async fn serve(self, socket: std::net::TcpStream) {
         // This registers the socket with the runtime of the current thread.
         let Ok(socket) = TcpStream::from_std(socket) else { return };
         let Ok(local_address) = socket.local_addr() else { return };
-        // If these options cannot be set, the connection is only slower.
+        // Errors are ignored, because these socket options only improve performance.
         let _ = socket.set_nodelay(true);
         let _ = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 
@@ -109,6 +110,8 @@ impl<H: Handler> Connection<H> {
         caller: Caller,
         version: HttpVersion,
     ) {
+        // `_runtime` is bound so that this connection counts towards the runtime's load until the
+        // function returns.
         let Connection { handler, activity, limits, runtime: _runtime, .. } = self;
         let closing = activity.closing();
         let service = service_fn(move |request| {
@@ -151,7 +154,8 @@ async fn detect_protocol(socket: &TcpStream) -> io::Result<Protocol> {
             [] => return Err(io::ErrorKind::UnexpectedEof.into()),
             [TLS_HANDSHAKE, ..] => return Ok(Protocol::Tls),
             HTTP2_PREFACE => return Ok(Protocol::Plain(HttpVersion::Http2)),
-            partial if HTTP2_PREFACE.starts_with(partial) => sleep(PEEK_PAUSE).await,
+            // `peek` would return the same bytes again immediately, so sleep to avoid spinning.
+            partial if HTTP2_PREFACE.starts_with(partial) => sleep(PEEK_RETRY_DELAY).await,
             _ => return Ok(Protocol::Plain(HttpVersion::Http1)),
         }
     }

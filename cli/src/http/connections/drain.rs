@@ -2,7 +2,7 @@
 //! connection were closed with unread data, the TCP reset could make the client lose the response
 //! (RFC 9112, section 9.6).
 //!
-//! Bounds: [`BYTES_MAX`] and [`TIME_MAX`] for one body.
+//! Bounds: [`DRAIN_BYTES_MAX`] and [`DRAIN_TIME_MAX`] for one body.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -14,10 +14,10 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-const BYTES_MAX: usize = 256 << 20;
-const TIME_MAX: Duration = Duration::from_secs(30);
+const DRAIN_BYTES_MAX: usize = 256 << 20;
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(30);
 /// A client that sends nothing for this long is assumed to have seen the response.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Wraps a body so that, if the handler drops it early, a background task reads the remainder.
 pub(super) fn drain_on_drop(body: Incoming) -> axum::body::Body {
@@ -61,16 +61,17 @@ impl Drop for DrainOnDrop {
             && !body.is_end_stream()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(timeout(TIME_MAX, drain(body)));
+            runtime.spawn(timeout(DRAIN_TIME_MAX, drain(body)));
         }
     }
 }
 
+/// Discards frames until the body ends, fails, stalls, or reaches [`DRAIN_BYTES_MAX`].
 async fn drain(mut body: Incoming) {
-    let mut bytes = 0;
-    while bytes < BYTES_MAX
-        && let Ok(Some(Ok(frame))) = timeout(PAUSE_MAX, body.frame()).await
+    let mut drained_bytes = 0;
+    while drained_bytes < DRAIN_BYTES_MAX
+        && let Ok(Some(Ok(frame))) = timeout(IDLE_TIMEOUT, body.frame()).await
     {
-        bytes += frame.data_ref().map_or(0, Bytes::len);
+        drained_bytes += frame.data_ref().map_or(0, Bytes::len);
     }
 }

@@ -30,7 +30,7 @@ pub(super) async fn exchange<H: Handler>(
     let in_flight = activity.begin_request(request.method());
     let event_source = EventSource::of(&request);
     if needs_content_length(request.version(), request.headers()) {
-        // A compressed response would have no length.
+        // Disable compression, because a compressed response has no `Content-Length`.
         request.headers_mut().remove(ACCEPT_ENCODING);
     }
 
@@ -76,7 +76,7 @@ impl EventSource {
     }
 
     /// Turns a 503 into a short event stream. An `EventSource` gives up after a 503, but reconnects
-    /// when an event stream ends, even an empty one (invariant HTTPCONN-5 of the parent module).
+    /// when an event stream ends, even an empty one (invariant HTTPCONN-5 in the parent module).
     async fn convert_to_event_stream(self, unavailable: Response<Body>) -> Response<Body> {
         let (mut head, body) = unavailable.into_parts();
         head.status = StatusCode::OK;
@@ -102,7 +102,8 @@ fn keep_in_flight_until_sent(mut response: Response<Body>, in_flight: InFlight) 
     if size_hint.upper().is_some_and(|bytes| bytes <= FRAME_BYTES_MAX as u64) {
         return response;
     }
-    // A streamed body has no known length, so hyper cannot set this header itself.
+    // The body is turned into a stream below, which hides its length from hyper, so set the header
+    // here.
     if let Some(bytes) = size_hint.exact() {
         response.headers_mut().insert(CONTENT_LENGTH, bytes.into());
     }

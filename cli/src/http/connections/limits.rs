@@ -9,14 +9,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const CONNECTIONS_MIN: usize = 128;
 const CONNECTIONS_MAX: usize = 16 << 10;
-/// `serve` warns if the process may open fewer files than this.
+/// `cairnlog serve` warns if the process may open fewer files than this.
 const OPEN_FILES_MIN: u64 = 4096;
 /// A new connection must send the head of its first request within this many sweeps.
 pub(super) const FIRST_HEAD_SWEEPS: u32 = 5;
 
 #[derive(Clone, Copy, Debug)]
 pub(in crate::http) struct Limits {
-    /// The number of open connections above which older ones are closed.
+    /// The soft limit on open connections. Above it, old connections are closed gracefully.
     pub(super) connections: usize,
     /// The timeout for the first bytes of a connection, and separately for the TLS handshake.
     pub(super) handshake: Duration,
@@ -34,8 +34,8 @@ impl Limits {
         self.first_head / FIRST_HEAD_SWEEPS
     }
 
-    /// The number of open connections at which older ones are aborted, instead of being closed
-    /// after their responses.
+    /// The hard limit on open connections. At this limit, old connections are aborted without
+    /// finishing their responses.
     pub(super) fn connections_hard_max(&self) -> usize {
         self.connections + self.connections / 8
     }
@@ -61,11 +61,11 @@ impl Default for Limits {
     }
 }
 
-/// Raises this process's limit of open files to the hard limit. Returns a warning if that is not
-/// enough for many connections.
+/// Raises this process's soft limit on open files to its hard limit. Returns a warning if the
+/// result is below [`OPEN_FILES_MIN`].
 pub(crate) fn raise_open_files() -> Option<String> {
     let limit = getrlimit(Resource::Nofile);
-    // Some systems refuse "unlimited". The limit then stays as it was.
+    // An error is ignored: some systems reject "unlimited", and the limit then stays unchanged.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 
     // `None` means unlimited, which needs no warning.

@@ -62,8 +62,8 @@ use self::limits::FIRST_HEAD_SWEEPS;
 pub(super) use self::limits::Limits;
 pub(crate) use self::limits::raise_open_files;
 
-/// The pause after an error of `accept`, such as too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+/// The delay after `accept` fails, for example because too many files are open.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How often a stopping server checks whether its connections have closed.
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -75,7 +75,7 @@ pub(super) trait Handler: Send + Sync + 'static {
         request: Request<Body>,
     ) -> impl Future<Output = Response<Body>> + Send;
 
-    /// The current TLS settings. `None` if the server has no certificate.
+    /// Returns the current TLS settings. `None` if the server has no certificate.
     fn tls(&self) -> Option<Arc<ServerConfig>>;
 }
 
@@ -115,7 +115,7 @@ impl Connections {
 
         loop {
             let Ok((socket, peer)) = accept(&listener).await else {
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             let least_loaded = runtimes.iter().min_by_key(|runtime| Arc::strong_count(runtime));
@@ -139,8 +139,8 @@ impl Connections {
         }
     }
 
-    /// Lets all connections finish their responses and close, and waits up to `time_limit` for
-    /// that. New connections are still accepted, and closed in the same way.
+    /// Tells all connections to finish their responses and close, and waits up to `time_limit`
+    /// until they have closed. New connections are still accepted, and closed in the same way.
     pub(super) async fn shut_down(&self, time_limit: Duration) {
         self.is_shutting_down.store(true, Ordering::SeqCst);
         for connection in self.open.lock().iter() {
@@ -163,7 +163,7 @@ impl Connections {
 
             let mut open = self.open.lock();
             for OpenConnection { task, activity } in open.iter() {
-                let sweeps_max = if activity.has_had_request() {
+                let sweeps_max = if activity.has_received_request() {
                     self.limits.idle_sweeps
                 } else {
                     FIRST_HEAD_SWEEPS
@@ -186,9 +186,9 @@ impl Connections {
 
         open.retain(|connection| !connection.task.is_finished());
         if open.len() >= self.limits.connections_hard_max() {
-            abort_one(&mut open);
+            abort_oldest(&mut open);
         } else if open.len() >= self.limits.connections {
-            close_one(&open);
+            close_oldest(&open);
         }
     }
 }
@@ -199,8 +199,8 @@ async fn accept(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr)> {
     Ok((socket.into_std()?, peer))
 }
 
-/// Aborts the oldest connection without a write in flight, or else the oldest of all.
-fn abort_one(open: &mut VecDeque<OpenConnection>) {
+/// Aborts the oldest connection without a write in flight, or else the oldest connection.
+fn abort_oldest(open: &mut VecDeque<OpenConnection>) {
     let index = open.iter().position(|connection| !connection.activity.has_write_in_flight());
     if let Some(connection) = open.remove(index.unwrap_or(0)) {
         connection.task.abort();
@@ -208,7 +208,7 @@ fn abort_one(open: &mut VecDeque<OpenConnection>) {
 }
 
 /// Begins to close the oldest idle connection, or else the oldest without a write in flight.
-fn close_one(open: &VecDeque<OpenConnection>) {
+fn close_oldest(open: &VecDeque<OpenConnection>) {
     let activities = open.iter().map(|connection| &connection.activity);
     let mut candidates = activities.filter(|activity| !activity.is_closing());
 

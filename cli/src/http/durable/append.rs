@@ -1,4 +1,5 @@
-//! POST of the Durable Streams protocol: appends records to a stream, closes the stream, or both.
+//! Handles POST in the Durable Streams protocol: appends records to a stream, closes the stream, or
+//! both.
 //!
 //! The response reports the offset after the appended records, which normally comes from the result
 //! of the append. An extra lookup of the stream is needed in three cases: the request is a retry
@@ -41,7 +42,7 @@ impl Options<'_> {
     }
 }
 
-/// A POST whose headers and body are valid.
+/// A parsed and validated POST request.
 struct Post<'a> {
     name: &'a str,
     options: Options<'a>,
@@ -141,9 +142,13 @@ impl Post<'_> {
 
         let headers = response.headers_mut();
         if let Some(producer) = self.options.producer {
-            let newest_number = appended.places.first().and_then(|part| part.request);
+            // `request` is the producer's highest request number that the stream has accepted.
+            let highest_accepted_number = appended.places.first().and_then(|part| part.request);
             headers.insert(PRODUCER_EPOCH, header_value(producer.epoch));
-            headers.insert(PRODUCER_SEQ, header_value(newest_number.unwrap_or(producer.number)));
+            headers.insert(
+                PRODUCER_SEQ,
+                header_value(highest_accepted_number.unwrap_or(producer.number)),
+            );
         }
         // Report the ack level that was reached if it differs from the requested level.
         if appended.ack != self.options.ack {
@@ -157,8 +162,8 @@ impl Post<'_> {
         match error {
             ClientError::Stream(error @ StreamError::Closed { .. }) => {
                 let offset = end_of_closed_stream(streams, self.name).await?;
-                // Closing is idempotent, but a producer has to learn that it was not the one that
-                // closed the stream.
+                // Closing is idempotent, but an idempotent producer gets an error, so that it
+                // learns that another request closed the stream.
                 if closes_stream && !self.has_records() && producer.is_none() {
                     let continuation = Continuation { offset, is_closed: true };
                     return Ok(continuation.into_response(StatusCode::NO_CONTENT));
@@ -177,12 +182,14 @@ impl Post<'_> {
     }
 }
 
-/// The offset after the records of an append. Fails only if the request has stored nothing.
+/// Returns the offset after the appended records. Fails only if the request has stored nothing, so
+/// that a retry is safe.
 pub(super) async fn offset_after(
     streams: &NodeStreams,
     name: &str,
     appended: &AppendedToStreams,
 ) -> Result<Offset, HttpError> {
+    // `places` has one entry for each stream of the append, and this append has one stream.
     let part = appended.places.first().cloned().unwrap_or_default();
     let sequence = part.sequences.end;
     // An offset needs the LSN of the preceding record, unless it is the start of the stream.
@@ -201,7 +208,7 @@ pub(super) async fn offset_after(
     }
 }
 
-/// The offset before the record `sequence` of the stream that an append went to.
+/// Returns the offset before record `sequence` in the append's target stream.
 async fn look_up_offset(
     streams: &NodeStreams,
     name: &str,
@@ -212,7 +219,7 @@ async fn look_up_offset(
     Ok(Offset::before_or_end(streams, &info, sequence).await?)
 }
 
-/// Looks up the stream that an append went to. Fails if the name now belongs to a newer stream.
+/// Looks up the append's target stream. Fails if the name now belongs to a newer stream.
 async fn look_up_target(
     streams: &NodeStreams,
     name: &str,
@@ -226,10 +233,10 @@ async fn look_up_target(
     Ok(info)
 }
 
-/// The end of a stream that has refused an append because it is closed.
+/// Returns the end offset of a stream that has rejected an append because the stream is closed.
 async fn end_of_closed_stream(streams: &NodeStreams, name: &str) -> Result<Offset, HttpError> {
     let info = streams.look(name, StreamUse::Look).await?;
-    // A closed stream never opens again, so an open one is a new stream with the same name.
+    // A closed stream never opens again, so if the stream is open, it was deleted and recreated.
     if !info.is_closed {
         return Err(HttpError::deleted_concurrently(name));
     }

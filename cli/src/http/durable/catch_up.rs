@@ -78,7 +78,7 @@ impl Encoder for BodyFormat {
     }
 }
 
-/// A read from `start` up to the end of the stream as `info` describes it.
+/// A read from `start` to the end of the stream. `info` is a snapshot of the stream's state.
 pub(super) struct CatchUp {
     pub(super) info: StreamInfo,
     pub(super) start: Offset,
@@ -233,7 +233,7 @@ struct ResponseBody {
 /// Reads the chunks of one body.
 struct BodyReader {
     records: ChunkReader<BodyFormat>,
-    /// The body ends before the record with this number.
+    /// The sequence number at which the body ends (exclusive).
     end: u64,
 }
 
@@ -242,9 +242,9 @@ impl BodyReader {
         self.records.next_sequence() >= self.end
     }
 
-    /// The next chunk, which begins with `header`.
+    /// Reads the next chunk, and prepends `header`: an opening bracket, a delimiter or nothing.
     async fn read_chunk(&mut self, header: &'static [u8]) -> Result<Bytes, HttpError> {
-        // A short stream needs no memory for a full chunk.
+        // Do not reserve memory for a full chunk if the entire stream is smaller.
         let stream_bytes = usize::try_from(self.records.info().bytes).unwrap_or(usize::MAX);
         let target_bytes = stream_bytes.clamp(MemoryBudget::UNCOUNTED_BYTES_MAX, CHUNK_BYTES);
         let request =
@@ -260,7 +260,8 @@ impl BodyReader {
         Ok(chunk.into_bytes())
     }
 
-    /// The chunks after the first one. Each is read while the client receives the previous one.
+    /// Streams the remaining chunks. Each chunk is read while the client receives the previous
+    /// chunk.
     ///
     /// An error aborts the response. The client detects the truncation, and retries from its last
     /// offset.

@@ -21,13 +21,14 @@ use crate::http::common::HttpError;
 /// No stream ends at this sequence number, so an append that expects this end stores nothing.
 const IMPOSSIBLE_END: u64 = u64::MAX;
 
-/// The ETag of a response with the records from `start` to `end`.
+/// Returns the ETag for a response with the records from `start` to `end`. The format is
+/// `"ID:START:END"`, with `:c` after `END` if the stream is closed there.
 pub(super) fn etag(info: &StreamInfo, start: Offset, end: Continuation) -> String {
     let closed_suffix = if end.is_closed { ":c" } else { "" };
     format!("\"{}:{start}:{}{closed_suffix}\"", info.id, end.offset)
 }
 
-/// Whether the client of a read has the response with this ETag already.
+/// Whether `If-None-Match` shows that the client has already cached the response with this ETag.
 pub(super) fn is_cached(headers: &HeaderMap, etag: &str) -> bool {
     etags_in(headers, IF_NONE_MATCH).any(|cached| cached == etag || cached == "*")
 }
@@ -44,11 +45,11 @@ pub(super) fn is_conditional(headers: &HeaderMap) -> Result<bool, HttpError> {
     Ok(has_etags)
 }
 
-/// Whether the conditions of a write hold for the stream as `info` describes it.
+/// Whether the conditions of a write hold for the stream state in `info`.
 pub(super) fn is_satisfied(streams: &NodeStreams, headers: &HeaderMap, info: &StreamInfo) -> bool {
     let end = Continuation { offset: Offset::end_of(streams, info), is_closed: info.is_closed };
     let current = etag(info, end.offset, end);
-    let is_current = |etag: &str| etag == "*" || State::of(etag) == State::of(&current);
+    let is_current = |etag: &str| etag == "*" || StreamState::of(etag) == StreamState::of(&current);
 
     if headers.contains_key(IF_MATCH) && !etags_in(headers, IF_MATCH).any(is_current) {
         return false;
@@ -79,8 +80,9 @@ pub(super) async fn apply_conditions<'a>(
     if !requires_exact_state {
         return Ok(append);
     }
+    // Fail if the stream is deleted and recreated in the meantime.
     let append = append.identified(info.id);
-    // The end of a closed stream cannot change.
+    // A closed stream needs no expected end, because its end cannot change.
     if info.is_closed { Ok(append) } else { Ok(append.expecting(info.sequences.end)) }
 }
 
@@ -92,19 +94,19 @@ fn etags_in(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str>
     lists.flat_map(|list| list.split(',')).map(|etag| etag.trim().trim_start_matches("W/"))
 }
 
-/// The parts of an ETag that identify a state of the stream. The start offset of the response is
-/// irrelevant to that.
+/// The parts of an ETag that identify a state of the stream. The start offset is left out, because
+/// it describes only the response.
 #[derive(PartialEq, Eq)]
-struct State<'a> {
+struct StreamState<'a> {
     stream_id: &'a str,
     /// The end offset, and whether the stream is closed there.
     end: &'a str,
 }
 
-impl State<'_> {
-    fn of(etag: &str) -> Option<State<'_>> {
+impl StreamState<'_> {
+    fn of(etag: &str) -> Option<StreamState<'_>> {
         let (stream_id, rest) = etag.split_once(':')?;
         let (_start, end) = rest.split_once(':')?;
-        Some(State { stream_id, end })
+        Some(StreamState { stream_id, end })
     }
 }

@@ -1,5 +1,5 @@
-//! PUT of the Durable Streams protocol: creates a stream. The request is idempotent: it also
-//! succeeds if the stream exists with the same configuration.
+//! Handles PUT in the Durable Streams protocol: creates a stream. The request is idempotent: it
+//! also succeeds if the stream exists with the same configuration.
 //!
 //! The new stream may be a *fork*, which begins with the records of an existing *source* stream.
 //! The storage layer calls a fork a branch.
@@ -21,7 +21,7 @@ use super::{condition, messages};
 use crate::http::common::response::header_value;
 use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, body};
 
-/// The stream that a PUT describes.
+/// The configuration that a PUT requests for its stream.
 struct Configuration {
     settings: StreamSettings,
     is_closed: bool,
@@ -90,7 +90,7 @@ impl Configuration {
         Ok(Configuration { settings, is_closed: headers::closes_stream(headers), fork })
     }
 
-    /// The append that creates the stream with its first records.
+    /// Builds the append that creates the stream with its initial records.
     fn to_append<'a>(&'a self, name: &'a str, records: &'a [&'a [u8]]) -> StreamAppend<'a> {
         let mut create = StreamAppend::to(name)
             .creating_new(self.settings.clone())
@@ -145,7 +145,8 @@ async fn create_or_find(
 ) -> Result<Outcome, HttpError> {
     use StreamError::{Deleted, Exists, Expired, LeftToBranches, OutOfRange, Unknown};
 
-    // `If-Match` holds only for an existing stream, so such a request never creates one.
+    // `If-Match` can hold only for an existing stream, so a request with that header never creates
+    // the stream.
     if condition::is_conditional(headers)? && headers.contains_key(IF_MATCH) {
         return match streams.look(name, StreamUse::Look).await {
             Ok(info) => Ok(Outcome::Exists(Box::new(info))),
@@ -182,7 +183,7 @@ async fn create_or_find(
     Err(HttpError::deleted_concurrently(name))
 }
 
-/// The URL of the stream, as the client wrote it.
+/// Reconstructs the URL that the client used, for the `Location` header.
 fn location(caller: Caller, head: &Parts) -> String {
     let host = match head.uri.authority() {
         Some(authority) => authority.as_str(),

@@ -14,7 +14,7 @@ const INTERVAL_SECONDS: u64 = 20;
 const EPOCH_SECONDS: u64 = 1_728_432_000;
 /// If a client would get the same cursor again, the cursor advances by a random number of
 /// intervals, up to this many (one hour).
-const JITTER_MAX: u64 = 3600 / INTERVAL_SECONDS;
+const JITTER_INTERVALS_MAX: u64 = 3600 / INTERVAL_SECONDS;
 
 /// The cursor for the present time.
 pub(super) fn current() -> u64 {
@@ -22,12 +22,12 @@ pub(super) fn current() -> u64 {
     now.as_secs().saturating_sub(EPOCH_SECONDS) / INTERVAL_SECONDS
 }
 
-/// The cursor for a client that has sent `previous`.
+/// Returns the cursor for a response. It is greater than `previous`, the cursor in the request.
 pub(super) fn after(previous: Option<u64>) -> u64 {
     let current = current();
     match previous {
         Some(previous) if previous >= current => {
-            previous.saturating_add(1 + random_below(JITTER_MAX))
+            previous.saturating_add(1 + random_below(JITTER_INTERVALS_MAX))
         }
         _ => current,
     }
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn cursors_go_on() {
         let now = after(None);
-        assert!((1..=JITTER_MAX).contains(&(after(Some(now + 5)) - now - 5)));
+        assert!((1..=JITTER_INTERVALS_MAX).contains(&(after(Some(now + 5)) - now - 5)));
         assert!(after(Some(3)) >= now);
         assert_eq!(after(Some(u64::MAX)), u64::MAX);
     }

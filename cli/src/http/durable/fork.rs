@@ -26,7 +26,7 @@ pub(super) struct Fork {
     /// when the fork is created.
     fork_sequence: Option<u64>,
     /// If the fork point is in the middle of that record, the bytes of the record before the fork
-    /// point. They are copied into the fork as its first record that is not inherited.
+    /// point. These bytes are copied into the fork as its first own record.
     partial_record: Vec<u8>,
 }
 
@@ -65,8 +65,8 @@ impl Fork {
         &self.source.name
     }
 
-    /// Completes the `requested` settings. A fork has the content type of its source, and also its
-    /// expiry unless the request specifies one.
+    /// Fills in the `requested` settings from the source. A fork always inherits the content type,
+    /// and inherits the expiry unless the request specifies an expiry.
     pub(super) fn inherit_settings(
         &self,
         requested: StreamSettings,
@@ -137,6 +137,7 @@ async fn sequence_at(
         Some(Start::Now) => Ok(source.sequences.end),
         Some(Start::Beginning) => Ok(source.sequences.start),
         Some(Start::At(offset)) => {
+            // `verify` returns `None` if the offset does not belong to the source.
             let is_trimmed = offset.sequence() < source.sequences.start;
             if is_trimmed || offset.verify(streams, source).await?.is_none() {
                 let message = "stream-fork-offset: the source does not have this offset";
@@ -162,8 +163,8 @@ impl Point {
     }
 }
 
-/// The point that is `sub_offset` past the start of the record `start`. The sub-offset counts the
-/// records of a JSON stream, and the bytes of any other stream.
+/// Returns the point `sub_offset` past the start of record `start`. The sub-offset counts records
+/// in a JSON stream, and bytes in any other stream.
 async fn apply_sub_offset(
     streams: &NodeStreams,
     source: &StreamInfo,

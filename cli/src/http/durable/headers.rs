@@ -24,7 +24,7 @@ pub(super) const TRUE: HeaderValue = HeaderValue::from_static("true");
 
 /// The content type of a stream that was created without one.
 pub(super) const DEFAULT_CONTENT_TYPE: &str = "application/octet-stream";
-/// The greatest integer that JavaScript represents exactly.
+/// The limit for numeric headers: the largest integer that JavaScript represents exactly.
 const NUMBER_MAX: u64 = (1 << 53) - 1;
 
 /// The content type that responses report for a stream.
@@ -41,7 +41,7 @@ pub(super) struct Continuation {
 }
 
 impl Continuation {
-    /// A response without a body that has the headers for this continuation.
+    /// Builds an empty response whose headers report this continuation.
     pub(super) fn into_response(self, status: StatusCode) -> Response<Body> {
         let mut response = response::empty(status);
         response.headers_mut().insert(NEXT_OFFSET, header_value(self.offset));
@@ -72,7 +72,7 @@ pub(super) fn closes_stream(headers: &HeaderMap) -> bool {
     headers.get(CLOSED).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
 
-/// The ack level that the request names in `Cairnlog-Ack`, or the default.
+/// Parses the ack level in `Cairnlog-Ack`. Returns the default level if the header is absent.
 pub(super) fn ack(headers: &HeaderMap) -> Result<Ack, HttpError> {
     let Some(text) = header(headers, "cairnlog-ack")? else { return Ok(Ack::default()) };
     for ack in [Ack::Buffered, Ack::Local, Ack::Quorum, Ack::All] {
@@ -90,10 +90,11 @@ pub(super) fn ack(headers: &HeaderMap) -> Result<Ack, HttpError> {
 pub(super) struct Producer<'a> {
     pub(super) id: &'a str,
     pub(super) epoch: u64,
-    /// The number of the request within the epoch.
+    /// The request's sequence number within the epoch (`Producer-Seq`).
     pub(super) number: u64,
 }
 
+/// Parses the three `Producer-*` headers. `None` if the request has none of them.
 pub(super) fn producer(headers: &HeaderMap) -> Result<Option<Producer<'_>>, HttpError> {
     let id = header(headers, "producer-id")?;
     let epoch = number(headers, "producer-epoch")?;
@@ -129,7 +130,7 @@ pub(super) fn settings(headers: &HeaderMap) -> Result<StreamSettings, HttpError>
 }
 
 /// Parses `Stream-Expires-At` into milliseconds since 1970. The result is at least 1: an earlier
-/// time is clamped, which makes no difference because both are in the past.
+/// time is clamped, which is harmless because the stream has expired either way.
 fn parse_expiry_ms(text: &str) -> Result<u64, HttpError> {
     let time = DateTime::parse_from_rfc3339(text.trim()).map_err(|error| {
         HttpError::bad_request(format!(

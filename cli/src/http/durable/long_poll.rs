@@ -33,8 +33,8 @@ const RECORD_BYTES_MAX: usize = 64 << 10;
 
 /// Why a poll stopped waiting.
 enum Wakeup {
-    /// New records have arrived. If the chunk does not reach the end of the stream, it contains
-    /// only some of them, or none.
+    /// New records have arrived. If the chunk does not reach the end of the stream, the chunk may
+    /// contain only some of the new records, or be empty.
     Records(Arc<Chunk>),
     /// The poll timed out, or the stream was closed.
     NoRecords { is_closed: bool },
@@ -50,6 +50,7 @@ pub(super) async fn respond(
     let deadline = Instant::now() + wait;
     let from = read.start.sequence();
     let mut reader = context.reader(&read.info, from, BodyFormat::of(&read.info));
+    // A reader that is caught up waits for new records. Any other reader returns immediately.
     reader.set_caught_up(from >= read.info.sequences.end);
     reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
 
@@ -110,7 +111,8 @@ async fn respond_with_records(
         return read.respond(context, &HeaderMap::new()).await;
     }
 
-    // The chunk shows the new end of the stream, which saves a lookup.
+    // The chunk reaches the new end of the stream, so update `info` from the chunk instead of
+    // looking up the stream.
     read.info.sequences.end = chunk.next_sequence;
     read.info.is_closed = chunk.is_closed;
     if let Some(last) = chunk.last_record {

@@ -36,13 +36,14 @@ fn split_json(body: &[u8]) -> Result<Vec<&[u8]>, HttpError> {
         return Ok(vec![value.get().as_bytes()]);
     }
 
-    check_count(json)?;
+    check_element_count(json)?;
     let elements: Vec<&RawValue> = serde_json::from_slice(json).map_err(invalid_json_error)?;
     Ok(elements.into_iter().map(|element| element.get().as_bytes()).collect())
 }
 
-/// Refuses an array with too many elements, without allocating anything for them.
-fn check_count(array: &[u8]) -> Result<(), HttpError> {
+/// Rejects an array with too many elements. Counting allocates nothing, because `IgnoredAny` has
+/// size zero.
+fn check_element_count(array: &[u8]) -> Result<(), HttpError> {
     // Each element occupies at least two bytes including its comma, so a short array needs no
     // counting.
     if array.len() <= 2 * RECORDS_MAX {

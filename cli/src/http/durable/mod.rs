@@ -56,6 +56,7 @@ pub(super) async fn respond(context: &Context<'_>, request: Request<Body>) -> Re
         let message = "the name of the stream is empty, or no UTF-8 text";
         return Err(HttpError::bad_request(message));
     };
+    // The protocol reserves these names for its subscription API.
     if name == "__ds" || name.starts_with("__ds/") {
         let message =
             "this server has no subscriptions: names that begin with __ds are reserved for them";
@@ -72,7 +73,7 @@ pub(super) async fn respond(context: &Context<'_>, request: Request<Body>) -> Re
         Method::DELETE => Box::pin(delete(context, &name, request.headers())).await,
         _ => Err(method_not_allowed()),
     };
-    reply.map_err(|http_error| with_hint_for_s2(http_error, &name))
+    reply.map_err(|http_error| with_s2_path_hint(http_error, &name))
 }
 
 async fn delete(context: &Context<'_>, name: &str, headers: &HeaderMap) -> Reply {
@@ -92,7 +93,7 @@ fn method_not_allowed() -> HttpError {
 }
 
 /// Points to the S2 API if the client has probably left out the `s` of `/v1/streams/`.
-fn with_hint_for_s2(http_error: HttpError, name: &str) -> HttpError {
+fn with_s2_path_hint(http_error: HttpError, name: &str) -> HttpError {
     let looks_like_s2 = name.ends_with("/records") || name.ends_with("/records/tail");
     if http_error.status() != StatusCode::NOT_FOUND || !looks_like_s2 {
         return http_error;

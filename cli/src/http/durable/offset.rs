@@ -13,7 +13,7 @@ use std::fmt;
 use cairnlog_replication::frontend::{Chunk, NodeStreams};
 use cairnlog_replication::{ClientError, Lsn, StreamInfo};
 
-/// The digits of each of the two numbers.
+/// The number of digits in each half of an offset.
 const DIGITS: usize = 16;
 /// A fingerprint consists of the lineage, followed by the last 8 decimal digits of an LSN.
 const LSN_MODULUS: u64 = 100_000_000;
@@ -37,7 +37,8 @@ impl Offset {
         Offset { sequence, fingerprint }
     }
 
-    /// The position before the record `sequence`, where no record precedes it.
+    /// The position before record `sequence`, without a fingerprint. Used if there is no previous
+    /// record, or its LSN is unknown.
     pub(super) fn first(sequence: u64) -> Offset {
         Offset { sequence, fingerprint: 0 }
     }
@@ -66,7 +67,7 @@ impl Offset {
         }
     }
 
-    /// The number of the record after this position.
+    /// The sequence number of the record after this position.
     pub(super) fn sequence(self) -> u64 {
         self.sequence
     }
@@ -84,8 +85,9 @@ impl Offset {
         }
         let Some(previous_lsn) = streams.lsn_before(info, self.sequence).await? else {
             // The previous record was removed, so the fingerprint can only be checked for
-            // plausibility. Even that is impossible for a fork (a stream that inherits records from
-            // another stream), because inherited records are older than the fork itself.
+            // plausibility. Even that check is impossible for a fork (a stream that inherits
+            // records from another stream), because inherited records are older than the fork
+            // itself.
             let is_plausible = self.is_within_lifetime_of(info) || info.branch.is_some();
             return Ok(is_plausible.then_some(self));
         };
@@ -94,13 +96,14 @@ impl Offset {
         // A difference of 1 is tolerated, because some programs add 1 to an offset to get past it,
         // for example the server of `y-durable-streams`.
         let is_same_lsn = matches!(self.lsn_digits().checked_sub(actual.lsn_digits()), Some(0 | 1));
-        // If the offset is from an earlier lineage, the record must have survived the change.
+        // If the offset is from an earlier lineage, the record must have survived every rollback
+        // and restore since.
         let is_valid = is_same_lsn && streams.has_kept(info.log, self.lineage(), previous_lsn);
         Ok(is_valid.then_some(actual))
     }
 
-    /// Whether the fingerprint could belong to a record that was written between the creation of
-    /// the stream and its last record, as opposed to a record of an older stream with the same
+    /// Whether the fingerprint could refer to an LSN between the stream's creation and its last
+    /// record. If not, the offset is from another stream, such as an older stream with the same
     /// name.
     fn is_within_lifetime_of(self, info: &StreamInfo) -> bool {
         let last_digits = info.last_lsn.get() % LSN_MODULUS;

@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, HeaderValue, Response, StatusCode};
 
 use super::headers::{PRODUCER_EPOCH, PRODUCER_EXPECTED_SEQ, PRODUCER_RECEIVED_SEQ, PRODUCER_SEQ};
 
-/// What is kept of a producer's request until its response is ready.
+/// The part of a producer's request that is needed to adjust the response.
 pub(in crate::http) struct ProducerRequest {
     /// The value of `Producer-Seq`.
     number: Option<HeaderValue>,
@@ -38,6 +38,7 @@ impl ProducerRequest {
                     headers.insert(PRODUCER_RECEIVED_SEQ, number);
                 }
             }
+            // A permission error, not fencing. Report it as 401, which clients do not retry.
             StatusCode::FORBIDDEN if !headers.contains_key(PRODUCER_EPOCH) => {
                 headers.insert("www-authenticate", HeaderValue::from_static("Bearer"));
                 *response.status_mut() = StatusCode::UNAUTHORIZED;

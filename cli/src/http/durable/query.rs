@@ -42,7 +42,7 @@ impl Query {
                     "sse" => query.live = Some(LiveMode::Events),
                     _ => return Err(HttpError::bad_request("live: use long-poll or sse")),
                 },
-                // A cursor that is not a number comes from another server, and is ignored.
+                // This server issues only numeric cursors, so any other cursor is ignored.
                 "cursor" => query.cursor = text.parse().ok(),
                 _ => {}
             }

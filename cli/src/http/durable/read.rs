@@ -1,4 +1,4 @@
-//! GET and HEAD of the Durable Streams protocol. HEAD returns the metadata of a stream. GET
+//! Handles GET and HEAD in the Durable Streams protocol. HEAD returns the metadata of a stream. GET
 //! resolves the start offset, and dispatches to a catch-up read, a long poll or server-sent events.
 
 use std::io;
@@ -41,8 +41,8 @@ pub(super) async fn head(context: &Context<'_>, name: &str) -> Reply {
     let end = Continuation { offset, is_closed: info.is_closed };
 
     let mut response = end.into_response(StatusCode::OK);
-    // `Body::empty` would cause `Content-Length: 0`, which is not the length of the response to
-    // GET.
+    // `Body::empty` would cause `Content-Length: 0`, but HEAD must not report a length that differs
+    // from GET's.
     *response.body_mut() = Body::from_stream(stream::empty::<io::Result<Bytes>>());
 
     let headers = response.headers_mut();
@@ -66,7 +66,7 @@ fn to_rfc3339(time_ms: u64) -> Option<String> {
 pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Reply {
     context.permissions.check(Permission::Read, name)?;
     let query = Query::parse(&head.uri)?;
-    let resumed_at = last_event_id(&head.headers, &query)?;
+    let resumed_at = resume_position(&head.headers, &query)?;
     let requested_start = resumed_at.or(query.start).unwrap_or(Start::Beginning);
 
     let info = context.streams.look(name, StreamUse::Read).await?;
@@ -94,9 +94,9 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
     }
 }
 
-/// Where a reconnecting `EventSource` resumes. It sends its original URL again, and the id of the
-/// last event that it received in `Last-Event-ID`.
-fn last_event_id(headers: &HeaderMap, query: &Query) -> Result<Option<Start>, HttpError> {
+/// Returns the position at which a reconnecting `EventSource` resumes. Such a client repeats its
+/// original URL, so the position comes from the `Last-Event-ID` header instead.
+fn resume_position(headers: &HeaderMap, query: &Query) -> Result<Option<Start>, HttpError> {
     let Some(id) = header(headers, "last-event-id")? else { return Ok(None) };
     if query.live != Some(LiveMode::Events) || id.is_empty() {
         return Ok(None);
@@ -109,7 +109,8 @@ fn last_event_id(headers: &HeaderMap, query: &Query) -> Result<Option<Start>, Ht
     }
 }
 
-/// The offset at which a read begins.
+/// Resolves the requested start to an offset. Fails with 410 if the stream no longer contains that
+/// position.
 async fn resolve_start(
     streams: &NodeStreams,
     info: &StreamInfo,
@@ -154,6 +155,6 @@ fn cache_control(info: &StreamInfo, start: Start, response: &HeaderMap) -> Heade
         return REVALIDATE;
     }
 
-    let stale = STALE_FACTOR * max_age;
-    header_value(format!("private, max-age={max_age}, stale-while-revalidate={stale}"))
+    let stale_seconds = STALE_FACTOR * max_age;
+    header_value(format!("private, max-age={max_age}, stale-while-revalidate={stale_seconds}"))
 }

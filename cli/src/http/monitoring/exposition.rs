@@ -27,7 +27,7 @@ impl<'a> Label<'a> {
 /// Collects samples in any order, and groups them by metric.
 #[derive(Debug, Default)]
 pub(super) struct Exposition {
-    /// In the order of their first samples.
+    /// One entry for each metric, in the order in which the metrics were first added.
     families: Vec<Family>,
 }
 
@@ -39,7 +39,8 @@ struct Family {
 }
 
 impl Exposition {
-    /// Adds a sample. A metric whose name ends in `_total` is a counter, and any other a gauge.
+    /// Adds a sample. A metric whose name ends in `_total` is a counter, and any other metric is a
+    /// gauge.
     pub(super) fn add(
         &mut self,
         name: &str,
@@ -57,7 +58,7 @@ impl Exposition {
         self.families.into_iter().map(|family| family.text).collect()
     }
 
-    /// The family with this name, which is added if it is new.
+    /// Returns the family with this name. A new family starts with its HELP and TYPE lines.
     fn get_or_add_family(&mut self, name: &str, help: &str) -> &mut Family {
         if let Some(index) = self.families.iter().position(|family| family.name == name) {
             return &mut self.families[index];

@@ -31,7 +31,8 @@ struct State {
     byte_growth: Growth,
 }
 
-/// One interval. Throughput is the sum over all logs, and latency is that of the slowest log.
+/// The measurements for one interval. Throughput is summed over all of the node's logs, and latency
+/// is taken from the slowest log.
 #[derive(Debug)]
 struct Sample {
     records: u64,
@@ -66,7 +67,7 @@ impl History {
         state.samples.push_back(sample);
     }
 
-    /// One list for each field of the samples, oldest first.
+    /// Returns the samples as one time series for each field, oldest first.
     pub(super) fn to_json(&self) -> Value {
         let state = self.0.lock();
         let series =
@@ -82,7 +83,7 @@ impl History {
     }
 }
 
-/// The bytes that each log has written so far.
+/// Returns the total number of bytes that each log has written, by log number.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a count")]
 fn written_bytes(observed: &Observed) -> BTreeMap<u32, u64> {
     let mut bytes_by_log = BTreeMap::new();

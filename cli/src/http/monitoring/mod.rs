@@ -16,7 +16,7 @@ pub(super) use self::metrics::tests::leader;
 pub(crate) use self::observed::Observed;
 pub(super) use self::observed::hide_stream_names;
 
-/// Gives access to the state of the node, whether its log is open or not.
+/// Provides snapshots of the node's state, even while its log is not open.
 pub(super) struct Monitor {
     observe: Box<dyn Fn() -> Observed + Send + Sync>,
     recent_events: Box<dyn Fn() -> Vec<Value> + Send + Sync>,
@@ -45,12 +45,12 @@ impl Monitor {
         (self.recent_events)()
     }
 
-    /// Throughput and latency in the last minutes.
+    /// Throughput and latency over the last five minutes.
     pub(super) fn history_json(&self) -> Value {
         self.history.to_json()
     }
 
-    /// Samples the node for its history, until the process ends.
+    /// Periodically adds a sample to the history, until the process ends.
     pub(super) async fn record_history(&self) {
         loop {
             sleep(history::INTERVAL).await;

@@ -5,14 +5,15 @@ use std::sync::{Arc, Weak};
 use cairnlog_replication::{LogStatus, Server, Status};
 use serde_json::{Value, json};
 
-/// Replaces each entry of `streams.overruled`, which names a stream.
+/// Replaces each entry of the status field `streams.overruled`. The entries are warnings that
+/// contain stream names.
 const REDACTED_OVERRULED: &str = "a limit of the log removes records that a stream would keep";
-/// Replaces `streams.held_back_because`, which names a stream.
+/// Replaces the status field `streams.held_back_because`, a warning that contains a stream name.
 const REDACTED_HELD_BACK: &str = "an old record keeps removed records on the disk";
 
-/// A node at one moment.
+/// A snapshot of a node's state.
 pub(crate) struct Observed {
-    /// While the log is being opened or closed, most fields are missing.
+    /// The node's status as JSON. While the log is being opened or closed, most fields are missing.
     pub(in crate::http) status: Value,
     /// Whether the log is open, in which case `status` is complete.
     pub(super) is_open: bool,
@@ -65,12 +66,12 @@ impl From<Status> for Observed {
 }
 
 impl Observed {
-    /// A running server, as it is now.
+    /// Takes a snapshot of a running server.
     pub(crate) fn of(server: &Arc<Server>) -> Observed {
         Observed { server: Arc::downgrade(server), ..server.status().into() }
     }
 
-    /// A node whose log is being opened or closed.
+    /// Builds the snapshot for a node whose log is being opened or closed.
     pub(crate) fn without_log(node_id: u64, reason: &str) -> Observed {
         let status =
             json!({"node_id": node_id, "live": true, "ready": false, "not_ready_because": reason});
@@ -78,7 +79,8 @@ impl Observed {
     }
 }
 
-/// Removes the names of streams from the status of a node, for a client that may not read them all.
+/// Removes stream names from a node's status, for a client that lacks permission to read all
+/// streams.
 pub(in crate::http) fn hide_stream_names(status: &mut Value) {
     if let Some(Value::Array(logs)) = status.get_mut("logs") {
         for log in logs {

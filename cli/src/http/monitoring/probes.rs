@@ -15,7 +15,7 @@ use super::{Observed, metrics};
 use crate::health::NodeHealth;
 
 const TEXT: &str = "text/plain; charset=utf-8";
-const EXPOSITION: &str = "text/plain; version=0.0.4; charset=utf-8";
+const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// The response to a probe.
@@ -53,15 +53,16 @@ pub(in crate::http) fn readyz(node: &Observed) -> Report {
     Report::line(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
-/// While the log is not open, the code 503 warns that most fields are missing.
+/// Returns the node's status as JSON, with its health problems added. While the log is not open,
+/// most fields are missing, and the status code is 503.
 pub(in crate::http) fn status(node: &Observed) -> Report {
     let code = if node.is_open { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Report { code, content_type: JSON, body: format!("{}\n", NodeHealth::added_to(&node.status)) }
 }
 
-/// Always responds with 200, because a scraper considers a node without metrics dead.
+/// Always responds with 200, because a scraper treats a failed scrape as a dead node.
 pub(in crate::http) fn metrics(node: &Observed) -> Report {
-    Report { code: StatusCode::OK, content_type: EXPOSITION, body: metrics::to_text(node) }
+    Report { code: StatusCode::OK, content_type: PROMETHEUS_TEXT, body: metrics::to_text(node) }
 }
 
 #[cfg(test)]

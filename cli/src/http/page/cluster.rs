@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::health::{ClusterHealth, replicas_of};
 use crate::http::monitoring::{Monitor, hide_stream_names};
 
-/// The time limit for the status of another node.
+/// The timeout for fetching another node's status.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The fields of a log's status that the web UI shows.
 const LOG_FIELDS: [&str; 9] = [
@@ -27,9 +27,10 @@ const LOG_FIELDS: [&str; 9] = [
     "at_risk_ms",
 ];
 
-/// Maps the id of each node that returned no status to the reason.
+/// The nodes that returned no status: node id and reason.
 type Unreachable = BTreeMap<u64, String>;
 
+/// Collects the status of every node, and combines the results into one JSON report.
 pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Value {
     let observed = monitor.observe();
     let peers = match observed.server.upgrade() {
@@ -66,7 +67,7 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
     })
 }
 
-/// One sentence for the operator about each problem.
+/// Returns one sentence for each problem, for display to the operator.
 fn describe_problems(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> Vec<String> {
     let mut sentences = Vec::new();
     for (node_id, reason) in unreachable {
@@ -83,7 +84,8 @@ fn describe_problems(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> V
     sentences
 }
 
-/// Describes a log as its leader reports it, or else as the best-informed replica does.
+/// Describes a log from its leader's status. Without a leader, uses the status of the longest
+/// replica.
 fn describe_log(health: &ClusterHealth<'_>, log: u32) -> Value {
     let leader_id = health.leader(log).map(|leader| &leader["node_id"]);
     let mut description = json!({"log": log, "leader": leader_id});
@@ -95,7 +97,7 @@ fn describe_log(health: &ClusterHealth<'_>, log: u32) -> Value {
     description
 }
 
-/// One object for each log on each node, in the order of the nodes.
+/// Returns one JSON object for each log on each node, sorted by node id.
 fn describe_replicas(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> Vec<Value> {
     let mut node_ids: Vec<u64> = unreachable.keys().copied().collect();
     node_ids.extend(health.nodes().iter().filter_map(|node| node["node_id"].as_u64()));
@@ -123,8 +125,7 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         None => "no answer".to_owned(),
     };
 
-    // The leader's last known progress of a closed replica may no longer match that replica's
-    // files, so it is not shown.
+    // For a closed replica, the progress that the leader last saw may be stale, so it is not shown.
     let is_closed = replica.is_some_and(|replica| !replica.is_open());
     let progress = if is_closed { None } else { health.progress(node_id, log) };
     let durable_lsn_at_leader = progress.map(|progress| progress.durable_lsn);

@@ -42,7 +42,7 @@ const FILES: &[File] = files![
 ];
 
 impl File {
-    /// The file at the path of a URL.
+    /// Returns the file that is served at this URL path, if any.
     pub(in crate::http) fn at(path: &str) -> Option<&'static File> {
         let name = if path == "/" { "index.html" } else { path.strip_prefix("/page/")? };
         FILES.iter().find(|file| file.name == name)

@@ -13,7 +13,7 @@ use super::common::request::query_pairs;
 use super::common::{Context, HttpError, Reply, response};
 use super::monitoring::Monitor;
 
-// These routes may change with the web UI.
+// These routes are not a stable API: they may change together with the web UI.
 const CLUSTER_PATH: &str = "/page/api/cluster";
 const CONSUMERS_PATH: &str = "/page/api/consumers";
 
@@ -29,6 +29,7 @@ pub(super) async fn respond(context: &Context<'_>, monitor: &Monitor, uri: &Uri)
     } else {
         cluster::describe(monitor, context.permissions).await.to_string()
     };
+    // Count the response against the memory budget until it has been sent.
     let json = context.resources.response_memory().charge(json.into_bytes()).await?;
     Ok(response::json(StatusCode::OK, json))
 }

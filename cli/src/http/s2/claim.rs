@@ -27,8 +27,7 @@ const NO_RECORDS: &str = r#"{"records":[]}"#;
 
 /// The body of a request. Exactly one of `stream`, `prefix` and `renew` must be set.
 #[derive(Debug, Default, Deserialize)]
-// `expecting` appears in error responses, so it must stay the same even though the type has another
-// name.
+// serde puts the `expecting` text into error responses, so "struct Wanted" is part of the API.
 #[serde(default, deny_unknown_fields, expecting = "struct Wanted")]
 struct ClaimRequest {
     consumer: String,
@@ -36,7 +35,7 @@ struct ClaimRequest {
     prefix: Option<String>,
     /// The maximum number of records to claim.
     limit: Option<u64>,
-    /// How long the claim lasts.
+    /// The duration of the lease.
     seconds: Option<u64>,
     /// How many seconds to wait for records.
     wait: Option<u64>,
@@ -87,7 +86,8 @@ fn check_permissions(context: &Context<'_>, stream_or_prefix: &str) -> Result<()
 }
 
 impl ClaimRequest {
-    /// Validates the other fields of a request for a new claim, and adds them to `options`.
+    /// Validates the fields for a new claim, and adds the limit, lease duration and wait to
+    /// `options`.
     fn apply_limits(&self, options: ClaimOptions) -> Result<ClaimOptions, HttpError> {
         let seconds = self.seconds.unwrap_or(DEFAULT_CLAIM_SECONDS);
         check_range("seconds", seconds, 1..=CLAIM_SECONDS_MAX)?;
@@ -114,6 +114,7 @@ fn check_range(field: &str, value: u64, range: RangeInclusive<u64>) -> Result<()
 async fn renew(context: &Context<'_>, claim: &Claim, seconds: Option<u64>) -> Reply {
     let seconds = seconds.unwrap_or(DEFAULT_CLAIM_SECONDS);
     check_range("seconds", seconds, RELEASE_SECONDS..=CLAIM_SECONDS_MAX)?;
+    // `keep_claim` renews the lease, and returns false if the worker has lost the claim.
     if context.streams.keep_claim(claim, seconds).await? {
         return Ok(response::json(StatusCode::OK, NO_RECORDS));
     }

@@ -24,7 +24,7 @@ pub(super) fn method_not_allowed(allowed: &'static str) -> HttpError {
 pub(in crate::http) fn error_response(http_error: HttpError) -> Response<Body> {
     let json = error_json(&http_error);
     let mut response = http_error.into_response();
-    // In S2, the code `invalid` has the status 422.
+    // S2 always sends the error code `invalid` with status 422.
     if response.status() == StatusCode::BAD_REQUEST && json["code"] == "invalid" {
         *response.status_mut() = StatusCode::UNPROCESSABLE_ENTITY;
     }
@@ -33,16 +33,18 @@ pub(in crate::http) fn error_response(http_error: HttpError) -> Response<Body> {
     response
 }
 
-/// Returns the error's own JSON if it has any, or else its message with the code that best fits its
-/// status.
+/// Returns the error's JSON body. If none was set, builds a body from the message and an error code
+/// that matches the status.
 pub(super) fn error_json(http_error: &HttpError) -> Value {
     match http_error.json() {
         Some(json) => json.clone(),
-        None => json!({"code": code_for(http_error.status()), "message": http_error.message()}),
+        None => {
+            json!({"code": error_code_for_status(http_error.status()), "message": http_error.message()})
+        }
     }
 }
 
-fn code_for(status: StatusCode) -> &'static str {
+fn error_code_for_status(status: StatusCode) -> &'static str {
     match status.as_u16() {
         400 => "bad_query",
         401 => "authn",

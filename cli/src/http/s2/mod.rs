@@ -49,7 +49,8 @@ const LOG_PATH: &str = "/v1/log";
 const ACCOUNT_PATHS: [&str; 4] =
     ["/v1/basins", "/v1/access-tokens", "/v1/metrics", "/v1/locations"];
 
-/// The maximum number of records in a batch: a response, an event, or an append to one stream.
+/// The maximum number of records in a batch. Each response, event or single-stream append carries
+/// one batch.
 const BATCH_RECORDS_MAX: usize = 1000;
 /// The maximum size of a batch in *metered* bytes, which include a fixed overhead for each record.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -58,7 +59,7 @@ const WAIT_SECONDS_MAX: u64 = 30;
 /// An event stream sends a ping after this long without records. Some clients give up after 20 s.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Whether `path` belongs to this protocol.
+/// Whether `path` belongs to the S2 API.
 pub(super) fn handles_path(path: &str) -> bool {
     let mut roots = [STREAMS_PATH, LOG_PATH].into_iter().chain(ACCOUNT_PATHS);
     roots.any(|root| {

@@ -44,6 +44,7 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
 
     let headers = request.headers();
     let wants_events = wants_events(headers)?;
+    // A reconnecting event client repeats its original URL, so `Last-Event-ID` overrides `after`.
     let position = match header(headers, "last-event-id")? {
         Some(id) if wants_events => decode_position(id)?,
         _ => decode_position(&after)?,
@@ -100,7 +101,7 @@ impl PrefixRead {
         }))
     }
 
-    /// One event for each of the next records, or a ping if no record arrives within
+    /// Returns one event for each record in the next batch, or a ping if no record arrives within
     /// [`PING_INTERVAL`].
     async fn next_events(&mut self) -> Result<Bytes, HttpError> {
         let records = self.next_batch(PING_INTERVAL).await?.records;
@@ -120,7 +121,7 @@ impl PrefixRead {
         Ok(self.memory.charge(events).await?)
     }
 
-    /// The next records. If there are none, waits up to `wait` for some.
+    /// Reads the next batch, waiting up to `wait` if no records are available.
     async fn next_batch(&mut self, wait: Duration) -> Result<PrefixBatch, HttpError> {
         let deadline = Instant::now() + wait;
         let batch = self.reader.next_batch(BATCH_RECORDS_MAX, BATCH_BYTES_MAX, deadline).await?;

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use crate::http::common::HttpError;
 use crate::http::common::request::header;
 
-/// What S2 adds to the length of each record for its limits. The sum is the *metered* size.
+/// The fixed overhead that S2 counts for each record. Limits apply to the *metered* size: the
+/// record's length plus this overhead.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 8;
 /// The beginning of every response that contains records. The records follow, separated by commas.
 pub(super) const RECORDS_OPENING: &[u8] = b"{\"records\":[";
@@ -25,7 +26,7 @@ pub(super) fn position(seq_num: u64, timestamp: u64) -> Value {
 
 /// A record in a response.
 pub(super) struct JsonRecord<'a> {
-    /// The name of the stream, in a response that covers several.
+    /// The stream's name. Set only in a response that covers several streams.
     pub(super) stream: Option<&'a str>,
     pub(super) sequence: u64,
     pub(super) time_ms: u64,
@@ -80,8 +81,8 @@ impl Format {
         json.push(b'}');
     }
 
-    /// The beginning of a response: [`RECORDS_OPENING`] and the records. The caller closes the
-    /// list.
+    /// Encodes the start of a response: [`RECORDS_OPENING`] and the records. The caller must close
+    /// the JSON array and object.
     pub(super) fn begin_response<'a>(
         self,
         records: impl Iterator<Item = JsonRecord<'a>>,

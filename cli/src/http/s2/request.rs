@@ -21,7 +21,7 @@ use crate::http::common::{Context, HttpError};
 const ROOT_BASIN: &str = "cairnlog";
 
 /// Prefixes of headers that would alter the meaning of a mutating request, but that this API does
-/// not implement. Some are supported at `/v1/stream/NAME`, and the others not at all.
+/// not implement. The Durable Streams API (`/v1/stream/NAME`) supports some of these headers.
 const UNSUPPORTED_HEADER_PREFIXES: [&str; 8] = [
     "cairnlog-ack",
     "idempotency-key",
@@ -57,7 +57,8 @@ fn unsupported_option(name: &str) -> HttpError {
 /// Rejects a client that requires protobuf, or S2's framed session protocol (`s2s/`). Such a client
 /// would misread a JSON response as the end of the stream.
 pub(super) fn check_media_types(headers: &HeaderMap) -> Result<(), HttpError> {
-    if let Some(session) = media_types(headers, CONTENT_TYPE).find(|kind| kind.starts_with("s2s/"))
+    if let Some(session) =
+        media_types(headers, CONTENT_TYPE).find(|media_type| media_type.starts_with("s2s/"))
     {
         let message =
             format!("content-type: sessions in frames ({session}) are not supported: use JSON");
@@ -65,7 +66,7 @@ pub(super) fn check_media_types(headers: &HeaderMap) -> Result<(), HttpError> {
     }
 
     let mut accepted = media_types(headers, ACCEPT).peekable();
-    if accepted.peek().is_some() && accepted.all(|kind| kind.contains("proto")) {
+    if accepted.peek().is_some() && accepted.all(|media_type| media_type.contains("proto")) {
         let message =
             "accept: protobuf is not supported: accept application/json or text/event-stream";
         return Err(HttpError::new(StatusCode::NOT_ACCEPTABLE, message));
@@ -76,7 +77,7 @@ pub(super) fn check_media_types(headers: &HeaderMap) -> Result<(), HttpError> {
 /// The media types in all headers with this name, in lowercase.
 fn media_types(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = String> {
     let lists = headers.get_all(name).into_iter().filter_map(|list| list.to_str().ok());
-    lists.flat_map(|list| list.split(',')).map(|kind| kind.trim().to_ascii_lowercase())
+    lists.flat_map(|list| list.split(',')).map(|media_type| media_type.trim().to_ascii_lowercase())
 }
 
 /// Whether the client accepts server-sent events.
@@ -85,7 +86,8 @@ pub(super) fn wants_events(headers: &HeaderMap) -> Result<bool, HttpError> {
     Ok(accepted.to_ascii_lowercase().contains(EVENT_STREAM))
 }
 
-/// Checks a request below `/v1/log`. These routes have one method each, and use no basin.
+/// Validates a request for a `/v1/log` route. Each of these routes accepts a single `method`, and
+/// no basin.
 pub(super) fn check_log_route(
     request: &Request<Body>,
     method: &'static str,
@@ -101,7 +103,7 @@ pub(super) fn check_log_route(
 
 /// The basin of a request, to which its stream names are relative.
 pub(super) struct Basin {
-    /// Ends with `/`, or is empty for all streams.
+    /// Ends with `/`. Empty for the root basin, which contains all streams.
     prefix: String,
 }
 
@@ -115,12 +117,12 @@ impl Basin {
         Ok(Basin { prefix })
     }
 
-    /// The name in the log of a stream of this basin.
+    /// Prepends the basin's prefix, which gives the name under which the log stores the stream.
     pub(super) fn full_name(&self, relative_name: &str) -> String {
         format!("{}{relative_name}", self.prefix)
     }
 
-    /// The name that clients of this basin see for a stream.
+    /// Strips the basin's prefix, which gives the name that the client sees.
     pub(super) fn relative_name<'a>(&self, full_name: &'a str) -> &'a str {
         full_name.strip_prefix(&self.prefix).unwrap_or(full_name)
     }
@@ -183,7 +185,7 @@ impl QueryFields {
         }
     }
 
-    /// Refuses any remaining field, so that a misspelt condition is not ignored.
+    /// Rejects any unconsumed parameter, so that a misspelt condition is not ignored.
     pub(super) fn finish(self) -> Result<(), HttpError> {
         match self.0.keys().next() {
             Some(name) => Err(HttpError::invalid(format!("{name:?} is unknown here"))),

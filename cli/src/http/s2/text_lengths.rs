@@ -41,6 +41,7 @@ fn string_length(json: &[u8]) -> usize {
     while index < json.len() {
         match json[index] {
             b'"' => return index + 1,
+            // Skip the escaped character, which may be a quote.
             b'\\' => index += 2,
             _ => index += 1,
         }

@@ -24,19 +24,20 @@ pub(super) enum Encoding {
     /// The text itself. It must be UTF-8 without `\r`, which an event cannot carry.
     Text,
     /// Text in which `\r\n` is accepted too, and arrives as `\n`. The protocol's conformance suite
-    /// requires that, so it is used for reads from the beginning.
+    /// requires this conversion, so reads from the beginning use this encoding.
     LenientText,
     Base64,
 }
 
 impl Encoding {
-    /// The encoding to try first. The caller falls back to base64 if this one cannot represent the
-    /// records.
+    /// The encoding to try first. The caller falls back to base64 if this encoding cannot represent
+    /// the records.
     pub(super) fn preferred(info: &StreamInfo, subscription: &Subscription) -> Encoding {
-        let (kind, _) = content_type_of(&info.settings).split_once('/').unwrap_or_default();
+        let (top_level_type, _) =
+            content_type_of(&info.settings).split_once('/').unwrap_or_default();
         if info.settings.is_json() {
             Encoding::Json
-        } else if !kind.eq_ignore_ascii_case("text") {
+        } else if !top_level_type.eq_ignore_ascii_case("text") {
             Encoding::Base64
         } else if subscription.is_from_beginning {
             Encoding::LenientText
@@ -85,7 +86,8 @@ impl Encoder for Encoding {
         if *self == Encoding::Json { b"," } else { b"" }
     }
 
-    /// Replaces the joined records by their event. A chunk without records stays empty.
+    /// Replaces the chunk's bytes, which are the joined records, with the data event that carries
+    /// them. A chunk without records stays empty.
     fn finish(&self, chunk: &mut Chunk) {
         let Some(offset) = Offset::after(chunk) else { return };
         if !self.can_encode(&chunk.bytes) {

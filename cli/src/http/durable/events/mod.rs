@@ -39,17 +39,18 @@ use crate::http::common::{Context, Reply, renewal_interval};
 const DURATION_MAX: Duration = Duration::from_secs(60);
 /// A response ends up to this much earlier, so that not all clients reconnect at once.
 const JITTER_SECONDS: u64 = 10;
-/// The bytes of records in one data event.
+/// The target size of the records in one data event.
 const EVENT_BYTES: usize = 64 << 10;
 /// An SSE comment, which clients ignore. Writing it detects a client that has disconnected.
 const KEEP_ALIVE: &[u8] = b":\n\n";
 
-/// What a client has requested.
+/// The parameters of a live read.
 pub(super) struct Subscription {
     pub(super) start: Offset,
     /// The cursor in the request.
     pub(super) cursor: Option<u64>,
-    /// Whether the URL has the offset `-1`, even if `start` is later after a reconnect.
+    /// Whether the URL requests offset `-1`, the beginning. This stays true after a reconnect,
+    /// although `start` has then advanced.
     pub(super) is_from_beginning: bool,
     /// Whether the client is an `EventSource` that has received events before.
     pub(super) is_reconnect: bool,
@@ -108,7 +109,7 @@ fn is_unencodable(chunk: &Chunk) -> bool {
     chunk.cutoff == Some(Cutoff::Unencodable)
 }
 
-/// The body of one response.
+/// Produces the events of one response.
 struct EventStream {
     permissions: Permissions,
     reader: ChunkReader<Encoding>,
@@ -125,13 +126,14 @@ struct EventStream {
 }
 
 impl EventStream {
-    /// The next data event. `None` if no records have arrived in time.
+    /// Waits for the next chunk. Returns `None` if no record arrives before a keep-alive is due or
+    /// the response ends.
     async fn next_chunk(&mut self) -> Result<Option<Arc<Chunk>>, ChunkError> {
-        let renewal = Instant::now() + renewal_interval(self.reader.info());
-        self.reader.follow(ChunkRequest::new(EVENT_BYTES), renewal.min(self.deadline)).await
+        let renew_at = Instant::now() + renewal_interval(self.reader.info());
+        self.reader.follow(ChunkRequest::new(EVENT_BYTES), renew_at.min(self.deadline)).await
     }
 
-    /// The next events for the client. `None` ends the response.
+    /// Returns a data event with its control event, or a keep-alive. `None` ends the response.
     ///
     /// An error also ends the response. Unless the stream is closed, the client reconnects, and
     /// learns the reason from the status of the new request.
@@ -143,8 +145,8 @@ impl EventStream {
             Some(chunk) => Some(chunk),
             None => self.next_chunk().await.ok()?,
         };
-        // The encoding cannot change within a response, so end this one. The client reconnects, and
-        // since these records are then in the first chunk, the new response uses base64.
+        // The encoding cannot change within a response, so end the response. The client reconnects,
+        // and since these records are then in the first chunk, the new response uses base64.
         if chunk.as_deref().is_some_and(is_unencodable) {
             return None;
         }

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use self::Source::{Field, IsSet, Millis};
 
-/// A metric, and where its value is in an object of the status.
+/// A metric, and the field of the JSON status that supplies its value.
 pub(super) struct Metric {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
@@ -19,7 +19,7 @@ pub(super) struct Metric {
 
 /// A JSON pointer to a field, and how the field becomes the value of a metric.
 enum Source {
-    /// A number or a boolean, as it is.
+    /// A number or a boolean, without conversion.
     Field(&'static str),
     /// Milliseconds, which become seconds.
     Millis(&'static str),
@@ -38,7 +38,7 @@ impl Metric {
                 number => Some(number.to_string()),
             },
             Millis(pointer) => {
-                // Exact up to 2^53 milliseconds.
+                // `f64` is exact up to 2^53 milliseconds.
                 let milliseconds = object.pointer(pointer)?.as_f64()?;
                 Some((milliseconds / 1000.0).to_string())
             }

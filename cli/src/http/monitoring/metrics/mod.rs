@@ -1,8 +1,8 @@
 //! Renders `/metrics` for Prometheus. Most metrics are read from the JSON status of the node, and
 //! are listed in `fields`. A node can host several logs, which the label `log` distinguishes.
 //!
-//! Bounds: for each log, one sample for each follower, role, kind of problem and kind of event, and
-//! for ten consumers. One sample for each certificate.
+//! Bounds: the number of samples grows only with the logs, followers and certificates. Each log
+//! reports at most ten consumers.
 
 mod fields;
 #[cfg(test)]
@@ -22,7 +22,7 @@ use crate::health::{Kind, NodeHealth, replicas_of};
 const ROLES: [Role; 5] =
     [Role::Leader, Role::Follower, Role::Learner, Role::Candidate, Role::Witness];
 
-/// The text for a scraper. While a log is not open, its numbers are left out instead of being 0.
+/// Renders all metrics. While a log is not open, its metrics are omitted rather than reported as 0.
 pub(super) fn to_text(observed: &Observed) -> String {
     let mut exposition = Exposition::default();
     let version = Label::new("version", env!("CARGO_PKG_VERSION"));
@@ -30,43 +30,43 @@ pub(super) fn to_text(observed: &Observed) -> String {
 
     let health = NodeHealth::of(&observed.status);
     for replica in replicas_of(&observed.status) {
-        let mut samples = Samples::of_log(&mut exposition, replica.log);
-        samples.add_status(replica.status);
+        let mut writer = SampleWriter::of_log(&mut exposition, replica.log);
+        writer.add_status(replica.status);
         for kind in Kind::ALL {
             let help = "Whether the log has a problem of this kind on this node.";
             let has_problem = health.has(replica.log, *kind);
-            samples.add("problem", help, &[Label::new("kind", kind.name())], u8::from(has_problem));
+            writer.add("problem", help, &[Label::new("kind", kind.name())], u8::from(has_problem));
         }
     }
 
-    let mut samples = Samples::of_node(&mut exposition);
+    let mut writer = SampleWriter::of_node(&mut exposition);
     for certificate in elements(&observed.status, "/certificates") {
         let label = Label::new("certificate", string_field(certificate, "certificate"));
-        samples.add_fields(CERTIFICATE_METRICS, certificate, &[label]);
+        writer.add_fields(CERTIFICATE_METRICS, certificate, &[label]);
     }
 
     for counts in &observed.counts {
-        Samples::of_log(&mut exposition, counts.log).add_counts(counts);
+        SampleWriter::of_log(&mut exposition, counts.log).add_counts(counts);
     }
     exposition.into_text()
 }
 
 /// Adds the samples of one log, or of the whole node, to an exposition.
-struct Samples<'a> {
+struct SampleWriter<'a> {
     exposition: &'a mut Exposition,
     /// The value of the label `log`, which follows the other labels of each sample.
     log: Option<String>,
 }
 
-impl<'a> Samples<'a> {
-    fn of_node(exposition: &'a mut Exposition) -> Samples<'a> {
-        Samples { exposition, log: None }
+impl<'a> SampleWriter<'a> {
+    fn of_node(exposition: &'a mut Exposition) -> SampleWriter<'a> {
+        SampleWriter { exposition, log: None }
     }
 
     /// Log 1 gets no label, so that its time series stay the same when `cairnlog log add` creates a
     /// second log.
-    fn of_log(exposition: &'a mut Exposition, log: u32) -> Samples<'a> {
-        Samples { exposition, log: (log != 1).then(|| log.to_string()) }
+    fn of_log(exposition: &'a mut Exposition, log: u32) -> SampleWriter<'a> {
+        SampleWriter { exposition, log: (log != 1).then(|| log.to_string()) }
     }
 
     fn add(&mut self, name: &str, help: &str, labels: &[Label<'_>], value: impl Display) {
@@ -77,7 +77,7 @@ impl<'a> Samples<'a> {
         self.exposition.add(name, help, &labels, value);
     }
 
-    /// Adds those of the `metrics` for which `object` has a value.
+    /// Adds a sample for each metric whose field has a value in `object`.
     fn add_fields(&mut self, metrics: &[Metric], object: &Value, labels: &[Label<'_>]) {
         for metric in metrics {
             if let Some(value) = metric.value_in(object) {
@@ -109,7 +109,8 @@ impl<'a> Samples<'a> {
         for consumer in elements(status, "/streams/slowest_consumers") {
             let stream = string_field(consumer, "stream");
             let name = string_field(consumer, "consumer");
-            // Both names may contain colons, so the joined name alone can be ambiguous.
+            // Both names may contain colons, so the joined name alone can be ambiguous. Each name
+            // therefore gets its own label too.
             let joined = format!("{stream}:{name}");
             let labels = [
                 Label::new("consumer", &joined),
@@ -127,7 +128,7 @@ impl<'a> Samples<'a> {
         for EventCount { kind, count } in &counts.events {
             let labels = [Label::new("event", kind)];
             self.add("events_total", "Number of events of each kind.", &labels, count);
-            if is_error(kind) {
+            if is_error_event(kind) {
                 let help = "Number of events of each kind of level `error`.";
                 self.add("error_events_total", help, &labels, count);
             }
@@ -136,11 +137,11 @@ impl<'a> Samples<'a> {
 }
 
 /// Whether the kind of event with this name has the level `error`.
-fn is_error(name: &str) -> bool {
+fn is_error_event(name: &str) -> bool {
     EventKind::all().any(|kind| kind.name() == name && kind.level() == Level::Error)
 }
 
-/// The elements of the list at a JSON pointer. There are none if the list is missing.
+/// Returns the array at a JSON pointer, or an empty slice if the array is missing.
 fn elements<'a>(status: &'a Value, pointer: &str) -> &'a [Value] {
     match status.pointer(pointer) {
         Some(Value::Array(elements)) => elements,

@@ -5,8 +5,8 @@
 //! part can commit the position of a consumer. A worker uses this to store its results atomically
 //! with completing its *claim*, which is a lease on a range of input records.
 //!
-//! Bounds: the length of a list is checked during parsing, not afterwards, because a short record
-//! occupies 20 times as much memory as its JSON.
+//! Bounds: list lengths are checked during parsing, not afterwards, because a short record occupies
+//! 20 times as much memory once it is parsed.
 
 use std::fmt;
 
@@ -33,7 +33,7 @@ pub(super) struct Input {
 #[derive(Debug, Deserialize)]
 pub(super) struct Parts(#[serde(deserialize_with = "deserialize_parts")] pub(super) Vec<Part>);
 
-/// What an append to several streams does in one of them.
+/// The part of a multi-stream append that applies to one stream.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Part {
@@ -44,20 +44,22 @@ pub(super) struct Part {
     #[serde(default, deserialize_with = "deserialize_records::<_, RECORDS_MAX>")]
     pub(super) records: Vec<Record>,
     pub(super) match_seq_num: Option<u64>,
-    /// The id of the claim that this part commits. The append fails if the stream is no longer the
-    /// one on which the claim was made.
+    /// The id of the claim that this part commits. The append fails if the claim refers to an
+    /// earlier incarnation of the stream.
     pub(super) id: Option<String>,
     /// The worker that holds the claim. Workers send this field back, but it is ignored: only the
     /// consumer's position decides whether a commit succeeds.
     #[serde(rename = "holder")]
     _holder: Option<IgnoredAny>,
-    /// The consumer whose position this part commits. It has processed the records `from..to`.
+    /// The consumer whose position this part commits. The consumer has processed the records
+    /// `from..to`.
     pub(super) consumer: Option<String>,
     pub(super) from: Option<u64>,
     pub(super) to: Option<u64>,
 }
 
-/// A record in a request. The log cannot store `headers` and `timestamp`, so these are refused.
+/// A record in a request. The log cannot store `headers` and `timestamp`, so a record with either
+/// field is rejected.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object such as {\"body\": \"text\"}")]
 pub(super) struct Record {

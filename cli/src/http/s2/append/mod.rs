@@ -1,9 +1,10 @@
-//! Appends of the S2 API: to one stream, or atomically to several streams. The latter consists of
-//! one *part* for each stream, and a part can also commit the position of a consumer.
+//! Handles appends in the S2 API: to one stream, or atomically to several streams. A multi-stream
+//! append consists of one *part* for each stream, and a part can also commit the position of a
+//! consumer.
 //!
 //! Bounds: as in S2, an append to one stream is limited to [`BATCH_RECORDS_MAX`] records and
-//! [`BATCH_BYTES_MAX`] bytes. An append to several streams is subject only to the general limits of
-//! a request, and the limit on its records also applies to the number of its parts.
+//! [`BATCH_BYTES_MAX`] bytes. An append to several streams is subject only to the general request
+//! limits. The limit on the number of records also applies to the number of parts.
 
 mod input;
 
@@ -41,7 +42,7 @@ pub(super) async fn to_one_stream(
         return Err(HttpError::invalid("fencing_token: it is not supported: use match_seq_num"));
     }
     let records = input::decode(records, format)?;
-    check_batch(&records)?;
+    check_batch_size(&records)?;
 
     let mut append = StreamAppend::to(name).records(&records);
     if let Some(expected) = match_seq_num {
@@ -49,12 +50,14 @@ pub(super) async fn to_one_stream(
     }
     let receipt = context.streams.append_with_receipt(&[append], Ack::default()).await?;
 
+    // The append has one part, so there is one acknowledgement.
     let acknowledgement = acknowledgements(&receipt).pop().unwrap_or_default();
     Ok(response::json(StatusCode::OK, acknowledgement.to_string()))
 }
 
-/// Refuses a batch that is empty or too long. The parser has limited the number of records.
-fn check_batch(records: &[Vec<u8>]) -> Result<(), HttpError> {
+/// Rejects a batch that is empty or too large. The parser has already limited the number of
+/// records.
+fn check_batch_size(records: &[Vec<u8>]) -> Result<(), HttpError> {
     let count = records.len();
     let bytes: usize = records.iter().map(|record| record.len() + RECORD_OVERHEAD_BYTES).sum();
     if count > 0 && bytes <= BATCH_BYTES_MAX {
@@ -79,12 +82,12 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
         }
     };
 
-    let mut records_of_parts = Vec::with_capacity(parts.len());
+    let mut records_by_part = Vec::with_capacity(parts.len());
     for part in &mut parts {
-        records_of_parts.push(input::decode(mem::take(&mut part.records), format)?);
+        records_by_part.push(input::decode(mem::take(&mut part.records), format)?);
     }
     let mut appends = Vec::with_capacity(parts.len());
-    for (part, records) in parts.iter().zip(&records_of_parts) {
+    for (part, records) in parts.iter().zip(&records_by_part) {
         appends.push(build_append(context.permissions, part, records)?);
     }
 
@@ -132,8 +135,8 @@ fn build_append<'a>(
     Ok(append)
 }
 
-/// Converts an error. If a condition of a part has failed, the JSON also identifies that part's
-/// stream.
+/// Converts an error. If a precondition has failed, the JSON also names the stream for which it
+/// failed.
 fn error_with_stream_name(error: ClientError) -> HttpError {
     let stream = match &error {
         ClientError::Stream(

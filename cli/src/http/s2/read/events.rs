@@ -70,8 +70,9 @@ pub(super) async fn respond(
     };
 
     let is_at_closed_end = info.is_closed && from == info.sequences.end;
-    if last_event.is_some() && (events.has_reached_limits() || is_at_closed_end) {
-        // After a 200, a browser would reconnect forever.
+    if last_event.is_some() && (events.has_reached_query_limits() || is_at_closed_end) {
+        // The read is already complete. Respond with 204, because a browser reconnects whenever a
+        // 200 response ends.
         return Ok(response::empty(StatusCode::NO_CONTENT));
     }
     Ok(response::events(stream::unfold(events, |mut events| async {
@@ -144,7 +145,8 @@ impl fmt::Display for EventId {
     }
 }
 
-/// Encodes the data of a batch event. The id differs between clients, and is added afterwards.
+/// Encodes the data of a batch event. Readers can share an encoded chunk, so the event id, which
+/// differs between clients, is added afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct BatchEncoder(Format);
 
@@ -182,7 +184,7 @@ struct EventStream {
     delivered: Delivered,
     /// The response ends if no record arrives for this long.
     idle_timeout: Option<Duration>,
-    /// When the last batch was read, or the response began.
+    /// When the last batch was read. Initially, when the response began.
     idle_since: Instant,
     /// The timestamp of the record just before the reader's position, if known.
     last_time_ms: Option<u64>,
@@ -202,7 +204,7 @@ impl EventStream {
     }
 
     async fn try_next_event(&mut self) -> Result<Bytes, HttpError> {
-        if self.has_reached_limits() {
+        if self.has_reached_query_limits() {
             return Ok(self.end_with_done());
         }
         let chunk = self.next_chunk().await?;
@@ -228,8 +230,8 @@ impl EventStream {
     async fn next_chunk(&mut self) -> Result<Option<Arc<Chunk>>, HttpError> {
         self.reader.limits_mut().metered_bytes = self.remaining_bytes();
         let count = self.remaining_records().min(BATCH_RECORDS_MAX as u64);
-        let prefers_small = self.reader.is_caught_up() || self.reader.memory().is_scarce();
-        let bytes = if prefers_small { SMALL_BATCH_BYTES } else { FULL_BATCH_BYTES };
+        let prefers_small_batch = self.reader.is_caught_up() || self.reader.memory().is_scarce();
+        let bytes = if prefers_small_batch { SMALL_BATCH_BYTES } else { FULL_BATCH_BYTES };
         let request = ChunkRequest::new(bytes)
             .with_header(BATCH_OPENING)
             .with_end_sequence(self.reader.next_sequence().saturating_add(count));
@@ -302,19 +304,19 @@ impl EventStream {
         }
     }
 
-    /// `u64::MAX` if the client has set no limit.
+    /// The number of records that the query still allows. `u64::MAX` if the query sets no limit.
     fn remaining_records(&self) -> u64 {
         let Some(limit) = self.query.records_max else { return u64::MAX };
         limit.saturating_sub(self.delivered.records)
     }
 
-    /// `None` if the client has set no limit.
+    /// The metered bytes that the query still allows. `None` if the query sets no limit.
     fn remaining_bytes(&self) -> Option<u64> {
         let limit = self.query.metered_bytes_max?;
         Some(limit.saturating_sub(self.delivered.metered_bytes))
     }
 
-    fn has_reached_limits(&self) -> bool {
+    fn has_reached_query_limits(&self) -> bool {
         self.remaining_records() == 0 || self.remaining_bytes() == Some(0)
     }
 

@@ -1,4 +1,4 @@
-//! Reads of the S2 API: returns the records of one stream with their sequence numbers and
+//! Handles reads in the S2 API: returns the records of one stream with their sequence numbers and
 //! timestamps, as one response (`once`) or as server-sent events (`events`).
 //!
 //! Invariants
@@ -29,7 +29,7 @@ const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - RECORD_OVERHEAD_BYTES;
 /// The size of the JSON at which a batch is considered full. It leaves a margin because the reader
 /// always adds one last record if that record is small enough to be exempt from the memory budget.
 const FULL_BATCH_BYTES: usize = BATCH_BYTES_MAX - 2 * MemoryBudget::UNCOUNTED_BYTES_MAX;
-/// The bytes of JSON in a batch while memory is scarce. The kernel buffers this much even for a
+/// The JSON size limit for a batch while memory is scarce. The kernel buffers this much even for a
 /// client that reads nothing.
 const SMALL_BATCH_BYTES: usize = 64 << 10;
 
@@ -55,7 +55,7 @@ pub(super) async fn get_tail(context: &Context<'_>, name: &str) -> Reply {
     Ok(response::json(StatusCode::OK, json.to_string()))
 }
 
-/// Refuses a read of `stream` whose next record does not fit into a batch (S2READ-1).
+/// Rejects a read if the next record in `stream` does not fit into a batch (S2READ-1).
 fn check_record_fits(chunk: &Chunk, stream: &str) -> Result<(), HttpError> {
     let Some(Cutoff::RecordTooLong { bytes }) = chunk.cutoff else { return Ok(()) };
     let sequence = chunk.next_sequence;

@@ -95,13 +95,14 @@ struct BatchRead<'a> {
 }
 
 impl BatchRead<'_> {
-    /// The records and the tail, as `info` describes the stream (S2ONCE-1).
+    /// Reads the records and the tail as JSON. Both reflect the snapshot in `info` (S2ONCE-1).
     async fn read_as_json(&self, info: &StreamInfo) -> Result<Bytes, HttpError> {
         let chunk = self.read_records(info).await?;
         // The token may have been revoked while the request was waiting.
         self.context.permissions.check(Permission::Read, &info.name)?;
 
-        // If the batch has the last record, the time of the tail needs no lookup.
+        // If the batch includes the stream's last record, that record supplies the tail's timestamp
+        // without a lookup.
         let tail = match &chunk {
             Some(Chunk { last_record: Some(last), next_sequence, .. })
                 if *next_sequence == info.sequences.end =>
@@ -119,7 +120,8 @@ impl BatchRead<'_> {
         Ok(chunk.into_bytes())
     }
 
-    /// `None` if the stream has no records to read, or the client wants none.
+    /// Reads one batch. Returns `None` if no records are available, or the client requested zero
+    /// records.
     async fn read_records(&self, info: &StreamInfo) -> Result<Option<Chunk>, HttpError> {
         let from = self.from.max(info.sequences.start);
         let available = info.sequences.end.saturating_sub(from);

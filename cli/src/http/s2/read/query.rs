@@ -14,7 +14,7 @@ use crate::http::s2::request::QueryFields;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Start {
     Sequence(u64),
-    /// At the first record from this time or later, in milliseconds since 1970.
+    /// At the first record whose timestamp is at least this value, in milliseconds since 1970.
     Time(u64),
     /// This many records before the tail.
     TailOffset(u64),
@@ -24,7 +24,7 @@ pub(super) enum Start {
 #[derive(Debug)]
 pub(super) struct Query {
     pub(super) start: Start,
-    /// Whether a start beyond the tail means the tail, instead of being refused.
+    /// Whether a start beyond the tail is clamped to the tail instead of being rejected.
     clamp_to_tail: bool,
     pub(super) records_max: Option<u64>,
     /// The limit on the size of the records, including S2's fixed overhead for each record.
@@ -70,35 +70,37 @@ impl Query {
         Ok(query)
     }
 
-    /// Whether the client has limited the records that it wants.
+    /// Whether the query limits the read by record count, size or time.
     pub(super) fn is_bounded(&self) -> bool {
         self.records_max.is_some() || self.metered_bytes_max.is_some() || self.until_ms.is_some()
     }
 
-    /// The number of the first record to read.
+    /// Resolves the start to the sequence number of the first record to read.
     pub(super) async fn first_sequence(
         &self,
         streams: &NodeStreams,
         info: &StreamInfo,
     ) -> Result<u64, HttpError> {
-        let stored = &info.sequences;
+        let retained = &info.sequences;
         match self.start {
-            Start::Sequence(sequence) if sequence > stored.end && !self.clamp_to_tail => {
+            Start::Sequence(sequence) if sequence > retained.end && !self.clamp_to_tail => {
                 Err(tail::out_of_range_error(streams, info).await)
             }
             // If the requested records were removed, the read begins at the oldest remaining
             // record. The client can detect the gap from the sequence numbers.
-            Start::Sequence(sequence) => Ok(sequence.clamp(stored.start, stored.end)),
+            Start::Sequence(sequence) => Ok(sequence.clamp(retained.start, retained.end)),
             Start::Time(time_ms) => {
                 let sequence = streams.sequence_at_time(info, time_ms).await?;
                 // The requested time is in the future. Waiting at the tail would return records
                 // that are older than requested.
-                if sequence == stored.end && time_ms > now_ms() && !self.clamp_to_tail {
+                if sequence == retained.end && time_ms > now_ms() && !self.clamp_to_tail {
                     return Err(tail::out_of_range_error(streams, info).await);
                 }
                 Ok(sequence)
             }
-            Start::TailOffset(records) => Ok(stored.end.saturating_sub(records).max(stored.start)),
+            Start::TailOffset(records) => {
+                Ok(retained.end.saturating_sub(records).max(retained.start))
+            }
         }
     }
 }

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use crate::http::common::HttpError;
 use crate::http::s2::records::position;
 
-/// The tail of the stream as `info` describes it. Its time is 0 if there is no last record.
+/// Returns the tail of the stream snapshot `info` as JSON. The timestamp is 0 if there is no last
+/// record.
 pub(super) async fn to_json(
     streams: &NodeStreams,
     info: &StreamInfo,
@@ -31,7 +32,7 @@ pub(super) async fn last_time_ms(
 }
 
 /// The error for a read that begins at or after the tail: a 416 that reports the tail. If the tail
-/// cannot be read, returns that error instead.
+/// cannot be read, returns the read error instead.
 pub(super) async fn out_of_range_error(streams: &NodeStreams, info: &StreamInfo) -> HttpError {
     match to_json(streams, info).await {
         Ok(tail) => {

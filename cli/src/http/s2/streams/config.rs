@@ -49,7 +49,8 @@ enum StorageClass {
     Express,
 }
 
-/// Unlike a missing field, `null` resets the retention to its default.
+/// Parses `null` as infinite retention, the default. A missing field instead leaves the retention
+/// unchanged.
 fn null_as_infinite<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Retention>, D::Error> {
@@ -89,7 +90,7 @@ impl Config {
     }
 }
 
-/// The configuration in a response.
+/// Converts stream settings to S2's configuration object, for a response.
 pub(super) fn to_json(settings: &StreamSettings) -> Value {
     let retention = match settings.retain_seconds {
         Some(age) => json!({"age": age}),

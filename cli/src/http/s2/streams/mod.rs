@@ -27,7 +27,7 @@ use super::request::{Basin, QueryFields, json_body};
 use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
 
 const LIST_MAX: usize = 1000;
-/// The longest name of a new stream, without its basin.
+/// The maximum length of a new stream's name, excluding the basin's prefix.
 const NAME_BYTES_MAX: usize = 512;
 
 /// The body of a request that creates a stream.
@@ -38,7 +38,7 @@ struct Create {
     config: Option<Config>,
 }
 
-/// A stream, as lists and the response to its creation show it.
+/// A stream's metadata, as returned by the list and create requests.
 #[derive(Debug, Default)]
 struct Description {
     name: String,
@@ -61,7 +61,8 @@ impl Description {
         json!({
             "name": basin.relative_name(&self.name),
             "created_at": created.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true),
-            // S2 lists a stream until its deletion is complete. Here a deletion takes no time.
+            // S2 lists a stream until its deletion is complete. On this server, deletion is
+            // immediate.
             "deleted_at": null,
             // S2 reports the following fields elsewhere, or not at all.
             "first_seq_num": self.sequences.start,
@@ -94,7 +95,7 @@ impl ProvisionResult {
     }
 }
 
-/// Lists the streams with a prefix that the client may read, in the order of their names.
+/// Lists the streams that match the query's prefix and that the client may read, sorted by name.
 pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Reply {
     let mut fields = QueryFields::of(uri);
     let prefix = basin.full_name(&fields.take_text("prefix").unwrap_or_default());
@@ -110,8 +111,8 @@ pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Rep
 
     // Fetch one stream more than the limit, to find out whether there are more.
     let mut streams = Vec::new();
-    for readable in context.permissions.readable_prefixes() {
-        let Some(prefix) = intersection(&prefix, &readable) else { continue };
+    for readable_prefix in context.permissions.readable_prefixes() {
+        let Some(prefix) = intersect_prefixes(&prefix, &readable_prefix) else { continue };
         let remaining = limit + 1 - streams.len();
         streams.extend(context.streams.list(prefix, start_after.as_deref(), remaining).await?);
         if streams.len() > limit {
@@ -129,7 +130,7 @@ pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Rep
 
 /// Returns the prefix that matches exactly the names that begin with both `first` and `second`.
 /// `None` if no name can begin with both.
-fn intersection<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
+fn intersect_prefixes<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
     if first.starts_with(second) {
         Some(first)
     } else if second.starts_with(first) {
@@ -152,8 +153,8 @@ pub(super) async fn create(context: &Context<'_>, basin: &Basin, request: Reques
     Ok(ProvisionResult::Created.to_response(&created, basin))
 }
 
-/// Creates a stream, or gives an existing one the configuration in the body. Without a body, an
-/// existing stream stays as it is.
+/// Creates a stream, or applies the configuration in the body to the existing stream. Without a
+/// body, an existing stream is left unchanged.
 pub(super) async fn create_or_update(
     context: &Context<'_>,
     basin: &Basin,
@@ -227,7 +228,7 @@ fn check_may_create(context: &Context<'_>, basin: &Basin, name: &str) -> Result<
     Ok(())
 }
 
-/// Creates a stream, and describes it as it is at that commit.
+/// Creates a stream, and returns its metadata as of its creation.
 async fn create_new(
     streams: &NodeStreams,
     name: &str,
@@ -239,7 +240,7 @@ async fn create_new(
     Ok(Description { name: name.to_owned(), created_ms, ..Description::default() })
 }
 
-/// Gives an existing stream the `requested` settings, if any, and describes it.
+/// Applies the `requested` settings, if any, to an existing stream, and returns its metadata.
 async fn update_existing(
     streams: &NodeStreams,
     name: &str,
@@ -248,7 +249,7 @@ async fn update_existing(
     let info = streams.look(name, StreamUse::Look).await?;
     let mut settings = info.settings.clone();
     if let Some(requested) = requested {
-        // Retention is the only setting that both S2 and the log have.
+        // Retention is the only setting that both S2 and the log support.
         settings.retain_seconds = requested.retain_seconds;
     }
     let provision = replace_settings(streams, &info, &settings).await?;
