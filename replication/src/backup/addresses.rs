@@ -16,12 +16,12 @@ use super::store::{BackupUrl, LocalStore, Store, StoreError};
 
 const FILE_NAME: &str = "backups.json";
 
-/// A lineage of a log, and the address of its backup.
+/// Identifies a backup by the log's lineage and the backup's URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupPlace(String);
 
 impl BackupPlace {
-    /// Identifies the backup of this lineage at this address.
+    /// Identifies the backup of this lineage at this URL.
     #[must_use]
     pub fn new(lineage_id: u128, url: &BackupUrl) -> BackupPlace {
         BackupPlace(format!("{} {}", hex(lineage_id), url.to_string().trim_end_matches('/')))
@@ -34,17 +34,19 @@ impl BackupPlace {
         BackupPlace::new(0, url)
     }
 
-    /// A hash of the lineage and the address, with a fixed length.
+    /// A fixed-length hash of the lineage and the URL, with which nodes announce the backup to each
+    /// other.
     pub(crate) fn mark(&self) -> String {
         digest(self.0.as_bytes())
     }
 
-    /// Whether the log in a directory knows that there is or was a backup.
+    /// Whether this backup is recorded in the log's directory, which means that it exists or once
+    /// existed.
     ///
     /// # Errors
     /// The directory cannot be read.
     pub fn is_known_in(&self, directory: &Path) -> Result<bool, StoreError> {
-        load(directory).map(|known| known.contains(&self.0))
+        load_known_backups(directory).map(|known| known.contains(&self.0))
     }
 
     /// Records in the log's directory that this backup exists.
@@ -52,19 +54,19 @@ impl BackupPlace {
     /// # Errors
     /// The directory cannot be read or written.
     pub fn note_in(&self, directory: &Path) -> Result<(), StoreError> {
-        let mut known = load(directory)?;
+        let mut known = load_known_backups(directory)?;
         if !known.insert(self.0.clone()) {
             return Ok(());
         }
-        let text = serde_json::to_vec(&known)
+        let json = serde_json::to_vec(&known)
             .map_err(|error| StoreError::new("write", FILE_NAME, error))?;
-        LocalStore::new(directory).put(FILE_NAME, text)
+        LocalStore::new(directory).put(FILE_NAME, json)
     }
 }
 
-fn load(directory: &Path) -> Result<BTreeSet<String>, StoreError> {
-    let Some((text, _)) = LocalStore::new(directory).get(FILE_NAME)? else {
+fn load_known_backups(directory: &Path) -> Result<BTreeSet<String>, StoreError> {
+    let Some((json, _)) = LocalStore::new(directory).get(FILE_NAME)? else {
         return Ok(BTreeSet::new());
     };
-    serde_json::from_slice(&text).map_err(|error| StoreError::new("read", FILE_NAME, error))
+    serde_json::from_slice(&json).map_err(|error| StoreError::new("read", FILE_NAME, error))
 }

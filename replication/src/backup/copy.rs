@@ -37,19 +37,20 @@ use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, Version};
 use crate::events::now_ms;
 
-/// Length of a full object.
+/// The target size of an object.
 pub(super) const OBJECT_BYTES: usize = 8 << 20;
 /// The pause between two copies is at least this many times as long as saving the manifest takes.
-const PAUSE_PER_SAVE_TIME: u32 = 10;
-/// An unchanged manifest is saved this often, so that its time shows that the backup is alive.
-const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const PAUSE_TO_SAVE_TIME_RATIO: u32 = 10;
+/// An unchanged manifest is saved this often, so that its timestamp shows that the backup is still
+/// running.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the spare copy of the manifest is refreshed.
 const MANIFEST_COPY_INTERVAL: Duration = Duration::from_secs(60);
 /// Objects are kept for this long after the manifest stopped listing them.
 pub(super) const REMOVED_MS: u64 = 600_000;
-/// If the store refuses to delete such an object for this long, the copier stops trying.
-const ABANDONED_MS: u64 = 1_200_000;
-/// How often a copy is attempted, if it races with other copiers or with retention.
+/// The copier stops trying to delete an object this long after the manifest stopped listing it.
+const ABANDON_DELETION_MS: u64 = 1_200_000;
+/// The maximum number of attempts for a copy that races with other copiers or with retention.
 const ATTEMPTS_MAX: usize = 5;
 
 /// The progress of a copy.
@@ -61,7 +62,7 @@ pub struct Progress {
     pub total_bytes: u64,
 }
 
-/// What a backup has after a copy.
+/// The state of a backup after a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Copied {
     /// The backup has the records below this LSN.
@@ -85,6 +86,7 @@ impl Copied {
             last_ms: last.map_or(0, |last| last.last_ms),
             complete_ms: manifest.complete_ms,
             bytes: 0,
+            // Segments are numbered from 1, and an empty backup ends in segment 0.
             next_segment: end.segment.max(1),
         }
     }
@@ -94,10 +96,10 @@ impl Copied {
 #[derive(Debug)]
 pub struct Copier {
     store: Arc<dyn Store>,
-    /// The most objects that are written at the same time.
+    /// The maximum number of concurrent uploads.
     writes_max: usize,
     compression: Compression,
-    /// The format of the next manifest. It never goes down.
+    /// The format version in which the manifest is saved. It never decreases.
     format: u32,
     /// `None` until the manifest is loaded, and after an attempt has failed.
     cached: Option<CachedManifest>,
@@ -109,7 +111,7 @@ pub struct Copier {
     /// error, and the copier never starts a new backup.
     has_backup: bool,
     /// Whether the last deletion has failed, so that the failure is reported only once.
-    is_deletion_refused: bool,
+    last_deletion_failed: bool,
     notes: Vec<String>,
 }
 
@@ -142,7 +144,7 @@ impl Compression {
 
 /// When to copy the newest checkpoint and to refresh the spare copy of the manifest.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Extras {
+enum ExtrasPolicy {
     Always,
     WhenDue,
 }
@@ -161,7 +163,7 @@ impl Copier {
             save_time: Duration::ZERO,
             manifest_copy_saved_at: None,
             has_backup: false,
-            is_deletion_refused: false,
+            last_deletion_failed: false,
             notes: Vec::new(),
         }
     }
@@ -190,7 +192,8 @@ impl Copier {
         Copier { writes_max: writes_max.max(1), ..self }
     }
 
-    /// Compresses new objects. Older versions can then not use the backup any more. Default: false.
+    /// Compresses new objects. Older versions of Cairnlog can then no longer read the backup.
+    /// Default: false.
     #[must_use]
     pub fn with_packing(self, packs: bool) -> Copier {
         if packs {
@@ -211,7 +214,7 @@ impl Copier {
         with_checkpoint: bool,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Copied, BackupError> {
-        let extras = if with_checkpoint { Extras::Always } else { Extras::WhenDue };
+        let extras = if with_checkpoint { ExtrasPolicy::Always } else { ExtrasPolicy::WhenDue };
         let mut attempts = 1;
 
         loop {
@@ -234,11 +237,11 @@ impl Copier {
         }
     }
 
-    /// The pause before the next copy. A large backup has a long manifest, and saving it must
-    /// not take most of the time.
+    /// Returns the pause before the next copy: `interval`, or longer if the manifest is so large
+    /// that the copier would spend much of its time saving it.
     #[must_use]
     pub fn pause(&self, interval: Duration) -> Duration {
-        interval.max(PAUSE_PER_SAVE_TIME * self.save_time)
+        interval.max(PAUSE_TO_SAVE_TIME_RATIO * self.save_time)
     }
 
     /// Reports how far the backup of this log extends, without copying anything.
@@ -255,34 +258,35 @@ impl Copier {
         }
     }
 
-    /// Fails with [`BackupError::Busy`] if another copier has replaced the manifest.
+    /// Makes one attempt at a copy. Fails with [`BackupError::Busy`] if another copier has replaced
+    /// the manifest.
     fn copy_once(
         &mut self,
         source: &mut dyn Source,
-        extras: Extras,
+        extras: ExtrasPolicy,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Copied, BackupError> {
         let mut state = source.state()?;
         let previous = self.load(&state)?.clone();
         // Objects are deleted before the manifest changes. At this point every entry of `removed`
         // is in a stored manifest, so no copier needs these objects any more.
-        self.delete_removed(now_ms());
+        self.delete_unlisted_objects(now_ms());
 
         let mut checkpoint = None;
-        if extras == Extras::Always || self.is_checkpoint_due() {
+        if extras == ExtrasPolicy::Always || self.is_checkpoint_due() {
             checkpoint = source.checkpoint()?;
             // Refresh the state, so that the records that the checkpoint covers are copied too.
             state = source.state()?;
         }
 
         let mut copied_bytes = 0;
-        if self.find_start(source, &state)? {
+        if self.prepare_span(source, &state)? {
             copied_bytes = self.copy_batches(source, &state, progress)?;
             if let Some(checkpoint) = checkpoint {
                 self.copy_checkpoint(checkpoint, &state)?;
             }
-            // The time from the source replaces the previous one even if it is earlier: the
-            // previous one may have come from a wrong clock.
+            // Use the source's `complete_ms` even if it moves backwards, because the previous value
+            // may have come from a wrong clock.
             let complete_ms = state.complete_ms.unwrap_or(previous.complete_ms);
             let last_ms = Copied::of(self.manifest()).last_ms;
             self.manifest().complete_ms = complete_ms.max(last_ms);
@@ -290,7 +294,7 @@ impl Copier {
 
         if self.is_save_due(&previous) {
             self.save()?;
-            if extras == Extras::Always
+            if extras == ExtrasPolicy::Always
                 || !is_within(self.manifest_copy_saved_at, MANIFEST_COPY_INTERVAL)
             {
                 self.save_manifest_copy();
@@ -299,12 +303,13 @@ impl Copier {
         Ok(Copied { bytes: copied_bytes, ..Copied::of(self.manifest()) })
     }
 
-    /// A manifest in which only the time has changed is saved every [`ALIVE_INTERVAL`].
+    /// Whether the manifest must be saved. If only `complete_ms` has changed, the manifest is saved
+    /// only once per [`HEARTBEAT_INTERVAL`].
     fn is_save_due(&mut self, previous: &Manifest) -> bool {
-        let is_fresh = is_within(self.saved_at, ALIVE_INTERVAL);
+        let was_saved_recently = is_within(self.saved_at, HEARTBEAT_INTERVAL);
         let with_previous_time =
             Manifest { complete_ms: previous.complete_ms, ..self.manifest().clone() };
-        with_previous_time != *previous || !is_fresh
+        with_previous_time != *previous || !was_saved_recently
     }
 
     fn save_manifest_copy(&mut self) {
@@ -316,7 +321,7 @@ impl Copier {
     }
 
     fn manifest(&mut self) -> &mut Manifest {
-        &mut self.cached.as_mut().expect("`load` has set it").manifest
+        &mut self.cached.as_mut().expect("the manifest is loaded").manifest
     }
 
     /// Loads the manifest, or starts an empty one for a new backup. Fails if the manifest belongs
@@ -355,7 +360,7 @@ impl Copier {
 
     /// Checks that the log continues where the backup ends, or starts a new span after a gap.
     /// Returns `false` if there is nothing to copy, because this replica lags behind the backup.
-    fn find_start(
+    fn prepare_span(
         &mut self,
         source: &mut dyn Source,
         state: &SourceState,
@@ -372,8 +377,9 @@ impl Copier {
             if log_contains_end {
                 return Ok(true);
             }
-            // Only a replica that may lag is allowed to end before the backup. A server's log has
-            // no `cell`, and a follower reports no `complete_ms`.
+            // Only a replica that may lag is allowed to end before the backup. That means a
+            // server's log (which has no `cell`, the metadata of an embedding program) that reports
+            // no `complete_ms`, as on a follower.
             let may_lag = state.cell.is_none() && state.complete_ms.is_none();
             if end.lsn > state.end_lsn && may_lag {
                 return Ok(false);
@@ -382,15 +388,16 @@ impl Copier {
             if start.is_none_or(|start| disk_order(start.at) <= disk_order(end)) {
                 return Err(BackupError::Diverged(end.lsn));
             }
-            // The log has deleted the records after the backup, so the backup gets a gap.
+            // Retention has deleted records that were never copied, so a new span starts after the
+            // gap.
         }
         manifest.spans.push(Span::new(start));
         Ok(true)
     }
 
     /// Deletes the objects that the manifest stopped listing [`REMOVED_MS`] ago. After an error,
-    /// the other objects wait for the next copy.
-    fn delete_removed(&mut self, now_ms: u64) {
+    /// the remaining objects are left for the next copy.
+    fn delete_unlisted_objects(&mut self, now_ms: u64) {
         let store = Arc::clone(&self.store);
         let mut error = None;
         self.manifest().removed.retain(|(name, removed_ms)| {
@@ -398,25 +405,27 @@ impl Copier {
             if age_ms > REMOVED_MS && error.is_none() {
                 match store.delete(name) {
                     Ok(()) => return false,
-                    Err(refusal) => error = Some(refusal),
+                    Err(delete_error) => error = Some(delete_error),
                 }
             }
-            age_ms <= ABANDONED_MS
+            // Keep the entry for a later attempt, unless it is time to give up.
+            age_ms <= ABANDON_DELETION_MS
         });
 
         if let Some(error) = &error
-            && !self.is_deletion_refused
+            && !self.last_deletion_failed
         {
             let note = format!("objects that the backup does not need any more stay: {error}");
             self.notes.push(note);
         }
-        self.is_deletion_refused = error.is_some();
+        self.last_deletion_failed = error.is_some();
     }
 
     /// Stores the manifest. Fails with [`BackupError::Busy`] if another copier has replaced it
     /// meanwhile.
     fn save(&mut self) -> Result<(), BackupError> {
-        let CachedManifest { manifest, version } = self.cached.as_mut().expect("`load` has set it");
+        let CachedManifest { manifest, version } =
+            self.cached.as_mut().expect("the manifest is loaded");
         let start = Instant::now();
         let new_version =
             self.store.replace(MANIFEST, manifest.encode_as(self.format), version.as_ref())?;

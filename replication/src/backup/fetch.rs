@@ -10,7 +10,8 @@ use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 /// Reads the manifest of a backup.
 ///
 /// # Errors
-/// [`BackupError::Missing`] if there is none, and [`BackupError::Gone`] if there was one.
+/// [`BackupError::Missing`] if the store contains no backup, and [`BackupError::Gone`] if only the
+/// spare copy of the manifest is left.
 pub fn read_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
     match store.get(MANIFEST)? {
         Some((bytes, _)) => Ok(Manifest::decode(&bytes)?),
@@ -19,7 +20,7 @@ pub fn read_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
     }
 }
 
-/// Reads the manifest, or its older copy if the manifest is damaged or gone.
+/// Reads the manifest, or its older spare copy if the manifest is damaged or missing.
 pub(super) fn salvage_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
     let result = read_manifest(store);
     if matches!(result, Err(BackupError::Manifest(_) | BackupError::Gone))
@@ -40,7 +41,7 @@ pub(super) enum Fetched {
     },
 }
 
-/// Reads an object, compressed or not, and checks that it is the one that was written.
+/// Reads an object, decompresses it if necessary, and verifies its digest.
 pub(super) fn fetch_object(
     store: &dyn Store,
     object: &ObjectRef<'_>,

@@ -12,7 +12,7 @@ use super::store::{Replaced, Store, StoreError, Version};
 use crate::transport::LOG_MAX;
 
 /// A name that no object has, for probing how the store responds to a missing object.
-const NO_OBJECT: &str = "none";
+const NONEXISTENT_OBJECT: &str = "none";
 
 /// A view of a store that is restricted to the objects of one log.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub struct LogStore<S> {
 }
 
 impl<S> LogStore<S> {
-    /// The part of `store`, which holds the whole backup, that belongs to this log.
+    /// Restricts `store`, which holds the entire backup, to the objects of log number `log`.
     #[must_use]
     pub fn new(store: S, log: u32) -> LogStore<S> {
         let folder = if log > 1 { format!("{LOGS_DIRECTORY}/{log}/") } else { String::new() };
@@ -75,7 +75,9 @@ pub fn logs_in(store: &dyn Store) -> Result<LogStores<'_>, StoreError> {
         let has_object = |name| match log_store.head(name) {
             // Without permission to list, S3 reports a missing object as "access denied". Detect
             // this case: the manifest is accessible, but a nonexistent name fails too.
-            Err(_) if store.head(MANIFEST).is_ok() && store.head(NO_OBJECT).is_err() => Ok(false),
+            Err(_) if store.head(MANIFEST).is_ok() && store.head(NONEXISTENT_OBJECT).is_err() => {
+                Ok(false)
+            }
             found => found.map(|found| found.is_some()),
         };
         if has_object(MANIFEST)? || has_object(MANIFEST_COPY)? {
@@ -85,7 +87,7 @@ pub fn logs_in(store: &dyn Store) -> Result<LogStores<'_>, StoreError> {
     Ok(logs)
 }
 
-/// The directory of a log. `directory` is the directory of log 1.
+/// Returns the directory of log number `log`, given the `directory` of log 1.
 #[must_use]
 pub fn directory_of(directory: &Path, log: u32) -> PathBuf {
     if log > 1 {

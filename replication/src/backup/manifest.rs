@@ -1,11 +1,11 @@
 //! The manifest of a backup: the one object that lists all others. `encoding` serializes it.
 //!
-//! The copied log is a chain of *objects*, each a run of whole batches from one segment, as on
-//! disk. A *span* is a part of the log without gaps. There is more than one span if the log deleted
-//! records before they were copied.
+//! The copied log is a chain of *objects*, each holding consecutive complete batches from one
+//! segment, byte for byte as on disk. A *span* is a part of the log without gaps. There is more
+//! than one span if the log deleted records before they were copied.
 //!
-//! An object may be compressed: it then begins with `CLpk`. Its name, its length and its digest
-//! in the manifest are those of the uncompressed content.
+//! An object may be compressed: it then begins with `CLpk`. The name, length and digest in the
+//! manifest always describe the uncompressed content.
 //!
 //! Invariants
 //!  MANIFEST-1. For any input, decoding returns either an error or a manifest whose objects are
@@ -26,14 +26,14 @@ pub(super) use encoding::StoredStart;
 pub(super) const MANIFEST: &str = "manifest.json";
 /// The name of an older spare copy, which is used if the manifest is damaged.
 pub(super) const MANIFEST_COPY: &str = "manifest-copy.json";
-/// The newest version of the format that this build reads: objects may be compressed.
+/// The newest format version that this build reads. This version allows compressed objects.
 pub(super) const FORMAT: u32 = 2;
 /// The format of a backup without compressed objects.
 pub(super) const FORMAT_UNCOMPRESSED: u32 = 1;
 /// Length of a digest in the manifest, in hexadecimal digits.
 const DIGEST_DIGITS: usize = 32;
 
-/// What a backup holds.
+/// The index of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The id of the log.
@@ -70,17 +70,18 @@ pub struct Span {
 pub struct Object {
     /// The position where the preceding batch ends.
     pub start: LogPosition,
-    /// The end of its last batch.
+    /// The position after the object's last batch.
     pub end: LogPosition,
     /// Time of its last batch, in milliseconds since 1970.
     pub last_ms: u64,
     /// The uncompressed size of the object.
     pub bytes: u64,
-    /// The first half of its BLAKE3 hash, in hexadecimal digits.
+    /// The first half of the content's BLAKE3 hash, in hexadecimal digits.
     pub digest: String,
 }
 
-/// A snapshot of the application's state. For a server, this is its table of producers.
+/// A snapshot of the application's state. For a server, this includes the state of its idempotent
+/// producers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     /// The state contains every record below this LSN.
@@ -93,7 +94,7 @@ pub struct Checkpoint {
     pub parts: Vec<(u64, String)>,
 }
 
-/// What the manifest records about any object in the store: batches, or a part of a checkpoint.
+/// The name, size and digest of a stored object, which holds either batches or a checkpoint part.
 pub(super) struct ObjectRef<'a> {
     pub(super) name: String,
     pub(super) bytes: u64,
@@ -103,10 +104,10 @@ pub(super) struct ObjectRef<'a> {
 /// Why a manifest was not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// Its bytes do not match its checksum, or contradict each other.
+    /// The manifest fails its checksum, or is inconsistent.
     #[error("the manifest is damaged: {0}")]
     Damaged(&'static str),
-    /// A newer program wrote it.
+    /// The manifest was written by a newer version.
     #[error("the manifest has format {0}, and this program reads {FORMAT}: use a newer one")]
     Newer(u32),
 }
@@ -121,7 +122,8 @@ impl Object {
         ObjectRef { name: self.name(), bytes: self.bytes, digest: &self.digest }
     }
 
-    /// Its name in the store.
+    /// The object's name in the store: its segment, its start and end offsets, and the checksum
+    /// that links it to the next batch.
     #[must_use]
     pub fn name(&self) -> String {
         let LogPosition { segment, offset, link, .. } = self.end;
@@ -130,7 +132,7 @@ impl Object {
 }
 
 impl Checkpoint {
-    /// The names of its parts.
+    /// The object names of the checkpoint's parts.
     pub fn names(&self) -> impl Iterator<Item = String> {
         self.parts.iter().enumerate().map(|(index, (_, digest))| {
             let short_digest = digest.get(..8).unwrap_or_default();
@@ -174,7 +176,7 @@ impl Span {
 }
 
 impl Manifest {
-    /// The manifest of a log of which nothing is copied yet.
+    /// Creates an empty manifest.
     pub(super) fn new(log_id: u128, lineage_id: u128) -> Manifest {
         Manifest {
             log_id,

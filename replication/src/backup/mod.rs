@@ -3,8 +3,8 @@
 //! - [`Copier`] updates a backup incrementally. A server with `ServerConfig::backup` does so
 //!   continuously.
 //! - [`restore`] builds a log from a backup, up to its end, an LSN or a time.
-//! - [`verify`] reads a backup and finds damaged objects, [`prune`] deletes old ones, [`Manifest`]
-//!   lists its content.
+//! - [`verify`] finds damaged objects, and [`prune`] deletes old objects. The [`Manifest`] lists
+//!   the objects in a backup.
 //!
 //! A server with several logs has a backup for each, all at one address: see [`LogStore`].
 //!
@@ -72,7 +72,8 @@ pub enum BackupError {
         "the backup there is of another log, with the id {0:032x}: use another address for this one"
     )]
     AnotherLog(u128),
-    /// The log was restored, rolled back or continued by `promote --force` since the backup.
+    /// The log's history has changed since the backup, through a restore, a rollback or
+    /// `promote --force`.
     #[error(
         "the backup there is from before this log was restored, rolled back or continued by \
          `promote --force`: keep it, and use another address from now on"

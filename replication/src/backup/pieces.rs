@@ -2,7 +2,7 @@
 //! position's `link` is the checksum that chains a piece to its predecessor. Pure: no I/O.
 //!
 //! Invariants
-//!  PIECES-1. A step is returned only if it continues the position before it.
+//!  PIECES-1. A piece is returned only if it continues the position before it.
 
 use std::ops::Range;
 
@@ -15,28 +15,28 @@ use cairnlog_engine::replica::LogPosition;
 
 /// A cursor over pieces, which checks that each piece continues the previous one.
 #[derive(Debug)]
-pub(super) struct Walk<'a> {
+pub(super) struct PieceCursor<'a> {
     bytes: &'a [u8],
-    /// Offset in the bytes.
+    /// The offset of the next piece in `bytes`.
     offset: usize,
     /// The position in the log that `offset` corresponds to.
     at: LogPosition,
 }
 
-/// A whole batch or the header of a segment.
+/// A complete batch, or a segment header.
 #[derive(Debug)]
-pub(super) struct Step {
-    /// Where it begins and ends in the bytes.
+pub(super) struct Piece {
+    /// The piece's byte range in the cursor's input.
     pub(super) range: Range<usize>,
-    /// The position after it.
+    /// The log position after the piece.
     pub(super) end: LogPosition,
     /// The header of the batch; `None` for the header of a segment.
     pub(super) batch: Option<BatchHeader>,
     /// The epoch that starts here.
-    pub(super) started: Option<EpochEntry>,
+    pub(super) epoch_start: Option<EpochEntry>,
 }
 
-impl Step {
+impl Piece {
     /// Whether the piece contains records, or marks records as lost. If its last record is
     /// committed, all earlier pieces are committed too.
     pub(super) fn has_records(&self) -> bool {
@@ -44,29 +44,30 @@ impl Step {
     }
 }
 
-impl<'a> Walk<'a> {
-    /// A walk through pieces that continue the log at this position.
-    pub(super) fn new(bytes: &'a [u8], at: LogPosition) -> Walk<'a> {
-        Walk { bytes, offset: 0, at }
+impl<'a> PieceCursor<'a> {
+    /// Creates a cursor over `bytes`, which must continue the log at position `at`.
+    pub(super) fn new(bytes: &'a [u8], at: LogPosition) -> PieceCursor<'a> {
+        PieceCursor { bytes, offset: 0, at }
     }
 
-    /// The next step; `None` at the end.
-    pub(super) fn next(&mut self) -> Result<Option<Step>, Fault> {
+    /// Parses the next piece. Returns `None` at the end of the input.
+    pub(super) fn next(&mut self) -> Result<Option<Piece>, Fault> {
         let rest = &self.bytes[self.offset..];
         if rest.is_empty() {
             return Ok(None);
         }
-        let step = match SegmentHeader::decode(rest) {
-            Ok(header) => self.segment_step(&header)?,
-            Err(Fault::Magic) => self.batch_step(rest)?,
+        let piece = match SegmentHeader::decode(rest) {
+            Ok(header) => self.parse_segment_header(&header)?,
+            // Without the magic number of a segment header, the piece must be a batch.
+            Err(Fault::Magic) => self.parse_batch(rest)?,
             Err(fault) => return Err(fault),
         };
-        self.offset = step.range.end;
-        self.at = step.end;
-        Ok(Some(step))
+        self.offset = piece.range.end;
+        self.at = piece.end;
+        Ok(Some(piece))
     }
 
-    fn segment_step(&self, header: &SegmentHeader) -> Result<Step, Fault> {
+    fn parse_segment_header(&self, header: &SegmentHeader) -> Result<Piece, Fault> {
         let continues = header.segment == self.at.segment + 1
             && header.base_lsn == self.at.lsn
             && header.prev_checksum == self.at.link
@@ -77,10 +78,10 @@ impl<'a> Walk<'a> {
         // The header of a segment fills one block.
         let length = u64::from(header.block_bytes);
         let end = LogPosition { segment: header.segment, offset: length, ..self.at };
-        Ok(Step { range: self.next_bytes(length)?, end, batch: None, started: None })
+        Ok(Piece { range: self.next_bytes(length)?, end, batch: None, epoch_start: None })
     }
 
-    fn batch_step(&self, bytes: &[u8]) -> Result<Step, Fault> {
+    fn parse_batch(&self, bytes: &[u8]) -> Result<Piece, Fault> {
         let header = BatchHeader::decode(bytes)?;
         let continues = header.segment == self.at.segment
             && header.offset == self.at.offset
@@ -90,22 +91,23 @@ impl<'a> Walk<'a> {
             return Err(Fault::Misplaced);
         }
 
-        let started = EpochStart::decode(&header, bytes).map(|start| {
+        let epoch_start = EpochStart::decode(&header, bytes).map(|start| {
             EpochEntry::new(header.epoch, header.base_lsn, (header.segment, header.offset), start)
         });
         let end = LogPosition {
             segment: self.at.segment,
             offset: header.end_offset(),
             lsn: header.end_lsn(),
-            // The mark of lost records does not change the epoch.
+            // A batch that stands in for lost records is written by a repair, so it does not change
+            // the epoch.
             epoch: if header.lost.is_some() { self.at.epoch } else { header.epoch },
             link: header.link(),
         };
         let range = self.next_bytes(u64::from(header.length))?;
-        Ok(Step { range, end, batch: Some(header), started })
+        Ok(Piece { range, end, batch: Some(header), epoch_start })
     }
 
-    /// The range of the next `length` bytes, if there are so many.
+    /// Returns the range of the next `length` bytes. Fails if the input is too short.
     fn next_bytes(&self, length: u64) -> Result<Range<usize>, Fault> {
         match usize::try_from(length) {
             Ok(length) if length <= self.bytes.len() - self.offset => {
@@ -118,66 +120,67 @@ impl<'a> Walk<'a> {
 
 /// The committed prefix of some pieces.
 #[derive(Debug)]
-pub(super) struct Committed {
-    /// Its length.
+pub(super) struct CommittedPrefix {
+    /// The length of the prefix.
     pub(super) bytes: usize,
-    /// The position after it.
+    /// The log position after the prefix.
     pub(super) end: LogPosition,
-    /// Time of its last batch.
+    /// The timestamp of the last batch in the prefix.
     pub(super) last_ms: u64,
-    /// The epochs that start in it.
+    /// The epochs that start in the prefix.
     pub(super) epochs: Vec<EpochEntry>,
-    /// Whether a repair has marked records in it as lost.
+    /// Whether a repair has marked records in the prefix as lost.
     pub(super) has_lost: bool,
 }
 
 /// Returns the longest prefix of the pieces that a leader change cannot truncate, given that the
 /// records below `end_lsn` are committed. `None` if that prefix is empty. A batch without records
 /// is safe only once a later record is committed.
-pub(super) fn committed(
+pub(super) fn committed_prefix(
     bytes: &[u8],
     at: LogPosition,
     end_lsn: Lsn,
-) -> Result<Option<Committed>, Fault> {
-    let mut walk = Walk::new(bytes, at);
-    let mut prefix: Option<Committed> = None;
-    while let Some(step) = walk.next()? {
+) -> Result<Option<CommittedPrefix>, Fault> {
+    let mut cursor = PieceCursor::new(bytes, at);
+    let mut prefix: Option<CommittedPrefix> = None;
+    while let Some(piece) = cursor.next()? {
         let is_committed =
-            step.end.lsn < end_lsn || (step.end.lsn == end_lsn && step.has_records());
+            piece.end.lsn < end_lsn || (piece.end.lsn == end_lsn && piece.has_records());
         if !is_committed {
             break;
         }
-        let prefix = prefix.get_or_insert(Committed {
+        let prefix = prefix.get_or_insert(CommittedPrefix {
             bytes: 0,
             end: at,
             last_ms: 0,
             epochs: Vec::new(),
             has_lost: false,
         });
-        prefix.bytes = step.range.end;
-        prefix.end = step.end;
-        if let Some(batch) = &step.batch {
+        prefix.bytes = piece.range.end;
+        prefix.end = piece.end;
+        if let Some(batch) = &piece.batch {
             prefix.has_lost |= batch.lost.is_some();
             prefix.last_ms = batch.time_ms;
         }
-        prefix.epochs.extend(step.started);
+        prefix.epochs.extend(piece.epoch_start);
     }
     Ok(prefix)
 }
 
-/// The length of the intact batches at the start of some bytes, and the position after them.
+/// Returns the total length of the leading intact batches in `bytes`, and the log position after
+/// those batches.
 pub(super) fn intact_batches(bytes: &[u8], at: LogPosition) -> (usize, LogPosition) {
-    let mut walk = Walk::new(bytes, at);
+    let mut cursor = PieceCursor::new(bytes, at);
     let mut length = 0;
     let mut end = at;
-    while let Ok(Some(step)) = walk.next() {
-        let Some(batch) = &step.batch else { break };
+    while let Ok(Some(piece)) = cursor.next() {
+        let Some(batch) = &piece.batch else { break };
         // In a segment file, a gap follows a marker of lost records, so parsing cannot continue.
-        if batch.lost.is_some() || !batch.body_is_whole(&bytes[step.range.clone()]) {
+        if batch.lost.is_some() || !batch.body_is_whole(&bytes[piece.range.clone()]) {
             break;
         }
-        length = step.range.end;
-        end = step.end;
+        length = piece.range.end;
+        end = piece.end;
     }
     (length, end)
 }
@@ -187,9 +190,9 @@ pub(super) fn disk_order(position: LogPosition) -> (u64, u64) {
     (position.segment, position.offset)
 }
 
-/// The position after some pieces.
-pub(super) fn end_of(bytes: &[u8], at: LogPosition) -> Result<LogPosition, Fault> {
-    let mut walk = Walk::new(bytes, at);
-    while walk.next()?.is_some() {}
-    Ok(walk.at)
+/// Returns the log position after the pieces in `bytes`, which start at `at`.
+pub(super) fn end_position(bytes: &[u8], at: LogPosition) -> Result<LogPosition, Fault> {
+    let mut cursor = PieceCursor::new(bytes, at);
+    while cursor.next()?.is_some() {}
+    Ok(cursor.at)
 }

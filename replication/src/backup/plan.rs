@@ -28,13 +28,13 @@ pub(super) struct Plan<'a> {
     pub(super) start: Option<LogStart>,
     /// The objects to read.
     pub(super) objects: &'a [Object],
-    /// The checkpoints between its start and its end, oldest first.
+    /// The checkpoints within the restored range, oldest first.
     pub(super) checkpoints: &'a [Checkpoint],
     /// The newest epoch in the objects.
     pub(super) epoch: Epoch,
 }
 
-/// A checkpoint, and where a manifest has it.
+/// A checkpoint, and its location in the manifest.
 struct CheckpointEntry<'a> {
     span_index: usize,
     index: usize,
@@ -63,21 +63,21 @@ impl Span {
 
     /// The index of the last object at which a log can start and still contain `lsn`. Falls back to
     /// 0, because a log can always start at the first object.
-    fn start_before(&self, lsn: Lsn) -> usize {
+    fn start_index_for(&self, lsn: Lsn) -> usize {
         let end = self.objects.partition_point(|object| object.start.lsn <= lsn);
         (1..end).rev().find(|index| self.start_at(*index).is_some()).unwrap_or(0)
     }
 
-    /// Removes the checkpoints before `checkpoint_index`, and the objects that a log which begins
-    /// with the record `first_lsn` does not need.
-    fn cut_before(&mut self, checkpoint_index: usize, first_lsn: Lsn) {
-        let first = self.start_before(first_lsn);
+    /// Removes the checkpoints before `checkpoint_index`, and the objects that are not needed to
+    /// restore the records from `first_lsn` on.
+    fn trim_before(&mut self, checkpoint_index: usize, first_lsn: Lsn) {
+        let first = self.start_index_for(first_lsn);
         self.checkpoints.drain(..checkpoint_index);
         if first == 0 {
             return;
         }
 
-        let start = self.start_at(first).expect("`start_before` has checked it");
+        let start = self.start_at(first).expect("`start_index_for` returns a valid start");
         self.start = Some(start);
         self.objects.drain(..first);
         self.epochs.retain(|entry| entry.epoch > start.at.epoch);
@@ -96,26 +96,29 @@ impl Manifest {
         let start_lsn = match (span.start, span.checkpoints.first()) {
             (None, _) => Lsn::FIRST,
             (Some(_), Some(checkpoint)) => Lsn::new(checkpoint.lsn),
-            // Without a checkpoint, the producers of the deleted records would be unknown.
+            // The span starts after trimmed records. Without a checkpoint, the state of their
+            // idempotent producers would be lost.
             (Some(_), None) if is_server => return None,
-            // An embedder without checkpoints needs none.
+            // An embedder that never wrote a checkpoint does not need one to be restored.
             (Some(start), None) => start.at.lsn,
         };
         Some(start_lsn..span.end_place().lsn)
     }
 
-    /// The plan for a log that ends before `end_lsn`. `None` if the backup does not have it.
+    /// Plans the restore of a log that ends before `end_lsn`. `None` if the backup cannot be
+    /// restored to that LSN.
     pub(super) fn plan(&self, end_lsn: Lsn) -> Option<Plan<'_>> {
         let span = self.spans.iter().rfind(|span| {
             self.restorable(span).is_some_and(|ends| (ends.start..=ends.end).contains(&end_lsn))
         })?;
-        let usable = span.checkpoints.partition_point(|checkpoint| checkpoint.lsn <= end_lsn.get());
-        let checkpoints = &span.checkpoints[..usable];
+        let usable_count =
+            span.checkpoints.partition_point(|checkpoint| checkpoint.lsn <= end_lsn.get());
+        let checkpoints = &span.checkpoints[..usable_count];
 
         // Start the restored log where the original log started when the newest usable checkpoint
         // was copied.
         let first = match checkpoints.last() {
-            Some(newest) => span.start_before(Lsn::new(newest.first_lsn)),
+            Some(newest) => span.start_index_for(Lsn::new(newest.first_lsn)),
             None => 0,
         };
         let end = span.objects.partition_point(|object| object.start.lsn < end_lsn);
@@ -126,11 +129,12 @@ impl Manifest {
         let start_epoch = start.map_or(Epoch::NONE, |start| start.at.epoch);
         let end_epoch = objects.last().map_or(Epoch::NONE, |last| last.end.epoch);
         let start_lsn = start.map_or(Lsn::FIRST, |start| start.at.lsn);
-        let too_old = checkpoints.partition_point(|checkpoint| checkpoint.lsn < start_lsn.get());
+        let too_old_count =
+            checkpoints.partition_point(|checkpoint| checkpoint.lsn < start_lsn.get());
         Some(Plan {
             start,
             objects,
-            checkpoints: &checkpoints[too_old..],
+            checkpoints: &checkpoints[too_old_count..],
             epoch: start_epoch.max(end_epoch),
         })
     }
@@ -144,6 +148,7 @@ impl Manifest {
     /// Removes objects from the manifest, and returns their names and lengths. Keeps what is needed
     /// to restore to the newest `count` checkpoints or later, and to any time from `kept_ms` on.
     pub(super) fn prune(&mut self, kept_ms: Option<u64>, count: usize) -> Vec<(String, u64)> {
+        // Start with all objects. Those that remain in the manifest are filtered out at the end.
         let mut removed: Vec<_> =
             self.object_refs().map(|object| (object.name, object.bytes)).collect();
 
@@ -163,10 +168,11 @@ impl Manifest {
         // to the start of the log.
         if oldest_kept > 0 {
             let CheckpointEntry { span_index, index, checkpoint } = entries[oldest_kept];
-            // A restore to a time needs all records that the log had then.
+            // A point-in-time restore needs all records that the log retained at that time.
+            // Otherwise the records after the checkpoint suffice.
             let first_lsn = if kept_ms.is_some() { checkpoint.first_lsn } else { checkpoint.lsn };
             self.spans.drain(..span_index);
-            self.spans[0].cut_before(index, Lsn::new(first_lsn));
+            self.spans[0].trim_before(index, Lsn::new(first_lsn));
         }
 
         let kept: BTreeSet<_> = self.object_refs().map(|object| object.name).collect();

@@ -10,7 +10,7 @@ use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
 
-/// How often a prune is attempted if other processes keep replacing the manifest.
+/// The maximum number of attempts if other processes keep replacing the manifest.
 const ATTEMPTS_MAX: usize = 20;
 
 /// The retention policy of a backup.
@@ -23,7 +23,7 @@ pub struct Kept {
     pub time: Option<Duration>,
 }
 
-/// Objects that are not needed.
+/// The objects that a prune has deleted, or would delete in a dry run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pruned {
@@ -49,6 +49,7 @@ pub fn prune(
     for (_, store) in logs_in(store)? {
         let Pruned { objects, manifest } = prune_log(&store, kept, mode, progress)?;
         total.objects.extend(objects.into_iter().map(|(name, bytes)| (store.path(&name), bytes)));
+        // Log 1 comes first, so this keeps its manifest.
         total.manifest = total.manifest.or(manifest);
 
         // The other logs retain everything since log 1's oldest checkpoint, so that all logs can be
@@ -86,8 +87,8 @@ fn prune_log(
             return Ok(Pruned { objects, manifest: Some(manifest) });
         }
 
-        // The objects are listed as due for deletion, so that the next copy finishes an interrupted
-        // prune.
+        // Backdate the removal by the grace period, so that the objects are due for deletion now.
+        // If this prune is interrupted, the next copy then deletes them.
         let due_ms = now_ms.saturating_sub(REMOVED_MS);
         manifest.removed.extend(objects.iter().map(|(name, _)| (name.clone(), due_ms)));
         let encoded = manifest.encode_as(format);

@@ -19,11 +19,11 @@ use crate::driver::storage::{SentCheckpoint, Storage};
 use crate::wire::request::CopyPart;
 
 /// The size of one response. A response with pieces may exceed it by one batch.
-const PIECE_BYTES: usize = 1 << 20;
+const RESPONSE_BYTES: usize = 1 << 20;
 /// The maximum number of checkpoint transfers that a server keeps open.
-const SENT_MAX: usize = 4;
+const OPEN_TRANSFERS_MAX: usize = 4;
 /// A checkpoint is sent with a header: its LSN and its time, each as a little-endian `u64`.
-const HEADER_BYTES: usize = 16;
+const CHECKPOINT_HEADER_BYTES: usize = 16;
 
 /// The state of a log as JSON.
 #[derive(Serialize, Deserialize)]
@@ -38,7 +38,8 @@ struct StoredState {
     commit_lsn: u64,
     end_lsn: u64,
     complete_ms: Option<u64>,
-    /// Whether the server can send a checkpoint in parts. A large one does not fit into one frame.
+    /// Whether the server can send a checkpoint in parts. A large checkpoint does not fit into one
+    /// frame.
     #[serde(default)]
     has_parts: bool,
 }
@@ -90,32 +91,36 @@ pub(crate) fn part_of(
     match part {
         CopyPart::State => {
             let state = StoredState::of(&state_of(storage, now_ms));
-            let text = serde_json::to_vec(&state);
-            text.map(Some).map_err(|error| SourceError::Server(error.to_string()))
+            let json = serde_json::to_vec(&state);
+            json.map(Some).map_err(|error| SourceError::Server(error.to_string()))
         }
         CopyPart::Pieces(from) => {
-            Reading::default().read(from, PIECE_BYTES, || storage.replica().read_raw(from))
+            Reading::default().read(from, RESPONSE_BYTES, || storage.replica().read_raw(from))
         }
-        CopyPart::Checkpoint => checkpoint_bytes(storage, Lsn::NONE, 0, u64::MAX),
+        CopyPart::Checkpoint => read_checkpoint_part(storage, Lsn::NONE, 0, u64::MAX),
         CopyPart::CheckpointPart { lsn, from } => {
-            checkpoint_bytes(storage, lsn, from, PIECE_BYTES as u64)
+            read_checkpoint_part(storage, lsn, from, RESPONSE_BYTES as u64)
         }
     }
 }
 
-/// Up to `bytes_max` bytes of the newest checkpoint with its header, from the byte `from` on.
-/// `None` if there is no checkpoint, or if its LSN is not `lsn`. [`Lsn::NONE`] accepts any.
-fn checkpoint_bytes(
+/// Reads up to `bytes_max` bytes of the newest checkpoint, starting at offset `from`. Offsets
+/// include the header. `None` if there is no checkpoint, or if its LSN is not `lsn`. [`Lsn::NONE`]
+/// matches any checkpoint.
+fn read_checkpoint_part(
     storage: &Storage,
     lsn: Lsn,
     from: u64,
     bytes_max: u64,
 ) -> Result<Option<Vec<u8>>, SourceError> {
-    let failed = |error: io::Error| SourceError::Server(error.to_string());
+    let to_source_error = |error: io::Error| SourceError::Server(error.to_string());
+    // Continue the open transfer that stopped at this offset, if there is one.
     let transfer = {
-        let mut sent = storage.sent_checkpoints.lock();
-        let found = sent.iter().position(|open| from > 0 && open.lsn == lsn && open.offset == from);
-        found.and_then(|found| sent.remove(found))
+        let mut open_transfers = storage.sent_checkpoints.lock();
+        let found = open_transfers
+            .iter()
+            .position(|open| from > 0 && open.lsn == lsn && open.offset == from);
+        found.and_then(|found| open_transfers.remove(found))
     };
     let (lsn, mut rest) = match transfer {
         Some(open) => (open.lsn, open.rest),
@@ -132,19 +137,19 @@ fn checkpoint_bytes(
         }
     };
     let mut bytes = Vec::new();
-    rest.by_ref().take(bytes_max).read_to_end(&mut bytes).map_err(failed)?;
+    rest.by_ref().take(bytes_max).read_to_end(&mut bytes).map_err(to_source_error)?;
     if bytes.len() as u64 == bytes_max {
         // The open reader is kept for the next request: it stays readable when a newer checkpoint
         // replaces its file.
-        let mut sent = storage.sent_checkpoints.lock();
+        let mut open_transfers = storage.sent_checkpoints.lock();
         // The oldest readers are dropped first. They belong to backups that were interrupted.
-        sent.truncate(SENT_MAX - 1);
-        sent.push_front(SentCheckpoint { lsn, offset: from + bytes_max, rest });
+        open_transfers.truncate(OPEN_TRANSFERS_MAX - 1);
+        open_transfers.push_front(SentCheckpoint { lsn, offset: from + bytes_max, rest });
     }
     Ok(Some(bytes))
 }
 
-/// The log of a server, over any connection.
+/// A [`Source`] that reads a server's log through requests, independently of the transport.
 pub(crate) struct RemoteSource<A> {
     request: A,
     has_parts: bool,
@@ -163,8 +168,8 @@ fn invalid_response() -> SourceError {
 
 impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for RemoteSource<A> {
     fn state(&mut self) -> Result<SourceState, SourceError> {
-        let text = (self.request)(CopyPart::State)?.ok_or_else(invalid_response)?;
-        let state: StoredState = serde_json::from_slice(&text).map_err(|_| invalid_response())?;
+        let json = (self.request)(CopyPart::State)?.ok_or_else(invalid_response)?;
+        let state: StoredState = serde_json::from_slice(&json).map_err(|_| invalid_response())?;
         self.has_parts = state.has_parts;
         state.decode().ok_or_else(invalid_response)
     }
@@ -181,8 +186,8 @@ impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for Remote
                 // The server does not have this position. Return what was read so far, if anything.
                 return Ok((at != from).then_some(bytes));
             };
-            let end = super::pieces::end_of(&piece, at).map_err(|_| invalid_response())?;
-            // An object holds batches of one segment.
+            let end = super::pieces::end_position(&piece, at).map_err(|_| invalid_response())?;
+            // `Source::read` returns batches from a single segment, so stop at a segment boundary.
             let is_next_segment = at != from && end.segment != at.segment;
             if piece.is_empty() || is_next_segment {
                 return Ok(Some(bytes));
@@ -217,11 +222,11 @@ impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for Remote
             bytes.extend_from_slice(&response);
             let (lsn_bytes, rest) = bytes.split_first_chunk::<8>().ok_or_else(invalid_response)?;
             lsn = Lsn::new(u64::from_le_bytes(*lsn_bytes));
-            let is_last_part = !self.has_parts || response.len() < PIECE_BYTES;
+            let is_last_part = !self.has_parts || response.len() < RESPONSE_BYTES;
             if is_last_part {
                 let time_bytes = rest.first_chunk::<8>().ok_or_else(invalid_response)?;
                 let time_ms = u64::from_le_bytes(*time_bytes);
-                let content = Box::new(Cursor::new(bytes.split_off(HEADER_BYTES)));
+                let content = Box::new(Cursor::new(bytes.split_off(CHECKPOINT_HEADER_BYTES)));
                 return Ok(Some(SourceCheckpoint { lsn, time_ms, content }));
             }
         }

@@ -5,7 +5,7 @@
 //! metadata file) last, so that nothing can open a partly restored log.
 //!
 //! An *embedder* is a program that uses the log as a library. A server may have several numbered
-//! logs; each of them stores a *list* of all logs other than log 1.
+//! logs. Each log stores a *list* of the server's logs, which omits log 1.
 //!
 //! Invariants
 //!  RESTORE-1. The log ends exactly before the requested record. A batch that the end splits is
@@ -48,13 +48,13 @@ use select::{SelectedLog, select_logs};
 
 /// The folder in which a log is built.
 const UNFINISHED: &str = "restoring";
-/// The name of that folder when all logs in it are finished.
+/// [`UNFINISHED`] is renamed to this name once all logs in it are built.
 const FINISHED: &str = "restored";
 const SUPERBLOCK: &str = "superblock";
-/// Attempts to build a log, if a copier replaces objects meanwhile.
+/// The maximum number of attempts to build a log while a running backup replaces objects.
 const ATTEMPTS_MAX: usize = 5;
 
-/// The moment to which a log is restored.
+/// The point to which a log is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// Everything that the backup has.
@@ -69,7 +69,7 @@ pub enum Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// The moment. Default: everything.
+    /// The point to restore to. Default: the end of the backup.
     pub target: Target,
     /// The number of the node that will serve the log. Default: 1.
     pub node: NodeId,
@@ -95,9 +95,10 @@ impl RestoreOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restored {
-    /// The log's number on its server. Also above 1 if such a log was restored on its own.
+    /// The log's number on its server. An additional log keeps its number even if it is restored on
+    /// its own.
     pub log: u32,
-    /// Its oldest record.
+    /// The LSN of the oldest record.
     pub first_lsn: Lsn,
     /// The LSN of its next record.
     pub end_lsn: Lsn,
@@ -107,8 +108,8 @@ pub struct Restored {
     pub is_server: bool,
     /// Records that are lost, because their objects are damaged.
     pub lost: Vec<LsnRange>,
-    /// Set if the backup of this log ends before the wanted moment: it has every record that is
-    /// dated before this time, in milliseconds since 1970. 0 if it has none.
+    /// Set if this log's backup ends before the requested time. The backup then contains every
+    /// record before this time, in milliseconds since 1970. 0 if the backup contains no records.
     pub complete_ms: Option<u64>,
     /// The other logs of a server, by their numbers.
     pub logs: Vec<(u32, Restored)>,
@@ -129,13 +130,13 @@ pub enum RestoreError {
         /// What is wrong with it.
         fault: &'static str,
     },
-    /// The backup does not have this moment.
+    /// The backup cannot be restored to the requested point.
     #[error("{0}")]
     Unavailable(String),
     /// The backup does not have all records up to the requested time yet.
     #[error("the backup has the records before {}, and not all up to the requested time", utc(*.complete_ms))]
     TooEarly {
-        /// It has every record that is dated before this time, in milliseconds since 1970.
+        /// The backup contains every record before this time, in milliseconds since 1970.
         complete_ms: u64,
     },
     /// The directory is not empty.
@@ -149,7 +150,7 @@ pub enum RestoreError {
     System(#[from] io::Error),
 }
 
-fn log_failed(error: impl std::fmt::Display) -> RestoreError {
+fn to_log_error(error: impl std::fmt::Display) -> RestoreError {
     RestoreError::Log(error.to_string())
 }
 
@@ -157,14 +158,14 @@ fn log_failed(error: impl std::fmt::Display) -> RestoreError {
 /// becomes the first node of a new cluster; others join it with empty directories.
 ///
 /// # Errors
-/// [`RestoreError`]. The same call continues the work, if the cause is gone.
+/// [`RestoreError`]. After fixing the cause, repeat the call to resume the restore.
 pub fn restore(
     store: &dyn Store,
     directory: &Path,
     options: RestoreOptions,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored, RestoreError> {
-    let Manifest { log_id, cell, .. } = manifest_of(store, options)?;
+    let Manifest { log_id, cell, .. } = load_manifest(store, options)?;
     let is_server = cell.is_none();
     let finished = directory.join(FINISHED);
     // If `finished` exists, an earlier run built all logs and was interrupted while moving them.
@@ -177,7 +178,7 @@ pub fn restore(
             // In each log, make this node the only member of a new cluster.
             for SelectedLog { log, .. } in &selected {
                 let folder = directory_of(&unfinished, *log);
-                go_on_alone(&folder, Some(options.node), false).map_err(log_failed)?;
+                go_on_alone(&folder, Some(options.node), false).map_err(to_log_error)?;
             }
         }
         std::fs::rename(&unfinished, &finished)?;
@@ -197,14 +198,16 @@ pub fn restore(
         logs.push((log, restored));
     }
 
-    let (_, mut top) = logs.remove(0);
-    // A single log may be a further log of a server, whose backup was restored alone.
+    // `directories` always returns the top-level log first.
+    let (_, mut main_log) = logs.remove(0);
+    // If only one log was restored, it may be an additional log of a server, so look up its real
+    // number.
     if logs.is_empty()
         && let Ok(list) = StreamReader::logs_in(directory)
     {
-        top.log = number_in(&list, log_id);
+        main_log.log = log_number_in(&list, log_id);
     }
-    Ok(Restored { logs, ..top })
+    Ok(Restored { logs, ..main_log })
 }
 
 /// Builds all logs in and below `folder`. `log_id` is the id of the log at the top of the backup.
@@ -228,7 +231,7 @@ fn build_all(
 }
 
 /// Looks up the number of the log with this id. Log 1 is the only log that is not listed.
-fn number_in(list: &LogList, log_id: u128) -> u32 {
+fn log_number_in(list: &LogList, log_id: u128) -> u32 {
     list.logs.iter().find(|entry| entry.log_id == log_id).map_or(1, |entry| entry.number)
 }
 
@@ -239,13 +242,14 @@ fn build_empty_logs(
     folder: &Path,
     restored: &[SelectedLog],
 ) -> Result<Vec<SelectedLog>, RestoreError> {
-    // Streams that cannot be read are reported when they are used.
+    // Skip a log whose list cannot be read. That error is reported later, when the log's streams
+    // are used.
     let newest_list = restored
         .iter()
         .filter_map(|selection| StreamReader::logs_in(directory_of(folder, selection.log)).ok())
         .max_by_key(|list| list.version)
         .unwrap_or_default();
-    if number_in(&newest_list, log_id) > 1 {
+    if log_number_in(&newest_list, log_id) > 1 {
         // An additional log is being restored on its own. Only log 1 has other logs below it.
         return Ok(Vec::new());
     }
@@ -267,7 +271,7 @@ fn build_empty_logs(
     Ok(empty_logs)
 }
 
-fn manifest_of(store: &dyn Store, options: RestoreOptions) -> Result<Manifest, BackupError> {
+fn load_manifest(store: &dyn Store, options: RestoreOptions) -> Result<Manifest, BackupError> {
     if options.salvages { salvage_manifest(store) } else { read_manifest(store) }
 }
 
@@ -281,7 +285,7 @@ fn build_log(
 ) -> Result<(), RestoreError> {
     let mut attempts = 1;
     loop {
-        let manifest = manifest_of(store, options)?;
+        let manifest = load_manifest(store, options)?;
         match Builder::new(store, &manifest, end_lsn, options)?.build(folder, progress) {
             // The object is no longer listed: a running backup may have merged it into a larger
             // one. Retry with the new manifest.
@@ -332,18 +336,19 @@ fn move_into_place(finished: &Path, directory: &Path) -> io::Result<()> {
 /// The records that are marked as lost, and those that are missing before `end_lsn`.
 fn find_lost_ranges(directory: &Path, end_lsn: Lsn) -> Result<Vec<LsnRange>, RestoreError> {
     let mut report =
-        cairnlog_engine::offline::verify(directory, &mut |_, _| ()).map_err(log_failed)?;
+        cairnlog_engine::offline::verify(directory, &mut |_, _| ()).map_err(to_log_error)?;
     report.lost.push(report.end_lsn..end_lsn);
     report.lost.retain(|range| !range.is_empty());
     Ok(report.lost)
 }
 
-/// The records of a restored log. The caller fills in what only the restore knows.
+/// Reads the LSN range and last timestamp of a restored log. The caller fills in the remaining
+/// fields.
 fn describe(directory: &Path, log: u32) -> Result<Restored, RestoreError> {
-    let reader = LogReader::open(directory).map_err(log_failed)?;
+    let reader = LogReader::open(directory).map_err(to_log_error)?;
     let Range { start: first_lsn, end: end_lsn } = reader.range();
     let last_lsn = Lsn::new(end_lsn.get().saturating_sub(1)).max(first_lsn);
-    let last = reader.iter(last_lsn..end_lsn).map_err(log_failed)?.next();
+    let last = reader.iter(last_lsn..end_lsn).map_err(to_log_error)?.next();
     let last_ms = last.and_then(Result::ok).map_or(0, |record| record.time_ms);
     Ok(Restored {
         log,

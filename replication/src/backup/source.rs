@@ -54,10 +54,10 @@ pub enum SourceStart {
     Unknown,
 }
 
-/// Why a log was not read.
+/// Why a log could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// The directory does not open.
+    /// The directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The log cannot be read.
@@ -74,13 +74,13 @@ pub enum SourceError {
     Server(String),
 }
 
-/// A checkpoint of a source.
+/// A checkpoint (a snapshot of the application's state) to be copied.
 pub struct SourceCheckpoint {
     /// The state contains every record below this LSN.
     pub lsn: Lsn,
     /// When it was taken, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Its content.
+    /// The checkpoint's content.
     pub content: Box<dyn Read>,
 }
 
@@ -123,16 +123,16 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    /// Implements [`Source::read`]. If the last reader cannot continue, `open` makes a reader at
-    /// this position.
+    /// Implements [`Source::read`]. If the cached reader cannot continue at `from`, calls `open` to
+    /// create a reader there.
     pub(crate) fn read(
         &mut self,
         from: LogPosition,
         bytes_max: usize,
         open: impl FnOnce() -> Result<Option<RawReader>, ReadError>,
     ) -> Result<Option<Vec<u8>>, SourceError> {
-        let continues = |reader: &RawReader| reader.place() == from && reader.is_current();
-        let reader = match self.reader.take().filter(continues) {
+        let can_continue = |reader: &RawReader| reader.place() == from && reader.is_current();
+        let reader = match self.reader.take().filter(can_continue) {
             Some(reader) => Some(reader),
             None => open()?,
         };
@@ -143,7 +143,7 @@ impl Reading {
     }
 }
 
-fn start_of(first_lsn: Lsn, beginning: Option<LogStart>) -> SourceStart {
+fn source_start(first_lsn: Lsn, beginning: Option<LogStart>) -> SourceStart {
     match beginning {
         _ if first_lsn == Lsn::FIRST => SourceStart::First,
         Some(start) => SourceStart::Trimmed(start),
@@ -151,16 +151,16 @@ fn start_of(first_lsn: Lsn, beginning: Option<LogStart>) -> SourceStart {
     }
 }
 
-/// The cell of an embedder's log. `None` for the cell of a server, which identifies its directory
-/// and is of no use elsewhere.
-fn cell_of(cell: &[u8]) -> Option<Vec<u8>> {
+/// The cell of an embedder's log. `None` for a server's cell, which holds the cluster membership
+/// and is useless after a restore.
+fn embedder_cell(cell: &[u8]) -> Option<Vec<u8>> {
     let state = cluster_state::decode(cell);
     let is_server = state.is_some_and(|state| !state.members.directories.is_empty());
     (!is_server).then(|| cell.to_vec())
 }
 
-/// The state of a server's log, in its own process. `now_ms` is the current time of the clock that
-/// dates records.
+/// Returns the state of a log that this server has open. `now_ms` comes from the clock that
+/// timestamps records.
 pub(crate) fn state_of(storage: &Storage, now_ms: u64) -> SourceState {
     let replica = storage.replica();
     let log = replica.log();
@@ -168,7 +168,7 @@ pub(crate) fn state_of(storage: &Storage, now_ms: u64) -> SourceState {
 
     let end_lsn = log.end_lsn();
     let commit_lsn = replica.commit_lsn().min(log.durable_lsn());
-    let start = start_of(log.first_lsn(), replica.beginning());
+    let start = source_start(log.first_lsn(), replica.beginning());
     SourceState {
         log_id,
         lineage_id,
@@ -183,29 +183,36 @@ pub(crate) fn state_of(storage: &Storage, now_ms: u64) -> SourceState {
     }
 }
 
-/// A directory, whether a process has its log open or not.
+/// Reads a log from its directory, whether or not another process has the log open.
 #[derive(Debug)]
 pub struct DirectorySource {
     directory: PathBuf,
     reader: DirectoryReader,
-    /// Whether records count as committed only when the other members of a cluster have them.
-    has_members: bool,
-    reading: Reading,
+    /// Whether the log belongs to a cluster with other voters. If not, every record counts as
+    /// committed.
+    has_other_members: bool,
+    cached_reader: Reading,
     /// The end of the batches that were read last.
     end: LogPosition,
 }
 
 impl DirectorySource {
-    /// Opens the log in a directory, and changes nothing there.
+    /// Opens the log in a directory, read-only.
     ///
     /// # Errors
     /// [`SourceError::Open`]
     pub fn open(directory: &Path) -> Result<DirectorySource, SourceError> {
-        let has_members = crate::lineage::others_of(directory) > 0;
+        let has_other_members = crate::lineage::others_of(directory) > 0;
         let reader = DirectoryReader::open(directory)?;
         let directory = directory.to_owned();
-        let reading = Reading::default();
-        Ok(DirectorySource { directory, reader, has_members, reading, end: LogPosition::START })
+        let cached_reader = Reading::default();
+        Ok(DirectorySource {
+            directory,
+            reader,
+            has_other_members,
+            cached_reader,
+            end: LogPosition::START,
+        })
     }
 
     /// Asks the kernel to prefetch twice `bytes`, in this segment and the next, so that reading
@@ -219,11 +226,11 @@ impl DirectorySource {
         }
     }
 
-    /// Continues the last read in a sealed segment. Its file is read straight into the result,
-    /// which saves two copies of each batch. `None` if that is not possible, or if a batch is
-    /// damaged.
+    /// Fast path that continues the previous read within a sealed segment. The file is read
+    /// straight into the result, which saves two copies of each batch. `None` if the fast path does
+    /// not apply, or if a batch is damaged.
     fn read_sealed(&mut self, from: LogPosition, bytes_max: usize) -> Option<Vec<u8>> {
-        let (segment, end_offset) = self.reading.reader.as_ref()?.sealed_end()?;
+        let (segment, end_offset) = self.cached_reader.reader.as_ref()?.sealed_end()?;
         if from != self.end || from.segment != segment {
             return None;
         }
@@ -243,7 +250,7 @@ impl Source for DirectorySource {
     fn state(&mut self) -> Result<SourceState, SourceError> {
         let now_ms = now_ms();
         self.reader.refresh()?;
-        self.reading = Reading::default();
+        self.cached_reader = Reading::default();
         let reader = &self.reader;
         let range = self.reader.records().range();
         let verdict = reader.records().verdict();
@@ -251,16 +258,18 @@ impl Source for DirectorySource {
             return Err(SourceError::Damaged(verdict.clone()));
         }
         let identity = reader.identity();
-        let commit_lsn = if self.has_members { reader.commit_lsn() } else { range.end };
+        let commit_lsn = if self.has_other_members { reader.commit_lsn() } else { range.end };
         Ok(SourceState {
             log_id: identity.log_id,
             lineage_id: identity.lineage_id,
-            cell: cell_of(reader.cell()),
-            start: start_of(range.start, reader.beginning()),
+            cell: embedder_cell(reader.cell()),
+            start: source_start(range.start, reader.beginning()),
             first_lsn: range.start,
             commit_lsn,
             end_lsn: range.end,
-            complete_ms: (!reader.records().writer_lives() && !self.has_members).then_some(now_ms),
+            // Without a running writer or other members, no records can be in flight.
+            complete_ms: (!reader.records().writer_lives() && !self.has_other_members)
+                .then_some(now_ms),
         })
     }
 
@@ -273,8 +282,8 @@ impl Source for DirectorySource {
         if let Some(bytes) = self.read_sealed(from, bytes_max) {
             return Ok(Some(bytes));
         }
-        let read = self.reading.read(from, bytes_max, || self.reader.read_raw(from));
-        self.end = self.reading.reader.as_ref().map_or(LogPosition::START, RawReader::place);
+        let read = self.cached_reader.read(from, bytes_max, || self.reader.read_raw(from));
+        self.end = self.cached_reader.reader.as_ref().map_or(LogPosition::START, RawReader::place);
         read
     }
 

@@ -20,9 +20,10 @@ use std::time::Duration;
 
 pub(super) use local::LocalStore;
 
-/// An object without content. In a directory, it is locked during a replacement.
+/// The name of an empty object. A directory store locks it during a compare-and-swap, and an S3
+/// store uses it to test conditional writes.
 const LOCK: &str = "lock";
-/// Longest object that is read, in bytes. Objects of backups are much shorter.
+/// The size limit for reading an object. Valid objects are much smaller.
 pub(super) const OBJECT_BYTES_MAX: u64 = 1 << 30;
 
 /// The address of a backup: a path, `file:///path` or `s3://bucket/prefix`.
@@ -30,14 +31,14 @@ pub(super) const OBJECT_BYTES_MAX: u64 = 1 << 30;
 pub enum BackupUrl {
     /// A directory.
     Directory(PathBuf),
-    /// A bucket and the prefix of the names in it, which may be empty.
+    /// A bucket name, and a key prefix that may be empty.
     Bucket(String, String),
 }
 
 const URL_FORMS: &str = "expected a path, file:///path or s3://bucket/prefix";
 
-/// Refuses a path that looks like a mistyped URL or a remote path, such as `s3:/bucket` or
-/// `nas:/backups`. It would create a folder with that name where the program was started.
+/// Parses a directory path. Rejects a path that looks like a mistyped URL or a remote path, such as
+/// `s3:/bucket` or `nas:/backups`. Such a path would create a folder in the working directory.
 fn parse_path(text: &str) -> Result<BackupUrl, String> {
     let (scheme, rest) = text.split_once(':').unwrap_or_default();
     let path = rest.trim_start_matches('/');
@@ -111,7 +112,7 @@ impl StoreError {
 pub struct Version(String);
 
 impl Version {
-    /// Its text, for comparisons with later versions.
+    /// The version as a string, which can be stored and compared later.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -169,11 +170,11 @@ pub trait Store: Send + Sync + fmt::Debug {
     fn delete(&self, name: &str) -> Result<(), StoreError>;
 }
 
-/// Opens the store at an address. Creates a missing directory only with the first object. Requests
-/// over the network that fail are retried for `retry_time`.
+/// Opens the store at an address. A missing directory is not created until the first object is
+/// written. Failed network requests are retried for `retry_time`.
 ///
 /// # Errors
-/// The address or the keys cannot be used, or this program has no support for buckets.
+/// The address or the credentials are invalid, or this build does not support S3.
 #[cfg_attr(not(feature = "s3"), expect(unused_variables, reason = "a directory needs none"))]
 pub fn open_store(url: &BackupUrl, retry_time: Duration) -> Result<Arc<dyn Store>, StoreError> {
     match url {

@@ -1,8 +1,8 @@
 //! Reads a backup and finds what is damaged, without restoring it.
 //!
 //! The store keeps a list of the objects that were verified, with their versions. An object is read
-//! again when the store shows another version of it, and in any case after [`VERIFIED_MAX_MS`],
-//! because a disk may change bytes unnoticed.
+//! again when its version changes, and in any case after [`REVERIFY_AFTER_MS`], because a disk may
+//! change bytes unnoticed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,20 +15,20 @@ use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
 
-/// The list of verified objects.
-const VERIFIED: &str = "verified.json";
+/// The name of the object that lists the verified objects.
+const VERIFIED_LIST: &str = "verified.json";
 /// An object counts as verified for this long.
-const VERIFIED_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
-/// The list is saved after this many bytes, so that an interrupted run continues.
+const REVERIFY_AFTER_MS: u64 = 7 * 24 * 3600 * 1000;
+/// The list is saved after this many bytes, so that an interrupted verification can resume.
 const SAVE_BYTES: u64 = 1 << 30;
 
 /// An object that cannot be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DamagedObject {
-    /// Its name.
+    /// The object's name.
     pub name: String,
-    /// What is wrong with it.
+    /// What is wrong with the object.
     pub fault: String,
 }
 
@@ -38,9 +38,10 @@ pub struct DamagedObject {
 pub struct Verified {
     /// Number of objects in the backup.
     pub objects: u64,
-    /// Their length in the store.
+    /// The total stored size of the objects.
     pub bytes: u64,
-    /// Bytes that were read now. The others were verified before, and have not changed.
+    /// The bytes that this verification has read. The remaining objects were verified earlier, and
+    /// are unchanged.
     pub read_bytes: u64,
     /// Damaged objects.
     pub damaged: Vec<DamagedObject>,
@@ -53,7 +54,7 @@ pub struct Verified {
 #[derive(Clone, Serialize, Deserialize)]
 struct Verification(String, u64);
 
-/// The content of [`VERIFIED`], by the names of the objects.
+/// The content of [`VERIFIED_LIST`], keyed by object name.
 type Verifications = BTreeMap<String, Verification>;
 
 /// Which objects are read.
@@ -63,8 +64,8 @@ enum Scope {
     NotRecentlyVerified,
 }
 
-/// Verifies a backup, with all logs of a server. With `reads_all`, also objects that were verified
-/// before.
+/// Verifies every log in a backup. If `reads_all` is set, recently verified objects are read again
+/// too.
 ///
 /// # Errors
 /// The manifest or the store cannot be read. Damaged objects are reported in the result instead.
@@ -80,9 +81,9 @@ pub fn verify(
             // A bad manifest of an additional log is reported as one damaged object, so that the
             // remaining logs are still verified.
             Err(BackupError::Manifest(error @ ManifestError::Damaged(_))) if log > 1 => {
-                without_manifest(error.to_string())
+                damaged_manifest_result(error.to_string())
             }
-            Err(BackupError::Gone) if log > 1 => without_manifest("missing".to_owned()),
+            Err(BackupError::Gone) if log > 1 => damaged_manifest_result("missing".to_owned()),
             result => result?,
         };
 
@@ -98,7 +99,7 @@ pub fn verify(
 }
 
 /// The result for a log whose manifest is damaged or missing.
-fn without_manifest(fault: String) -> Verified {
+fn damaged_manifest_result(fault: String) -> Verified {
     let damaged = vec![DamagedObject { name: MANIFEST.to_owned(), fault }];
     Verified { damaged, ..Verified::default() }
 }
@@ -109,36 +110,36 @@ fn verify_log(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Verified, BackupError> {
     let manifest = read_manifest(store)?;
-    let previous = match store.get(VERIFIED)? {
+    let previous = match store.get(VERIFIED_LIST)? {
         Some((bytes, _)) if scope != Scope::All => {
             // An unreadable list only means that all objects are read again.
             serde_json::from_slice(&bytes).unwrap_or_default()
         }
         _ => Verifications::new(),
     };
-    let mut run =
-        Run { store, previous, current: Verifications::new(), result: Verified::default() };
+    let mut verifier =
+        LogVerifier { store, previous, current: Verifications::new(), result: Verified::default() };
 
     let total_bytes = manifest.object_refs().map(|object| object.bytes).sum();
     let mut done_bytes = 0;
     let mut read_bytes_at_save = 0;
     for object in manifest.object_refs() {
         done_bytes += object.bytes;
-        if run.check(object)? == Check::Skipped {
+        if verifier.check(object)? == CheckOutcome::Skipped {
             continue;
         }
         progress(Progress { done_bytes, total_bytes });
-        if run.result.read_bytes - read_bytes_at_save >= SAVE_BYTES {
-            read_bytes_at_save = run.result.read_bytes;
+        if verifier.result.read_bytes - read_bytes_at_save >= SAVE_BYTES {
+            read_bytes_at_save = verifier.result.read_bytes;
             // The objects that this run has not reached yet keep their entries.
-            let mut merged = run.previous.clone();
-            merged.extend(run.current.clone());
-            save(store, &merged);
+            let mut merged = verifier.previous.clone();
+            merged.extend(verifier.current.clone());
+            save_verifications(store, &merged);
         }
     }
-    save(store, &run.current);
+    save_verifications(store, &verifier.current);
 
-    let mut verified = run.result;
+    let mut verified = verifier.result;
     if !verified.damaged.is_empty() {
         // An object that was replaced or pruned meanwhile is not damaged.
         let names: BTreeSet<_> =
@@ -148,8 +149,8 @@ fn verify_log(
     Ok(verified)
 }
 
-/// The verification of one log.
-struct Run<'a> {
+/// The state of one verification run over one log.
+struct LogVerifier<'a> {
     store: &'a dyn Store,
     /// The list that earlier runs have saved.
     previous: Verifications,
@@ -159,22 +160,22 @@ struct Run<'a> {
 }
 
 #[derive(PartialEq, Eq)]
-enum Check {
+enum CheckOutcome {
     Done,
     /// The object was verified recently, and has not changed since.
     Skipped,
 }
 
-impl Run<'_> {
-    fn check(&mut self, object: ObjectRef<'_>) -> Result<Check, BackupError> {
+impl LogVerifier<'_> {
+    fn check(&mut self, object: ObjectRef<'_>) -> Result<CheckOutcome, BackupError> {
         self.result.objects += 1;
         let Some((stored_bytes, version)) = self.store.head(&object.name)? else {
             self.add_damaged(object.name, "missing");
-            return Ok(Check::Done);
+            return Ok(CheckOutcome::Done);
         };
         self.result.bytes += stored_bytes;
 
-        let oldest_valid_ms = now_ms().saturating_sub(VERIFIED_MAX_MS);
+        let oldest_valid_ms = now_ms().saturating_sub(REVERIFY_AFTER_MS);
         if let Some(previous @ Verification(verified_version, verified_ms)) =
             self.previous.get(&object.name)
             && verified_version == version.as_str()
@@ -185,7 +186,7 @@ impl Run<'_> {
                 self.store.check_readable(&object.name)?;
             }
             self.current.insert(object.name, previous.clone());
-            return Ok(Check::Skipped);
+            return Ok(CheckOutcome::Skipped);
         }
 
         self.result.read_bytes += stored_bytes;
@@ -196,7 +197,7 @@ impl Run<'_> {
             }
             Fetched::Damaged { fault } => self.add_damaged(object.name, fault),
         }
-        Ok(Check::Done)
+        Ok(CheckOutcome::Done)
     }
 
     fn add_damaged(&mut self, name: String, fault: &str) {
@@ -206,8 +207,8 @@ impl Run<'_> {
 
 /// Saves the list. Errors are ignored, because the credentials may be read-only. The next run then
 /// rereads more objects.
-fn save(store: &dyn Store, verifications: &Verifications) {
+fn save_verifications(store: &dyn Store, verifications: &Verifications) {
     if let Ok(bytes) = serde_json::to_vec(verifications) {
-        let _ = store.put(VERIFIED, bytes);
+        let _ = store.put(VERIFIED_LIST, bytes);
     }
 }

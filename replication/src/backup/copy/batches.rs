@@ -6,8 +6,8 @@
 //!
 //! The *manifest* lists the objects of a backup, grouped into *spans*: gap-free ranges of the log.
 //!
-//! Bounds: the objects that are being written and two more, each at most [`OBJECT_BYTES`] and one
-//! batch.
+//! Bounds: memory holds the objects being uploaded, plus two more. An object exceeds
+//! [`OBJECT_BYTES`] by at most one batch.
 //! Threads: each object is hashed and written by a thread of its own.
 
 use std::collections::VecDeque;
@@ -23,7 +23,7 @@ use cairnlog_engine::replica::LogPosition;
 use super::{Copier, OBJECT_BYTES, Progress};
 use crate::backup::BackupError;
 use crate::backup::manifest::{Object, digest};
-use crate::backup::pieces::committed;
+use crate::backup::pieces::committed_prefix;
 use crate::backup::source::{Source, SourceError, SourceState};
 use crate::backup::store::StoreError;
 use crate::events::now_ms;
@@ -31,32 +31,33 @@ use crate::events::now_ms;
 /// A long copy saves the manifest this often, so that little is lost if it is interrupted.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the manifest needs to know about a new object.
-struct NewObject {
+/// The information about a new object that goes into the manifest.
+struct ObjectMetadata {
     /// The digest is empty until the object is written.
     object: Object,
     /// The epochs that start in the object.
     epochs: Vec<EpochEntry>,
     /// The number of objects at the end of the span that this object replaces.
-    replaces: usize,
+    replaced_count: usize,
     /// Whether a repair has marked records in the object as lost.
     has_lost: bool,
 }
 
 /// Committed batches of one segment that were read from the log.
-struct Batches {
-    new: NewObject,
+struct ObjectToUpload {
+    new: ObjectMetadata,
     content: Vec<u8>,
 }
 
 /// An object that is being written. Its thread returns the digest.
 struct Upload<'scope> {
-    new: NewObject,
+    new: ObjectMetadata,
     thread: ScopedJoinHandle<'scope, Result<String, StoreError>>,
 }
 
 impl Copier {
-    /// Copies the committed batches after the end of the backup, and returns their bytes.
+    /// Copies the committed batches after the end of the backup, and returns the number of bytes
+    /// copied.
     pub(super) fn copy_batches(
         &mut self,
         source: &mut dyn Source,
@@ -71,7 +72,7 @@ impl Copier {
         thread::scope(|scope| {
             let mut copied_bytes = 0;
             let mut uploads = VecDeque::new();
-            while let Some(Batches { new, content }) = next {
+            while let Some(ObjectToUpload { new, content }) = next {
                 // Leave one slot for the upload that starts below.
                 self.finish_uploads(&mut uploads, self.writes_max - 1)?;
                 let end = new.object.end;
@@ -113,37 +114,42 @@ impl Copier {
         Ok(())
     }
 
-    /// Reads the first object after `end`, the end of the backup. If it replaces earlier objects
-    /// (see [`count_objects_to_merge`]), it begins where the first of those does.
+    /// Reads the first object after `end`, the end of the backup. If the new object absorbs earlier
+    /// objects (see [`count_objects_to_merge`]), it is reread from the start of the first absorbed
+    /// object.
     fn read_first_object(
         &mut self,
         source: &mut dyn Source,
         end: LogPosition,
         commit_lsn: Lsn,
-    ) -> Result<Option<Batches>, BackupError> {
+    ) -> Result<Option<ObjectToUpload>, BackupError> {
         let Some(batches) = read_object(source, end, commit_lsn)? else { return Ok(None) };
-        let span = self.manifest().spans.last().expect("`find_start` has added one");
+        let span = self.manifest().spans.last().expect("`prepare_span` ensures a span");
         let object = &batches.new.object;
-        let replaces = count_objects_to_merge(&span.objects, object.end.segment, object.bytes);
-        if replaces > 0 {
-            let start = span.objects[span.objects.len() - replaces].start;
-            // The log may have deleted or lost some of these records since. Then the backup must
-            // keep the objects that it has (COPY-3).
+        let replaced_count =
+            count_objects_to_merge(&span.objects, object.end.segment, object.bytes);
+        if replaced_count > 0 {
+            let start = span.objects[span.objects.len() - replaced_count].start;
+            // The log may have deleted or lost some of these records since. In that case, do not
+            // merge: the backup must keep its existing objects (invariant COPY-3 in the parent
+            // module).
             if let Ok(Some(mut merged)) = read_object(source, start, commit_lsn)
                 && !merged.new.has_lost
             {
-                merged.new.replaces = replaces;
+                merged.new.replaced_count = replaced_count;
                 return Ok(Some(merged));
             }
         }
         Ok(Some(batches))
     }
 
-    fn add_object(&mut self, new: NewObject) {
+    /// Adds an uploaded object to the manifest, and schedules the objects that it replaces for
+    /// deletion.
+    fn add_object(&mut self, new: ObjectMetadata) {
         let now_ms = now_ms();
         let manifest = self.manifest();
-        let span = manifest.spans.last_mut().expect("`find_start` has added one");
-        for replaced in span.objects.split_off(span.objects.len() - new.replaces) {
+        let span = manifest.spans.last_mut().expect("`prepare_span` ensures a span");
+        for replaced in span.objects.split_off(span.objects.len() - new.replaced_count) {
             manifest.removed.push((replaced.name(), now_ms));
         }
 
@@ -163,11 +169,11 @@ fn read_object(
     source: &mut dyn Source,
     start: LogPosition,
     commit_lsn: Lsn,
-) -> Result<Option<Batches>, BackupError> {
+) -> Result<Option<ObjectToUpload>, BackupError> {
     let Some(mut content) = source.read(start, OBJECT_BYTES)? else {
         return Err(SourceError::Moved.into());
     };
-    let Some(committed) = committed(&content, start, commit_lsn)? else { return Ok(None) };
+    let Some(committed) = committed_prefix(&content, start, commit_lsn)? else { return Ok(None) };
     content.truncate(committed.bytes);
 
     let object = Object {
@@ -177,9 +183,13 @@ fn read_object(
         bytes: content.len() as u64,
         digest: String::new(),
     };
-    let new =
-        NewObject { object, epochs: committed.epochs, replaces: 0, has_lost: committed.has_lost };
-    Ok(Some(Batches { new, content }))
+    let new = ObjectMetadata {
+        object,
+        epochs: committed.epochs,
+        replaced_count: 0,
+        has_lost: committed.has_lost,
+    };
+    Ok(Some(ObjectToUpload { new, content }))
 }
 
 /// Returns how many trailing objects a new object absorbs. The new object contains their content,

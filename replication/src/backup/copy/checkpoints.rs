@@ -11,9 +11,10 @@ use crate::backup::manifest::{Checkpoint, digest};
 use crate::backup::source::{SourceCheckpoint, SourceState};
 use crate::events::now_ms;
 
-/// A checkpoint is copied when the last copied one is this old.
+/// A checkpoint is copied when the backup's newest checkpoint is this old.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3600);
-/// A checkpoint is also copied when the log has grown this much since the last copied one.
+/// A checkpoint is also copied when the log has grown this much since the backup's newest
+/// checkpoint.
 const CHECKPOINT_BYTES: u64 = 1 << 30;
 
 impl Copier {
@@ -27,14 +28,15 @@ impl Copier {
             || newer_objects.map(|object| object.bytes).sum::<u64>() > CHECKPOINT_BYTES
     }
 
-    /// Copies a checkpoint, if it is newer than the last one and the backup has its records.
+    /// Copies a checkpoint, if it is newer than the backup's newest checkpoint and the backup
+    /// contains the records that it covers.
     pub(super) fn copy_checkpoint(
         &mut self,
         mut source: SourceCheckpoint,
         state: &SourceState,
     ) -> Result<(), BackupError> {
-        let span = self.manifest().spans.last().expect("`find_start` has added one");
-        // A checkpoint that has replaced another one at the same LSN has a later time.
+        let span = self.manifest().spans.last().expect("`prepare_span` ensures a span");
+        // Compare the times too, because a checkpoint can be rewritten at the same LSN.
         let is_newer = span
             .checkpoints
             .last()
@@ -67,10 +69,10 @@ impl Copier {
         Ok(())
     }
 
-    /// Adds a checkpoint to the manifest. It replaces an earlier one with the same LSN.
+    /// Adds a checkpoint to the manifest. An earlier checkpoint with the same LSN is replaced.
     fn add_checkpoint(&mut self, checkpoint: Checkpoint) {
         let manifest = self.manifest();
-        let span = manifest.spans.last_mut().expect("`find_start` has added one");
+        let span = manifest.spans.last_mut().expect("`prepare_span` ensures a span");
         if let Some(replaced) = span.checkpoints.pop_if(|last| last.lsn == checkpoint.lsn) {
             let removed_ms = now_ms();
             manifest.removed.extend(replaced.names().map(|name| (name, removed_ms)));

@@ -1,8 +1,8 @@
 //! Serializes the manifest, the index of a backup's objects: one line of JSON, followed by a line
 //! with the first half of that line's BLAKE3 hash.
 //!
-//! The `Stored*` types mirror the JSON. Those that occur once for each object are tuple structs,
-//! because they are stored as arrays, which keeps a long manifest short.
+//! The `Stored*` types mirror the JSON. The frequent ones are tuple structs, which serde stores as
+//! arrays without field names, to keep the manifest small.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
@@ -32,7 +32,7 @@ impl Manifest {
             spans: self.spans.iter().map(StoredSpan::of).collect(),
             removed: self.removed.clone(),
         };
-        let mut bytes = serde_json::to_vec(&stored).expect("numbers and texts become JSON");
+        let mut bytes = serde_json::to_vec(&stored).expect("numbers and strings always serialize");
         let digest = digest(&bytes);
         bytes.push(b'\n');
         bytes.extend_from_slice(digest.as_bytes());
@@ -48,11 +48,12 @@ impl Manifest {
         Manifest::decode_with_format(bytes).map(|(manifest, _)| manifest)
     }
 
-    /// Also returns the format, because the next manifest must not have an older one.
+    /// Decodes a manifest, and also returns its format version, so that the caller does not save
+    /// the manifest in an older format.
     pub(in crate::backup) fn decode_with_format(
         bytes: &[u8],
     ) -> Result<(Manifest, u32), ManifestError> {
-        let json = checked_json(bytes)?;
+        let json = verify_checksum(bytes)?;
         let not_a_manifest = |_| ManifestError::Damaged("it is no manifest");
         let StoredFormat { format } = serde_json::from_slice(json).map_err(not_a_manifest)?;
         if !(FORMAT_UNCOMPRESSED..=FORMAT).contains(&format) {
@@ -71,7 +72,7 @@ impl Manifest {
 }
 
 /// Returns the line of JSON, if the checksum in the next line matches.
-fn checked_json(bytes: &[u8]) -> Result<&[u8], ManifestError> {
+fn verify_checksum(bytes: &[u8]) -> Result<&[u8], ManifestError> {
     let text = bytes.strip_suffix(b"\n").unwrap_or(bytes);
     let Some(newline) = text.iter().rposition(|byte| *byte == b'\n') else {
         return Err(ManifestError::Damaged("it is too short"));
@@ -88,13 +89,13 @@ fn is_digest(text: &str) -> bool {
     text.len() == DIGEST_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Whether this is the name of an object, and not of another file.
+/// Whether `name` has the form of an object name, and so cannot refer to any other file.
 fn is_object_name(name: &str) -> bool {
     let rest = name.strip_prefix("segments/").or_else(|| name.strip_prefix("checkpoints/"));
     rest.is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-'))
 }
 
-/// The one field that every format has.
+/// The only field that all format versions share. It is parsed first, to detect a newer format.
 #[derive(Deserialize)]
 struct StoredFormat {
     format: u32,
@@ -172,8 +173,8 @@ impl StoredSpan {
     }
 }
 
-/// The end, the time of the last batch, the length and the digest. An object starts at the end of
-/// the one before it.
+/// Fields: end position, timestamp of the last batch, size in bytes, digest. The start is not
+/// stored, because it is the end of the previous object.
 #[derive(Serialize, Deserialize)]
 struct StoredObject(StoredPosition, u64, u64, String);
 
@@ -188,7 +189,8 @@ impl StoredObject {
     }
 }
 
-/// The position before the first batch, the time of the batch before it, and its epoch.
+/// The start of a trimmed log. Fields: position before the first batch, timestamp of the last
+/// trimmed batch, and the epoch at that position.
 #[derive(Serialize, Deserialize)]
 pub(in crate::backup) struct StoredStart(StoredPosition, u64, StoredEpoch);
 
@@ -204,7 +206,7 @@ impl StoredStart {
     }
 }
 
-/// Segment, offset, LSN, epoch, checksum.
+/// A position in the log. Fields: segment, offset, LSN, epoch, checksum of the preceding batch.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct StoredPosition(u64, u64, u64, u64, u32);
 
@@ -219,7 +221,8 @@ impl StoredPosition {
     }
 }
 
-/// Epoch, LSN, segment, offset; lineage, incarnation and nonce of the leader.
+/// The start of an epoch. Fields: epoch, LSN, segment, offset, and three ids in hexadecimal that
+/// identify the leader (see [`EpochStart`]): lineage, incarnation, nonce.
 #[derive(Serialize, Deserialize)]
 struct StoredEpoch(u64, u64, u64, u64, String, String, String);
 

@@ -18,18 +18,18 @@ use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::replica::{LeaderId, LogPosition, NewLineage, Promise, Replica};
 use cairnlog_engine::{Config, Lsn, Ticket};
 
-use super::{RestoreError, RestoreOptions, UNFINISHED, log_failed, read_object};
+use super::{RestoreError, RestoreOptions, UNFINISHED, read_object, to_log_error};
 use crate::backup::fetch::read_manifest;
 use crate::backup::manifest::{Checkpoint, Manifest, Object};
-use crate::backup::pieces::{Walk, committed, disk_order};
+use crate::backup::pieces::{PieceCursor, committed_prefix, disk_order};
 use crate::backup::plan::Plan;
 use crate::backup::store::Store;
 use crate::backup::{BackupError, Progress};
 use crate::lineage::random;
 
-/// The most writes in flight.
+/// The maximum number of writes in flight.
 const WRITES_MAX: usize = 3;
-/// The length of one write, which may be exceeded by one batch.
+/// The target size of one write. A write may exceed it by one batch.
 const WRITE_BYTES: usize = 4 << 20;
 
 pub(super) struct Builder<'a> {
@@ -44,14 +44,14 @@ pub(super) struct Builder<'a> {
 
 /// The bytes to append for one object.
 struct Writes<'a> {
-    /// Runs of whole batches, each of about [`WRITE_BYTES`].
-    runs: Vec<&'a [u8]>,
+    /// Slices of complete batches, each about [`WRITE_BYTES`].
+    chunks: Vec<&'a [u8]>,
     /// The leading records of the batch in which the restored log ends. Empty if the log ends at a
     /// batch boundary.
     shortened_batch: Vec<u8>,
 }
 
-/// The log that is being built, and the lengths of its blocks and segments.
+/// The log that is being built, with its block size and segment size.
 struct OpenLog {
     replica: Replica,
     block_bytes: u32,
@@ -66,7 +66,7 @@ impl<'a> Builder<'a> {
         end_lsn: Lsn,
         options: RestoreOptions,
     ) -> Result<Builder<'a>, RestoreError> {
-        let plan = manifest.plan(end_lsn).ok_or_else(|| unavailable(manifest, end_lsn))?;
+        let plan = manifest.plan(end_lsn).ok_or_else(|| unavailable_error(manifest, end_lsn))?;
         Ok(Builder { store, manifest, plan, end_lsn, salvages: options.salvages })
     }
 
@@ -77,10 +77,11 @@ impl<'a> Builder<'a> {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(), RestoreError> {
         std::fs::create_dir_all(folder)?;
-        let log = self.open(folder)?;
+        let log = self.open_replica(folder)?;
         self.append_objects(&log, progress)?;
 
-        // The log gets the newest checkpoint, or when salvaging, the newest one that is intact.
+        // Install the newest checkpoint. When salvaging, fall back to older checkpoints until one
+        // is intact.
         let replica = log.replica;
         for checkpoint in self.plan.checkpoints.iter().rev() {
             match self.add_checkpoint(&replica, checkpoint) {
@@ -89,16 +90,16 @@ impl<'a> Builder<'a> {
                 Err(error) => return Err(error),
             }
         }
-        // The backup is of a log embedded in a program. Turn the replica back into a standalone
-        // log, and restore its cell (the program's metadata).
+        // Only a log that is embedded in a program has a cell. Turn the replica back into a
+        // standalone log, and restore its cell (the program's metadata).
         if let Some(cell) = &self.manifest.cell {
             let new = NewLineage { lineage_id: random()?, incarnation: random()? };
-            replica.leave_replicas(new, cell).map_err(log_failed)?;
+            replica.leave_replicas(new, cell).map_err(to_log_error)?;
         }
-        replica.close().map_err(log_failed)
+        replica.close().map_err(to_log_error)
     }
 
-    fn get(&self, object: &Object) -> Result<Vec<u8>, RestoreError> {
+    fn download(&self, object: &Object) -> Result<Vec<u8>, RestoreError> {
         read_object(self.store, object.to_ref())
     }
 
@@ -130,17 +131,18 @@ impl<'a> Builder<'a> {
             }
             Ok(())
         });
-        saved.map_err(log_failed)
+        saved.map_err(to_log_error)
     }
 
     /// Returns the block size and the segment size, from the first segment header in the backup.
     fn read_block_and_segment_bytes(&self) -> Result<(u32, u64), RestoreError> {
         for object in self.plan.objects {
-            let content = match self.get(object) {
+            let content = match self.download(object) {
                 Err(RestoreError::Damaged { .. }) if self.salvages => continue,
                 content => content?,
             };
-            // Only the first object of a segment has its header.
+            // Only the first object in a segment contains the segment header. When salvaging, that
+            // object may have been skipped, so keep looking.
             match SegmentHeader::decode(&content) {
                 Err(Fault::Magic) if self.salvages => {}
                 header => {
@@ -149,12 +151,13 @@ impl<'a> Builder<'a> {
                 }
             }
         }
+        // The backup contains no readable segment header, so use the defaults.
         let Config { block_bytes, segment_bytes, .. } = Config::default();
         Ok((block_bytes, segment_bytes))
     }
 
     /// Opens the log as a follower's replica, at the start of the plan.
-    fn open(&self, folder: &Path) -> Result<OpenLog, RestoreError> {
+    fn open_replica(&self, folder: &Path) -> Result<OpenLog, RestoreError> {
         let (block_bytes, segment_bytes) = self.read_block_and_segment_bytes()?;
         let mut config = Config::default();
         config.segment_bytes = segment_bytes;
@@ -172,18 +175,19 @@ impl<'a> Builder<'a> {
         config.prewrites_segments = false;
         config.hot_bytes_max = 0;
 
-        let (replica, _) = Replica::open(folder, config).map_err(log_failed)?;
+        let (replica, _) = Replica::open(folder, config).map_err(to_log_error)?;
         // A replica accepts batches only up to the epoch that it has promised.
         if self.plan.epoch > replica.epoch() {
             let incarnation = replica.identity().incarnation;
             let leader = LeaderId { node: 1, incarnation, nonce: random()? };
             let promise = Promise { epoch: self.plan.epoch, leader };
-            replica.promise(promise).map_err(log_failed)?;
+            replica.promise(promise).map_err(to_log_error)?;
         }
+        // If the backup begins after trimmed records, make the empty log start there too.
         if let Some(start) = &self.plan.start
             && replica.end_place() == LogPosition::START
         {
-            replica.install_snapshot(start, Lsn::FIRST, Lsn::NONE).map_err(log_failed)?;
+            replica.install_snapshot(start, Lsn::FIRST, Lsn::NONE).map_err(to_log_error)?;
         }
         Ok(OpenLog { replica, block_bytes, segment_bytes })
     }
@@ -214,8 +218,8 @@ impl<'a> Builder<'a> {
             let (sender, contents) = sync_channel(0);
             scope.spawn(move || {
                 for object in &objects[first..] {
-                    // The receiver is gone after an error.
-                    if sender.send((object, self.get(object))).is_err() {
+                    // Sending fails if the writing thread has stopped early.
+                    if sender.send((object, self.download(object))).is_err() {
                         break;
                     }
                 }
@@ -224,19 +228,22 @@ impl<'a> Builder<'a> {
             for (index, (object, content)) in contents.into_iter().enumerate() {
                 match content {
                     Ok(content) => {
-                        // The log may already have the start of the first object.
+                        // After an interrupted restore, the log may already contain part of the
+                        // first object.
                         let resume_at = (index == 0).then_some(log_end);
                         let writes =
                             self.split_into_writes(&content, object, resume_at, log.block_bytes)?;
-                        submit(&log.replica, &writes, &mut tickets)?;
+                        submit_writes(&log.replica, &writes, &mut tickets)?;
                     }
                     Err(RestoreError::Damaged { .. }) if self.should_mark_lost(object) => {
+                        // The last object is damaged. The log then ends early, and the caller
+                        // reports the missing records as lost.
                         if object.end.lsn >= self.end_lsn {
                             break;
                         }
                         log.replica
                             .append_lost(object.end, log.segment_bytes)
-                            .map_err(log_failed)?;
+                            .map_err(to_log_error)?;
                     }
                     Err(error) => return Err(error),
                 }
@@ -247,7 +254,7 @@ impl<'a> Builder<'a> {
         })?;
 
         for ticket in tickets {
-            ticket.wait().map_err(log_failed)?;
+            ticket.wait().map_err(to_log_error)?;
         }
         Ok(())
     }
@@ -262,58 +269,59 @@ impl<'a> Builder<'a> {
         block_bytes: u32,
     ) -> Result<Writes<'b>, RestoreError> {
         let invalid = |fault| RestoreError::from(BackupError::Batch(fault));
-        let mut run_start = match resume_at {
+        let mut chunk_start = match resume_at {
             Some(position) => offset_of(content, object.start, position)
                 .map_err(invalid)?
                 .ok_or_else(conflicting_restore_error)?,
             None => 0,
         };
-        let kept = committed(content, object.start, self.end_lsn).map_err(invalid)?;
+        let kept = committed_prefix(content, object.start, self.end_lsn).map_err(invalid)?;
         let kept_end = kept.as_ref().map_or(object.start, |kept| kept.end);
         let (kept, rest) = content.split_at(kept.map_or(0, |kept| kept.bytes));
 
+        // If the restored log ends inside a batch, keep only that batch's leading records.
         let mut shortened_batch = Vec::new();
-        if let Some(step) = Walk::new(rest, kept_end).next().map_err(invalid)?
+        if let Some(piece) = PieceCursor::new(rest, kept_end).next().map_err(invalid)?
             && kept_end.lsn < self.end_lsn
         {
             shortened_batch =
-                prefix(&rest[step.range], self.end_lsn, block_bytes).map_err(invalid)?;
+                prefix(&rest[piece.range], self.end_lsn, block_bytes).map_err(invalid)?;
         }
 
-        let mut runs = Vec::new();
-        let mut walk = Walk::new(kept, object.start);
-        while let Some(step) = walk.next().map_err(invalid)? {
-            let is_full = step.range.end >= run_start + WRITE_BYTES;
-            let is_last = step.range.end == kept.len() && kept.len() > run_start;
+        let mut chunks = Vec::new();
+        let mut cursor = PieceCursor::new(kept, object.start);
+        while let Some(piece) = cursor.next().map_err(invalid)? {
+            let is_full = piece.range.end >= chunk_start + WRITE_BYTES;
+            let is_last = piece.range.end == kept.len() && kept.len() > chunk_start;
             if is_full || is_last {
-                runs.push(&kept[run_start..step.range.end]);
-                run_start = step.range.end;
+                chunks.push(&kept[chunk_start..piece.range.end]);
+                chunk_start = piece.range.end;
             }
         }
-        Ok(Writes { runs, shortened_batch })
+        Ok(Writes { chunks, shortened_batch })
     }
 }
 
 /// Submits the writes, and waits for the oldest ones while more than [`WRITES_MAX`] are in flight.
-fn submit(
+fn submit_writes(
     replica: &Replica,
     writes: &Writes<'_>,
     tickets: &mut VecDeque<Ticket>,
 ) -> Result<(), RestoreError> {
     let shortened_batch =
         (!writes.shortened_batch.is_empty()).then_some(&writes.shortened_batch[..]);
-    for bytes in writes.runs.iter().copied().chain(shortened_batch) {
-        tickets.push_back(replica.submit_raw(bytes).map_err(log_failed)?);
+    for bytes in writes.chunks.iter().copied().chain(shortened_batch) {
+        tickets.push_back(replica.submit_raw(bytes).map_err(to_log_error)?);
         while tickets.len() > WRITES_MAX
             && let Some(oldest) = tickets.pop_front()
         {
-            oldest.wait().map_err(log_failed)?;
+            oldest.wait().map_err(to_log_error)?;
         }
     }
     Ok(())
 }
 
-fn unavailable(manifest: &Manifest, end_lsn: Lsn) -> RestoreError {
+fn unavailable_error(manifest: &Manifest, end_lsn: Lsn) -> RestoreError {
     let ranges = manifest.spans.iter().filter_map(|span| manifest.restorable(span));
     let ranges = ranges.map(|Range { start, end }| format!("{start} to {end}"));
     let ranges = ranges.collect::<Vec<_>>().join(", and ");
@@ -332,16 +340,17 @@ fn conflicting_restore_error() -> RestoreError {
     RestoreError::Unavailable(text)
 }
 
-/// The offset of the position `at` in an object that begins at `start`; `None` if it is not there.
+/// Returns the byte offset of log position `at` in an object that begins at `start`. `None` if the
+/// object does not contain that position.
 fn offset_of(content: &[u8], start: LogPosition, at: LogPosition) -> Result<Option<usize>, Fault> {
     let is_at = |position: LogPosition| disk_order(position) == disk_order(at);
     if is_at(start) {
         return Ok(Some(0));
     }
-    let mut walk = Walk::new(content, start);
-    while let Some(step) = walk.next()? {
-        if is_at(step.end) {
-            return Ok(Some(step.range.end));
+    let mut cursor = PieceCursor::new(content, start);
+    while let Some(piece) = cursor.next()? {
+        if is_at(piece.end) {
+            return Ok(Some(piece.range.end));
         }
     }
     Ok(None)

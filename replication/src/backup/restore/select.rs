@@ -6,12 +6,12 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;
 
-use super::{RestoreError, RestoreOptions, Target, manifest_of, read_object};
+use super::{RestoreError, RestoreOptions, Target, load_manifest, read_object};
 use crate::backup::BackupError;
 use crate::backup::fetch::read_manifest;
 use crate::backup::logs::logs_in;
 use crate::backup::manifest::{Manifest, Object};
-use crate::backup::pieces::Walk;
+use crate::backup::pieces::PieceCursor;
 use crate::backup::store::Store;
 
 /// A log to restore.
@@ -32,7 +32,7 @@ pub(super) fn select_logs(
         let text = "the backup has several logs, and LSNs count in each: restore it to a time";
         return Err(RestoreError::Unavailable(text.to_owned()));
     }
-    let manifests = logs.iter().map(|(_, store)| manifest_of(store, options));
+    let manifests = logs.iter().map(|(_, store)| load_manifest(store, options));
     let manifests = manifests.collect::<Result<Vec<_>, _>>()?;
     let newest_ms = manifests.iter().map(|manifest| manifest.complete_ms).max().unwrap_or(0);
 
@@ -49,7 +49,8 @@ pub(super) fn select_logs(
             target => (target, None),
         };
         let end_lsn = resolve_end_lsn(&store, manifest, target)?;
-        // An additional log without records is built later, and only if another log lists it.
+        // Skip an empty log other than log 1. The caller creates such a log later, if the server's
+        // list of logs includes it.
         if log == 1 || end_lsn > Lsn::FIRST {
             selected.push(SelectedLog { log, end_lsn, complete_ms });
         }
@@ -69,6 +70,7 @@ fn resolve_end_lsn(
         Target::Lsn(lsn) => return Ok(lsn),
         Target::Time(time_ms) => time_ms,
     };
+    // If no batch is as recent as the requested time, all records are restored.
     let Some(object) = manifest.object_at(time_ms) else { return Ok(end_lsn) };
     let Some(batch) = first_batch_since(store, object, time_ms)? else { return Ok(object.end.lsn) };
 
@@ -108,9 +110,9 @@ fn first_batch_since(
     time_ms: u64,
 ) -> Result<Option<BatchHeader>, RestoreError> {
     let content = read_object(store, object.to_ref())?;
-    let mut walk = Walk::new(&content, object.start);
-    while let Some(step) = walk.next().map_err(BackupError::from)? {
-        if let Some(batch) = step.batch
+    let mut cursor = PieceCursor::new(&content, object.start);
+    while let Some(piece) = cursor.next().map_err(BackupError::from)? {
+        if let Some(batch) = piece.batch
             && batch.record_count > 0
             && batch.time_ms >= time_ms
         {

@@ -1,7 +1,7 @@
 //! A backup in a directory.
 //!
-//! An object is written to a temporary file, fsynced and renamed. A replacement holds a file lock,
-//! so it is safe across processes, and on network file systems that support locks.
+//! An object is written to a temporary file, fsynced and renamed. A compare-and-swap holds a file
+//! lock, so it is safe across processes, and on network file systems that support locks.
 //!
 //! Crash: a temporary file (`.tmp`) may be left. Nothing reads it.
 
@@ -14,7 +14,7 @@ use super::{LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
 use crate::backup::manifest::digest;
 use crate::lineage::random;
 
-/// A replacement waits this long for the lock.
+/// A compare-and-swap waits this long for the lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -28,6 +28,7 @@ impl LocalStore {
         LocalStore { root: root.to_owned() }
     }
 
+    /// Returns a closure that wraps an I/O error with the operation and the object's path.
     fn error<'a>(
         &'a self,
         operation: &'static str,
@@ -41,17 +42,19 @@ impl LocalStore {
         let folder = path.parent().unwrap_or(&self.root);
         create_dir_all_durably(folder)?;
         let mut temporary = path.clone().into_os_string();
-        // The name has 32 random bits, because the process id is the same in several containers.
+        // Use 32 random bits rather than the process id, which can be the same in several
+        // containers.
         temporary.push(format!(".{:08x}.tmp", random()? >> 96));
         if let Err(error) = write_and_rename(temporary.as_ref(), &path, bytes) {
-            // A temporary file that remains does no harm.
+            // An error is ignored, because a leftover temporary file is harmless.
             let _ = std::fs::remove_file(&temporary);
             return Err(error);
         }
         File::open(folder)?.sync_all()
     }
 
-    /// Returns `None` if the object does not have the expected version.
+    /// Compare-and-swap. Returns the new version, or `None` if the object does not have the
+    /// `expected` version.
     fn write_if_unchanged(
         &self,
         name: &str,
@@ -138,7 +141,8 @@ impl Store for LocalStore {
         }))
     }
 
-    /// The version changes with the file, because it consists of its change time and its inode.
+    /// To avoid reading the file, the version is built from its change time and inode. It is not
+    /// comparable with the content digest that `get` returns.
     fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError> {
         use std::os::unix::fs::MetadataExt;
         match std::fs::metadata(self.root.join(name)) {

@@ -1,12 +1,13 @@
 //! A backup in a bucket of an S3-compatible store.
 //!
-//! Settings come from the variables that other programs for S3 use (`AWS_ACCESS_KEY_ID`,
-//! `AWS_REGION`, `AWS_ENDPOINT_URL` and others), and from the file of shared credentials. Without
-//! any keys, those of the machine's role are used, unless `AWS_EC2_METADATA_DISABLED` is `true`.
+//! Settings come from the standard AWS environment variables (`AWS_ACCESS_KEY_ID`, `AWS_REGION`,
+//! `AWS_ENDPOINT_URL` and others), and from the shared credentials file. Without any keys, the
+//! machine's IAM role is used, unless `AWS_EC2_METADATA_DISABLED` is `true`.
 //!
-//! Conditional requests decide who replaces an object. A store that ignores the conditions is
-//! refused.
-//! Each object is sent with a checksum, which buckets with Object Lock demand.
+//! Compare-and-swap is implemented with conditional writes, so a store that ignores the conditions
+//! is rejected.
+//!
+//! Each object is sent with a checksum, because buckets with Object Lock require one.
 
 mod credentials;
 
@@ -24,7 +25,7 @@ use super::{LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
 
 /// The request timeout, unless `AWS_TIMEOUT` is set. Enough for an 8 MiB object at 0.6 Mbit/s.
 const REQUEST_TIMEOUT: &str = "120s";
-/// The most retries of a request, which come at growing intervals.
+/// The maximum number of retries for a request. Retries use exponential backoff.
 const RETRIES_MAX: usize = 1000;
 
 #[derive(Debug)]
@@ -41,11 +42,11 @@ impl S3Store {
         prefix: &str,
         retry_time: Duration,
     ) -> Result<S3Store, StoreError> {
-        // reqwest uses the process's default crypto provider. Installing fails if the program
-        // already has one, which is fine.
+        // reqwest uses the process's default crypto provider. Installing fails if the program has
+        // already installed a provider, which is fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let url = format!("s3://{bucket}/{prefix}");
-        let failed = |error: &dyn std::fmt::Display| StoreError::new("open", &url, error);
+        let open_error = |error: &dyn std::fmt::Display| StoreError::new("open", &url, error);
 
         let retry = RetryConfig {
             backoff: BackoffConfig::default(),
@@ -55,7 +56,7 @@ impl S3Store {
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
             .with_checksum_algorithm(Checksum::SHA256)
-            // Objects are deleted one at a time, and not every store has `DeleteObjects`.
+            // Objects are deleted one at a time, and not every store supports `DeleteObjects`.
             .with_disable_bulk_delete(true)
             .with_retry(retry);
         if std::env::var_os("AWS_TIMEOUT").is_none() {
@@ -68,11 +69,11 @@ impl S3Store {
         if endpoint.is_some_and(|endpoint| endpoint.starts_with("http://")) {
             builder = builder.with_allow_http(true);
         }
-        let builder = credentials::configure(builder).map_err(|reason| failed(&reason))?;
+        let builder = credentials::configure(builder).map_err(|reason| open_error(&reason))?;
 
-        let store = build(builder).map_err(|error| failed(&error))?;
+        let store = build(builder).map_err(|error| open_error(&error))?;
         let runtime = Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| failed(&error))?;
+        let runtime = runtime.map_err(|error| open_error(&error))?;
         Ok(S3Store { store, prefix: prefix.to_owned(), runtime })
     }
 
@@ -80,6 +81,7 @@ impl S3Store {
         Path::from(format!("{}/{name}", self.prefix))
     }
 
+    /// Returns a closure that wraps an S3 error with the operation and the object's key.
     fn error<'a>(
         &'a self,
         operation: &'static str,
@@ -88,7 +90,7 @@ impl S3Store {
         move |error| StoreError::new(operation, self.path(name).as_ref(), describe_error(&error))
     }
 
-    /// Writes an object under a condition. Returns `None` if it is not met.
+    /// Writes an object conditionally. Returns `None` if the condition in `mode` fails.
     fn put_if(&self, name: &str, bytes: &[u8], mode: PutMode) -> Replaced {
         let payload = PutPayload::from(bytes.to_vec());
         let path = self.path(name);
@@ -102,9 +104,10 @@ impl S3Store {
 
     /// Checks that the store enforces both kinds of conditional write, by sending writes to the
     /// lock object that must fail. Called before the first manifest is created.
-    fn check_conditions(&self) -> Result<(), StoreError> {
+    fn check_conditional_writes(&self) -> Result<(), StoreError> {
         self.put(LOCK, Vec::new())?;
-        let wrong_version = UpdateVersion { e_tag: Some(NO_VERSION.to_owned()), version: None };
+        let wrong_version =
+            UpdateVersion { e_tag: Some(NONEXISTENT_ETAG.to_owned()), version: None };
         for (mode, header) in
             [(PutMode::Create, "If-None-Match"), (PutMode::Update(wrong_version), "If-Match")]
         {
@@ -120,7 +123,7 @@ impl S3Store {
     }
 }
 
-/// Builds the client, also on a machine without CA certificates.
+/// Builds the client, even on a machine without CA certificates.
 fn build(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
     builder.clone().build().or_else(|error| {
         // The HTTP client fails to start if the system has no CA certificates, although `http://`
@@ -130,8 +133,8 @@ fn build(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
     })
 }
 
-/// A version that no object has.
-const NO_VERSION: &str = "\"00000000000000000000000000000000\"";
+/// An ETag that matches no object.
+const NONEXISTENT_ETAG: &str = "\"00000000000000000000000000000000\"";
 
 /// Describes an error on one line, using the store's message or else the innermost cause.
 fn describe_error(error: &Error) -> String {
@@ -212,7 +215,7 @@ impl Store for S3Store {
             }
         };
         if version.is_none() {
-            self.check_conditions()?;
+            self.check_conditional_writes()?;
         }
         let Some(written) = self.put_if(name, &bytes, mode)? else {
             // The condition also fails if an earlier try succeeded but its response was lost. So if

@@ -8,22 +8,22 @@ use object_store::CredentialProvider;
 use object_store::aws::{AmazonS3Builder, AwsCredential};
 use parking_lot::Mutex;
 
-/// Variables that name other sources of keys.
-const OTHER_KEY_VARIABLES: [&str; 4] = [
+/// Environment variables that select a credential source other than the file.
+const OTHER_CREDENTIAL_VARIABLES: [&str; 4] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
     "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
     "AWS_CONTAINER_CREDENTIALS_FULL_URI",
 ];
 
-/// Uses the keys in the file, unless the environment names another source. Without any keys, the
-/// builder uses the role of the machine. Fails if that is disabled.
+/// Configures the credentials from the file, unless the environment selects another source. Without
+/// any keys, the builder falls back to the machine's IAM role. Fails if that fallback is disabled.
 pub(super) fn configure(builder: AmazonS3Builder) -> Result<AmazonS3Builder, &'static str> {
-    if OTHER_KEY_VARIABLES.iter().any(|name| std::env::var_os(name).is_some()) {
+    if OTHER_CREDENTIAL_VARIABLES.iter().any(|name| std::env::var_os(name).is_some()) {
         return Ok(builder);
     }
-    if let Some(keys) = keys_in_file() {
-        let provider = KeysInFile(Mutex::new(Arc::new(keys)));
+    if let Some(keys) = load_credentials_file() {
+        let provider = FileCredentialProvider(Mutex::new(Arc::new(keys)));
         return Ok(builder.with_credentials(Arc::new(provider)));
     }
     let is_role_disabled = std::env::var("AWS_EC2_METADATA_DISABLED")
@@ -35,11 +35,11 @@ pub(super) fn configure(builder: AmazonS3Builder) -> Result<AmazonS3Builder, &'s
 }
 
 /// Provides the credentials from the file. The file is reread for each request, because other
-/// programs rotate the keys. If it contains none, the last known keys are used.
+/// programs rotate the keys. If the file contains no keys, the last known keys are used.
 #[derive(Debug)]
-struct KeysInFile(Mutex<Arc<AwsCredential>>);
+struct FileCredentialProvider(Mutex<Arc<AwsCredential>>);
 
-impl CredentialProvider for KeysInFile {
+impl CredentialProvider for FileCredentialProvider {
     type Credential = AwsCredential;
 
     fn get_credential<'a, 'f>(
@@ -50,23 +50,23 @@ impl CredentialProvider for KeysInFile {
         Self: 'f,
     {
         let mut last = self.0.lock();
-        if let Some(keys) = keys_in_file() {
+        if let Some(keys) = load_credentials_file() {
             *last = Arc::new(keys);
         }
         Box::pin(std::future::ready(Ok(Arc::clone(&last))))
     }
 }
 
-fn keys_in_file() -> Option<AwsCredential> {
+fn load_credentials_file() -> Option<AwsCredential> {
     let path = std::env::var_os("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
     let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".aws/credentials"));
     let text = std::fs::read_to_string(path.or_else(home)?).ok()?;
     let profile = std::env::var("AWS_PROFILE").unwrap_or_else(|_| "default".to_owned());
-    keys_of(&text, &profile)
+    parse_profile(&text, &profile)
 }
 
-/// The keys in the section `[profile]` of an INI file.
-fn keys_of(text: &str, profile: &str) -> Option<AwsCredential> {
+/// Parses the credentials in the section `[profile]` of an INI file.
+fn parse_profile(text: &str, profile: &str) -> Option<AwsCredential> {
     let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
     let header = |line: &str| Some(line.strip_prefix('[')?.strip_suffix(']')?.trim().to_owned());
     let section = lines.skip_while(|line| header(line).as_deref() != Some(profile)).skip(1);
@@ -94,8 +94,8 @@ mod tests {
             let secret_key = key.to_owned();
             Some(AwsCredential { key_id, secret_key, token: token.map(str::to_owned) })
         };
-        assert_eq!(keys_of(text, "default"), keys("a", "b=", None));
-        assert_eq!(keys_of(text, "other"), keys("c", "d", Some("e")));
-        assert_eq!(keys_of(text, "third"), None);
+        assert_eq!(parse_profile(text, "default"), keys("a", "b=", None));
+        assert_eq!(parse_profile(text, "other"), keys("c", "d", Some("e")));
+        assert_eq!(parse_profile(text, "third"), None);
     }
 }
