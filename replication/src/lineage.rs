@@ -9,8 +9,8 @@
 //! An *incarnation* identifies one directory of a node. The *cell* is a small value in the log's
 //! superblock, in which a server stores the membership. A *fork* is a file of truncated records.
 //!
-//! Crash: the directory belongs to the old cluster or to the new one, never to both. Run the
-//! command again.
+//! Crash: the directory belongs to the old cluster or to the new one, never to both. After a crash,
+//! run the command again.
 
 mod adoption;
 mod directories;
@@ -39,11 +39,11 @@ pub(crate) use adoption::{Adoption, Choice};
 pub(crate) use directories::{restore_logs, set_aside};
 pub use rollback::{RolledBack, roll_back, undo};
 
-/// Why the directory was not changed, or not completely.
+/// Why a lineage operation failed. The directory may have been partly changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LineageError {
-    /// The log does not open: its server is running, or the log needs a repair.
+    /// The log cannot be opened: its server is running, or the log needs a repair.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The end of the log cannot be read.
@@ -55,7 +55,7 @@ pub enum LineageError {
     /// The log could not be closed. Try again.
     #[error(transparent)]
     Close(#[from] AppendError),
-    /// A call of the operating system failed. Try again.
+    /// A system call failed. Try again.
     #[error(transparent)]
     System(#[from] io::Error),
     /// The fork cannot be read.
@@ -90,10 +90,11 @@ pub enum LineageError {
         /// The first record of the fork.
         lsn: Lsn,
     },
-    /// The directory is not a voting member's, so the number of its node is unknown.
+    /// The directory does not belong to a voting member, so its node id is unknown.
     #[error("unknown node number: this directory does not belong to a voting member")]
     Nameless,
-    /// An operator continued the log elsewhere, and gave up the cluster of this directory.
+    /// An operator has continued the log in another cluster, which gave up this directory's
+    /// lineage.
     #[error(
         "another cluster continues this log, and gave this one up: it cannot keep its members. \
          Without them, this directory can become a new cluster"
@@ -101,10 +102,10 @@ pub enum LineageError {
     GivenUp,
 }
 
-/// The content of the surviving replica.
+/// Describes what is left of the log on the surviving replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Left {
-    /// The number of its node.
+    /// The id of the surviving node.
     pub node: NodeId,
     /// The LSN of the next record. Records of other nodes from this LSN on are lost.
     pub end_lsn: Lsn,
@@ -116,13 +117,14 @@ pub struct Left {
     /// Time of the last record in milliseconds since 1970; `None` if there is none, or it cannot be
     /// read.
     pub last_ms: Option<u64>,
-    /// Some records below this LSN are lost: they were durable here, or a leader was about to send
-    /// them.
+    /// If set, some records below this LSN are lost: they were once durable on this node, or a
+    /// leader was about to send them.
     pub missing_lsn: Option<Lsn>,
 }
 
 /// Makes the directory of a surviving node the first node of a new cluster. With `dry_run`, only
-/// returns what it contains. `node` is needed if the directory was not a voting member's.
+/// reports what the directory contains. `node` is required if the directory did not belong to a
+/// voting member.
 ///
 /// # Errors
 /// [`LineageError`].
@@ -131,12 +133,12 @@ pub fn go_on_alone(
     node: Option<NodeId>,
     dry_run: bool,
 ) -> Result<Left, LineageError> {
-    let replica = open(directory, OtherCopies::Gone)?;
+    let replica = open_replica(directory, OtherCopies::Gone)?;
     let survivor = describe_survivor(&replica, node)?;
     if !dry_run {
         if let Some(bytes) = rewound_producer_table(&replica, survivor.end_lsn) {
-            // Write this checkpoint before the change. Otherwise producers whose records are
-            // trimmed would be forgotten.
+            // Write this checkpoint before starting the new lineage. Otherwise the state of
+            // idempotent producers whose records were trimmed would be lost.
             replica.log().checkpoint(survivor.end_lsn, |out| out.write_all(&bytes))?;
         }
         start_lineage(&replica, directory, survivor.node, None, |new, cell| {
@@ -147,10 +149,9 @@ pub fn go_on_alone(
     Ok(survivor)
 }
 
-/// Resolves a split brain, after operators have continued one log in two clusters. The cluster of
-/// this directory continues with all its members, and the other cluster is given up. The other
-/// members learn this from the server of this directory. The arguments are those of
-/// [`go_on_alone`].
+/// Resolves a split brain, after operators have continued one log in two clusters. This directory's
+/// cluster continues with all its members, and the other cluster is given up. The remaining members
+/// learn of the decision from this node. The arguments are the same as for [`go_on_alone`].
 ///
 /// # Errors
 /// [`LineageError`].
@@ -159,7 +160,7 @@ pub fn go_on_with_members(
     node: Option<NodeId>,
     dry_run: bool,
 ) -> Result<Left, LineageError> {
-    let replica = open(directory, OtherCopies::Exist)?;
+    let replica = open_replica(directory, OtherCopies::Exist)?;
     let survivor = describe_survivor(&replica, node)?;
     let Identity { log_id, lineage_id: own_lineage, .. } = replica.identity();
     let mut lineages = Lineages::of_log(log_id, own_lineage, &replica.epochs(usize::MAX));
@@ -202,7 +203,7 @@ fn start_lineage<T>(
     let changed = change(new, &cluster_state::encode(&state))?;
     // Remove the old cluster's election state. This is safe only after the change, when the
     // directory has a new identity that cannot vote in the old cluster.
-    remove_content(&directory.join(CONTROL_DIRECTORY))?;
+    clear_directory(&directory.join(CONTROL_DIRECTORY))?;
     // Save this file last: its content tells a retried `rollback` that nothing is left to do.
     lineage_file::save(directory, &lineages)?;
     Ok(changed)
@@ -210,7 +211,7 @@ fn start_lineage<T>(
 
 /// Removes the content of a directory, if there is one. The directory stays, because it may be a
 /// mount point.
-fn remove_content(directory: &Path) -> io::Result<()> {
+fn clear_directory(directory: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
@@ -251,14 +252,14 @@ pub fn others_of(directory: &Path) -> usize {
     others
 }
 
-/// Whether other nodes are left that could supply a missing segment.
+/// Whether other replicas remain that could supply a missing segment.
 #[derive(PartialEq, Eq)]
 enum OtherCopies {
     Exist,
     Gone,
 }
 
-fn open(directory: &Path, other_copies: OtherCopies) -> Result<Replica, OpenError> {
+fn open_replica(directory: &Path, other_copies: OtherCopies) -> Result<Replica, OpenError> {
     // Opening a log preallocates a segment. Nothing is appended here, so keep it small.
     let mut config = Config::with_segment_bytes(1 << 20);
     config.create = false;
@@ -298,7 +299,8 @@ fn describe_survivor(replica: &Replica, node: Option<NodeId>) -> Result<Left, Li
     let last = log.iter(last..end_lsn.max(last))?.next().and_then(Result::ok);
 
     let mut missing_lsn = replica.missing().map(|missing| missing.end_lsn);
-    // A checkpoint beyond the end of the log shows that the records up to it existed.
+    // `state_lsn` is the LSN of the last snapshot received. If it is past the end of the log, the
+    // records in between once existed.
     let state_lsn = replica.state_lsn();
     if state_lsn > end_lsn && missing_lsn.is_none_or(|lsn| lsn < state_lsn) {
         missing_lsn = Some(state_lsn);

@@ -25,10 +25,10 @@ pub(crate) struct Adoption {
 pub(crate) enum Choice {
     /// Join this lineage.
     Join(u128),
-    /// This node's lineage and another one are both open, and this node yields. Send these
-    /// lineages, in which its own is given up, to the nodes of the other lineage for confirmation.
+    /// This node's lineage and another lineage are both open, and this node yields. The value marks
+    /// this node's lineage as given up. Send it to the nodes in the other lineage for confirmation.
     GiveWay(Lineages),
-    /// No node has continued without this one.
+    /// Keep the current lineage, because all other nodes are in it too.
     Stay,
     /// Wait for other nodes.
     Wait,
@@ -41,7 +41,7 @@ impl Adoption {
         let mut lineages = Lineages::of(own_log);
         lineages.merge(own_lineage, stored);
         let last_lineage =
-            own_log.epochs.last().map_or(own_lineage, |begun| begun.start.lineage_id);
+            own_log.epochs.last().map_or(own_lineage, |boundary| boundary.start.lineage_id);
         if last_lineage != own_lineage && !stored.known.contains_key(&own_lineage) {
             // A repair has rebuilt the superblock with a new lineage id. The node really belongs to
             // the lineage of its last epoch, so mark the new id as given up and that lineage as
@@ -56,7 +56,7 @@ impl Adoption {
         self.nodes.remove(&node);
     }
 
-    /// Handles the lineages that a node of the lineage `lineage_id` has reported.
+    /// Handles a report from `node`: its own `lineage_id`, and all lineages that it knows.
     pub(crate) fn handle_lineages(&mut self, node: NodeId, lineage_id: u128, reported: &Lineages) {
         // Ignore a node that has given up its own lineage: it cannot be joined, and may itself be
         // looking for a lineage.
@@ -66,18 +66,18 @@ impl Adoption {
         }
     }
 
-    /// Whether the node has another lineage.
+    /// Whether `node` has reported a lineage that differs from this node's lineage.
     pub(crate) fn is_foreign(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|lineage_id| *lineage_id != self.own_lineage)
     }
 
-    /// What to do. `others` are the other nodes of the configuration.
+    /// Decides the node's next step. `others` are the other nodes in the configuration.
     pub(crate) fn choose(&self, mut others: impl Iterator<Item = NodeId>) -> Choice {
         // `known` maps each lineage to whether it is given up.
-        let is_open = |lineage_id: &&u128| {
+        let is_other_open_lineage = |lineage_id: &&u128| {
             **lineage_id != self.own_lineage && self.lineages.known.get(lineage_id) == Some(&false)
         };
-        match self.nodes.values().find(is_open) {
+        match self.nodes.values().find(is_other_open_lineage) {
             Some(lineage_id) if self.lineages.is_given_up(self.own_lineage) => {
                 Choice::Join(*lineage_id)
             }
@@ -137,8 +137,8 @@ mod tests {
     #[test]
     fn a_node_with_a_new_superblock_returns() {
         let start = EpochStart { lineage_id: 1, incarnation: 5, nonce: 5 };
-        let begun = EpochBoundary { epoch: Epoch::new(1), start, after: (0, 0) };
-        let summary = Summary { lineage_id: 9, epochs: vec![begun], ..Summary::empty(1) };
+        let boundary = EpochBoundary { epoch: Epoch::new(1), start, after: (0, 0) };
+        let summary = Summary { lineage_id: 9, epochs: vec![boundary], ..Summary::empty(1) };
         let mut adoption = Adoption::new(&summary, &Lineages::default());
         adoption.handle_lineages(node(2), 1, &known(&[1]));
         assert_eq!(adoption.choose([node(2)].into_iter()), Choice::Join(1));

@@ -11,27 +11,28 @@ use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::replica::Identity;
 
 /// The temporary location of the additional logs while [`set_aside`] replaces the directory.
-fn logs_beside(directory: &Path) -> PathBuf {
-    let mut beside = directory.as_os_str().to_owned();
-    beside.push(".cairnlog-logs");
-    PathBuf::from(beside)
+fn parked_logs_path(directory: &Path) -> PathBuf {
+    let mut parked = directory.as_os_str().to_owned();
+    parked.push(".cairnlog-logs");
+    PathBuf::from(parked)
 }
 
-/// Brings the directories of further logs back, also after a crash.
+/// Moves the additional logs from their temporary location back into `directory`. Does nothing if
+/// no move is pending.
 pub(crate) fn restore_logs(directory: &Path) -> io::Result<()> {
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
-    let beside = logs_beside(&directory);
+    let parked = parked_logs_path(&directory);
     let logs = directory.join(LOGS_DIRECTORY);
-    if beside.exists() && !logs.exists() {
+    if parked.exists() && !logs.exists() {
         std::fs::create_dir_all(&directory)?;
-        std::fs::rename(beside, logs)?;
+        std::fs::rename(parked, logs)?;
     }
     Ok(())
 }
 
-/// Renames a directory of another lineage, and creates an empty one in its place for its node.
-/// Returns the new path. If the name is a symbolic link, it leads to the empty directory
-/// afterwards, on the same disk as before.
+/// Renames a directory that belongs to an old lineage, and creates an empty directory in its place.
+/// Returns the new path of the old directory. If `directory` is a symbolic link, its target is
+/// renamed, so the node stays on the same disk.
 ///
 /// # Errors
 /// The error of the rename. Nothing is changed then.
@@ -43,18 +44,20 @@ pub(crate) fn set_aside(directory: &Path, identity: &Identity) -> io::Result<Pat
     }
     let permissions = directory.metadata()?.permissions();
 
-    // The new name has the first 32 bits of both ids.
-    let mut kept = directory.as_os_str().to_owned();
+    // The new name includes the top 32 bits of the lineage id and of the incarnation (the
+    // directory's id).
+    let mut aside_path = directory.as_os_str().to_owned();
     let lineage = identity.lineage_id >> 96;
     let incarnation = identity.incarnation >> 96;
-    kept.push(format!(".lineage-{lineage:08x}-{incarnation:08x}"));
-    let kept = PathBuf::from(kept);
+    aside_path.push(format!(".lineage-{lineage:08x}-{incarnation:08x}"));
+    let aside_path = PathBuf::from(aside_path);
 
     let logs = directory.join(LOGS_DIRECTORY);
-    let moved = if logs.exists() { std::fs::rename(logs, logs_beside(&directory)) } else { Ok(()) };
-    moved.and_then(|()| std::fs::rename(&directory, &kept)).map_err(|error| {
+    let moved =
+        if logs.exists() { std::fs::rename(logs, parked_logs_path(&directory)) } else { Ok(()) };
+    moved.and_then(|()| std::fs::rename(&directory, &aside_path)).map_err(|error| {
         let from = directory.display();
-        let to = kept.display();
+        let to = aside_path.display();
         let text = format!(
             "cannot rename {from} to {to}: {error}. Move the files to another directory, and start \
              again"
@@ -65,7 +68,7 @@ pub(crate) fn set_aside(directory: &Path, identity: &Identity) -> io::Result<Pat
     std::fs::create_dir(&directory)?;
     std::fs::set_permissions(&directory, permissions)?;
     restore_logs(&directory)?;
-    Ok(kept)
+    Ok(aside_path)
 }
 
 #[cfg(test)]
@@ -88,9 +91,13 @@ mod tests {
         let mut config = Config::default();
         config.create = true;
         let (replica, _) = Replica::open(folder.path().join("other"), config).unwrap();
-        let kept = set_aside(&folder.path().join("link/"), &replica.identity()).unwrap();
-        assert_eq!(kept.parent(), Some(&*disk.canonicalize().unwrap()), "it stays on its disk");
-        assert_eq!(std::fs::read(kept.join("superblock")).unwrap(), b"old");
+        let aside_path = set_aside(&folder.path().join("link/"), &replica.identity()).unwrap();
+        assert_eq!(
+            aside_path.parent(),
+            Some(&*disk.canonicalize().unwrap()),
+            "it stays on its disk"
+        );
+        assert_eq!(std::fs::read(aside_path.join("superblock")).unwrap(), b"old");
         assert!(link.is_symlink() && disk.join("log").is_dir());
         assert!(disk.join("log/logs/2").is_dir(), "only log 1 was replaced");
         // A crash came before the other logs were back.

@@ -37,7 +37,7 @@ pub struct RolledBack {
     /// The number of the node; `None` if this is not the log of a server.
     pub node: Option<NodeId>,
     /// The other voting members of the old cluster. They still have the removed records. `None` if
-    /// an earlier rollback was interrupted, and this one finished it: then they are unknown.
+    /// the members are unknown, because this call only finished an interrupted rollback.
     pub others: Option<Vec<NodeId>>,
     /// The removed records; empty if the log already ended there.
     pub removed: LsnRange,
@@ -45,15 +45,16 @@ pub struct RolledBack {
     pub fork: Option<String>,
 }
 
-/// Removes every record from `lsn` on, committed or not, and keeps it in a fork of any size. The
-/// log of a server then begins a new lineage, as after [`go_on_alone`](super::go_on_alone).
+/// Removes every record from `lsn` on, committed or not, and saves the records in a fork, without a
+/// size limit. A server's log then begins a new lineage, as after
+/// [`go_on_alone`](super::go_on_alone).
 ///
 /// # Errors
-/// [`LineageError`]. After a crash or an error of the system, call it again: it finishes what was
-/// begun.
+/// [`LineageError`]. After a crash or an I/O error, repeat the call to finish the rollback.
 pub fn roll_back(directory: &Path, lsn: Lsn) -> Result<RolledBack, LineageError> {
-    let config = config_for(directory);
+    let config = rollback_config(directory);
     let log = match Log::open(directory, config.clone()) {
+        // The directory holds a server's replica, not a standalone log.
         Err(OpenError::Replica(_)) => return roll_back_replica(directory, lsn, config),
         opened => opened?.0,
     };
@@ -62,8 +63,9 @@ pub fn roll_back(directory: &Path, lsn: Lsn) -> Result<RolledBack, LineageError>
     Ok(RolledBack { node: None, others: Some(Vec::new()), removed: given_up, fork })
 }
 
-fn config_for(directory: &Path) -> Config {
-    // Records that are appended again must fit into a segment.
+fn rollback_config(directory: &Path) -> Config {
+    // Keep the existing segment size, so that the records that `undo` appends again fit into a
+    // segment.
     let mut config =
         segment_bytes(directory).map_or_else(Config::default, Config::with_segment_bytes);
     config.create = false;
@@ -75,23 +77,25 @@ fn config_for(directory: &Path) -> Config {
 
 /// Undoes a rollback: restores the removed records at their old LSNs, with their streams, producers
 /// and timestamps. Fails if anything has been appended since. If other nodes have joined a server's
-/// log in the meantime, it starts another lineage without them.
+/// log in the meantime, the log starts another lineage without those nodes.
 ///
 /// # Errors
-/// [`LineageError`]. After a crash, roll back to the same LSN, and call it again for the same fork.
+/// [`LineageError`]. After a crash, roll back to the same LSN, and call `undo` again for the same
+/// fork.
 pub fn undo(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<LsnRange, LineageError> {
     let mut fork = ForkReader::open(directory, lsn, epoch)?;
     let end_lsn = LogReader::open(directory)?.range().end;
     if end_lsn != lsn {
         return Err(LineageError::Continued { lsn, end_lsn, epoch });
     }
-    let config = config_for(directory);
+    let config = rollback_config(directory);
 
     if others_of(directory) > 0 {
         let (replica, _) = Replica::open(directory, config.clone())?;
         let own_lineage = replica.identity().lineage_id;
         replica.close()?;
-        // A rollback starts a new lineage. A fork of the current one comes from a change of leader.
+        // A rollback starts a new lineage. So a fork from the current lineage was created by a
+        // leader change, and must not be undone.
         if fork.header().lineage_id == own_lineage {
             return Err(LineageError::Replaced { lsn });
         }
@@ -133,12 +137,12 @@ fn segment_bytes(directory: &Path) -> Option<u64> {
     let paths = std::fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
     paths
         .filter(|path| path.extension().is_some_and(|extension| extension == "seg"))
-        .filter_map(|path| plain_bytes(&path))
+        .filter_map(|path| uncompressed_length(&path))
         .max()
 }
 
 /// The uncompressed length of a segment file, which may be packed (compressed).
-fn plain_bytes(path: &Path) -> Option<u64> {
+fn uncompressed_length(path: &Path) -> Option<u64> {
     let mut file = File::open(path).ok()?;
     let mut block = [0; HEADER_BYTES];
     if file.read_exact(&mut block).is_ok()
@@ -179,25 +183,25 @@ fn roll_back_replica(
 }
 
 /// Truncates the log and starts the new lineage. If the log has no checkpoint at or before `lsn`,
-/// derives one with the producers first.
+/// first derives a checkpoint that holds the producer table.
 fn truncate(
     replica: &Replica,
     lsn: Lsn,
     new: NewLineage,
     cell: &[u8],
 ) -> Result<Truncated, ChangeError> {
-    let refusal = match replica.roll_back(lsn, new, cell) {
+    let rollback_error = match replica.roll_back(lsn, new, cell) {
         Err(error @ ChangeError::BeforeCheckpoints { .. }) => error,
         result => return result,
     };
     if ReplicaStreams::are_on(replica) {
-        // The streams of trimmed records exist only in a checkpoint, and a stream table cannot be
-        // rewound.
-        return Err(refusal);
+        // The log uses streams. Their state for trimmed records exists only in a checkpoint, and
+        // unlike the producer table, the stream table cannot be rewound.
+        return Err(rollback_error);
     }
     // Every checkpoint is after `lsn`, and the producers of trimmed records exist only in
     // checkpoints. So derive a checkpoint at `lsn` from a later one, and retry.
-    let table = table_at(replica, lsn).map_err(ChangeError::Unreadable)?.ok_or(refusal)?;
+    let table = table_at(replica, lsn).map_err(ChangeError::Unreadable)?.ok_or(rollback_error)?;
     let bytes = encode(&table);
     replica.checkpoint_earlier(lsn, |out| out.write_all(&bytes))?;
     replica.roll_back(lsn, new, cell)
@@ -211,6 +215,7 @@ fn fork_of_interrupted_rollback(
     lsn: Lsn,
 ) -> Option<ForkHeader> {
     let own_lineage = replica.identity().lineage_id;
+    // The lineage file is saved last, so if it lists this lineage, the rollback has finished.
     if lineage_file::load(directory).known.contains_key(&own_lineage) {
         return None;
     }
