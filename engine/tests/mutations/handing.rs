@@ -26,7 +26,7 @@ pub(super) const HANDING: &[Mutation] = &[
         what: "a task is registered without checking the end of the batch again",
         edits: &[(
             "wal/commit.rs",
-            "self.ended().map_or(Poll::Pending, Poll::Ready)",
+            "self.try_result().map_or(Poll::Pending, Poll::Ready)",
             "Poll::Pending",
         )],
         test: INTERLEAVINGS,
@@ -68,7 +68,7 @@ pub(super) const HANDING: &[Mutation] = &[
         what: "a writer that stops asks no other thread to write",
         edits: &[(
             "log/committer.rs",
-            "Some(next_commit) => next_commit.ask_to_write(),",
+            "Some(next_commit) => next_commit.request_write(),",
             "Some(_) => {}",
         )],
         test: INTERLEAVINGS,

@@ -351,8 +351,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "checkpoints: a trim passes the one that is being taken",
         edits: &[(
             "log/retention.rs",
-            "checkpoint_limit(maintenance).min(pending_checkpoint_lsn)",
-            "checkpoint_limit(maintenance)",
+            "first_lsn_for_restore(maintenance).min(pending_checkpoint_lsn)",
+            "first_lsn_for_restore(maintenance)",
         )],
         test: "all::checkpoints::the_records_after_an_unfinished_checkpoint_stay",
     },
@@ -486,7 +486,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "deadline: the answers of the disk are not recorded",
         edits: &[(
             "log/watch.rs",
-            "self.watch.answered_ms.store(self.disk.running_ms(), Ordering::Relaxed);",
+            "self.watch.append_response_ms.store(self.disk.running_ms(), Ordering::Relaxed);",
             "let _ = self.disk.elapsed_ms();",
         )],
         test: "all::regression::an_idle_disk_is_not_stalled",
@@ -545,7 +545,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "a durable batch is acknowledged only after the next segment is ready",
         edits: &[(
             "log/committer.rs",
-            "finished.finish(); self.reset_append_stall_timer(); let prepared",
+            "finished.notify_waiters(); self.reset_append_stall_timer(); let prepared",
             "self.reset_append_stall_timer(); let prepared",
         )],
         test: "all::io_faults::hangs::a_durable_record",
