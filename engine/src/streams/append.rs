@@ -13,8 +13,6 @@
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
 //!   consumers.
 //! - A *part* is the portion of an atomic append that addresses one stream.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
 //! - The *id* of a stream is the LSN of the record that created the stream.
 //! - A *branch* is a stream that starts with the records of another stream, its *source*, without
 //!   copying them.
@@ -52,7 +50,7 @@ pub(super) use self::plan::Plan;
 pub use self::submit::StreamSubmission;
 pub(super) use self::submit::{Admitted, Enqueue, admit_append, admit_operation};
 
-/// Records for one stream, as a part of an append.
+/// The part of an atomic append that addresses one stream.
 ///
 /// Besides records, a part can create the stream, change it, and commit the position of a consumer.
 /// All of that happens together with the rest of the append, or not at all.
@@ -104,7 +102,7 @@ struct BranchPoint<'a> {
     last_lsn: Option<Lsn>,
 }
 
-/// What an append did in one stream.
+/// The position of an append's records in one stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StreamPlace {
@@ -176,7 +174,7 @@ impl Change<'_> {
         matches!(self, Change::Set(_) | Change::Trim { .. })
     }
 
-    /// Whether the log itself accepts this change, and not only a stream.
+    /// Whether this change is valid in a part that addresses the whole log instead of a stream.
     fn applies_to_log(&self) -> bool {
         matches!(
             self,
@@ -242,13 +240,14 @@ impl<'a> StreamAppend<'a> {
     }
 
     /// Appends only if the stream has this content type. For `application/json`, each record must
-    /// be one JSON value: the caller has checked that.
+    /// be one JSON value: the caller must validate that, because the log then skips its own check.
     pub fn of_type(mut self, content_type: &'a str) -> StreamAppend<'a> {
         self.content_type = Some(Cow::Borrowed(content_type));
         self
     }
 
-    /// Appends only if earlier appends had a lower mark, or none. Marks are compared byte by byte.
+    /// Appends only if `mark` is greater than every mark that was used on this stream before. Marks
+    /// are compared byte by byte.
     pub fn marked(mut self, mark: &'a str) -> StreamAppend<'a> {
         self.mark = Some(Cow::Borrowed(mark));
         self
@@ -281,32 +280,32 @@ impl<'a> StreamAppend<'a> {
 
     /// Creates the stream with these settings if there is none.
     pub fn creating(self, settings: StreamSettings) -> StreamAppend<'a> {
-        self.with(Change::Create(settings))
+        self.with_change(Change::Create(settings))
     }
 
-    /// Creates the stream with these settings. Nothing is appended if it exists.
+    /// Creates the stream with these settings. The whole append fails if the stream exists.
     pub fn creating_new(self, settings: StreamSettings) -> StreamAppend<'a> {
-        self.with(Change::CreateNew(settings))
+        self.with_change(Change::CreateNew(settings))
     }
 
     /// Replaces the settings of the stream.
     pub fn setting(self, settings: StreamSettings) -> StreamAppend<'a> {
-        self.with(Change::Set(settings))
+        self.with_change(Change::Set(settings))
     }
 
     /// Removes the records of the stream before this sequence number.
     pub fn trimming(self, first_sequence: u64) -> StreamAppend<'a> {
-        self.with(Change::Trim { first_sequence, first_lsn: None })
+        self.with_change(Change::Trim { first_sequence, first_lsn: None })
     }
 
     /// Closes the stream after these records.
     pub fn closing(self) -> StreamAppend<'a> {
-        self.with(Change::Close)
+        self.with_change(Change::Close)
     }
 
     /// Deletes the stream with its records.
     pub fn deleting(self) -> StreamAppend<'a> {
-        self.with(Change::Delete)
+        self.with_change(Change::Delete)
     }
 
     /// Makes the append idempotent: a retry changes nothing. A producer numbers its requests to a
@@ -315,53 +314,57 @@ impl<'a> StreamAppend<'a> {
     ///
     /// If one part of an append has a producer, each part with records needs exactly one.
     pub fn by_producer(self, producer: &'a str, epoch: u64, number: u64) -> StreamAppend<'a> {
-        self.with(Change::Produce(Request { producer: Cow::Borrowed(producer), epoch, number }))
+        self.with_change(Change::Produce(Request {
+            producer: Cow::Borrowed(producer),
+            epoch,
+            number,
+        }))
     }
 
     /// Commits the position of a consumer of the stream, or of the log: the consumer has processed
     /// all records before `next`.
     pub fn committing(self, consumer: &'a str, next: u64) -> StreamAppend<'a> {
-        self.with(Change::Commit(Cow::Borrowed(consumer), Some(next)))
+        self.with_change(Change::Commit(Cow::Borrowed(consumer), Some(next)))
     }
 
     /// Like [`StreamAppend::committing`], but refused if the consumer is already past `next`.
     pub fn advancing(self, consumer: &'a str, next: u64) -> StreamAppend<'a> {
-        self.with(Change::Advance(Cow::Borrowed(consumer), next))
+        self.with_change(Change::Advance(Cow::Borrowed(consumer), next))
     }
 
     /// Moves a consumer of the stream to the end of the range, but only if its position is the
     /// start of the range (compare-and-set). So if two workers process the same records, one of
     /// them is refused. An end of 0 removes the consumer.
     pub fn committing_from(self, consumer: &'a str, range: Range<u64>) -> StreamAppend<'a> {
-        self.with(Change::CommitFrom(Cow::Borrowed(consumer), range))
+        self.with_change(Change::CommitFrom(Cow::Borrowed(consumer), range))
     }
 
     /// Removes a consumer of the stream or of the log. Does nothing if there is none.
     pub fn removing_consumer(self, consumer: &'a str) -> StreamAppend<'a> {
-        self.with(Change::Commit(Cow::Borrowed(consumer), None))
+        self.with_change(Change::Commit(Cow::Borrowed(consumer), None))
     }
 
     /// Accepts that operations on streams were lost; see [`Lost`](super::StreamError::Lost).
     /// Use it with [`StreamAppend::to_log`].
     pub fn accepting_loss(self) -> StreamAppend<'a> {
-        self.with(Change::AcceptLoss)
+        self.with_change(Change::AcceptLoss)
     }
 
     /// Lets streams and their records expire again, after the log was restored or truncated. Use it
     /// with [`StreamAppend::to_log`].
     pub fn resuming_expiry(self) -> StreamAppend<'a> {
-        self.with(Change::ResumeExpiry { timeline: String::new() })
+        self.with_change(Change::ResumeExpiry { timeline: String::new() })
     }
 
-    /// Replaces the list of logs, in the log with this number.
+    /// Stores a new list of logs. `number` is the number of the log that receives this append.
     #[doc(hidden)]
     pub fn set_logs(number: u32, list: &LogList) -> StreamAppend<'static> {
         // `prepare` fills in the timeline.
         let logs = KnownLogs { number, timeline: String::new(), list: Arc::new(list.clone()) };
-        StreamAppend::to_log().with(Change::SetLogs(logs))
+        StreamAppend::to_log().with_change(Change::SetLogs(logs))
     }
 
-    fn with(mut self, change: Change<'a>) -> StreamAppend<'a> {
+    fn with_change(mut self, change: Change<'a>) -> StreamAppend<'a> {
         self.changes.push(change);
         self
     }

@@ -105,13 +105,14 @@ impl Background {
         let was_stopping = self.work.is_stopping.swap(true, Ordering::SeqCst);
         self.work.signal.raise();
         match thread.take() {
-            // The background thread has dropped the last clone of the log, in a waker that it
-            // called. It cannot join itself.
+            // This is the background thread itself: a waker that it called has dropped the last
+            // clone of the log. A thread cannot join itself.
             Some(thread) if thread.thread().id() == thread::current().id() => {}
             // A panic of the thread was already reported, and the next open repeats its work.
             Some(thread) => drop(thread.join()),
             // An earlier call has already done the final work.
             None if was_stopping || self.work.has_thread() => {}
+            // The log has no threads, so do the final work here.
             None => self.work.finish(),
         }
     }
@@ -162,7 +163,7 @@ impl Work {
         let _ = self.enforce_stream_limits();
     }
 
-    /// Takes a checkpoint that retention waits for, if there is one.
+    /// Takes a checkpoint if retention needs one before it can drop a segment.
     fn checkpoint_for_retention(
         &self,
         schedule: &mut CheckpointSchedule,
@@ -175,16 +176,16 @@ impl Work {
         }
 
         let shared = self.streams.log.shared();
-        let begun_ms = shared.disk.elapsed_ms();
+        let started_ms = shared.disk.elapsed_ms();
         let mut earlier_schedule = self.earlier_schedule.lock();
-        if earlier_schedule.pause_ms(EXTRA_CHECKPOINT_PAUSE_MS, begun_ms) > 0 {
+        if earlier_schedule.pause_ms(EXTRA_CHECKPOINT_PAUSE_MS, started_ms) > 0 {
             return Ok(());
         }
         let Some(lsn) = self.streams.needs_earlier_checkpoint() else { return Ok(()) };
         let result = self.streams.table_at(lsn).and_then(|table| {
             Ok(shared.checkpoint(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?)
         });
-        earlier_schedule.note(0, begun_ms, shared.disk.elapsed_ms(), result.is_ok());
+        earlier_schedule.note(0, started_ms, shared.disk.elapsed_ms(), result.is_ok());
         result
     }
 
@@ -202,9 +203,9 @@ impl Work {
         Ok(())
     }
 
-    /// The number of the log's refusals so far. A sync that is given this number fails if there was
-    /// a later refusal. It does not consume the error about discarded records, which the user's own
-    /// sync must still report.
+    /// The log's current refusal count. A sync that is passed this count fails if there was a later
+    /// refusal. Unlike a plain sync, it leaves the "records discarded" error pending, so that the
+    /// user's own sync still reports that error.
     fn refusals(&self) -> u64 {
         self.streams.log.shared().lock_state().refusal_count()
     }
@@ -221,11 +222,11 @@ impl Work {
     /// Saves the table as it is now, while appends continue.
     fn checkpoint(&self, schedule: &mut CheckpointSchedule) -> Result<(), StreamError> {
         let bytes = self.batch_bytes();
-        let begun_ms = self.elapsed_ms();
+        let started_ms = self.elapsed_ms();
         let refusals = self.refusals();
         let snapshot = self.streams.begin_saving();
         let result = self.write_checkpoint(&snapshot, refusals);
-        schedule.note(bytes, begun_ms, self.elapsed_ms(), result.is_ok());
+        schedule.note(bytes, started_ms, self.elapsed_ms(), result.is_ok());
         result
     }
 

@@ -62,15 +62,15 @@ pub(super) fn stream_bytes(header: &BatchHeader, batch: &[u8], runs: &[ProducerR
 
 /// Visits the records of selected streams in a batch, in the order of the log.
 ///
-/// `select` gets the id of a stream, and returns `None` to skip the stream. Otherwise `visit` gets
-/// the returned value with each record of the stream.
+/// `select` is called with a stream id, and returns `None` to skip that stream. If it returns
+/// `Some(value)`, `visit` is called with `value` for each record of the stream.
 pub(super) fn for_each_record<T: Clone>(
     header: &BatchHeader,
     batch: &BatchBytes,
     select: impl Fn(Lsn) -> Option<T>,
     mut visit: impl FnMut(T, StreamRecord),
 ) -> Result<(), ReadError> {
-    // Decoded when the first selected stream needs them.
+    // The record ranges are decoded lazily, so a batch without a selected stream costs nothing.
     let mut ranges = Vec::new();
     for run in stream_runs(header, batch) {
         let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(&run) else {

@@ -93,6 +93,7 @@ fn report_batch(
                 report(StreamChange::Ended(stream));
             }
             Ok(Operation::Commit { stream: Some(stream), consumer, next, .. }) => {
+                // A removed consumer (`next` is `None`) is reported at position 0.
                 report(StreamChange::Committed { stream, consumer, next: next.unwrap_or(0) });
             }
             _ => {}

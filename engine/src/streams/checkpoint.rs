@@ -16,7 +16,7 @@ use super::table::StreamTable;
 use crate::Lsn;
 use crate::epoch::Epoch;
 
-/// The table is locked for encoding this many streams at a time.
+/// The number of streams that are encoded each time the table is locked.
 const STREAMS_PER_CHUNK: u32 = 1024;
 
 impl ReplicaStreams {
@@ -30,9 +30,10 @@ impl ReplicaStreams {
         SavedStreams { streams: &self.streams, lsn, leader_epoch: live.leader_epoch() }
     }
 
-    /// Whether the snapshot has the records that were committed, and not those of a deposed leader.
-    /// Call this after all records below its LSN are committed. If the log has refused some of its
-    /// records, [`SavedStreams::write`] fails.
+    /// Whether the snapshot is safe to write. It is not if it included uncommitted records and this
+    /// replica has since lost leadership, because other records may have replaced them. Call this
+    /// after all records below its LSN are committed. If the log has refused some of its records,
+    /// [`SavedStreams::write`] fails.
     #[must_use]
     pub fn may_save(&self, saved: &SavedStreams<'_>) -> bool {
         if saved.leader_epoch == Epoch::NONE {
@@ -53,7 +54,7 @@ pub struct SavedStreams<'a> {
 }
 
 impl SavedStreams<'_> {
-    /// The snapshot has all records below this LSN.
+    /// The snapshot reflects all records below this LSN.
     #[must_use]
     pub fn lsn(&self) -> Lsn {
         self.lsn
@@ -62,16 +63,17 @@ impl SavedStreams<'_> {
     /// Writes the snapshot. Its records must be durable.
     ///
     /// # Errors
-    /// `out` fails, or the log has lost records of the snapshot.
+    /// `out` fails, or the log has rolled back records that the snapshot includes.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let segment = self.streams.view().segments().find(self.lsn);
         let segment_lsn = segment.map_or(self.lsn, |segment| segment.header.base_lsn);
-        let head = self.streams.lock().table.save_head(segment_lsn).ok_or_else(rolled_back)?;
+        let head =
+            self.streams.lock().table.save_head(segment_lsn).ok_or_else(rolled_back_error)?;
         out.write_all(&head)?;
 
         loop {
             let chunk = self.streams.lock().table.save_chunk(STREAMS_PER_CHUNK);
-            let chunk = chunk.ok_or_else(rolled_back)?;
+            let chunk = chunk.ok_or_else(rolled_back_error)?;
             out.write_all(&chunk.bytes)?;
             if chunk.is_last {
                 return Ok(());
@@ -86,7 +88,7 @@ impl Drop for SavedStreams<'_> {
     }
 }
 
-fn rolled_back() -> io::Error {
+fn rolled_back_error() -> io::Error {
     io::Error::other("the log has refused its records")
 }
 

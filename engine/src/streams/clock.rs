@@ -1,18 +1,18 @@
 //! Decides how far the wall clock is trusted when streams and their records expire.
 //!
-//! A state machine without I/O: the caller reads the clocks. When the wall clock jumps ahead, it
-//! may be wrong, or the machine was suspended, and the two cases look the same. To avoid expiring
-//! data early, the measured length of an interval is therefore capped: at twice the time that has
-//! passed on the monotonic clock, plus one hour. An interval that began before a jump is measured
-//! by a clock that catches up slowly. An interval that begins after the jump is measured by a new
-//! clock, so that a lease still ends on time.
+//! A state machine without I/O: the caller reads the clocks. When the wall clock jumps ahead,
+//! either the clock is wrong or the machine was suspended, and the two cases are indistinguishable.
+//! To avoid expiring data early, the measured length of an interval is therefore capped: at twice
+//! the time that has passed on the monotonic clock, plus one hour. An interval that began before a
+//! jump is measured by a clock that catches up slowly. An interval that begins after the jump is
+//! measured by a new clock, so that a lease still ends on time.
 //!
 //! Bounds: [`JUMPS_MAX`] jumps are remembered. An interval that began after a forgotten jump is
 //! measured as if it began before that jump.
 
 use crate::Lsn;
 
-/// A wall clock may jump ahead by this much before it is not trusted.
+/// The largest forward jump of the wall clock that is still trusted.
 const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
 /// The maximum number of jumps that are remembered.
 const JUMPS_MAX: usize = 32;
@@ -39,8 +39,8 @@ struct SteadyClock {
 }
 
 impl SteadyClock {
-    fn advance(&mut self, wall_ms: u64, passed_ms: u64) {
-        let limit_ms = self.time_ms.saturating_add(passed_ms.saturating_mul(2));
+    fn advance(&mut self, wall_ms: u64, delta_ms: u64) {
+        let limit_ms = self.time_ms.saturating_add(delta_ms.saturating_mul(2));
         self.time_ms = wall_ms.clamp(self.time_ms, limit_ms);
     }
 
@@ -55,7 +55,7 @@ impl SteadyClock {
 struct Jump {
     /// No record that was appended after the jump has a lower LSN.
     from_lsn: Lsn,
-    /// The wall clock has shown no earlier time since the jump.
+    /// A lower bound for the timestamps of the records that were appended after the jump.
     from_ms: u64,
     /// A clock that started at the time which the wall clock showed after the jump.
     clock: SteadyClock,
@@ -76,7 +76,7 @@ pub(super) struct TrustedClock {
     newest_seen_ms: u64,
     /// Since when this process serves the log, by `Disk::elapsed_ms`.
     serving_since_ms: Option<u64>,
-    /// Runs since the log was opened.
+    /// Started when the log was opened, and not reset by any jump.
     steady: SteadyClock,
     /// Oldest first.
     jumps: Vec<Jump>,
@@ -92,8 +92,8 @@ impl TrustedClock {
     /// Advances all clocks to `reading`, and detects a new jump.
     pub(super) fn handle_reading(&mut self, reading: ClockReading) {
         let last = self.last.unwrap_or(reading);
-        // Another thread may have read the clocks later, and got here first.
-        let Some(passed_ms) = reading.elapsed_ms.checked_sub(last.elapsed_ms) else { return };
+        // Ignore a stale reading: another thread may have delivered a newer one first.
+        let Some(delta_ms) = reading.elapsed_ms.checked_sub(last.elapsed_ms) else { return };
         if self.last.is_none() {
             // Start no earlier than the newest record, in case the wall clock is temporarily
             // behind.
@@ -105,20 +105,20 @@ impl TrustedClock {
         self.serving_since_ms.get_or_insert(reading.elapsed_ms);
         self.last = Some(reading);
 
-        self.steady.advance(reading.wall_ms, passed_ms);
+        self.steady.advance(reading.wall_ms, delta_ms);
         for jump in &mut self.jumps {
-            jump.clock.advance(reading.wall_ms, passed_ms);
+            jump.clock.advance(reading.wall_ms, delta_ms);
         }
         self.forget_settled_jumps(reading.wall_ms);
 
-        let newest_clock = self.jumps.last().map_or(self.steady, |jump| jump.clock);
-        if reading.wall_ms > newest_clock.limit_ms() {
+        let latest_jump_clock = self.jumps.last().map_or(self.steady, |jump| jump.clock);
+        if reading.wall_ms > latest_jump_clock.limit_ms() {
             if self.jumps.len() == JUMPS_MAX {
                 self.jumps.remove(0);
             }
             self.jumps.push(Jump {
                 from_lsn: last.end_lsn,
-                from_ms: reading.wall_ms.saturating_sub(passed_ms.saturating_add(READING_ERROR_MS)),
+                from_ms: reading.wall_ms.saturating_sub(delta_ms.saturating_add(READING_ERROR_MS)),
                 clock: SteadyClock { time_ms: reading.wall_ms },
             });
         }
@@ -134,7 +134,7 @@ impl TrustedClock {
         });
     }
 
-    /// For how long the log has been served.
+    /// How long this process has been serving the log, on the monotonic clock.
     pub(super) fn served_ms(&self) -> u64 {
         let elapsed_ms = self.last.unwrap_or_default().elapsed_ms;
         elapsed_ms.saturating_sub(self.serving_since_ms.unwrap_or(elapsed_ms))
@@ -151,7 +151,8 @@ impl TrustedClock {
         deadline_ms <= self.now_ms().min(clock.limit_ms())
     }
 
-    /// The present time for all records, and for those that were appended after each jump.
+    /// The trusted current time for each period. The first period covers all records, and each
+    /// further period covers the records that were appended after one jump.
     pub(super) fn periods(&self) -> Vec<Period> {
         let now_ms = self.now_ms();
         let mut periods = vec![Period { from_ms: 0, now_ms: now_ms.min(self.steady.limit_ms()) }];
@@ -166,8 +167,8 @@ impl TrustedClock {
     /// passed since, plus one hour. Unlike the steady clocks, this limit outlasts a restart.
     fn now_ms(&self) -> u64 {
         let last = self.last.unwrap_or_default();
-        let passed_ms = last.elapsed_ms.saturating_sub(self.newest_seen_ms);
-        let limit_ms = last.newest_ms.saturating_add(passed_ms.saturating_mul(2));
+        let delta_ms = last.elapsed_ms.saturating_sub(self.newest_seen_ms);
+        let limit_ms = last.newest_ms.saturating_add(delta_ms.saturating_mul(2));
         last.wall_ms.min(limit_ms.saturating_add(CLOCK_JUMP_MAX_MS))
     }
 }

@@ -1,5 +1,5 @@
-//! Finds the deletion of a stream in the records of a log. The table forgets the name of a deleted
-//! stream earlier than the log does.
+//! Finds the deletion of a stream in the records of a log. The table remembers only the most recent
+//! deletions, so older ones have to be searched for in the log.
 //!
 //! Terms:
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
@@ -20,7 +20,7 @@ use crate::format::batch::BatchHeader;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::{LogItem, LogReader, View};
 
-/// Whether a log has the record that deleted a stream of this name.
+/// Whether the log contains a record that deletes a stream with this name.
 ///
 /// # Errors
 /// The log cannot be read.

@@ -50,7 +50,7 @@ impl ReplicaStreams {
         Ok(table.into_saved(lsn))
     }
 
-    /// The LSN of a checkpoint that must be rewritten, because it has names of streams that were
+    /// The LSN of a checkpoint that must be rewritten, because it still lists streams that were
     /// deleted in a dropped segment.
     ///
     /// A checkpoint lists the names of the streams that were deleted in its segment, and is

@@ -50,7 +50,7 @@ pub enum StreamError {
         Quoted(.0)
     )]
     Name(String),
-    /// There is no stream with this name. Create it, or look at the list.
+    /// There is no stream with this name. Create it, or list the streams to check the name.
     #[error("there is no stream {}: create it first", Quoted(.0))]
     Unknown(String),
     /// The stream was deleted. Its name can be used for a new one.
@@ -72,10 +72,10 @@ pub enum StreamError {
     Closed {
         /// The stream.
         name: String,
-        /// The number of its records, also those that were trimmed.
+        /// The number of its records, including trimmed ones.
         next_sequence: u64,
     },
-    /// The next record does not get the expected sequence number: another writer was faster.
+    /// The stream is not at the expected sequence number, because another writer appended first.
     /// Nothing was written. Read from the expected number on, then decide again.
     #[error("the next record of stream {name:?} gets the number {next_sequence}, not {expected}")]
     Unexpected {
@@ -139,8 +139,8 @@ pub enum StreamError {
         Quoted(.0)
     )]
     Client(String),
-    /// The consumer is not where the append expects it: another worker was faster. Nothing was
-    /// written.
+    /// The consumer is not at the expected position, because another worker committed first.
+    /// Nothing was written.
     #[error("consumer {consumer:?} of stream {name:?} is at {position}, not at {expected}")]
     Position {
         /// The stream.
@@ -152,8 +152,8 @@ pub enum StreamError {
         /// The first record that it has not processed.
         position: u64,
     },
-    /// The records of a claim are those of an earlier stream with this name, or were replaced by a
-    /// restore. Nothing was written. Claim again.
+    /// The claim refers to an earlier stream with this name, or to records that a restore has
+    /// replaced. Nothing was written. Claim again.
     #[error(
         "the stream {name:?} of the claim {id:.QUOTED_CHARS$} is gone, or was replaced: claim again"
     )]
@@ -168,8 +168,8 @@ pub enum StreamError {
     /// The stream, or the log, has the maximum number of consumers. Remove some.
     #[error("there are {0} consumers, and no place for another one: remove some")]
     TooManyConsumers(usize),
-    /// The consumer is already past the position. Another process may do its work: stop this
-    /// process.
+    /// The consumer is already past the position. Another process may be running as the same
+    /// consumer, so stop this process.
     #[error("the consumer {consumer:?} has come to {position}, and does not go back to {next}")]
     Behind {
         /// The consumer.
@@ -190,7 +190,7 @@ pub enum StreamError {
         /// Its newest epoch.
         epoch: u64,
     },
-    /// Requests of the producer before this one are missing. Send them first.
+    /// Earlier requests from this producer are missing. Send them first.
     #[error("the next request of producer {producer:?} is number {expected}, not {number}")]
     Number {
         /// The producer.

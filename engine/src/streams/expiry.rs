@@ -16,7 +16,8 @@
 //!
 //! Invariants
 //!  EXPIRY-1. If the clock jumps while the log is open, no record or stream expires more than an
-//!     hour early. What begins after the jump still expires on time (see `clock`).
+//!     hour early. Records and deadlines that are added after the jump still expire on time (see
+//!     `clock`).
 //!     Tests: `a_clock_that_jumps_empties_no_stream`, and tests/streams/deadlines.rs.
 //!  EXPIRY-2. A log that was restored or truncated removes nothing by age until an operator resumes
 //!     expiry. Test: `a_restored_log_keeps_expired_streams`.
@@ -46,8 +47,8 @@ const OUTAGE_GRACE_MS: u64 = 3600 * 1000;
 const SCAN_INTERVAL_MS: u64 = 1000;
 /// One scan finds at most this many operations.
 const OPERATIONS_MAX: usize = 1000;
-/// Reads cause at most this many renewals of a stream within its idle limit. Only the leader knows
-/// about the reads between two renewals.
+/// Limits how often reads are logged: at most this many renewals per idle limit. Reads between two
+/// renewals are tracked only in the leader's memory.
 const RENEWALS_PER_IDLE_LIMIT: u64 = 8;
 
 /// How a client uses a stream.
@@ -70,12 +71,12 @@ pub struct DueOperation {
     used_lsn: Option<Lsn>,
 }
 
-/// What the writer of a log needs for expiry besides the table. Times are by `Disk::elapsed_ms`.
+/// The leader's in-memory expiry state. Times come from the monotonic clock, `Disk::elapsed_ms`.
 #[derive(Debug, Default)]
 pub(super) struct ExpiryState {
     clock: TrustedClock,
-    /// By stream id, the last use of each stream with an idle limit, since this replica became the
-    /// leader.
+    /// The last use of each stream that has an idle limit, keyed by stream id. Covers only the time
+    /// since this replica became the leader.
     uses: HashMap<Lsn, LastUse>,
     /// Whether expiry was active at the last scan.
     is_active: bool,
@@ -115,7 +116,7 @@ impl ExpiryState {
     }
 
     /// Records the use of a stream, and returns the operation to append for it: a deletion if the
-    /// stream has expired, or a renewal if the last one is too old.
+    /// stream has expired, or a renewal if the last logged use is too old.
     fn handle_use(
         &mut self,
         stream: &Stream,
@@ -150,7 +151,8 @@ impl ExpiryState {
 pub(super) fn timeline_of(shared: &LogShared) -> String {
     let maintenance = shared.lock_maintenance();
     let superblock = maintenance.superblock.current();
-    // Replicas truncate uncommitted records after each change of leader. That does not count.
+    // Replicas routinely truncate uncommitted records after a leader change. That does not rewrite
+    // committed history, so it does not start a new timeline.
     let truncations = if shared.config.is_replica { 0 } else { superblock.truncations.count };
     format!("{:032x}-{truncations}", superblock.lineage_id)
 }
@@ -240,7 +242,7 @@ impl ReplicaStreams {
             return Ok(self.enable_expiry_if_needed(timeline));
         }
 
-        let scan = Scan { owner: self, clock, old_records, now_ms: reading.elapsed_ms, expiry };
+        let scan = Scan { replica: self, clock, old_records, now_ms: reading.elapsed_ms, expiry };
         let mut operations = Vec::new();
         for stream in scan.candidates() {
             operations.extend(scan.operation_for(&stream)?);
@@ -248,7 +250,8 @@ impl ReplicaStreams {
         Ok(operations)
     }
 
-    /// Looks up whether expiry is active, and forgets the uses of deleted streams.
+    /// Updates `is_active` from the table, removes deleted streams from `uses`, and returns the
+    /// expiry status.
     fn refresh_expiry(&self, timeline: &str) -> Expiry {
         let live = self.streams.lock();
         let mut state = self.expiry.lock();
@@ -299,21 +302,21 @@ impl ReplicaStreams {
 
 /// One scan for due operations.
 struct Scan<'a> {
-    owner: &'a ReplicaStreams,
+    replica: &'a ReplicaStreams,
     clock: TrustedClock,
     old_records: OldRecords,
-    /// By `Disk::elapsed_ms`.
+    /// The monotonic time at which the scan began.
     now_ms: u64,
     /// While expiry is paused, only size limits are enforced.
     expiry: Expiry,
 }
 
 impl Scan<'_> {
-    /// Copies the streams that may need an operation, so that the index is read without the lock of
-    /// the table.
+    /// Copies the streams that may need an operation, so that the index can be read without holding
+    /// the table's lock.
     fn candidates(&self) -> Vec<Stream> {
         let mut candidates = Vec::new();
-        self.owner.streams.scan_streams_with_limits(|stream| {
+        self.replica.streams.scan_streams_with_limits(|stream| {
             if self.has_expired(stream)
                 || stream.size_trim_point().is_some_and(|first| first > stream.first_sequence)
                 || self.age_trim_lsn(stream).is_some()
@@ -331,7 +334,7 @@ impl Scan<'_> {
 
     /// The deletion or trim that is due for a stream, if there is one.
     fn operation_for(&self, stream: &Stream) -> Result<Option<DueOperation>, StreamError> {
-        let streams = &self.owner.streams;
+        let streams = &self.replica.streams;
         let name = stream.name.to_string();
         let is_active = self.expiry == Expiry::Active;
         if is_active && self.has_expired(stream) {
@@ -362,7 +365,7 @@ impl Scan<'_> {
     }
 
     fn has_expired(&self, stream: &Stream) -> bool {
-        let idle_ms = self.owner.expiry.lock().idle_ms(stream.id, self.now_ms);
+        let idle_ms = self.replica.expiry.lock().idle_ms(stream.id, self.now_ms);
         if is_past_limit(stream, &self.clock, idle_ms) {
             return true;
         }
@@ -379,9 +382,9 @@ impl Scan<'_> {
     }
 }
 
-/// For each age limit in milliseconds that some stream has, the ranges of records that are older.
-/// There is one range for each period of the clock: from the start of the log, and from each
-/// forward jump (see `clock`).
+/// Maps each age limit in use, in milliseconds, to the LSN ranges of the records older than that
+/// limit. There is one range per clock period. The first period starts with the log, and each
+/// forward jump of the clock starts another (see `clock`).
 #[derive(Debug, Default)]
 struct OldRecords(BTreeMap<u64, Vec<LsnRange>>);
 
@@ -429,7 +432,8 @@ fn age_limit_ms(stream: &Stream) -> Option<u64> {
 fn logged_idle_limit_ms(stream: &Stream) -> Option<u64> {
     let limit_ms = seconds_to_ms(stream.settings()?.expire_idle_seconds?);
     if stream.renewed_lsn() > stream.last_lsn {
-        // Reads may have followed the renewal for one renewal interval, without a trace in the log.
+        // Reads within one renewal interval after the renewal are not logged, so extend the limit
+        // by that interval.
         return Some(limit_ms.saturating_add(limit_ms / RENEWALS_PER_IDLE_LIMIT));
     }
     Some(limit_ms)

@@ -1,8 +1,8 @@
 //! The index of streams: which batches hold the records of a stream.
 //!
 //! The index is derived from the batches, and is only a hint: a reader looks for the stream in the
-//! batch that an entry points to. Background work writes the index beside the log, and never syncs
-//! it. If files are missing or damaged, the index is rebuilt.
+//! batch that an entry points to. Background work writes the index files into the log's directory,
+//! and never syncs it. If files are missing or damaged, the index is rebuilt.
 //!
 //! As in an LSM tree, new entries are kept in memory in the order of the log, and are written to a
 //! file sorted by stream, [`ENTRIES_IN_MEMORY`] at a time. [`FILES_MERGED`] files of one level are
@@ -12,8 +12,6 @@
 //! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
 //!   as operations on streams, as one atomic append, or as the work of one producer.
 //! - The *id* of a stream is the LSN of the record that created the stream.
-//! - Records are *lost* if a repair has discarded them because they were damaged. Their LSNs remain
-//!   as a gap.
 //!
 //! Invariants
 //!  INDEX-1. Every record of a stream below [`Index::end_lsn`] has an entry that points to its
@@ -44,12 +42,12 @@ use crate::{Lsn, LsnRange, layout};
 pub(super) const ENTRIES_IN_MEMORY: usize = 1 << 16;
 /// This many files of one level are merged into one file of the next level.
 const FILES_MERGED: usize = 8;
-/// The byte count in an index file also includes runs, and a share of the records that are
-/// operations on streams. This is the approximate upper bound of that overhead for each record.
+/// The byte count in an index file overstates the size of the stream records, because it includes
+/// runs and a share of the operation records. This is roughly the largest excess per record.
 const OVERHEAD_BYTES_MAX: u64 = 128;
 
 layout! {
-    /// The first record of a stream in a batch.
+    /// Points to a batch with records of a stream. `sequence` is the first of those records.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub(super) struct Entry {
         pub(super) stream_id: u64,
@@ -92,7 +90,7 @@ impl Key {
 #[derive(Debug)]
 struct Tally {
     lsns: LsnRange,
-    /// The segment that the part is in. `None` if the count comes from an index file.
+    /// The segment that contains the range. `None` if the count comes from an index file.
     segment: Option<u64>,
     bytes: u64,
 }
@@ -142,7 +140,8 @@ pub(super) struct Index {
     recent: Vec<Entry>,
     /// The start of the part of the log that `recent` covers.
     recent_lsn: Lsn,
-    /// The estimated bytes of the records of streams in that part, with their prefixes and runs.
+    /// The estimated size of the stream records that `recent` covers, including length prefixes and
+    /// runs.
     recent_bytes: u64,
     /// The byte counts for all batches that the index covers, oldest first. The log drops whole
     /// segments, so each segment has its own tally.
@@ -157,13 +156,13 @@ pub(super) struct Index {
 
 impl Index {
     /// Opens the index files that cover the log without a gap from `first_lsn` on. All other index
-    /// files become obsolete. `log_has` returns whether the log contains a position, which detects
-    /// files that are stale after a truncation.
+    /// files become obsolete. `log_contains` returns whether the log contains a position, which
+    /// detects files that are stale after a truncation.
     pub(super) fn open(
         disk: &dyn Disk,
         log_id: u128,
         first_lsn: Lsn,
-        log_has: impl Fn(LogPosition) -> bool,
+        log_contains: impl Fn(LogPosition) -> bool,
     ) -> io::Result<Index> {
         let mut index = Index::default();
         let mut candidates = Vec::new();
@@ -172,7 +171,7 @@ impl Index {
                 continue;
             }
             match IndexFile::open(disk, &name, log_id) {
-                Ok(Some(file)) if file.end.lsn > first_lsn && log_has(file.end) => {
+                Ok(Some(file)) if file.end.lsn > first_lsn && log_contains(file.end) => {
                     candidates.push(file);
                 }
                 _ => index.obsolete_files.push(name),
@@ -205,7 +204,7 @@ impl Index {
         self.obsolete_files.extend(self.files.drain(..).map(|file| file.name.clone()));
     }
 
-    /// Adds the next batch. `bytes` counts its records that belong to streams.
+    /// Adds the next batch. `bytes` is the total size of the batch's stream records.
     pub(super) fn add(&mut self, header: &BatchHeader, runs: &[ProducerRun], bytes: u64) {
         let mut records = 0;
         for run in runs {
@@ -240,7 +239,7 @@ impl Index {
         self.end = LogPosition::after(header);
     }
 
-    /// The bytes of the records of streams from `first_lsn` on, including deleted streams. This is
+    /// The total size of the stream records from `first_lsn` on, including deleted streams. This is
     /// an estimate if the LSN is in a file that existed when the index was opened.
     pub(super) fn bytes_from(&self, first_lsn: Lsn) -> u64 {
         self.tallies
@@ -249,7 +248,7 @@ impl Index {
             .fold(0, u64::saturating_add)
     }
 
-    /// By how much [`Index::bytes_from`] may be too high, because files count more than records.
+    /// An upper bound for the error of [`Index::bytes_from`]. See [`OVERHEAD_BYTES_MAX`].
     pub(super) fn uncertain_bytes_from(&self, first_lsn: Lsn) -> u64 {
         let mut records = 0_u64;
         for tally in self.tallies.iter().filter(|tally| tally.segment.is_none()) {
@@ -258,7 +257,7 @@ impl Index {
         records.saturating_mul(OVERHEAD_BYTES_MAX)
     }
 
-    /// Forgets the files and tallies that only have records below an LSN.
+    /// Drops the files and tallies that lie entirely below `first_lsn`.
     pub(super) fn drop_before(&mut self, first_lsn: Lsn) {
         let dropped = self.files.partition_point(|file| file.end.lsn <= first_lsn);
         self.obsolete_files.extend(self.files.drain(..dropped).map(|file| file.name.clone()));
@@ -266,12 +265,12 @@ impl Index {
         self.tallies.drain(..dropped);
     }
 
-    /// Skips lost records, which end before this LSN.
+    /// Advances the index to `lsn`, across a gap where a repair has discarded damaged records.
     pub(super) fn skip_to(&mut self, lsn: Lsn) {
         self.end = LogPosition { lsn, ..LogPosition::START };
     }
 
-    /// Returns the entry of the batch that may have the record of the query, and the following
+    /// Returns the entry of the batch that may contain the queried record, and the following
     /// entries of the stream, in order.
     pub(super) fn find(&self, query: &Query) -> io::Result<Vec<Entry>> {
         let stream_id = query.stream_id.get();
@@ -288,7 +287,8 @@ impl Index {
                 continue;
             };
             if !query.key.is_before(first) {
-                // The record is not in an earlier file, so the matches so far are obsolete.
+                // This file has an entry at or before the record, so all matches from earlier files
+                // precede the record. Replace them.
                 matches = entries;
             } else if matches.len() >= entries_max {
                 return Ok(matches);
@@ -301,6 +301,7 @@ impl Index {
             if entry.stream_id != stream_id {
                 continue;
             }
+            // As for the files above, an entry at or before the record replaces earlier matches.
             if !query.key.is_before(entry) {
                 matches.clear();
             } else if matches.len() >= entries_max {
@@ -314,8 +315,8 @@ impl Index {
     /// The entries in memory for the batches that overlap `lsns`.
     fn recent_entries_in(&self, lsns: &LsnRange) -> &[Entry] {
         // The range may begin in the middle of a batch.
-        let begun = self.recent.partition_point(|entry| entry.lsn <= lsns.start.get());
-        let first_batch_lsn = self.recent[..begun].last().map_or(0, |entry| entry.lsn);
+        let started_count = self.recent.partition_point(|entry| entry.lsn <= lsns.start.get());
+        let first_batch_lsn = self.recent[..started_count].last().map_or(0, |entry| entry.lsn);
 
         let start = self.recent.partition_point(|entry| entry.lsn < first_batch_lsn);
         let end = self.recent.partition_point(|entry| entry.lsn < lsns.end.get());
@@ -341,8 +342,8 @@ impl Index {
         Some(PendingFile { entries, recent_count: self.recent.len(), coverage })
     }
 
-    /// Replaces entries in memory by the file that `pending` was written to. Also forgets the files
-    /// that only have records below `first_lsn`.
+    /// Adds `file`, which was written from `pending`, and removes its entries from memory. Also
+    /// drops the files that lie entirely below `first_lsn`.
     pub(super) fn add_file(&mut self, pending: &PendingFile, file: IndexFile, first_lsn: Lsn) {
         if self.recent_lsn != file.start_lsn || self.recent.len() < pending.recent_count {
             // The index was restarted while the file was written.
@@ -377,7 +378,7 @@ impl Index {
             .map(<[_]>::to_vec)
     }
 
-    /// Replaces files by the one that they were merged into.
+    /// Replaces the source files of a merge with the merged file.
     pub(super) fn replace(&mut self, sources: &[Arc<IndexFile>], merged: IndexFile) {
         let Some(start) = self.files.iter().position(|file| Arc::ptr_eq(file, &sources[0])) else {
             // The sources were dropped during the merge.

@@ -3,16 +3,14 @@
 //! Each log has its own leader, directory and limits. An operator assigns a *prefix* of stream
 //! names, which ends with a `/`, to a *group* of new logs. The stored field for the prefix is
 //! `folder`. Within a group, the hash of the *shard key*, which is the component of the name after
-//! the prefix, selects the log. Log 1 has all other streams. Each log has a copy of the list in its
-//! table, and creates only the streams that the list assigns to it.
+//! the prefix, selects the log. Log 1 stores all other streams. Each log has a copy of the list in
+//! its table, and creates only the streams that the list assigns to it.
 //!
 //! Terms:
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
 //!   consumers.
 //! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
 //!   as in PostgreSQL.
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
 //!
 //! Invariants
 //!  LOGS-1. The name of a new stream decides its log. The longest prefix wins, and among equal
@@ -38,11 +36,11 @@ const LOGS_MAX: usize = 24;
 /// Greatest number of a log.
 const NUMBER_MAX: u32 = 1 << 16;
 
-/// The logs besides log 1.
+/// The list of all logs other than log 1, which always exists and has no entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LogList {
-    /// Number of changes. 0 if there is only log 1.
+    /// Increases with each change of the list. 0 if there is only log 1.
     pub version: u64,
     /// In the order of their numbers.
     pub logs: Vec<LogEntry>,
@@ -52,9 +50,9 @@ pub struct LogList {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LogEntry {
-    /// Its number: 2 or more. Never used again.
+    /// The log's number, 2 or greater. Numbers are never reused.
     pub number: u32,
-    /// Its identity, on every replica.
+    /// The log's unique id, which is the same on every replica.
     #[serde(serialize_with = "serialize_hex", deserialize_with = "deserialize_hex")]
     pub log_id: u128,
     /// The prefix of its streams' names, which ends with a `/`. `None` until all members have
@@ -127,20 +125,21 @@ impl LogList {
     /// The number of the log in which a new stream is created.
     #[must_use]
     pub fn log_of(&self, stream: &str) -> u32 {
-        self.history_of(stream).last().unwrap_or(1)
+        self.past_owners_of(stream).last().unwrap_or(1)
     }
 
-    /// All logs that can have a stream: first the one of [`LogList::log_of`], and log 1 last.
+    /// All logs in which a stream of this name may exist, newest first: from [`LogList::log_of`]
+    /// down to log 1.
     #[must_use]
     pub fn logs_with(&self, stream: &str) -> Vec<u32> {
-        let mut logs: Vec<u32> = std::iter::once(1).chain(self.history_of(stream)).collect();
+        let mut logs: Vec<u32> = std::iter::once(1).chain(self.past_owners_of(stream)).collect();
         logs.reverse();
         logs
     }
 
     /// The logs in which the stream would have been created as the list grew, oldest first and
     /// without log 1.
-    fn history_of(&self, stream: &str) -> impl Iterator<Item = u32> {
+    fn past_owners_of(&self, stream: &str) -> impl Iterator<Item = u32> {
         let mut longest_prefix = 0;
         self.logs.iter().filter_map(move |log| {
             let key = log.shard_key(stream)?;
@@ -153,7 +152,7 @@ impl LogList {
         })
     }
 
-    /// The log of an append that creates these streams.
+    /// The single log that all these streams map to, for an append that creates them.
     ///
     /// # Errors
     /// [`StreamError::SeveralLogs`].
@@ -228,11 +227,12 @@ impl LogList {
             return false;
         }
         self.logs.iter().all(|log| {
-            let follows = match before.logs.iter().find(|earlier| earlier.number == log.number) {
-                Some(earlier) => log.may_replace(earlier),
-                None => log.number > before.newest_number(),
-            };
-            follows && log.is_valid() && self.is_group_complete_or_replaced(log)
+            let is_valid_successor =
+                match before.logs.iter().find(|earlier| earlier.number == log.number) {
+                    Some(earlier) => log.may_replace(earlier),
+                    None => log.number > before.newest_number(),
+                };
+            is_valid_successor && log.is_valid() && self.is_group_complete_or_replaced(log)
         })
     }
 
@@ -257,7 +257,7 @@ impl LogList {
             || self.logs.iter().any(|other| other.first > log.first && other.folder == log.folder)
     }
 
-    /// The first log of the group that gets the names directly below `prefix`.
+    /// The group that owns the names directly below `prefix`, identified by its first log's number.
     fn group_of(&self, prefix: &str) -> u32 {
         self.logs
             .iter()
@@ -305,7 +305,7 @@ impl KnownLogs {
         Ok(())
     }
 
-    /// Checks that this can replace an earlier list of the log.
+    /// Checks that this list may replace `before`, the list that the log currently stores.
     pub(super) fn check_after(&self, before: Option<&KnownLogs>) -> Result<(), StreamError> {
         self.list.check_after(before.map_or(&LogList::default(), |before| &before.list))
     }

@@ -73,7 +73,7 @@ impl Streams {
         Err(index_error(ErrorKind::Other, "it is damaged again after it was built"))
     }
 
-    /// A copy of the stream without the records whose segments the log has dropped.
+    /// A copy of the stream's state, trimmed to the records that retention has not yet dropped.
     pub(super) fn retained(&self, stream: &Stream) -> Result<Stream, StreamError> {
         let first_lsn = self.view().first_lsn();
         let mut stream = stream.clone();
@@ -131,7 +131,7 @@ impl Streams {
         sequence: u64,
     ) -> Result<Option<Lsn>, StreamError> {
         if sequence.checked_add(1) == Some(stream.next_sequence) {
-            // The table has the LSN of the newest record.
+            // This is the newest record, whose LSN the table stores, so no index lookup is needed.
             return Ok((stream.last_lsn > Lsn::NONE).then_some(stream.last_lsn));
         }
         if !stream.sequences().contains(&sequence) {
@@ -148,7 +148,8 @@ impl Streams {
         Ok(record.map(|record| record.record.lsn))
     }
 
-    /// A lower bound for the LSN of a record: the start of its batch, if the index has that.
+    /// A lower bound for the LSN of a record: the start of its batch if the index has an entry for
+    /// it, and otherwise the start of the stream.
     pub(super) fn batch_lsn_of(&self, stream: &Stream, sequence: u64) -> Result<Lsn, StreamError> {
         let entry = self.entry_of(stream, sequence)?;
         Ok(entry.map_or(stream.first_lsn, |entry| Lsn::new(entry.lsn)))
@@ -171,7 +172,7 @@ impl Streams {
         Ok(BatchRecords { records, end_lsn: header.end_lsn() })
     }
 
-    /// The index entry of the batch that has a record.
+    /// The index entry for the batch that contains the record `sequence`.
     fn entry_of(&self, stream: &Stream, sequence: u64) -> Result<Option<Entry>, StreamError> {
         let entries = self.search_index(&Query {
             stream_id: stream.origin_id_of(sequence),
@@ -182,7 +183,7 @@ impl Streams {
         Ok(entries.first().copied())
     }
 
-    /// The part of the log that has the committed records of a stream.
+    /// The LSN range that contains the stream's committed records.
     fn committed_range(&self, stream: &Stream) -> LsnRange {
         stream.first_lsn..self.committed_lsn().min(stream.records_end())
     }

@@ -42,12 +42,12 @@ pub(crate) enum Operation {
     Trim {
         stream: String,
         first_sequence: u64,
-        /// No record that is kept has a lower LSN.
+        /// A lower bound for the LSN of the oldest remaining record.
         first_lsn: u64,
     },
     Delete {
         stream: String,
-        /// It was deleted because of its settings.
+        /// True if the stream reached its deadline or idle limit, false if a user deleted it.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_expired: bool,
     },
@@ -78,7 +78,7 @@ pub(crate) enum Operation {
     Renew { stream: String },
     /// An operator accepts that a repair discarded operations below this LSN.
     AcceptLoss { end_lsn: u64 },
-    /// Streams and their records expire as long as the log is on this timeline.
+    /// Enables expiry on this timeline. A restore changes the timeline, and so pauses expiry.
     Expire {
         #[serde(rename = "line")]
         timeline: String,
@@ -87,13 +87,14 @@ pub(crate) enum Operation {
     Logs(KnownLogs),
 }
 
-/// The stream from which a new one branches off. It inherits the records before `next_sequence`.
+/// The point at which a branch leaves its source. The branch inherits the records before
+/// `next_sequence`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Branch {
     pub(crate) source_id: Lsn,
     pub(crate) next_sequence: u64,
-    /// The LSN of the last inherited record; 0 without one.
+    /// The LSN of the last inherited record, or 0 if there is none.
     pub(crate) last_lsn: Lsn,
     /// If the branch point lies inside a record of the source, the number of leading bytes of that
     /// record that are copied into the first record of the branch.
@@ -106,8 +107,8 @@ fn is_zero(value: &u64) -> bool {
     *value == 0
 }
 
-/// Whether a record of a log is an operation on its streams, such as the creation of one: a line of
-/// JSON. The result is also true for a user's record that happens to have the same form.
+/// Whether a log record is a JSON-encoded operation, such as the creation of a stream. The result
+/// is also true for a user's record that happens to have the same form.
 #[must_use]
 pub fn is_operation(record: &[u8]) -> bool {
     record.starts_with(br#"{"operation":"#) && Operation::decode(record).is_ok()
@@ -124,7 +125,7 @@ impl Operation {
         serde_json::from_slice(record).map_err(|error| error.to_string())
     }
 
-    /// The deletion of a stream by its user.
+    /// A deletion that a user requested, as opposed to an expiry.
     pub(crate) fn delete(stream: &str) -> Operation {
         Operation::Delete { stream: stream.to_owned(), is_expired: false }
     }

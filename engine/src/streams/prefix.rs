@@ -35,7 +35,7 @@ const RECORD_OVERHEAD_BYTES: usize = 8;
 pub type FolderRecord = (Arc<str>, StreamRecord);
 
 impl StreamRecord {
-    /// Copies a record of a stream that another node has read from its log.
+    /// Builds a stream record from fields received from another node. Copies `bytes`.
     #[doc(hidden)]
     #[must_use]
     pub fn copied(sequence: u64, lsn: Lsn, epoch: Epoch, time_ms: u64, bytes: &[u8]) -> Self {
@@ -46,15 +46,16 @@ impl StreamRecord {
 }
 
 impl ReplicaStreams {
-    /// The table has all records below this LSN. On a leader, the last ones may not be committed.
+    /// All records below this LSN were applied to the table. On a leader, the newest of them may
+    /// not be committed.
     #[must_use]
     pub fn table_lsn(&self) -> Lsn {
         self.streams.with_table(StreamTable::end_lsn)
     }
 
     /// Scans up to `max` streams in the order of their names, for those with records that
-    /// `consumer` has not processed. `names` is the prefix of the names, and the name after which
-    /// the scan begins.
+    /// `consumer` has not processed. `names` is the pair `(prefix, after)`: the scan covers the
+    /// names that start with `prefix` and sort after `after`.
     ///
     /// Returns the streams with work, and the name after which the next scan continues. That name
     /// is `None` if the scan has reached the end.
@@ -118,10 +119,10 @@ impl ReplicaStreams {
     ) -> Result<(Vec<FolderRecord>, Lsn), StreamError> {
         self.follow()?;
         let view = self.streams.view();
-        // The table may not have the streams of later records yet.
+        // Stop at the table's end: later records may belong to streams that it does not know yet.
         let end_lsn = self.streams.committed_lsn().min(self.table_lsn());
-        // A new reader begins with the oldest record. Any other reader gets an error if retention
-        // has removed its next record.
+        // `Lsn::NONE` marks a new reader, which begins with the oldest record. Any other reader
+        // gets an error if retention has removed its next record.
         let from_lsn = if from_lsn == Lsn::NONE { view.first_lsn() } else { from_lsn };
         if from_lsn >= end_lsn {
             return Ok((Vec::new(), from_lsn));
@@ -177,9 +178,9 @@ impl ReplicaStreams {
     }
 }
 
-/// The result of one read of a prefix, while it is collected.
+/// Collects the records for one call of [`ReplicaStreams::read_folder`].
 struct Page {
-    /// Earlier records are skipped. The first batch may have some.
+    /// Records before this LSN are skipped. The first batch may start before it.
     from_lsn: Lsn,
     records_max: usize,
     bytes_max: usize,

@@ -72,7 +72,7 @@ pub struct StreamRecords {
     /// A lower bound for the LSN of the next record.
     from_lsn: Lsn,
     /// The end of the last batch that was read for the current extent.
-    read_lsn: Lsn,
+    last_batch_end: Lsn,
     /// The committed end of the log when an async reader last found no next record.
     searched_lsn: Lsn,
     /// The index entries of the next batches to read.
@@ -100,7 +100,7 @@ impl StreamRecords {
             extents: stream.extents().collect(),
             next_sequence: sequence,
             from_lsn: stream.first_lsn,
-            read_lsn: Lsn::NONE,
+            last_batch_end: Lsn::NONE,
             searched_lsn: Lsn::NONE,
             entries: VecDeque::new(),
             buffer: VecDeque::new(),
@@ -123,12 +123,12 @@ impl StreamRecords {
         if self.has_failed {
             return Ok(None);
         }
-        let next = self.advance();
+        let next = self.read_next_record();
         self.has_failed = next.is_err();
         next
     }
 
-    fn advance(&mut self) -> Result<Option<StreamRecord>, StreamError> {
+    fn read_next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
         loop {
             while let Some(record) = self.buffer.pop_front() {
                 if record.sequence == self.next_sequence {
@@ -161,11 +161,12 @@ impl StreamRecords {
             self.buffer.clear();
             self.entries.clear();
             self.from_lsn = self.current_extent().stream_id;
-            self.read_lsn = Lsn::NONE;
+            self.last_batch_end = Lsn::NONE;
         }
     }
 
-    /// The error for a next record that is missing. No record before `first_available` exists.
+    /// The error for when the next record has been removed. `first_available` is a lower bound for
+    /// the oldest sequence number that remains.
     fn gap_error(&self, first_available: u64) -> StreamError {
         let stream = self.streams.stream(&self.name);
         let range = match stream.and_then(|stream| self.streams.retained(&stream)) {
@@ -201,7 +202,7 @@ impl StreamRecords {
             Err(error) => return Err(error.into()),
         };
         self.buffer = batch.records;
-        self.read_lsn = batch.end_lsn;
+        self.last_batch_end = batch.end_lsn;
         self.from_lsn = batch.end_lsn;
         Ok(true)
     }
@@ -215,8 +216,8 @@ impl StreamRecords {
             entries_max: ENTRIES_PER_SEARCH,
         })?;
         self.entries = entries.into();
-        // The first entry may point to the batch that was read last.
-        self.entries.retain(|entry| entry.lsn >= self.read_lsn.get());
+        // The search may return the batch that was just read. Skip that entry.
+        self.entries.retain(|entry| entry.lsn >= self.last_batch_end.get());
         Ok(())
     }
 

@@ -1,10 +1,11 @@
 //! Reclaims disk space: drops the oldest segments of a log when all their records are *dead*, that
 //! is, deleted, expired or trimmed in their streams.
 //!
-//! The work is done in periodic *passes*. A *plain* record is one that belongs to no stream. The
-//! newest checkpoint that is older than [`Config::undo_seconds`](crate::Config::undo_seconds)
-//! decides what is dead (`Stream::needed_lsn`). If the disk is full, the newest checkpoint decides.
-//! Consumers of the log, other replicas and the backup keep the records that they need.
+//! The work is done in periodic *passes*. A *plain* record is one that belongs to no stream. A
+//! deletion can be undone for [`Config::undo_seconds`](crate::Config::undo_seconds), so a record
+//! counts as dead only if a checkpoint older than that shows it as removed. If the disk is full,
+//! the newest checkpoint is used instead. Consumers of the log, other replicas and the backup keep
+//! the records that they need.
 //!
 //! Terms:
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
@@ -55,7 +56,8 @@ const PAUSE_FACTOR: u64 = 20;
 /// once a checkpoint shows it.
 const CHECKPOINTS_PER_UNDO_WINDOW: u64 = 24;
 
-/// What the passes so far have found out. Times are by `Disk::elapsed_ms`.
+/// The state carried from one pass to the next. Times come from the monotonic clock,
+/// `Disk::elapsed_ms`.
 #[derive(Debug, Default)]
 pub(super) struct ReclaimState {
     last_pass: LastPass,
@@ -70,7 +72,8 @@ pub(super) struct ReclaimState {
     scanned_lsn: Lsn,
     /// The batch at this LSN has a record that belongs to no stream.
     plain_record_lsn: Option<Lsn>,
-    /// The checkpoint at this LSN, if there is one, has no names of deleted streams.
+    /// The last LSN at which `earlier_checkpoint` found no checkpoint with names of deleted
+    /// streams. Avoids repeating that check.
     pub(super) names_checked_lsn: Lsn,
 }
 
@@ -85,7 +88,7 @@ impl ReclaimState {
 struct LastPass {
     ended_ms: u64,
     duration_ms: u64,
-    /// Whether the pass has read records. The next pass then continues without a fixed pause.
+    /// Whether the pass advanced `scanned_lsn`. The next pass then continues without a fixed pause.
     made_progress: bool,
 }
 
@@ -113,13 +116,13 @@ struct Pass {
 }
 
 /// Ends a scan early.
-struct StopScan;
+struct ScanStopped;
 
 /// A batch that cannot be read ends the scan, and keeps its segment. Another replica may still be
 /// able to repair it.
-impl From<ReadError> for StopScan {
-    fn from(_: ReadError) -> StopScan {
-        StopScan
+impl From<ReadError> for ScanStopped {
+    fn from(_: ReadError) -> ScanStopped {
+        ScanStopped
     }
 }
 
@@ -133,6 +136,7 @@ impl ReplicaStreams {
         let shared = self.log.shared();
         let undo_ms = shared.config.undo_seconds?.saturating_mul(1000);
         let is_disk_full = shared.lacks_space.load(Ordering::Acquire);
+        // On a full disk, checkpoint as soon as possible, because only that can free space.
         let checkpoint_interval_ms = if is_disk_full {
             0
         } else {
@@ -149,7 +153,7 @@ impl ReplicaStreams {
         let pause_ms = fixed_pause_ms.max(PAUSE_FACTOR * state.last_pass.duration_ms);
         if now_ms >= state.last_pass.ended_ms + pause_ms {
             let scanned_lsn = state.scanned_lsn;
-            // The log itself reports errors of the disk. The next pass retries.
+            // Ignore the error: the log reports disk errors itself, and the next pass retries.
             let _ = self.run_pass(&mut state, &Pass { undo_ms, now_ms, is_disk_full });
             let ended_ms = shared.disk.elapsed_ms();
             state.last_pass = LastPass {
@@ -198,15 +202,16 @@ impl ReplicaStreams {
         if let Some(remaining) = shared.segments.first()
             && remaining.extent().end_lsn <= dead_lsn
         {
-            // The trim has kept a dead segment, which waits for a checkpoint.
+            // A dead segment remains, because it cannot be dropped until another checkpoint is
+            // taken.
             shared.record_undroppable_segment(remaining.extent().end_lsn);
         }
         Ok(())
     }
 
-    /// The LSN of the newest checkpoint before the records that can still be undone. Also publishes
-    /// to the log where those records begin, and requests a checkpoint if none covers the records
-    /// before them.
+    /// Computes the undo boundary, the LSN from which deletions can still be undone, and publishes
+    /// it to the log. Requests a checkpoint if none reaches the boundary. Returns the LSN of the
+    /// newest checkpoint at or before the boundary.
     fn update_undo_boundary(
         &self,
         state: &mut ReclaimState,
@@ -228,8 +233,9 @@ impl ReplicaStreams {
         {
             state.irreversible_lsn = state.irreversible_lsn.max(checkpoint_lsn);
         }
-        let old_lsn = view.lsn_at_time(shared.trusted_ms().saturating_sub(pass.undo_ms))?;
-        let undo_lsn = old_lsn.max(state.irreversible_lsn);
+        let window_start_lsn =
+            view.lsn_at_time(shared.trusted_ms().saturating_sub(pass.undo_ms))?;
+        let undo_lsn = window_start_lsn.max(state.irreversible_lsn);
         shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
 
         // Request the checkpoint that covers the last deletion. Otherwise an idle log would never
@@ -254,7 +260,7 @@ impl ReplicaStreams {
                 LogItem::Batch { header, bytes } => {
                     if has_plain_record(header, bytes) {
                         state.plain_record_lsn = Some(header.base_lsn);
-                        return Err(StopScan);
+                        return Err(ScanStopped);
                     }
                     scanned_bytes += u64::from(header.length);
                     state.scanned_lsn = header.end_lsn();
@@ -263,7 +269,7 @@ impl ReplicaStreams {
                 // records, and no segment would be dead.
                 LogItem::Lost(lost) => state.scanned_lsn = lost.end,
             }
-            if scanned_bytes < SCAN_BYTES_MAX { Ok(()) } else { Err(StopScan) }
+            if scanned_bytes < SCAN_BYTES_MAX { Ok(()) } else { Err(ScanStopped) }
         });
     }
 }

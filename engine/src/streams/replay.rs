@@ -25,7 +25,7 @@ use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::LogItem;
 use crate::read::View;
 
-/// The point from which a table is built.
+/// The starting point for a replay: a checkpoint, or else an empty table.
 pub(super) struct StoredTable {
     /// `None` if the log has no checkpoint.
     pub(super) checkpoint: Option<CheckpointReader>,
@@ -53,9 +53,9 @@ impl StoredTable {
         let table = StreamTable::read(&mut BufReader::new(&mut checkpoint))
             .map_err(|error| IoFailure::new("read", "the checkpoint of streams", error))?;
 
-        // A `StreamLog` would replace the checkpoint of another program, so it must refuse one.
-        // The checkpoint of a replica, in contrast, legitimately lacks a table until the first
-        // stream is created.
+        // A checkpoint without a table is an error for a `StreamLog`: another application wrote it,
+        // and the next checkpoint would overwrite that state. On a replica it is normal until the
+        // first stream is created.
         let is_stream_log = matches!(view, View::Live(shared) if !shared.config.is_replica);
         match table {
             Some(table) if table.end_lsn() >= checkpoint_lsn => Ok(table),
@@ -101,7 +101,7 @@ fn apply_batch(
 ) -> Result<(), StreamError> {
     let runs = stream_runs(header, batch);
     let ranges = if runs.is_empty() { Vec::new() } else { record_ranges(header, batch)? };
-    // A checkpoint may end inside of a batch.
+    // A checkpoint may end in the middle of a batch, so skip the records that it covers.
     let applied_count = u32::try_from(table.end_lsn().since(header.base_lsn)).unwrap_or(u32::MAX);
 
     for run in runs {

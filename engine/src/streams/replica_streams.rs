@@ -5,9 +5,9 @@
 //! queries. Its other methods are in `append`, `changes`, `checkpoint`, `expiry`, `prefix`,
 //! `reclaim` and `summary`.
 //!
-//! The table of a follower has the committed records only, so a truncation does not change it. The
-//! table of a leader extends to the end of the log, because the leader checks appends against it.
-//! Uncommitted records are rolled back when the replica stops leading.
+//! A follower applies only committed records to its table, so a truncation does not affect the
+//! table. A leader applies all records up to the end of the log, because the leader checks appends
+//! against it. Uncommitted records are rolled back when the replica stops leading.
 //!
 //! Terms:
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
@@ -67,7 +67,7 @@ pub struct ReplicaStreams {
     pub(super) expiry: Mutex<ExpiryState>,
     pub(super) summary: Mutex<SummaryState>,
     pub(super) reclaim: Mutex<ReclaimState>,
-    /// The bytes of batches that the log had written when the newest index file was written.
+    /// The log's counter of written bytes at the last index flush.
     indexed_bytes: Mutex<u64>,
     /// Set by [`ReplicaStreams::expect_logs`].
     expects_logs: AtomicBool,
@@ -111,13 +111,14 @@ impl ReplicaStreams {
         self.log.shared()
     }
 
-    /// Whether the log has or had streams. Its checkpoints then begin with a table of them.
+    /// Whether streams were ever enabled on the log. If so, its checkpoints begin with the table.
     #[must_use]
     pub fn are_on(replica: &Replica) -> bool {
         replica.log().has_streams()
     }
 
-    /// Records durably that the log has streams. Versions without streams can no longer open it.
+    /// Durably enables streams on the log. Versions that do not support streams can no longer open
+    /// it.
     ///
     /// # Errors
     /// The superblock cannot be written.
@@ -132,8 +133,8 @@ impl ReplicaStreams {
     pub fn follow(&self) -> Result<(), StreamError> {
         let mut live = self.streams.lock();
         let committed_lsn = self.streams.committed_lsn();
-        // Leadership is checked after the LSN was read. If this replica still leads, the committed
-        // records are those that its table already has.
+        // Check leadership after reading the LSN. If this replica still leads, no other leader can
+        // have written the committed records, so the table has already applied them.
         if self.confirm_leadership(&mut live) {
             live.table.advance(committed_lsn);
             live.table.settle(committed_lsn);
@@ -177,7 +178,7 @@ impl ReplicaStreams {
     ) -> Result<(), StreamError> {
         let view = self.streams.view();
         if live.table.end_lsn() < view.first_lsn() {
-            // The checkpoint of another replica has replaced the log.
+            // The log was replaced by a snapshot from another replica, so reload the table.
             let checkpoint = self.log.newest_checkpoint()?;
             live.table = StoredTable { checkpoint, has_streams: true }.load(&view)?;
         }
@@ -224,14 +225,14 @@ impl ReplicaStreams {
         }
     }
 
-    /// Whether the log's list of logs is known to be the newest one. After the log was restored,
-    /// truncated or promoted, it creates no stream until the newest list is stored again.
+    /// Whether this log's copy of the list of logs is known to be current. After a restore,
+    /// truncation or promotion, the log rejects new streams until the newest list is stored again.
     #[must_use]
     pub fn has_newest_logs(&self) -> bool {
         let list_timeline =
             self.streams.with_table(|table| table.logs().map(|logs| logs.timeline.clone()));
         match list_timeline {
-            // This may wait for the disk, so the table is no longer locked.
+            // `timeline_of` may wait for the disk, so it is called after the table is unlocked.
             Some(timeline) => timeline == timeline_of(self.shared()),
             None => !self.expects_logs.load(Relaxed),
         }
@@ -296,13 +297,13 @@ impl ReplicaStreams {
         Ok((streams?, lsn))
     }
 
-    /// The consumers of the whole log, and the LSN as for [`ReplicaStreams::info`].
+    /// The consumers of the whole log. Also returns an LSN, as [`ReplicaStreams::info`] does.
     #[must_use]
     pub fn log_consumers(&self) -> (Vec<ConsumerInfo>, Lsn) {
         self.streams.log_consumers()
     }
 
-    /// Whether streams and their records expire, and the LSN as for [`ReplicaStreams::info`].
+    /// Whether expiry is in effect. Also returns an LSN, as [`ReplicaStreams::info`] does.
     #[must_use]
     pub fn expires(&self) -> (bool, Lsn) {
         let timeline = timeline_of(self.shared());
@@ -351,7 +352,8 @@ impl ReplicaStreams {
         self.streams.sequence_at_time(stream, time_ms)
     }
 
-    /// Keeps the index up to date. Call it often: the newest batches are then still in memory.
+    /// Runs periodic maintenance: checks for a clock jump, updates the index and refreshes the
+    /// summary. Call it often, so that new batches are indexed while they are still cached.
     ///
     /// # Errors
     /// The log or the index cannot be read or written. Call it again.

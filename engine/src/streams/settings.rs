@@ -21,8 +21,8 @@ const CONTENT_TYPE_BYTES_MAX: usize = 256;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct StreamSettings {
-    /// The type of the records, for their readers, such as `application/json`. The log does not
-    /// interpret it. Default: `None`.
+    /// The media type of the records, such as `application/json`. The log does not interpret it.
+    /// Default: `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
     /// Remove the oldest records when the stream has more bytes than this. The stream may exceed
@@ -61,8 +61,8 @@ impl StreamSettings {
         self.has_type("application/json")
     }
 
-    /// Whether this is the content type of the stream, apart from parameters such as `charset`. A
-    /// stream without one has `application/octet-stream`.
+    /// Whether `content_type` matches the stream's type, ignoring parameters such as `charset`. A
+    /// stream without a type counts as `application/octet-stream`.
     #[must_use]
     pub fn has_type(&self, content_type: &str) -> bool {
         let own = self.content_type.as_deref().unwrap_or(UNKNOWN_TYPE);

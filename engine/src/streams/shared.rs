@@ -1,5 +1,5 @@
-//! The state that the appenders, readers and background work of a log with streams share: the
-//! table, the index, and the view of the log.
+//! The state shared by appenders, readers and background work: the table of streams, the index, and
+//! the view of the log.
 //!
 //! This file contains the locks and the queries of the table. `lookup` finds records with the
 //! index, and `indexing` keeps the index up to date.
@@ -14,7 +14,7 @@
 //!   write, for example because the disk is full.
 //!
 //! Threads: any. The table is locked while records get their LSNs, and never while an appender
-//! waits for the disk. The index is locked without the lock of the table.
+//! waits for the disk. The table's lock is not held when the index is locked.
 
 use std::ops::ControlFlow;
 
@@ -50,8 +50,8 @@ pub(super) struct LiveTable {
     /// The number of the log's refusals that the table reflects. If the log's count is higher, the
     /// table has to roll records back.
     refusals: u64,
-    /// The epoch that this replica leads, while the table extends to the end of the log.
-    /// [`Epoch::NONE`] while the table has committed records only.
+    /// On a leader, whose table includes uncommitted records, the epoch that it leads.
+    /// [`Epoch::NONE`] on a follower, whose table reflects only committed records.
     leader_epoch: Epoch,
 }
 
@@ -70,7 +70,7 @@ impl LiveTable {
     pub(super) fn begin_leading(&mut self, shared: &LogShared, epoch: Epoch) {
         self.step_down();
         let mut state = shared.lock_state();
-        // Earlier refusals concern records that the table never had.
+        // Discard earlier refusals: they concern records that were never applied to this table.
         state.take_lowest_refused_lsn();
         self.refusals = state.refusal_count();
         self.leader_epoch = epoch;
@@ -110,6 +110,8 @@ impl Streams {
         let mut table = stored.load(&view)?;
         replay(&view, &mut table, committed_lsn(&view), Finality::Committed)?;
 
+        // The closure detects stale index files: a raw reader can start only at a position that the
+        // log still contains.
         let index = Index::open(view.disk(), log_id, view.first_lsn(), |position| {
             matches!(RawReader::over(view.clone(), position), Ok(Some(_)))
         })
@@ -137,7 +139,7 @@ impl Streams {
         committed_lsn(&self.view.lock())
     }
 
-    /// Continues with a newer view of the same directory.
+    /// Switches to a newer view of the same directory, after applying its new records to the table.
     pub(super) fn set_view(&self, view: View) -> Result<(), StreamError> {
         replay(&view, &mut self.lock().table, committed_lsn(&view), Finality::Committed)?;
         *self.view.lock() = view;
@@ -149,7 +151,7 @@ impl Streams {
         query(&self.lock().table)
     }
 
-    /// Like [`Streams::with_table`], but also returns the end of the table. The result of the query
+    /// Like [`Streams::with_table`], but also returns the table's end LSN. The result of the query
     /// is final once all records below that LSN are committed.
     pub(super) fn with_table_and_lsn<T>(&self, query: impl FnOnce(&StreamTable) -> T) -> (T, Lsn) {
         let live = self.lock();
@@ -161,13 +163,13 @@ impl Streams {
         self.lock().table.find(name).cloned()
     }
 
-    /// Describes a stream. Also returns the end of the table.
+    /// Describes a stream. Also returns the table's end LSN.
     pub(super) fn info(&self, name: &str) -> (Result<StreamInfo, StreamError>, Lsn) {
         let (stream, lsn) = self.with_table_and_lsn(|table| table.find(name).cloned());
         (stream.and_then(|stream| self.describe(&stream)), lsn)
     }
 
-    /// Describes the streams of [`StreamTable::list`]. Also returns the end of the table.
+    /// Describes the streams of [`StreamTable::list`]. Also returns the table's end LSN.
     pub(super) fn list(
         &self,
         prefix: &str,
@@ -180,7 +182,7 @@ impl Streams {
         (streams.iter().map(|stream| self.describe(stream)).collect(), lsn)
     }
 
-    /// Describes the consumers of the whole log. Also returns the end of the table.
+    /// Describes the consumers of the whole log. Also returns the table's end LSN.
     pub(super) fn log_consumers(&self) -> (Vec<ConsumerInfo>, Lsn) {
         let first_lsn = self.view().first_lsn();
         self.with_table_and_lsn(|table| table.log_consumers(first_lsn))

@@ -1,8 +1,8 @@
 //! [`StreamLog`]: a log of many streams for a program that embeds the engine.
 //!
-//! It works like a cluster of one node that is always the leader. `replica_streams` does the work
-//! of each call, and `background` the work that no caller waits for. This file adds the waiting:
-//! for capacity, and until a result depends on durable records only.
+//! It works like a cluster of one node that is always the leader. `replica_streams` implements the
+//! calls without blocking, and `background` runs the maintenance. This file adds the blocking: it
+//! waits for capacity in the log, and until every record that a result depends on is durable.
 //!
 //! Terms:
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
@@ -56,9 +56,9 @@ const UNSETTLED_MAX: usize = 1024;
 ///
 /// Clones are cheap and share the same log. See the [module](crate::streams) for an example.
 ///
-/// Old segments are dropped as [`Config::retain_bytes`] and [`Config::retain_seconds`] say, for all
-/// streams together. By default everything is kept; [`StreamLog::drop_unused`] drops what no stream
-/// needs.
+/// Old segments are dropped according to [`Config::retain_bytes`] and [`Config::retain_seconds`],
+/// for all streams together. By default everything is kept; [`StreamLog::drop_unused`] drops what
+/// no stream needs.
 #[derive(Clone, Debug)]
 pub struct StreamLog {
     streams: Arc<ReplicaStreams>,
@@ -106,7 +106,7 @@ struct Accepted {
 
 impl StreamLog {
     /// Opens the streams in a directory. With [`Config::create`], creates the log if there is none.
-    /// A log that has only records without streams can be opened too, and keeps them.
+    /// An existing log without streams can be opened too, and keeps its records.
     ///
     /// # Errors
     /// [`StreamError::Open`], [`StreamError::AnotherState`], [`StreamError::NoTable`] or
@@ -152,7 +152,7 @@ impl StreamLog {
 
     /// The log under the streams. Its records include those of all streams, and the operations on
     /// them. Records that are appended to it directly belong to no stream. Do not truncate it while
-    /// this is open.
+    /// the `StreamLog` is open.
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.streams.log
@@ -237,7 +237,8 @@ impl StreamLog {
                     break positions;
                 }
                 Admitted::Noop { positions } => {
-                    // The first attempt may not be durable yet, and the log may still refuse it.
+                    // For a duplicate, the original append may not be durable yet, and could still
+                    // be rolled back. Wait for it, and plan again if there was a rollback.
                     if self.wait_until_durable(Lsn::MAX, refusals)? {
                         break positions;
                     }
@@ -282,8 +283,8 @@ impl StreamLog {
 
     /// Commits the position of a consumer of a stream: the consumer has processed all records
     /// before `next`. To do so together with an append, use [`StreamAppend::committing`].
-    /// [`StreamLog::info`] has the positions of all consumers. If a stream has 1,000 consumers, a
-    /// new one replaces those that have not committed for 30 days.
+    /// [`StreamLog::info`] returns the positions of all consumers. If a stream has 1,000 consumers,
+    /// a new one replaces those that have not committed for 30 days.
     ///
     /// # Errors
     /// [`StreamError::Client`], [`StreamError::OutOfRange`], [`StreamError::TooManyConsumers`], or
@@ -317,9 +318,8 @@ impl StreamLog {
         self.query_durable(ReplicaStreams::log_consumers)
     }
 
-    /// Whether streams and their records expire, as their settings say. After the log was restored
-    /// or truncated, they do not until [`StreamLog::resume_expiry`]: otherwise the restored data
-    /// could be gone at once.
+    /// Whether time-based expiry is in effect. After a restore or a truncation, expiry is paused
+    /// until [`StreamLog::resume_expiry`], so that the restored data is not deleted immediately.
     #[must_use]
     pub fn expires(&self) -> bool {
         let (expires, _) = self.streams.expires();
@@ -342,8 +342,8 @@ impl StreamLog {
         self.query_durable(|streams| streams.info(stream))?
     }
 
-    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
-    /// ones, pass the last name as `after`.
+    /// Describes up to `max` streams whose names begin with `prefix`, in name order. To get the
+    /// next page, pass the last name as `after`.
     ///
     /// # Errors
     /// [`StreamError::Append`] if the log has failed.
@@ -387,8 +387,8 @@ impl StreamLog {
         Ok(StreamTail(Waiter::new(self.log().shared(), self.read(stream, sequence)?)))
     }
 
-    /// Accepts that a repair discarded records of this log, and perhaps operations on streams:
-    /// deleted streams may be back, and sequence numbers may be assigned again.
+    /// Accepts that a repair discarded records of this log, possibly including operations on
+    /// streams: deleted streams may reappear, and sequence numbers may be assigned again.
     ///
     /// # Errors
     /// [`StreamError::Append`].
@@ -398,7 +398,8 @@ impl StreamLog {
 
     /// Drops the segments before the first one that a stream or a [consumer of the
     /// log](StreamLog::commit_log) needs, and returns the first LSN kept. Records that belong to no
-    /// stream are dropped with them. What was appended since the second newest checkpoint stays.
+    /// stream are dropped with them. Records appended since the second newest checkpoint are always
+    /// kept.
     ///
     /// # Errors
     /// [`StreamError::Change`].
@@ -457,7 +458,7 @@ impl StreamLog {
                 StreamRun::Records { stream_id: stream.id, first_sequence }.over(0, count),
                 StreamRun::Append.over(0, count),
             ];
-            // A single record needs no run that keeps the append together.
+            // The `Append` run marks the records as atomic, which a single record does not need.
             let runs = if count > 1 { &runs[..] } else { &runs[..1] };
             let Some((first_lsn, commit)) = enqueue(shared, records, runs, Some(live.refusals()))?
             else {
@@ -473,7 +474,8 @@ impl StreamLog {
     }
 
     /// Runs `attempt` with the table locked. The attempt returns `None` if the log has no capacity,
-    /// and is then retried. Its error is returned once the records that caused it are durable.
+    /// and is then retried. If the attempt fails, the error is returned only after the records that
+    /// it was checked against are durable (STREAM-LOG-2).
     fn retry_until_admitted<T>(
         &self,
         mut attempt: impl FnMut(&mut LiveTable) -> Result<Option<T>, StreamError>,
@@ -533,8 +535,9 @@ impl StreamLog {
         }
     }
 
-    /// Waits until all records below `end_lsn` are durable. Returns false if the log has refused
-    /// records since its count of refusals was `refusals`.
+    /// Waits until all records below `end_lsn` are durable. `refusals` is the log's refusal count
+    /// as the caller last saw it. Returns false if the count has changed, which means that records
+    /// were rolled back.
     fn wait_until_durable(&self, end_lsn: Lsn, refusals: u64) -> Result<bool, StreamError> {
         let shared = self.log().shared();
         let is_durable = end_lsn <= shared.progress.durable_lsn();
@@ -554,6 +557,7 @@ impl StreamLog {
 }
 
 fn config_for_streams(config: Config) -> Config {
-    // Once the record that created a stream is dropped, only a checkpoint has the stream.
+    // Once the record that created a stream is dropped, the stream exists only in checkpoints. So
+    // no segment may be dropped before a checkpoint covers it.
     Config { trim_needs_checkpoint: true, ..config }
 }

@@ -3,7 +3,6 @@
 //! Terms:
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
 //!   consumers.
-//! - The *index* maps the records of each stream to the batches that contain them.
 //! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
 //! - The *format level* records which features a log uses, so that older versions refuse to open
 //!   it.
@@ -31,8 +30,8 @@ use crate::read::{LogReader, View};
 
 /// The streams of a log, as they were at the last `open` or `refresh`.
 ///
-/// It keeps the table of all streams in memory. To read a log again and again, keep the reader, and
-/// refresh it.
+/// It keeps the table of all streams in memory. To read a log repeatedly, keep the reader and
+/// refresh it instead of reopening it.
 #[derive(Clone, Debug)]
 pub struct StreamReader {
     reader: LogReader,
@@ -45,7 +44,7 @@ impl StreamReader {
     /// # Errors
     /// As for [`LogReader::open`] and [`StreamLog::open`](super::StreamLog::open).
     pub fn open(directory: impl AsRef<Path>) -> Result<StreamReader, StreamError> {
-        StreamReader::over(LogReader::open(directory)?)
+        StreamReader::from_log_reader(LogReader::open(directory)?)
     }
 
     /// Like [`StreamReader::open`], on any disk.
@@ -53,7 +52,7 @@ impl StreamReader {
     /// # Errors
     /// As for [`StreamReader::open`].
     pub fn open_on(disk: Arc<dyn Disk>) -> Result<StreamReader, StreamError> {
-        StreamReader::over(LogReader::open_on(disk)?)
+        StreamReader::from_log_reader(LogReader::open_on(disk)?)
     }
 
     /// Whether streams or records of the log in a directory expire, by their settings or by an age
@@ -66,7 +65,7 @@ impl StreamReader {
         if SuperblockStore::read_requirements(&*reader.snapshot().disk).level < LEVEL_STREAMS {
             return Ok(false);
         }
-        let reader = StreamReader::over(reader)?;
+        let reader = StreamReader::from_log_reader(reader)?;
         if reader.streams.with_table(|table| table.logs().is_some_and(KnownLogs::limits_age)) {
             return Ok(true);
         }
@@ -89,12 +88,12 @@ impl StreamReader {
         if SuperblockStore::read_requirements(&*reader.snapshot().disk).level < LEVEL_LOGS {
             return Ok(Arc::default());
         }
-        let reader = StreamReader::over(reader)?;
+        let reader = StreamReader::from_log_reader(reader)?;
         let live = reader.streams.lock();
         Ok(live.table.logs().map(|logs| Arc::clone(&logs.list)).unwrap_or_default())
     }
 
-    fn over(reader: LogReader) -> Result<StreamReader, StreamError> {
+    fn from_log_reader(reader: LogReader) -> Result<StreamReader, StreamError> {
         let stored = newest_stored_table(&reader)?;
         let view = View::Snapshot(Arc::clone(reader.snapshot()));
         let log_id = reader.snapshot().superblock.log_id;
@@ -146,8 +145,8 @@ impl StreamReader {
         live.table.find_by_id(id).map(|stream| stream.name.to_string())
     }
 
-    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
-    /// ones, pass the last name as `after`.
+    /// Describes up to `max` streams whose names begin with `prefix`, in name order. To get the
+    /// next page, pass the last name as `after`.
     ///
     /// # Errors
     /// The index of streams cannot be read.

@@ -1,12 +1,10 @@
-//! A periodic summary of all streams, and the warnings that operators get from it: consumers that
-//! have missed records, settings of the log that overrule those of a stream, and the *holder*: the
-//! stream, consumer or record that pins the oldest segment, and so keeps removed records on the
-//! disk. A setting of the log *overrules* a stream if it removes records that the stream's own
-//! settings would keep.
+//! A periodic summary of all streams. Operators get three kinds of warning from it:
+//! - A consumer has missed records, because they were removed before it processed them.
+//! - The log's retention *overrules* a stream: it removes records that the stream would keep.
+//! - A *holder* (a stream, consumer or record) pins the oldest segment, and so keeps removed
+//!   records on the disk.
 //!
 //! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
 //! - The *index* maps the records of each stream to the batches that contain them.
 //!
 //! Bounds: a consumer is reported each time it begins to miss records. At most [`OVERRULED_MAX`]
@@ -29,8 +27,8 @@ const SLOWEST_MAX: usize = 10;
 const MISSING_MAX: usize = 100;
 /// A summary searches the index for the first retained record of at most this many streams.
 const INDEX_SEARCHES_MAX: usize = 100;
-/// A log with fewer segments gets no warning about removed records, because its oldest segment
-/// alone may have half of all records.
+/// A holder is reported only if the log has at least this many segments. In a shorter log, the
+/// oldest segment alone may contain half of all records.
 const HELD_SEGMENTS_MIN: usize = 4;
 /// Shortest time between two warnings about removed records that stay on the disk.
 const HELD_WARNING_INTERVAL_MS: u64 = 3600 * 1000;
@@ -60,17 +58,18 @@ pub struct StreamsSummary {
     pub oldest: Option<String>,
     /// Number of consumers, of all streams and of the log.
     pub consumers: u64,
-    /// Number of records that they have not processed, all together. Removed ones do not count.
+    /// The total lag of all consumers, in records. Removed records do not count.
     pub lag: u64,
     /// The ten consumers with the greatest lag. Each entry has the stream, or `None` for the whole
     /// log, the name of the consumer, and its lag.
     pub slowest: Vec<(Option<String>, String, u64)>,
-    /// Whether streams and their records do not expire, as after a restore: see
+    /// Whether expiry is paused, as it is after a restore: see
     /// [`StreamLog::expires`](crate::streams::StreamLog::expires).
     pub expiry_paused: bool,
     /// Settings of the log that remove records which a stream would keep, for up to ten streams.
     pub overruled: Vec<String>,
-    /// What keeps the oldest segment, if at least half of the bytes of all records were removed.
+    /// A warning that names what pins the oldest segment. Set only if at least half of the stored
+    /// bytes belong to removed records.
     pub held_back: Option<String>,
     holder: Option<Holder>,
     missed: MissedRecords,
@@ -105,7 +104,7 @@ impl Holder {
 }
 
 /// The last summary, and which warnings [`ReplicaStreams::take_warnings`] has already returned.
-/// Times are by `Disk::elapsed_ms`.
+/// Times come from the monotonic clock, `Disk::elapsed_ms`.
 #[derive(Debug, Default)]
 pub(super) struct SummaryState {
     next_summary_ms: u64,
@@ -172,8 +171,8 @@ impl StreamsSummary {
         self.add_consumers(Some(&stream.name), &stream.consumers, &stream.sequences());
     }
 
-    /// Counts the consumers of a stream, or of the log. `retained` has the records that still
-    /// exist.
+    /// Counts the consumers of a stream, or of the log. `retained` is the range of records that are
+    /// still stored.
     fn add_consumers(
         &mut self,
         stream: Option<&str>,
@@ -228,6 +227,8 @@ impl ReplicaStreams {
         let oldest_lsn = self.add_streams(&mut summary, first_lsn);
 
         summary.dead_bytes = self.stored_bytes().saturating_sub(summary.bytes);
+        // Report a holder only if removed bytes exceed live bytes even after allowing for the error
+        // of the index's estimate.
         let uncertain_bytes = self.streams.index.lock().uncertain_bytes_from(first_lsn);
         if summary.dead_bytes.saturating_sub(uncertain_bytes) > summary.bytes {
             summary.holder = self.holder(summary.oldest.as_deref(), oldest_lsn);
@@ -257,14 +258,14 @@ impl ReplicaStreams {
     fn add_streams(&self, summary: &mut StreamsSummary, first_lsn: Lsn) -> Lsn {
         // Streams whose oldest records were dropped with their segments. Their first retained
         // record has to be looked up in the index, without the lock of the table.
-        let mut shortened = Vec::new();
+        let mut partly_dropped = Vec::new();
         let mut oldest_lsn = Lsn::MAX;
         self.streams.scan(|stream| {
             summary.bytes += stream.own_bytes_from(first_lsn);
 
             let needs_search = stream.first_lsn < first_lsn && !stream.consumers.is_empty();
-            if needs_search && shortened.len() < INDEX_SEARCHES_MAX {
-                shortened.push(stream.clone());
+            if needs_search && partly_dropped.len() < INDEX_SEARCHES_MAX {
+                partly_dropped.push(stream.clone());
             } else {
                 summary.add_consumers_of(stream);
             }
@@ -278,23 +279,23 @@ impl ReplicaStreams {
             ControlFlow::Continue(())
         });
 
-        for stream in shortened {
+        for stream in partly_dropped {
             summary.add_consumers_of(&self.streams.retained(&stream).unwrap_or(stream));
         }
         oldest_lsn
     }
 
-    /// Length of the records of streams that the log has, removed or not.
+    /// The total size of the stream records on disk, including deleted and trimmed ones.
     fn stored_bytes(&self) -> u64 {
         let segments = self.log.shared().segments.all();
         let Some(first) = segments.first() else { return 0 };
-        // The count of the index may be an estimate, so the size of the segments caps it.
+        // The index's byte count may be an overestimate, so cap it at the size of the segments.
         let batch_bytes = segments.iter().map(|segment| segment.extent().end_offset).sum();
         self.streams.index.lock().bytes_from(first.header.base_lsn).min(batch_bytes)
     }
 
-    /// What keeps the oldest segment, however long ago the other records were removed. `oldest` is
-    /// the stream that needs the lowest LSN.
+    /// Finds what pins the oldest segment. `oldest` names the stream with the oldest retained
+    /// record, and `oldest_lsn` is the first LSN that this stream needs.
     fn holder(&self, oldest: Option<&str>, oldest_lsn: Lsn) -> Option<Holder> {
         let segments = &self.log.shared().segments;
         let first = segments.first()?;
@@ -332,7 +333,7 @@ impl ReplicaStreams {
         warnings
     }
 
-    /// Which setting of the log removes records that the settings of a stream keep.
+    /// A warning, if the log's retention removes records that this stream's settings would keep.
     pub(super) fn overruled(&self, stream: &Stream) -> Option<String> {
         let shared = self.log.shared();
         let first = shared.segments.first()?;
@@ -350,7 +351,7 @@ impl ReplicaStreams {
     }
 }
 
-/// The oldest record of a log from which `retain_bytes` has removed the earlier ones.
+/// The oldest remaining record of a log that has reached its `retain_bytes` limit.
 #[derive(Clone, Copy)]
 struct SizeCutoff {
     lsn: Lsn,

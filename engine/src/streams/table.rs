@@ -65,7 +65,7 @@ use crate::format::consumer::is_name;
 pub(super) const STREAMS_MAX: usize = 1_000_000;
 /// New streams cannot begin with this prefix. Later versions may need such names.
 const RESERVED_PREFIX: &str = "__cairnlog/";
-/// The number of characters of the timeline that a claim id includes.
+/// A claim id starts with this many characters of the timeline, which identify the lineage.
 const LINEAGE_CHARS: usize = 8;
 
 /// The state of all streams of a log after the records below [`StreamTable::end_lsn`].
@@ -84,7 +84,7 @@ pub(crate) struct StreamTable {
     slots_by_name: HashMap<Arc<str>, u32>,
     /// The entries of `slots_by_name` in the order of the names, for listing.
     sorted_slots: BTreeMap<Arc<str>, u32>,
-    /// The number of branches of each stream that has any, by the id of the stream.
+    /// The number of branches per source stream, keyed by stream id. Counts of zero are removed.
     branch_counts: HashMap<Lsn, u32>,
     metadata: Metadata,
     consumer_names: NameCache,
@@ -100,7 +100,7 @@ pub(crate) struct StreamTable {
     logs_lsn: Lsn,
 }
 
-/// Whether streams and their records expire on some timeline of the log.
+/// Whether time-based expiry of streams and records is enabled on a given timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expiry {
     Active,
@@ -110,7 +110,7 @@ pub(super) enum Expiry {
     Undecided,
 }
 
-/// A commit of a consumer's position that an append requests.
+/// A consumer position that an append wants to commit, before it is validated.
 pub(super) struct ProposedCommit<'a> {
     /// `None` for a consumer of the whole log.
     pub(super) stream: Option<&'a str>,
@@ -125,7 +125,7 @@ pub(super) struct ProposedCommit<'a> {
 }
 
 impl StreamTable {
-    /// The table of a log whose records below `first_lsn` have no streams.
+    /// An empty table that starts applying records at `first_lsn`.
     pub(super) fn new(first_lsn: Lsn) -> StreamTable {
         StreamTable {
             end_lsn: first_lsn,
@@ -149,7 +149,8 @@ impl StreamTable {
         self.end_lsn
     }
 
-    /// Advances the end of the table. The caller has applied all records of streams below this LSN.
+    /// Moves the applied position forward to `end_lsn`. The caller must already have applied all
+    /// stream records and operations below that LSN.
     pub(super) fn advance(&mut self, end_lsn: Lsn) {
         self.end_lsn = self.end_lsn.max(end_lsn);
     }
@@ -219,13 +220,13 @@ impl StreamTable {
         }
     }
 
-    /// An id that distinguishes the stream with this id from all others that have or had its name,
-    /// even across a restore.
+    /// The id that claims use for the stream `id`. It includes the lineage, because after a restore
+    /// another stream could be created at the same LSN.
     pub(super) fn claim_id(&self, id: Lsn) -> String {
         format!("{}-{id}", self.lineage)
     }
 
-    /// The slot of the stream with this name and the stream, if it accepts records.
+    /// Looks up a stream that is not closed, and returns its slot and its state.
     ///
     /// # Errors
     /// As for [`StreamTable::find`], and [`StreamError::Closed`].
@@ -261,7 +262,8 @@ impl StreamTable {
         Ok(())
     }
 
-    /// Checks that no operation on streams was lost.
+    /// Fails if a repair has discarded records, which may have included operations, and no operator
+    /// has accepted that loss yet.
     pub(super) fn check_no_lost_operations(&self) -> Result<(), StreamError> {
         match self.metadata.lost {
             Some(lost) => Err(StreamError::Lost(lost.start..lost.end)),
@@ -274,7 +276,7 @@ impl StreamTable {
         self.metadata.logs.as_ref()
     }
 
-    /// The list of logs that the records below this LSN have stored.
+    /// The list of logs as it was before the record at `lsn` was applied.
     pub(super) fn logs_at(&self, lsn: Lsn) -> Option<&KnownLogs> {
         if self.logs_lsn < lsn {
             return self.logs();
@@ -291,7 +293,7 @@ impl StreamTable {
         self.logs()
     }
 
-    /// Up to `max` streams whose names begin with `prefix` and come after `after`, by name.
+    /// Up to `max` streams whose names begin with `prefix` and sort after `after`, in name order.
     pub(super) fn list(
         &self,
         prefix: &str,
@@ -310,7 +312,7 @@ impl StreamTable {
             .take(max)
     }
 
-    /// Checks that an operation is possible.
+    /// Validates an operation against the current state.
     pub(super) fn check(&self, operation: &Operation) -> Result<(), StreamError> {
         match operation {
             Operation::Create { stream, .. } => self.check_new(stream)?,
@@ -325,6 +327,7 @@ impl StreamTable {
             | Operation::Renew { stream } => {
                 self.find(stream)?;
             }
+            // Skip the check for lost operations below: this operation is what clears the loss.
             Operation::AcceptLoss { .. } => return Ok(()),
             // `check_commit` checks the position of a commit.
             Operation::Commit { .. } | Operation::Expire { .. } | Operation::Logs(_) => {}
@@ -413,13 +416,13 @@ impl StreamTable {
         }
     }
 
-    /// No stream and no consumer of the log needs a record before this LSN.
+    /// The oldest LSN that a stream or a consumer of the whole log still needs.
     pub(super) fn first_needed_lsn(&self) -> Lsn {
         let needed = self.streams.iter().filter_map(Stream::needed_lsn).min();
         needed.unwrap_or(self.end_lsn).min(self.consumed_lsn())
     }
 
-    /// No consumer of the log needs a record before this LSN.
+    /// The position of the slowest consumer of the whole log, or [`Lsn::MAX`] if there is none.
     pub(super) fn consumed_lsn(&self) -> Lsn {
         let positions = self.log_positions().iter();
         positions.map(|consumer| Lsn::new(consumer.position.next)).min().unwrap_or(Lsn::MAX)
@@ -434,7 +437,8 @@ impl StreamTable {
         &self.streams[slot as usize]
     }
 
-    /// The stream in a slot, for a change. If the table is being saved, the stream is copied first.
+    /// Mutable access to the stream in a slot. If a save is in progress, the original is copied
+    /// first (TABLE-3).
     fn at_mut(&mut self, slot: u32) -> &mut Stream {
         let stream = &mut self.streams[slot as usize];
         if let Some(saving) = &mut self.saving {

@@ -105,7 +105,8 @@ pub(super) fn check_claim(
     Ok(())
 }
 
-/// Checks what a part and its stream require of each other.
+/// Checks, in this order, that the stream is open, and that the part's content type, mark and
+/// expected sequence number are acceptable.
 pub(super) fn check_conditions(
     table: &StreamTable,
     name: &str,
@@ -184,7 +185,7 @@ pub(in crate::streams) fn check_json<R: AsRef<[u8]>>(
 
 /// If the name of a new branch belongs to another log, returns an error that suggests a name in
 /// the log of the source. Returns any other error unchanged.
-pub(super) fn explain_for_branch(
+pub(super) fn with_branch_name_hint(
     table: &StreamTable,
     part: &StreamAppend<'_>,
     error: StreamError,

@@ -14,8 +14,8 @@ use crate::Lsn;
 use crate::streams::error::StreamError;
 use crate::streams::table::{RequestStatus, StoredRequest, StreamTable};
 
-/// Returns the position of each part if the log already has this append, and `None` if the append
-/// is new or has no producer.
+/// Returns the position of each part if this append is already stored, and `None` if the append is
+/// new or has no producer.
 ///
 /// # Errors
 /// A request is fenced or out of order, or only some parts of the append are duplicates.
@@ -58,7 +58,8 @@ pub(super) fn find_duplicate(
         return Ok(None);
     };
     if has_new_request {
-        // An append is atomic, so the stored request was part of a different append.
+        // Some parts are new and others are duplicates. Appends are atomic, so this is not a retry:
+        // the client has reused a request number from a different append.
         return Err(StreamError::Number {
             producer: request.producer.to_string(),
             number: request.number,

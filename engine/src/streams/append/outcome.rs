@@ -20,8 +20,9 @@ use crate::streams::replica_streams::ReplicaStreams;
 use crate::{Lsn, LsnRange};
 
 impl StreamAppend<'_> {
-    /// For a stored part without records, infers from the part alone where its stream ended. The
-    /// result is exact if the part expects a sequence number, and a lower bound otherwise.
+    /// Infers the stream's end at the time when this part was stored, using only the part's own
+    /// conditions and changes. For parts without records. The result is exact if the part expects a
+    /// sequence number, and a lower bound otherwise.
     #[doc(hidden)]
     #[must_use]
     pub fn proven_place(&self) -> StreamPlace {
@@ -29,21 +30,21 @@ impl StreamAppend<'_> {
             return StreamPlace::default();
         }
         // The stream had reached each sequence number that an accepted change refers to.
-        let reached = self.changes.iter().filter_map(|change| match change {
+        let referenced_sequences = self.changes.iter().filter_map(|change| match change {
             Change::Commit(_, next) => *next,
             Change::Advance(_, next) => Some(*next),
             Change::CommitFrom(_, range) => Some(range.start.max(range.end)),
             Change::Trim { first_sequence, .. } => Some(*first_sequence),
             _ => None,
         });
-        let tail = self.expected.or(reached.max()).unwrap_or(0);
+        let tail = self.expected.or(referenced_sequences.max()).unwrap_or(0);
         StreamPlace::empty_at(tail, Lsn::NONE)
     }
 }
 
 impl ReplicaStreams {
-    /// The end of a stream at the time when the log ended before `lsn`, as the position of a part
-    /// without records.
+    /// Where a stream ended just before the record at `lsn` was appended. The result is an empty
+    /// position, as for a part without records.
     ///
     /// `None` if the stream was deleted since, or if its first record at or after `lsn` was trimmed
     /// or is not committed yet.
@@ -75,7 +76,7 @@ impl ReplicaStreams {
         Ok(last_lsn.map(|last_lsn| StreamPlace::empty_at(tail, last_lsn)))
     }
 
-    /// Reads the stored append whose first record is at `lsn`. `record_counts` has the number of
+    /// Reads the stored append whose first record is at `lsn`. `record_counts` gives the number of
     /// records in each of its parts. Returns the LSNs of the append and the position of each part.
     ///
     /// # Errors

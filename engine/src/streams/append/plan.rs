@@ -23,7 +23,7 @@ use crate::format::stream_runs::{StreamRun, run_for_new_stream};
 use crate::streams::operation::Operation;
 use crate::streams::table::StreamTable;
 
-/// An append whose conditions hold.
+/// A validated append, ready to be passed to the log.
 #[derive(Default)]
 pub(in crate::streams) struct Plan<'a> {
     /// The caller's records and the encoded operations, in the order of the log.
@@ -79,7 +79,7 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    /// The plan for an append that the log already has at these positions.
+    /// The plan for a retry of an append that is already stored at these positions.
     pub(super) fn of_duplicate(positions: Vec<StreamPlace>) -> Plan<'a> {
         Plan { positions, is_noop: true, ..Plan::default() }
     }

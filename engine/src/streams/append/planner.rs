@@ -20,7 +20,7 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use super::conditions::{
-    Target, check_claim, check_conditions, check_names, explain_for_branch, resolve_branch,
+    Target, check_claim, check_conditions, check_names, resolve_branch, with_branch_name_hint,
 };
 use super::duplicates::find_duplicate;
 use super::plan::{Plan, StreamRef};
@@ -78,13 +78,13 @@ struct Planner<'a, 't> {
 
 /// The state that is shared while the changes of one part are planned.
 struct PartContext<'a> {
-    /// `None` for the log itself.
+    /// `None` if the part addresses the log as a whole instead of a stream.
     stream: Option<&'a str>,
     /// The number of records that the part appends to its stream.
     record_count: u64,
     /// The number of commits that the caller requested and that are already in the plan.
     commit_count: usize,
-    /// The time that the commits of this part store.
+    /// The timestamp for the consumer positions that this part commits.
     commit_time_ms: u64,
 }
 
@@ -188,7 +188,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
                 Some(creation) if error.is_absent_stream() => {
                     self.new_target(name, creation.settings, part.branch.as_ref())
                 }
-                _ => Err(explain_for_branch(self.table, part, error)),
+                _ => Err(with_branch_name_hint(self.table, part, error)),
             },
         }
     }
@@ -344,6 +344,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             pending_commits: context.commit_count,
         })?;
 
+        // Renew idle consumers once per part, before its first commit.
         if context.commit_count == 0 {
             self.renew_idle_consumers(context, consumer);
         }
@@ -374,7 +375,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
         }
     }
 
-    /// Replaces the list of logs, unless the table has this list already.
+    /// Replaces the list of logs, unless the table already stores the same list.
     fn add_log_list(&mut self, logs: &KnownLogs) -> Result<(), StreamError> {
         let current = self.table.logs();
         if current != Some(logs) {

@@ -28,7 +28,8 @@ impl StreamAppend<'_> {
         change_needs_lookup || self.branch.as_ref().is_some_and(|point| point.sequence.is_some())
     }
 
-    /// Fills in the fields whose lookup needs disk I/O, or a lock other than the table's.
+    /// Fills in the fields whose lookup needs disk I/O, or a lock other than the table's. For a new
+    /// list of logs, also validates the list and raises the log's format level.
     ///
     /// A missing stream is not an error here. The planner refuses the append later.
     pub(in crate::streams) fn prepare(

@@ -38,8 +38,8 @@ use crate::{Lsn, Ticket};
 pub enum StreamSubmission {
     /// The log has accepted the records. There is one position for each part of the append.
     New(Ticket, Vec<StreamPlace>),
-    /// The log has the append already, or the append changes nothing. This result is final once
-    /// all records below the LSN are committed.
+    /// The append is a duplicate, or changes nothing. This result is final once all records below
+    /// the LSN are committed.
     Repeated(Vec<StreamPlace>, Lsn),
     /// A condition does not hold. This result is final once all records below the LSN are
     /// committed.
@@ -67,8 +67,8 @@ pub(in crate::streams) enum Admitted {
 }
 
 impl ReplicaStreams {
-    /// Looks up what an append needs to know. May read the disk if
-    /// [`StreamAppend::needs_preparation`].
+    /// Does the lookups that must happen before the table is locked for an append. May read the
+    /// disk if [`StreamAppend::needs_preparation`] returns true.
     ///
     /// # Errors
     /// The index of streams cannot be read.
@@ -132,7 +132,8 @@ impl ReplicaStreams {
 }
 
 /// Checks a prepared append, assigns LSNs to its records and applies them to the table. Returns
-/// `None` if the log has no capacity. `producer_run` covers the first record.
+/// `None` if the log has no capacity. `producer_run`, if set, tags the first record with the
+/// producer's id and sequence number, for deduplication.
 pub(in crate::streams) fn admit_append<'a>(
     live: &mut LiveTable,
     shared: &Arc<LogShared>,

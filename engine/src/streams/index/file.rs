@@ -21,11 +21,11 @@ use crate::{Lsn, layout};
 
 const BLOCK_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 32;
-/// The space of the last entry in a block holds the number and the checksum of the block.
+/// Entries per block. The last entry-sized slot is reserved for the block's number and checksum.
 const BLOCK_ENTRIES: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
 const CHECKSUM_OFFSET: usize = BLOCK_BYTES - 4;
 const NUMBER_OFFSET: usize = BLOCK_BYTES - 12;
-/// Blocks that are written at once.
+/// The number of blocks in one write call.
 const BLOCKS_PER_WRITE: usize = 64;
 
 layout! {
@@ -58,9 +58,9 @@ pub(in crate::streams) struct IndexFile {
     /// The file covers the log from `start_lsn` up to `end`.
     pub(super) start_lsn: Lsn,
     pub(super) end: LogPosition,
-    /// How often its entries were merged.
+    /// The LSM level: 0 for a file flushed from memory, and one more after each merge.
     pub(super) level: u32,
-    /// The estimated bytes of the records of streams that the file covers.
+    /// The estimated size of the stream records in the covered range.
     pub(super) bytes: u64,
     /// The number of entries.
     pub(super) entries: u64,
@@ -71,8 +71,8 @@ impl IndexFile {
     pub(super) fn open(disk: &dyn Disk, name: &str, log_id: u128) -> io::Result<Option<IndexFile>> {
         let file = disk.open(name, Access::Read)?;
         let mut block = Aligned::zeroed(BLOCK_BYTES);
-        let filled = file.read_at(&mut block, 0)?;
-        let Ok(header) = open_block(&block[..filled], BLOCK_BYTES, MAGIC_INDEX) else {
+        let bytes_read = file.read_at(&mut block, 0)?;
+        let Ok(header) = open_block(&block[..bytes_read], BLOCK_BYTES, MAGIC_INDEX) else {
             return Ok(None);
         };
 
@@ -123,8 +123,8 @@ impl IndexFile {
     /// Reads the entries of a block. Block 0 is the one after the header.
     fn block(&self, number: u64) -> io::Result<Vec<Entry>> {
         let mut block = Aligned::zeroed(BLOCK_BYTES);
-        let filled = self.file.read_at(&mut block, (number + 1) * to_u64(BLOCK_BYTES))?;
-        let is_intact = filled == BLOCK_BYTES
+        let bytes_read = self.file.read_at(&mut block, (number + 1) * to_u64(BLOCK_BYTES))?;
+        let is_intact = bytes_read == BLOCK_BYTES
             && block_is_valid(&block, CHECKSUM_OFFSET)
             && Decoder::new(&block[NUMBER_OFFSET..]).take() == Ok(number);
         if !is_intact {
@@ -142,6 +142,7 @@ impl IndexFile {
     /// following entries of the stream. Returns at most `max` entries.
     pub(super) fn find(&self, stream_id: u64, key: Key, max: usize) -> io::Result<Vec<Entry>> {
         let blocks = self.entries.div_ceil(to_u64(BLOCK_ENTRIES));
+        // Whether an entry sorts after the record that is searched for.
         let is_after = |entry: &Entry| {
             entry.stream_id > stream_id || (entry.stream_id == stream_id && key.is_before(entry))
         };
@@ -208,7 +209,8 @@ fn write_blocks(
     Ok(entry_count)
 }
 
-/// Writes the entries of several files to one, without those of batches that were trimmed.
+/// Merges adjacent files into one file of the next level. Omits entries for batches below
+/// `first_lsn`, which the log has dropped.
 pub(in crate::streams) fn merge(
     disk: &dyn Disk,
     log_id: u128,
@@ -228,7 +230,7 @@ pub(in crate::streams) fn merge(
     let entries = from_fn(|| pop_smallest(&mut sources)).filter(|entry| match entry {
         // The log drops whole segments, so a batch is either kept or dropped as a whole.
         Ok(entry) => entry.lsn >= first_lsn.get(),
-        // An error ends the merge.
+        // Pass the error on, so that the write fails.
         Err(_) => true,
     });
     IndexFile::write(disk, log_id, coverage, entries)
@@ -238,16 +240,18 @@ pub(in crate::streams) fn merge(
 fn pop_smallest<I: Iterator<Item = io::Result<Entry>>>(
     sources: &mut [Peekable<I>],
 ) -> Option<io::Result<Entry>> {
-    let mut least: Option<(usize, Entry)> = None;
+    let mut smallest: Option<(usize, Entry)> = None;
     for (index, source) in sources.iter_mut().enumerate() {
         match source.peek() {
-            Some(Ok(entry)) if least.is_none_or(|(_, least_entry)| *entry < least_entry) => {
-                least = Some((index, *entry));
+            Some(Ok(entry))
+                if smallest.is_none_or(|(_, smallest_entry)| *entry < smallest_entry) =>
+            {
+                smallest = Some((index, *entry));
             }
             Some(Err(_)) => return source.next(),
             _ => {}
         }
     }
-    let (index, _) = least?;
+    let (index, _) = smallest?;
     sources[index].next()
 }

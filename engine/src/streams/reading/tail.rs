@@ -22,8 +22,9 @@ use crate::sync::Instant;
 const BUFFER_OVERHEAD_BYTES: usize = 128 << 10;
 
 impl StreamRecords {
-    /// Whether the next record is in memory. Drops the records before it.
-    fn has_next_in_memory(&mut self) -> bool {
+    /// Discards buffered records before `next_sequence`, and returns whether the next record is
+    /// then at the front of the buffer.
+    fn seek_in_buffer(&mut self) -> bool {
         while self.buffer.front().is_some_and(|record| record.sequence < self.next_sequence) {
             self.buffer.pop_front();
         }
@@ -32,7 +33,7 @@ impl StreamRecords {
 
     /// Reads batches until the next record is in memory. Returns false if there is none.
     fn load_next(&mut self) -> Result<bool, StreamError> {
-        while !self.has_next_in_memory() {
+        while !self.seek_in_buffer() {
             if let Some(later) = self.buffer.front() {
                 return Err(self.gap_error(later.sequence));
             }
@@ -45,8 +46,8 @@ impl StreamRecords {
         Ok(true)
     }
 
-    /// Buffers the records of further batches whose index entries are known. Stops at an error,
-    /// which occurs again, and is reported, when it reaches that batch.
+    /// Buffers the records of further batches whose index entries are known. A read error only ends
+    /// the prefetch: the reader reports the error when it gets to that batch and reads it again.
     fn prefetch(&mut self) {
         let committed_lsn = self.streams.committed_lsn();
         let mut bytes = 0;
@@ -60,7 +61,7 @@ impl StreamRecords {
 
             self.entries.pop_front();
             self.buffer.extend(batch.records);
-            self.read_lsn = batch.end_lsn;
+            self.last_batch_end = batch.end_lsn;
             self.from_lsn = batch.end_lsn;
         }
     }
@@ -86,7 +87,7 @@ impl Reader for StreamRecords {
         if self.has_failed {
             return Ok(NextRecord::Absent);
         }
-        if self.has_next_in_memory() {
+        if self.seek_in_buffer() {
             return Ok(NextRecord::InMemory);
         }
         if self.buffer.is_empty() && self.entries.is_empty() {
@@ -96,7 +97,8 @@ impl Reader for StreamRecords {
                 return Ok(NextRecord::Absent);
             }
         }
-        // The table may have a next record that is not committed. Search again only after a commit.
+        // The table may list a next record that is not committed yet. Repeat a failed search only
+        // after the commit LSN has advanced.
         if self.buffer.is_empty() && self.searched_lsn == self.streams.committed_lsn() {
             return Ok(NextRecord::Absent);
         }
@@ -132,8 +134,8 @@ impl StreamTail {
         self.0.position()
     }
 
-    /// Whether the tail has reported an error, or that the stream or the log was closed. Use it to
-    /// distinguish the end from a timeout, which both return `None`.
+    /// Whether the tail has ended, because of an error or because the stream or the log was closed.
+    /// Use it to distinguish the end from a timeout, which both return `None`.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.0.has_ended()

@@ -40,7 +40,7 @@ enum DeletionCause {
 }
 
 impl StreamTable {
-    /// Applies consecutive records of the stream in `slot`. `lengths` has the bytes of each one.
+    /// Applies consecutive records of the stream in `slot`. `lengths` yields each record's size.
     /// The result does not depend on how many records are applied at once (TABLE-1).
     pub(in crate::streams) fn apply_records(
         &mut self,
@@ -50,7 +50,7 @@ impl StreamTable {
         lengths: impl Iterator<Item = usize>,
     ) {
         let stream = self.at_mut(slot);
-        let undo = Undo::of_records(slot, stream);
+        let undo = Undo::before_append(slot, stream);
         stream.append(first_lsn, first_sequence, lengths);
         self.push_undo(first_lsn, undo);
     }
@@ -117,7 +117,7 @@ impl StreamTable {
         }
     }
 
-    /// Records that a repair has discarded these records.
+    /// Marks the LSNs in `lost` as discarded by a repair, and advances the table past them.
     pub(in crate::streams) fn apply_loss(&mut self, lost: LsnRange) {
         self.change_metadata(lost.start, |metadata| {
             let start = metadata.lost.map_or(lost.start, |earlier| earlier.start);
@@ -135,7 +135,8 @@ impl StreamTable {
         branch: Option<Branch>,
     ) {
         if let Some(&slot) = self.slots_by_name.get(name) {
-            // The record that deleted the previous stream of this name was lost.
+            // The name can still be in use only if a repair discarded the record that deleted the
+            // previous stream. Apply that deletion now.
             self.remove(lsn, slot, DeletionCause::Requested);
         }
 
@@ -189,7 +190,7 @@ impl StreamTable {
     }
 
     /// Stores the position of a consumer of a stream, or of the log if `stream` is `None`. If
-    /// `next` is `None`, removes the consumer. Also forgets the consumers that are idle.
+    /// `next` is `None`, removes the consumer. Also evicts idle consumers.
     fn commit(
         &mut self,
         lsn: Lsn,

@@ -21,8 +21,8 @@ use crate::Lsn;
 use crate::streams::error::StreamError;
 use crate::streams::operation::Branch;
 
-/// The maximum number of streams whose records a branch has: itself, its source, the source of its
-/// source, and so on.
+/// The maximum number of streams that contribute records to a branch: itself, its source, the
+/// source of its source, and so on.
 const EXTENTS_MAX: usize = 1000;
 
 /// Consecutive records of a stream that were all appended under the same stream id. An extent
@@ -30,7 +30,7 @@ const EXTENTS_MAX: usize = 1000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredExtent", into = "StoredExtent")]
 pub(in crate::streams) struct Extent {
-    /// The id under which the log and the index have these records.
+    /// The id of the stream that these records were originally appended to.
     pub(in crate::streams) stream_id: Lsn,
     /// The first sequence number after the extent. `u64::MAX` for the stream's own records.
     pub(in crate::streams) end_sequence: u64,
@@ -86,7 +86,7 @@ impl Stream {
         inherited.copied().chain([Extent { stream_id: self.id, end_sequence: u64::MAX }])
     }
 
-    /// The id under which the log has the record with this sequence number.
+    /// The id of the stream that the record with this sequence number was originally appended to.
     pub(in crate::streams) fn origin_id_of(&self, sequence: u64) -> Lsn {
         let extent = self.extents().find(|extent| sequence < extent.end_sequence);
         extent.map_or(self.id, |extent| extent.stream_id)
@@ -144,7 +144,7 @@ impl Stream {
         extents
     }
 
-    /// Drops the settings and clients of a deleted stream that still has branches.
+    /// Drops the settings, consumers and producers of a deleted stream that still has branches.
     pub(super) fn leave_to_branches(&mut self) {
         let inherited = self.extras.take().and_then(|extras| extras.inherited);
         let extras = Extras { inherited, is_left_to_branches: true, ..Extras::default() };
@@ -177,7 +177,8 @@ impl StreamTable {
         }
     }
 
-    /// The slot of the stream with this id, if it was left to its branches and has none any more.
+    /// The slot of the stream with this id, if that stream was deleted and its last branch is now
+    /// gone too.
     pub(super) fn slot_of_abandoned_source(&self, id: Lsn) -> Option<u32> {
         let slot = self.slot_of(id)?;
         let source = self.at(slot);

@@ -33,9 +33,10 @@ use crate::{Lsn, layout};
 const MAGIC: [u8; 8] = *b"CLstrm\0\x01";
 /// The length of the magic without the version.
 const SIGNATURE_BYTES: usize = MAGIC.len() - 1;
-/// Follows the last stream, in place of the id of another one.
+/// Terminates the list of streams. It takes the place of a stream id, and no stream has the id 0.
 const END_MARKER: [u8; 8] = [0; 8];
-/// The longest JSON part. The metadata is the longest one, because of the names of deleted streams.
+/// The size limit for a JSON section. The metadata is the largest section, because it lists the
+/// names of deleted streams.
 const JSON_BYTES_MAX: u32 = 8 << 20;
 
 layout! {
@@ -63,7 +64,7 @@ layout! {
     }
 }
 
-/// The state of a table that is being saved.
+/// The progress of an incremental save.
 #[derive(Debug)]
 pub(super) struct SaveProgress {
     /// The end of the table when saving began.
@@ -74,7 +75,7 @@ pub(super) struct SaveProgress {
     next_slot: u32,
     /// The number of slots when saving began.
     slot_count: u32,
-    /// By slot, the original state of the unwritten streams that have changed since.
+    /// Copy-on-write originals of the streams that changed before they were written, keyed by slot.
     originals: HashMap<u32, Stream>,
 }
 
@@ -111,11 +112,12 @@ impl StreamTable {
         self.end_lsn
     }
 
-    /// Encodes what precedes the streams. Returns `None` if a rollback has cancelled the save.
+    /// Encodes the magic, the header and the metadata. Returns `None` if a rollback has cancelled
+    /// the save.
     ///
-    /// `segment_lsn` is the start of the segment that has the LSN of the table. The names of
-    /// streams that were deleted in earlier segments are left out. Otherwise the checkpoint would
-    /// keep those names on the disk after their segments are dropped.
+    /// `segment_lsn` is the first LSN of the segment that contains the table's end LSN. The names
+    /// of streams that were deleted in earlier segments are left out. Otherwise the checkpoint
+    /// would keep those names on the disk after their segments are dropped.
     pub(crate) fn save_head(&mut self, segment_lsn: Lsn) -> Option<Vec<u8>> {
         let saving = self.saving.as_mut()?;
         saving.metadata.deleted.retain(|deleted| deleted.lsn >= segment_lsn);
@@ -165,7 +167,8 @@ impl StreamTable {
         bytes
     }
 
-    /// Reads a saved table. Returns `None` if the bytes are the state of another program.
+    /// Reads a saved table. Returns `None` if `input` does not start with the table's magic, for
+    /// example because another application wrote the checkpoint.
     ///
     /// # Errors
     /// `input` fails, or `InvalidData` if the table is damaged or of a newer version.
@@ -175,7 +178,7 @@ impl StreamTable {
 
     /// The first LSN that a saved table needs in a log that begins at `first_lsn`. Does not keep
     /// the streams in memory. Returns [`Lsn::NONE`], which keeps all records, if `input` is not a
-    /// table or if the table lacks operations that were lost.
+    /// table or if a repair discarded records and no operator has accepted that loss yet.
     ///
     /// # Errors
     /// As for [`StreamTable::read`].
@@ -204,7 +207,7 @@ impl StreamTable {
         Ok(table.is_some_and(|table| !table.metadata.deleted.is_empty()))
     }
 
-    /// Skips a table, if `input` begins with one.
+    /// Reads past a saved table, if `input` begins with one.
     ///
     /// # Errors
     /// As for [`StreamTable::read`].

@@ -19,7 +19,7 @@ use crate::streams::settings::StreamSettings;
 pub struct StreamInfo {
     /// Its name.
     pub name: String,
-    /// The LSN of the record that created it. In this log, no other stream has it.
+    /// The LSN of the record that created it. Unique within the log.
     pub id: Lsn,
     /// The sequence numbers of its records.
     #[serde(flatten, with = "Sequences")]
@@ -30,12 +30,12 @@ pub struct StreamInfo {
     pub bytes: u64,
     /// When it was created, in milliseconds since 1970.
     pub created_ms: u64,
-    /// Whether it accepts no more records.
+    /// Whether the stream is closed to further appends.
     #[serde(rename = "closed")]
     pub is_closed: bool,
     /// Its settings.
     pub settings: StreamSettings,
-    /// Its consumers, by name.
+    /// Its consumers, sorted by name.
     pub consumers: Vec<ConsumerInfo>,
     /// Where it branches off another stream, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -43,8 +43,8 @@ pub struct StreamInfo {
     /// A warning, if a setting of the log removes records that the stream's settings would keep.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overruled: Option<String>,
-    /// The number of the log that has the stream, where 0 also means log 1. Only set for programs
-    /// in the process of a server with several logs.
+    /// The number of the log that stores the stream. Only set for callers that run inside a server
+    /// with several logs. Otherwise it is 0, which stands for log 1.
     #[doc(hidden)]
     #[serde(skip)]
     pub log: u32,
@@ -71,7 +71,7 @@ pub struct ConsumerInfo {
     pub name: String,
     /// The first record that it has not processed.
     pub next: u64,
-    /// Number of records that it has not processed, without those that were removed.
+    /// Number of retained records that the consumer has not processed.
     pub lag: u64,
     /// When it last committed, in milliseconds since 1970.
     pub time_ms: u64,

@@ -26,7 +26,8 @@ pub(super) struct Metadata {
     /// The consumers of the whole log.
     #[serde(default, skip_serializing_if = "Positions::is_empty")]
     pub(super) consumers: Positions,
-    /// Streams expire while the log is on this timeline.
+    /// The timeline on which expiry was enabled. On any other timeline, expiry is paused so that
+    /// restored data is not deleted immediately.
     #[serde(rename = "expiring", default, skip_serializing_if = "Option::is_none")]
     pub(super) expiring_timeline: Option<String>,
     /// Records that a repair has discarded, until an operator accepts the loss.
@@ -37,7 +38,7 @@ pub(super) struct Metadata {
     pub(super) logs: Option<KnownLogs>,
 }
 
-/// The name of a deleted stream. Checkpoints store the pair of the first two fields.
+/// The name of a deleted stream. Checkpoints store only `name` and `is_expired`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredDeletedName", into = "StoredDeletedName")]
 pub(super) struct DeletedName {

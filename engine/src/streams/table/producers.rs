@@ -18,7 +18,7 @@ const PRODUCERS_MAX: usize = 1000;
 /// A producer is idle after 7 days without a request.
 const PRODUCER_IDLE_MS: u64 = 7 * 24 * 3600 * 1000;
 
-/// Identifies a request of a producer.
+/// Identifies one append by an idempotent producer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(in crate::streams) struct Request<'a> {
@@ -46,11 +46,12 @@ pub(in crate::streams) struct StoredRequest {
 pub(in crate::streams) enum RequestStatus {
     /// The request is the next one of its producer.
     New,
-    /// The stream has stored the request. `newest` is that request, or a later one of the producer.
+    /// The request is a retry. `newest` is the producer's latest stored request, which may be later
+    /// than the retried one.
     Duplicate { newest: StoredRequest },
 }
 
-/// The newest request of each producer, by the name of the producer.
+/// Each producer's newest request, keyed by producer name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Producers(BTreeMap<String, StoredRequest>);

@@ -47,7 +47,8 @@ impl SizeMarks {
         self.bytes == 0 && self.marks.is_empty()
     }
 
-    /// Counts a record of `bytes` in a stream whose limit is `bytes_max`.
+    /// Accounts for an appended record of size `bytes`, and adds a mark if one is due. `bytes_max`
+    /// is the stream's size limit.
     pub(super) fn add(&mut self, sequence: u64, bytes: u64, bytes_max: u64) {
         let interval_bytes = (bytes_max / MARKS_PER_LIMIT).max(1);
         if self.marks.back().is_none_or(|mark| self.bytes_from(mark) >= interval_bytes) {
@@ -62,8 +63,9 @@ impl SizeMarks {
         self.marks.drain(..trimmed);
     }
 
-    /// The first sequence number to keep: the newest mark from which the stream still has more than
-    /// `bytes_max`. `None` if there is no such mark, or if it is the oldest one.
+    /// The first sequence number to keep: the newest mark at which a trim still leaves more than
+    /// `bytes_max` bytes. `None` if there is no such mark, or if it is the oldest mark, where a
+    /// trim is not due yet.
     pub(super) fn trim_point(&self, bytes_max: u64) -> Option<u64> {
         let marks_over_limit = self.marks.partition_point(|mark| self.bytes_from(mark) > bytes_max);
         if marks_over_limit <= 1 {

@@ -3,14 +3,12 @@
 //! Terms:
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
 //!   consumers.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
 //! - A *branch* is a stream that starts with the records of another stream, its *source*, without
 //!   copying them.
 //! - A stream is *left to its branches* if it was deleted but its branches still need its records.
 //! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
 //!   previous one, which fences stale writers.
-//! - A *renewal* is an operation that restarts the idle timer of a stream.
+//! - A *renewal* is a log record that restarts the idle timer of a stream.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -25,8 +23,8 @@ use crate::Lsn;
 use crate::streams::index::prorate_from;
 use crate::streams::settings::StreamSettings;
 
-/// The state of one stream. Other modules only get shared references to the entries of the table,
-/// or copies, so only the table changes these fields.
+/// The state of one stream. The fields are visible to other modules, but those modules only get
+/// shared references or copies, so only the table can modify a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stream {
     /// The LSN of the record that created the stream.
@@ -34,14 +32,15 @@ pub(crate) struct Stream {
     pub(crate) name: Arc<str>,
     pub(crate) first_sequence: u64,
     pub(crate) next_sequence: u64,
-    /// No record that is kept has a lower LSN.
+    /// A lower bound for the LSN of the oldest retained record.
     pub(crate) first_lsn: Lsn,
     /// The LSN of the newest record, or [`Lsn::NONE`] if there never was one.
     pub(crate) last_lsn: Lsn,
     /// The bytes of the retained records. An estimate after a trim.
     pub(crate) bytes: u64,
     pub(crate) created_ms: u64,
-    /// At most the LSN of the record that set `expire_at_ms`. Checkpoints do not store it.
+    /// A lower bound for the LSN of the record that set `expire_at_ms`. Checkpoints do not store
+    /// this field: loading one resets it to the stream's id.
     pub(crate) deadline_lsn: Lsn,
     pub(crate) is_closed: bool,
     pub(crate) is_deleted: bool,
@@ -121,7 +120,7 @@ impl Stream {
         result
     }
 
-    /// Adds records with consecutive LSNs. `lengths` has the bytes of each one.
+    /// Adds records with consecutive LSNs. `lengths` yields each record's size.
     pub(super) fn append(
         &mut self,
         first_lsn: Lsn,
@@ -193,9 +192,9 @@ impl Stream {
         self.first_sequence..self.next_sequence
     }
 
-    /// The stream needs no record before this LSN. `None` if it needs no record at all. A deleted
-    /// source needs no records, because each of its branches reports the inherited records as its
-    /// own need.
+    /// The oldest LSN that the log must retain for this stream, or `None` if the stream is empty or
+    /// deleted. A deleted source also returns `None`, because each branch's own result covers the
+    /// records that it inherited.
     pub(super) fn needed_lsn(&self) -> Option<Lsn> {
         let is_gone = self.is_deleted || self.is_left_to_branches();
         if is_gone || self.sequences().is_empty() {
@@ -227,7 +226,7 @@ impl Stream {
         self.extras.as_ref().and_then(|extras| extras.renewed_lsn).unwrap_or(Lsn::NONE)
     }
 
-    /// The LSN of the newest record that shows a use of the stream.
+    /// The LSN of the stream's latest activity: its creation, an append or a renewal.
     pub(crate) fn used_lsn(&self) -> Lsn {
         self.last_lsn.max(self.id).max(self.renewed_lsn())
     }

@@ -1,6 +1,6 @@
-//! Rolls back changes of the table whose records the log has discarded, because the disk was full
-//! or another replica became the leader. Also compacts the table, which renumbers the slots in the
-//! undo log.
+//! The undo log of the table. The table is updated before a record is committed, so the update must
+//! be rolled back if the log discards the record, because the disk is full or another replica
+//! became the leader. Compaction is also here, because it renumbers the slots in the undo log.
 //!
 //! Terms:
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
@@ -30,7 +30,7 @@ pub(super) struct UndoEntry {
 /// A change of the table, with the state before it.
 #[derive(Debug)]
 pub(super) enum Undo {
-    /// Records were appended to the stream in `slot`. The other fields have its previous values.
+    /// Records were appended to the stream in `slot`. The other fields hold the old values.
     Records {
         slot: u32,
         next_sequence: u64,
@@ -44,9 +44,10 @@ pub(super) enum Undo {
     Created,
     /// An operation changed the stream in `slot`.
     Changed { slot: u32, before: Box<Stream> },
-    /// The stream in `slot` was deleted. Its name may have evicted the oldest deleted name.
+    /// The stream in `slot` was deleted. `evicted` is the entry that this deletion pushed out of
+    /// the bounded list of recently deleted names.
     Deleted { slot: u32, evicted: Option<DeletedName> },
-    /// A consumer has committed. `slot` is its stream, or `None` for the whole log.
+    /// A consumer stored its position. `slot` is its stream, or `None` for the whole log.
     Position { slot: Option<u32>, consumer: ConsumerName, before: Option<Position> },
     /// The metadata of the table was changed.
     Metadata { before: Box<Metadata> },
@@ -54,7 +55,7 @@ pub(super) enum Undo {
 
 impl Undo {
     /// Captures the fields that an append to the stream in `slot` changes.
-    pub(super) fn of_records(slot: u32, stream: &Stream) -> Undo {
+    pub(super) fn before_append(slot: u32, stream: &Stream) -> Undo {
         let Stream { next_sequence, first_lsn, last_lsn, bytes, .. } = *stream;
         let size_marks = match &stream.extras {
             Some(extras) if extras.settings.retain_bytes.is_some() => {
@@ -109,7 +110,7 @@ impl StreamTable {
         }
         self.end_lsn = self.end_lsn.min(lsn);
 
-        // A snapshot that includes rolled-back records must not be completed.
+        // Cancel a checkpoint in progress if it includes rolled-back records.
         if self.saving.as_ref().is_some_and(|saving| saving.lsn() > lsn) {
             self.saving = None;
         }
@@ -161,7 +162,8 @@ impl StreamTable {
     }
 
     /// Frees the slots of deleted streams once these outnumber the others. A deleted stream stays
-    /// while the undo log refers to it.
+    /// while the undo log refers to it. Does nothing while a checkpoint is being saved, because the
+    /// save tracks its progress by slot.
     fn compact(&mut self) {
         if self.saving.is_some() || self.streams.len() <= 2 * self.len() + COMPACTION_SLACK {
             return;
