@@ -25,7 +25,7 @@ mod log_end;
 
 use std::sync::Arc;
 
-use log_end::{LogEnd, LogState};
+use log_end::{LogProbe, LogState};
 
 use crate::directory::consumer_files;
 use crate::directory::consumer_files::{Opened, PositionFile};
@@ -123,14 +123,16 @@ pub enum ConsumerError {
 /// ```
 #[derive(Debug)]
 pub struct Consumer {
-    log_end: LogEnd,
+    log_probe: LogProbe,
     file: PositionFile,
-    /// Locked because [`Consumer::next_lsn`] moves it back after a truncation.
+    /// In a mutex because [`Consumer::next_lsn`], which takes `&self`, rewinds it after a
+    /// truncation.
     resume: Mutex<Resume>,
     missing: Option<LsnRange>,
 }
 
-/// Where the program continues, according to its last commit or call of [`Consumer::next_lsn`].
+/// The position at which the application resumes reading, according to its last commit or call of
+/// [`Consumer::next_lsn`].
 #[derive(Clone, Copy, Debug)]
 struct Resume {
     next_lsn: Lsn,
@@ -139,7 +141,7 @@ struct Resume {
 }
 
 impl Consumer {
-    fn open(view: &View, log_end: LogEnd, name: &str) -> Result<Consumer, ConsumerError> {
+    fn open(view: &View, log_probe: LogProbe, name: &str) -> Result<Consumer, ConsumerError> {
         if !is_name(name) {
             return Err(ConsumerError::Name(name.to_owned()));
         }
@@ -171,7 +173,7 @@ impl Consumer {
         let next_lsn = consumer_files::resume_lsn(&file.position, &truncations).min(range.end);
         let resume = Resume { next_lsn: next_lsn.max(range.start), truncations: truncations.count };
         let missing = (committed_lsn < range.start).then_some(committed_lsn..range.start);
-        Ok(Consumer { log_end, file, resume: Mutex::new(resume), missing })
+        Ok(Consumer { log_probe, file, resume: Mutex::new(resume), missing })
     }
 
     /// The name.
@@ -188,7 +190,7 @@ impl Consumer {
     pub fn next_lsn(&self) -> Lsn {
         let mut resume = self.resume.lock();
         // If the directory is unreadable, the next commit reports that.
-        if let Ok(log) = self.log_end.state(resume.truncations)
+        if let Ok(log) = self.log_probe.state(resume.truncations)
             && let Some(cut_lsn) = log.cut_lsn
         {
             resume.next_lsn = resume.next_lsn.min(cut_lsn).max(log.first_lsn);
@@ -197,8 +199,8 @@ impl Consumer {
         resume.next_lsn
     }
 
-    /// Records that were dropped before this consumer had committed them, when it was opened. For a
-    /// new consumer, all records before the oldest one.
+    /// The records that retention dropped before this consumer committed them, as determined when
+    /// the consumer was opened. For a new consumer, that is every record dropped so far.
     #[must_use]
     pub fn missing(&self) -> Option<LsnRange> {
         self.missing.clone()
@@ -210,20 +212,20 @@ impl Consumer {
     /// # Errors
     /// [`ConsumerError::OutOfRange`] past the durable end, [`ConsumerError::Truncated`] if the
     /// records may have been replaced since they were read, or [`ConsumerError::Io`]. The previous
-    /// position stays.
+    /// position is kept.
     pub fn commit(&mut self, next_lsn: Lsn) -> Result<(), ConsumerError> {
         let next_lsn = next_lsn.max(Lsn::FIRST);
         let known_truncations = self.resume.get_mut().truncations;
-        let log = self.log_end.state(known_truncations)?;
+        let log = self.log_probe.state(known_truncations)?;
         let truncations = self.check_truncations(&log, known_truncations, next_lsn)?;
-        let durable_lsn = self.log_end.end_lsn(&log, next_lsn)?;
+        let durable_lsn = self.log_probe.end_lsn(&log, next_lsn)?;
         if next_lsn > durable_lsn {
             return Err(ConsumerError::OutOfRange { lsn: next_lsn, durable_lsn });
         }
 
         let position = ConsumerPosition {
             next_lsn,
-            time_ms: self.log_end.disk.now_ms(),
+            time_ms: self.log_probe.disk.now_ms(),
             truncations: log.truncations,
             ..self.file.position.clone()
         };
@@ -234,8 +236,9 @@ impl Consumer {
         Ok(())
     }
 
-    /// Refuses a commit that may refer to removed records (CONSUMER-3). Returns the number of
-    /// truncations that the program has taken into account, as far as this commit shows.
+    /// Refuses a commit that may refer to removed records (CONSUMER-3). Returns the truncation
+    /// count to remember: the log's current count if this commit proves that the application has
+    /// noticed the truncations, and otherwise `known_truncations`.
     fn check_truncations(
         &self,
         log: &LogState,
@@ -248,8 +251,9 @@ impl Consumer {
             // program has noticed the truncation, though, so the next commit is checked again.
             _ => return Ok(known_truncations),
         };
-        match self.log_end.removed_end_lsn(cut_lsn, log.truncations - known_truncations) {
-            // The old log never reached this LSN, so the program reads the new one.
+        match self.log_probe.removed_end_lsn(cut_lsn, log.truncations - known_truncations) {
+            // The removed records never reached this LSN, so the application must have read records
+            // that were appended after the truncation.
             Some(removed_end_lsn) if lsn > removed_end_lsn => Ok(log.truncations),
             _ => Err(ConsumerError::Truncated { lsn, cut_lsn }),
         }
@@ -284,7 +288,7 @@ impl Log {
         // poisons the log, which then neither trims nor moves positions.
         let _maintenance = self.shared.lock_maintenance_with_timeout().ok();
         let view = View::Live(Arc::clone(&self.shared));
-        Consumer::open(&view, LogEnd::of_open_log(&self.shared), name)
+        Consumer::open(&view, LogProbe::of_open_log(&self.shared), name)
             .inspect_err(|error| self.poison_if_directory_sync_failed(error))
     }
 
@@ -333,8 +337,8 @@ impl LogReader {
     /// See [`ConsumerError`].
     pub fn consumer(&self, name: &str) -> Result<Consumer, ConsumerError> {
         let snapshot = self.snapshot();
-        let log_end = LogEnd::of_directory(Arc::clone(&snapshot.disk), self.known_end());
-        Consumer::open(&View::Snapshot(Arc::clone(snapshot)), log_end, name)
+        let log_probe = LogProbe::of_directory(Arc::clone(&snapshot.disk), self.known_end());
+        Consumer::open(&View::Snapshot(Arc::clone(snapshot)), log_probe, name)
     }
 
     /// The positions of all consumers, by name.

@@ -1,5 +1,6 @@
-//! The log as one of several replicas: promises, epochs that start on request, and pieces of the
-//! log that are copied between replicas. The replication crate decides who leads and what is sent.
+//! The storage side of replication. A [`Replica`] is a log that persists promises, starts an epoch
+//! only when told to lead, and stores pieces of the leader's log. The replication crate decides who
+//! leads and what is sent.
 //!
 //! Terms:
 //! - A *promise* corresponds to a vote in Raft: the replica rejects leaders of earlier epochs
@@ -22,7 +23,7 @@
 //!  REPLICA-3. Data of another replica is stored byte for byte at the same position.
 //!     Test: `replicas_are_identical`.
 //!
-//! Crash: as for any log. An open starts no epoch.
+//! Crash: recovery is the same as for a standalone log, except that it does not start a new epoch.
 
 mod appending;
 mod directory_reader;
@@ -58,8 +59,8 @@ pub use crate::replica::segment_repair::{
 pub use crate::wal::replication_buffer::{BufferRead, BufferedPiece, LogEvent};
 pub use crate::wal::scan::LogPosition;
 
-/// A log that is one of several replicas. For reading, checkpoints, trimming, and appending while
-/// it leads, use its [`Log`](Replica::log).
+/// A log that is one of several replicas. Use its [`Log`](Replica::log) to read, checkpoint and
+/// trim, and to append while this replica is the leader.
 #[derive(Debug)]
 pub struct Replica {
     log: Log,
@@ -108,8 +109,8 @@ layout! {
         pub epoch: Epoch,
         /// The leader of the epoch.
         pub start: EpochStart,
-        /// End of the preceding batch as segment and offset; both are 0 at the start of the log. If
-        /// that batch was trimmed, the position of the epoch start.
+        /// The end of the preceding batch, as `(segment, offset)`. It is `(0, 0)` at the start of
+        /// the log, and the position of the epoch's first batch if the preceding batch was trimmed.
         pub after: (u64, u64),
     }
 }
@@ -132,8 +133,8 @@ layout! {
 #[non_exhaustive]
 pub enum PromiseError {
     /// The current promise does not allow the request, and was not changed. A new promise needs a
-    /// later epoch and a leader. An epoch is started only if it was promised to this open, and not
-    /// started before.
+    /// later epoch and a leader. An epoch is started only if this replica promised it to itself
+    /// since the log was opened, and only once.
     #[error("the current promise is epoch {} to node {}; a later epoch is needed", .0.epoch, .0.leader.node)]
     Promised(Promise),
     /// The disk failed; see [`AppendError::Poisoned`].
@@ -235,6 +236,7 @@ impl Replica {
         if promise == current {
             return Ok(());
         }
+        // Node id 0 means "no leader".
         if promise.epoch <= current.epoch || promise.leader.node == 0 {
             return Err(PromiseError::Promised(current));
         }
@@ -270,8 +272,8 @@ impl Replica {
         self.shared().lock_state().writer.leads()
     }
 
-    /// The durable records that this directory has lost, as found by an open that was allowed to
-    /// continue without them; `None` if nothing is missing. This persists until
+    /// The durable records that this directory has lost, or `None` if there are none. An open with
+    /// [`Config::gives_up_damage`] records such a loss, and it persists until
     /// [`clear_data_loss`](Replica::clear_data_loss). Such a replica may promise, but must not
     /// count toward any other quorum, because it may have acknowledged records that it now lacks.
     #[must_use]
@@ -339,16 +341,16 @@ impl Replica {
         self.shared().segments.last().map_or(Lsn::NONE, |last| last.header.base_lsn)
     }
 
-    /// The position before the first segment. Its epoch is 0 at the start of a log, and if it is
-    /// unknown.
+    /// The position just before the oldest retained segment. Its epoch is 0 if the log was never
+    /// trimmed, or if the epoch is unknown.
     #[must_use]
     pub fn front_place(&self) -> LogPosition {
         self.shared().front()
     }
 
-    /// Keeps this segment and later ones for other replicas, as long as that costs at most
-    /// `bytes_max` bytes of segments that would otherwise be dropped. Beyond that, the oldest ones
-    /// are dropped. [`u64::MAX`] keeps nothing; this is the initial state without
+    /// Retains this segment and later ones for lagging replicas. At most `bytes_max` bytes are
+    /// retained for this reason alone; beyond that, the oldest segments are dropped. A `segment` of
+    /// [`u64::MAX`] retains nothing; this is the initial state without
     /// [`Config::awaits_retain_from`].
     pub fn retain_from(&self, segment: u64, bytes_max: u64) {
         self.shared().retention.set(segment, bytes_max);
@@ -361,8 +363,8 @@ impl Replica {
         self.shared().retention.dead_lsn.store(lsn.get(), Ordering::Release);
     }
 
-    /// The pieces after a position (segment and offset), durable or not: at least one, and at most
-    /// `bytes_max` bytes if there are several.
+    /// Reads the pieces after `from`, a `(segment, offset)` pair, from the in-memory replication
+    /// buffer. They may not be durable yet. Only the first piece may exceed `bytes_max`.
     #[must_use]
     pub fn read_buffer(&self, from: (u64, u64), bytes_max: usize) -> BufferRead {
         self.shared().replication_buffer.read(from, bytes_max)
@@ -379,7 +381,7 @@ impl Replica {
     #[must_use]
     pub fn has_room(&self) -> bool {
         if !self.shared().has_threads {
-            // A log with threads retries the preparation by itself, even while nothing is appended.
+            // There is no background thread to retry a failed preparation, so retry it here.
             self.shared().run_maintenance();
         }
         let state = self.shared().lock_state();
@@ -423,9 +425,9 @@ impl Replica {
     }
 
     /// Damaged sealed segments that this node cannot repair itself, oldest first; see
-    /// [`Log::damage`]. Includes segments that are not known to be committed: this replica may only
-    /// be able to learn the commit LSN from the leader, and it cannot follow the leader while the
-    /// batch that starts an epoch is damaged. Does not wait for the disk.
+    /// [`Log::damage`]. Segments that are not known to be committed are included, to avoid a
+    /// deadlock: the commit LSN comes from the leader, but this replica cannot follow the leader
+    /// while the first batch of an epoch is damaged. Does not wait for the disk.
     #[must_use]
     pub fn damaged_segments(&self) -> Vec<u64> {
         self.shared().scrub.damage().iter().map(|damage| damage.segment).collect()

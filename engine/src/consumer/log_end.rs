@@ -20,9 +20,9 @@ use crate::read::KnownEnd;
 use crate::recovery::read_superblock;
 use crate::segment::fork::ForkReader;
 
-/// Finds the end of a consumer's log.
+/// Queries the current state of a consumer's log, in memory or on the disk.
 #[derive(Debug)]
-pub(super) struct LogEnd {
+pub(super) struct LogProbe {
     pub(super) disk: Arc<dyn Disk>,
     /// Weak, because a consumer must not keep the memory or the lock of a closed log.
     open_log: Weak<LogShared>,
@@ -32,26 +32,27 @@ pub(super) struct LogEnd {
 /// The log at one moment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogState {
-    /// Number of truncations since the log was created.
+    /// Number of truncations since the log was created. It is clamped to at least the consumer's
+    /// own count, so that the consumer can subtract the two without underflow.
     pub(super) truncations: u64,
-    /// The lowest cut of the truncations that the consumer does not know yet.
+    /// The lowest cut of the truncations that the consumer has not seen yet, if there are any.
     pub(super) cut_lsn: Option<Lsn>,
     pub(super) first_lsn: Lsn,
     /// The durable end, if the log is open in this process.
     durable_lsn: Option<Lsn>,
 }
 
-impl LogEnd {
-    pub(super) fn of_open_log(log: &Arc<LogShared>) -> LogEnd {
-        LogEnd {
+impl LogProbe {
+    pub(super) fn of_open_log(log: &Arc<LogShared>) -> LogProbe {
+        LogProbe {
             disk: Arc::clone(&log.disk),
             open_log: Arc::downgrade(log),
             known_end: Arc::default(),
         }
     }
 
-    pub(super) fn of_directory(disk: Arc<dyn Disk>, known_end: Arc<KnownEnd>) -> LogEnd {
-        LogEnd { disk, open_log: Weak::new(), known_end }
+    pub(super) fn of_directory(disk: Arc<dyn Disk>, known_end: Arc<KnownEnd>) -> LogProbe {
+        LogProbe { disk, open_log: Weak::new(), known_end }
     }
 
     /// The state of the log, for a consumer that has taken `known_truncations` into account.
@@ -60,7 +61,8 @@ impl LogEnd {
             Some(log) if log.process.is_current() && !log.lock_state().closed => {
                 Ok(state_in_memory(&log, known_truncations))
             }
-            // Another writer may have opened the directory since.
+            // The log is closed, or this is a child process after `fork()`. Another writer may have
+            // opened the directory since, so only the disk is reliable.
             _ => self.state_on_disk(known_truncations),
         }
     }
@@ -89,7 +91,7 @@ impl LogEnd {
         if let Some(durable_lsn) = state.durable_lsn {
             return Ok(durable_lsn);
         }
-        match self.known_end.after(state.truncations) {
+        match self.known_end.get_if_current(state.truncations) {
             Some(end_lsn) if end_lsn >= wanted_lsn => Ok(end_lsn),
             _ => self
                 .known_end
@@ -98,15 +100,17 @@ impl LogEnd {
         }
     }
 
-    /// The end of the records that the last `truncations` truncations removed, as recorded in their
-    /// forks. `cut_lsn` is the lowest of their cuts. `None` if a fork is missing or unreadable.
-    pub(super) fn removed_end_lsn(&self, cut_lsn: Lsn, truncations: u64) -> Option<Lsn> {
+    /// The end of the records that the last `new_truncations` truncations removed, as recorded in
+    /// their forks. `cut_lsn` is the lowest of their cuts. `None` if a fork is missing or
+    /// unreadable.
+    pub(super) fn removed_end_lsn(&self, cut_lsn: Lsn, new_truncations: u64) -> Option<Lsn> {
         let mut forks = ForkReader::list_on(&*self.disk).ok()?;
         forks.retain(|(lsn, _)| *lsn >= cut_lsn);
+        // The forks are sorted by LSN.
         let (lowest_lsn, _) = *forks.first()?;
         // A fork is missing if none starts at the lowest cut, or if there are fewer forks than
         // truncations.
-        if lowest_lsn != cut_lsn || (forks.len() as u64) < truncations {
+        if lowest_lsn != cut_lsn || (forks.len() as u64) < new_truncations {
             return None;
         }
         let mut end_lsn = cut_lsn;

@@ -14,7 +14,7 @@ impl ForkReader {
     /// timestamps.
     ///
     /// # Errors
-    /// See [`ForkError`]. The log may have some of the records then.
+    /// See [`ForkError`]. After an error, some of the records may already have been appended.
     pub fn append_to(&mut self, log: &Log) -> Result<(), ForkError> {
         while let Some((header, bytes)) = self.next_batch()? {
             if header.kind != batch::Kind::Records {

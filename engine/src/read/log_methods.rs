@@ -111,10 +111,10 @@ impl Log {
     }
 }
 
-/// Converts any range to a half-open one. Without a start it begins with `first`.
+/// Converts any range to a half-open one. An unbounded start becomes `first`.
 pub(crate) fn range_of(range: &impl RangeBounds<Lsn>, first: Lsn) -> LsnRange {
     let start = match range.start_bound() {
-        // No record has LSN 0, which is the default.
+        // Treat `Lsn::default()`, which is 0, as the first record.
         Bound::Included(lsn) => Lsn::FIRST.max(*lsn),
         Bound::Excluded(lsn) => lsn.next(),
         Bound::Unbounded => first,

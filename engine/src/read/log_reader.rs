@@ -37,8 +37,8 @@ use crate::segment::{Segment, Segments};
 use crate::sync::plain::Mutex;
 use crate::{Lsn, LsnRange, Verdict};
 
-/// A value that is cheap to read, and changes soon after a writer has made records durable, has
-/// dropped records, or has exited.
+/// A change detector for a directory. It is cheap to read, and changes soon after a writer has made
+/// records durable, has dropped records, or has exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LogVersion {
     superblock_sequence: u64,
@@ -48,13 +48,13 @@ struct LogVersion {
 
 impl LogVersion {
     fn of(disk: &dyn Disk) -> Result<LogVersion, OpenError> {
-        let failed = |error| IoFailure::new("read", &disk.describe(), error);
+        let read_error = |error| IoFailure::new("read", &disk.describe(), error);
         Ok(LogVersion {
             superblock_sequence: read_superblock(disk)?.sequence,
             watermark_sequence: WatermarkStore::read(disk)
-                .map_err(failed)?
+                .map_err(read_error)?
                 .map(|watermark| watermark.sequence),
-            writer_lives: disk.is_locked().map_err(failed)?,
+            writer_lives: disk.is_locked().map_err(read_error)?,
         })
     }
 }
@@ -69,7 +69,8 @@ pub(crate) struct Snapshot {
     pub(crate) end_lsn: Lsn,
     /// The end of the batches that were found. From `end_lsn` on, they may not survive a power cut.
     written_lsn: Lsn,
-    /// Why the records from `end_lsn` on are not shown, if that is an error.
+    /// The error that a reader gets at `end_lsn`, if later records exist but their durability could
+    /// not be confirmed.
     pub(crate) unproven: Option<IoFailure>,
     pub(crate) verdict: Verdict,
     pub(crate) writer_lives: bool,
@@ -83,12 +84,13 @@ impl Snapshot {
     }
 }
 
-/// The newest end of a log that a reader has seen. Its consumers share it, so that a commit of
-/// records that were just read does not have to scan the log.
+/// Caches the latest end of the log that a reader has seen. The reader's consumers share the cache,
+/// so that they can validate a commit without scanning the log.
 #[derive(Debug, Default)]
 pub(crate) struct KnownEnd(Mutex<ObservedEnd>);
 
-/// An end of the log. The order of the fields makes a later observation compare greater.
+/// The end of the log at one moment. `truncations` comes first, so that a later observation
+/// compares greater even if a truncation has lowered the LSN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct ObservedEnd {
     truncations: u64,
@@ -103,9 +105,9 @@ impl KnownEnd {
         *newest = (*newest).max(ObservedEnd { truncations, lsn: snapshot.end_lsn });
     }
 
-    /// The end of the log, if it was observed when the log had been truncated exactly `truncations`
-    /// times.
-    pub(crate) fn after(&self, truncations: u64) -> Option<Lsn> {
+    /// The cached end, or `None` if it is stale. `truncations` is the log's current truncation
+    /// count.
+    pub(crate) fn get_if_current(&self, truncations: u64) -> Option<Lsn> {
         let newest = *self.0.lock();
         (newest.truncations == truncations).then_some(newest.lsn)
     }
@@ -247,18 +249,19 @@ impl LogReader {
     }
 }
 
-/// Reads the state, and marks unsealed segments as read, so that no writer reuses their files.
-/// Sealed ones are marked when they are read.
-fn observe_and_mark(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
-    // The last attempt follows the loop, and is accepted without marking.
+/// Reads the state of the directory, and locks the files of unsealed segments so that the writer
+/// does not recycle them. Sealed segments are locked later, when they are read. Retries if a lock
+/// fails while a writer is active.
+fn observe_and_lock_unsealed(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
+    // The last attempt follows the loop, and its result is used without locks.
     for _ in 1..ATTEMPTS_MAX {
         let state = observe(disk)?;
-        let all_marked = state
+        let all_locked = state
             .found
             .segments
             .iter()
             .all(|segment| segment.lock_unsealed_against_reuse(&*disk).is_ok());
-        if all_marked || !state.writer_lives {
+        if all_locked || !state.writer_lives {
             return Ok(state);
         }
     }
@@ -269,7 +272,8 @@ fn observe_and_mark(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
 fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
     // The version is read first, so that later changes cause another refresh.
     let version = LogVersion::of(&*disk)?;
-    let DirectoryState { superblock, found, verdict, writer_lives, .. } = observe_and_mark(&*disk)?;
+    let DirectoryState { superblock, found, verdict, writer_lives, .. } =
+        observe_and_lock_unsealed(&*disk)?;
 
     let proven_lsn = found.facts.evidence_lsn.max(found.newest_durable_lsn);
     let proven_lsn = proven_lsn.max(superblock.first_lsn);

@@ -40,14 +40,14 @@ pub struct Records {
     end: Lsn,
     /// The batch that is being read.
     batch: Option<BatchRecords>,
-    /// The batches after `batch` that were read ahead for a task. The cursor is after them.
+    /// The batches after `batch` that were read ahead for an async task. `cursor` points past them.
     ahead: VecDeque<BatchRecords>,
     cursor: Option<Cursor>,
     /// The number of truncations that the reader has taken into account.
     truncations: u64,
     /// Length of the batches read so far, with headers and padding.
     pub(crate) batch_bytes: u64,
-    /// End of the last damaged range.
+    /// The first readable LSN after the damage that ended the iteration, if it is known.
     damaged_to: Option<Lsn>,
     /// Caches the streams of the current batch for [`Records::next_of_any`].
     batch_streams: BatchStreams,
@@ -102,8 +102,8 @@ impl Records {
         self.next
     }
 
-    /// After [`ReadError::Corrupt`]: the first readable LSN after the damage, if a later batch
-    /// shows it.
+    /// After [`ReadError::Corrupt`]: the first readable LSN after the damage, if an intact batch
+    /// was found there.
     #[must_use]
     pub fn damaged_to(&self) -> Option<Lsn> {
         self.damaged_to
@@ -114,7 +114,7 @@ impl Records {
         self.view.truncations() != self.truncations
     }
 
-    /// Continues in a newer state of the same directory.
+    /// Switches to a newer snapshot of the same directory, and keeps the read position.
     pub(crate) fn set_view(&mut self, view: View) {
         self.view = view;
         self.cursor = None;
@@ -175,15 +175,15 @@ impl Records {
                     }
                 }
             }
-            if !self.enter_batch()? {
+            if !self.load_batch()? {
                 return Ok(None);
             }
         }
     }
 
-    /// The LSNs and producers of the next batch with records, without the records. If the current
-    /// batch was read only in part, its rest is skipped. `None` at the end, and if the batch
-    /// extends past the range.
+    /// The LSN range and the producer runs of the next non-empty batch. If the current batch was
+    /// read only in part, its rest is skipped. `None` at the end, and if the batch extends past the
+    /// range.
     ///
     /// # Errors
     /// As for [`Records::next_record`].
@@ -199,10 +199,10 @@ impl Records {
         if let Some(batch) = self.batch.take() {
             self.next = batch.header.end_lsn();
         }
-        if self.next >= self.end || !self.enter_batch()? {
+        if self.next >= self.end || !self.load_batch()? {
             return Ok(None);
         }
-        let BatchRecords { header, bytes, .. } = self.batch.take().expect("entered above");
+        let BatchRecords { header, bytes, .. } = self.batch.take().expect("a batch was loaded");
         if header.end_lsn() > self.end {
             self.end = self.next;
             return Ok(None);
@@ -213,7 +213,7 @@ impl Records {
 
     /// Makes the batch that contains the next record the current one. Returns false if that record
     /// is not durable yet.
-    fn enter_batch(&mut self) -> Result<bool, ReadError> {
+    fn load_batch(&mut self) -> Result<bool, ReadError> {
         loop {
             self.check_truncation()?;
             let fetched = self.fetch();
@@ -230,8 +230,9 @@ impl Records {
         }
     }
 
-    /// Ends the iteration after a failed read, and returns the error to report. If another process
-    /// has truncated the log, or the segment was dropped, that is the cause and not damage.
+    /// Ends the iteration after a failed read, and returns the error to report. If the log was
+    /// truncated or the segment was dropped meanwhile, the error reports that instead of
+    /// corruption.
     fn end_with_error(&mut self, error: ReadError) -> ReadError {
         let lsn = self.next;
         self.end = lsn;
@@ -262,17 +263,17 @@ impl Records {
             return Err(ReadError::Truncated { lsn: cut_lsn, next: self.next });
         }
         self.truncations = truncations;
-        self.forget_read_ahead();
+        self.discard_read_ahead();
         Ok(())
     }
 
-    fn forget_read_ahead(&mut self) {
+    fn discard_read_ahead(&mut self) {
         self.ahead.clear();
         self.cursor = None;
     }
 
-    /// The batch with the record `next`, if it was read ahead or is in the cache of the newest
-    /// batches.
+    /// The batch that contains the next record, if it was read ahead or is in the cache of the
+    /// newest batches.
     fn take_from_memory(&mut self) -> Option<BatchRecords> {
         if let Some(batch) = self.ahead.pop_front() {
             return Some(batch);
@@ -284,7 +285,7 @@ impl Records {
         Some(BatchRecords::new(header, BatchBytes::Hot(cached.bytes)))
     }
 
-    /// The batch with the record `next`; `None` if it is not durable yet.
+    /// The batch that contains the next record; `None` if it is not durable yet.
     fn fetch(&mut self) -> Result<Option<BatchRecords>, ReadError> {
         if self.next >= self.view.end_lsn() {
             self.view.check_end()?;

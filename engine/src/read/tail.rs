@@ -30,7 +30,7 @@ use crate::{Lsn, Record};
 /// The next record of a reader; `None` if no more will come.
 type Next<R> = Result<Option<<R as Reader>::Record>, <R as Reader>::Error>;
 
-/// Waits for the next record of a reader.
+/// Wraps a reader and waits for its next record. Shared by the tails of logs and of streams.
 #[derive(Debug)]
 pub(crate) struct Waiter<R: Reader> {
     shared: Arc<LogShared>,
@@ -94,7 +94,8 @@ impl<R: Reader> Waiter<R> {
 
         // Register for a wake-up, then check again, so that no new record is missed.
         self.shared.progress.register(self.id, context);
-        // Read before the last check for a record, so that the end follows all records (TAIL-1).
+        // Sample the log's health before the last check for a record. Otherwise the tail could
+        // report a close or a failure, and miss a record that became durable just before (TAIL-1).
         let health = self.shared.health();
         // A read would block the thread until the truncation ends, so the task waits instead.
         if self.shared.progress.is_truncating() {
@@ -122,7 +123,7 @@ impl<R: Reader> Waiter<R> {
 
     /// Reads the next record in the calling thread. `Pending` means that the caller has to wait.
     fn try_read(&mut self) -> Poll<Next<R>> {
-        // Read before the check for a record, so that the end follows all records (TAIL-1).
+        // Sample the log's health first, for the same reason as in `poll_next` (TAIL-1).
         let health = self.shared.health();
         self.check_process()?;
         if self.shared.progress.is_truncating() {
@@ -170,7 +171,7 @@ impl<R: Reader> Drop for Waiter<R> {
     }
 }
 
-/// Records from an LSN on. Waits for new ones without polling.
+/// Reads the records from an LSN on, and waits to be woken when new ones are durable.
 ///
 /// In async code, a worker thread of the log reads what is not in memory, about 1 MiB at a time,
 /// and the tail yields to other tasks after every 128 records.
@@ -184,8 +185,8 @@ impl Tail {
         Lsn::new(self.0.position())
     }
 
-    /// Whether the tail has reported an error, or that the log was closed. Use it to distinguish
-    /// the end from a timeout, which both return `None`.
+    /// Whether the tail has ended, because of an error or because the log was closed. Use it to
+    /// distinguish the end from a timeout, which both return `None`.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.0.has_ended()

@@ -18,15 +18,15 @@ pub(crate) const READ_AHEAD_BYTES: usize = 1 << 20;
 /// Where the next record of a reader is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NextRecord {
-    /// The reader has it, and returns it without using the disk.
+    /// The record is buffered, and can be returned without I/O.
     InMemory,
-    /// [`Reader::read_ahead`] has to look for it.
+    /// Finding the record may block, so a worker has to call [`Reader::read_ahead`].
     OnDisk,
-    /// There is none at the moment.
+    /// There is no next record yet.
     Absent,
 }
 
-/// The records of a log or of a stream.
+/// A sequential reader of a log or of a stream.
 pub(crate) trait Reader: Send + 'static {
     type Record;
     type Error: From<ReadError> + Debug + Send;
@@ -34,7 +34,7 @@ pub(crate) trait Reader: Send + 'static {
     /// The LSN or sequence number of the next record.
     fn position(&self) -> u64;
 
-    /// Whether no further record will come, whatever is appended.
+    /// Whether the reader is finished, and will return no record even if more are appended.
     fn is_over(&self) -> bool;
 
     /// The next record. May wait for the disk.
@@ -80,7 +80,7 @@ impl<R: Reader> TaskReader<R> {
     pub(crate) fn position(&self) -> u64 {
         match &self.reader {
             Some(reader) => reader.position(),
-            None => self.lent.as_ref().expect("a reader that is not here is lent").position,
+            None => self.lent.as_ref().expect("`lent` is set while `reader` is None").position,
         }
     }
 
@@ -99,12 +99,12 @@ impl<R: Reader> TaskReader<R> {
         loop {
             if let Some(lent) = &self.lent {
                 let returned = ready!(lent.work.poll(context));
-                self.accept(returned)?;
+                self.take_back(returned)?;
             }
             match self.reader().find_next()? {
                 NextRecord::InMemory => return Poll::Ready(Ok(true)),
                 NextRecord::Absent => return Poll::Ready(Ok(false)),
-                NextRecord::OnDisk => self.lend(log),
+                NextRecord::OnDisk => self.lend_to_worker(log),
             }
         }
     }
@@ -113,10 +113,10 @@ impl<R: Reader> TaskReader<R> {
     pub(crate) fn wait_for_worker(&mut self) -> Result<(), R::Error> {
         let Some(lent) = &self.lent else { return Ok(()) };
         let returned = lent.work.wait();
-        self.accept(returned)
+        self.take_back(returned)
     }
 
-    fn lend(&mut self, log: &LogShared) {
+    fn lend_to_worker(&mut self, log: &LogShared) {
         let mut reader = self.reader.take().expect("the reader is not lent");
         let position = reader.position();
         let work = log.offload(move || {
@@ -126,7 +126,7 @@ impl<R: Reader> TaskReader<R> {
         self.lent = Some(Lent { position, work });
     }
 
-    fn accept(&mut self, returned: Returned<R>) -> Result<(), R::Error> {
+    fn take_back(&mut self, returned: Returned<R>) -> Result<(), R::Error> {
         self.lent = None;
         self.reader = Some(returned.reader);
         returned.result

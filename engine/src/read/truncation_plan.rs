@@ -1,5 +1,5 @@
-//! Predicts a truncation without performing it: its possible targets, where the log would end, and
-//! the disk space that its fork needs.
+//! A dry run of a truncation: reports where the log would end, and how much disk space the fork
+//! would need. Also lists the checkpoints, which limit how far a log can be truncated.
 //!
 //! Terms:
 //! - A *fork* is a file in which a truncation saves the records that it removes.

@@ -65,7 +65,7 @@ impl View {
         }
     }
 
-    /// The first LSN that must not be read.
+    /// The LSN after the last readable record.
     pub(crate) fn end_lsn(&self) -> Lsn {
         match self {
             View::Live(shared) => shared.progress.durable_lsn(),
@@ -101,8 +101,9 @@ impl View {
         }
     }
 
-    /// The lowest cut of all truncations after the first `known_count` ones, or [`Lsn::FIRST`] if
-    /// that is unknown.
+    /// The lowest cut among the truncations that the caller has not seen. `known_count` is the
+    /// number that it has seen. Returns [`Lsn::FIRST`], the worst case, if the cut is unknown: a
+    /// superblock stores only the last cut.
     pub(super) fn truncated_below(&self, known_count: u64) -> Lsn {
         match self {
             View::Live(shared) => {
@@ -124,8 +125,8 @@ impl View {
         (current.count > snapshot.superblock.truncations.count).then_some(current.last_lsn)
     }
 
-    /// The records that still exist: another process may have dropped the oldest ones since this
-    /// state was read.
+    /// Like [`View::range`], but rereads the start of a snapshot's log from the disk, because the
+    /// writing process may have trimmed the log since.
     pub(crate) fn current_range(&self) -> LsnRange {
         let mut range = self.range();
         if let View::Snapshot(snapshot) = self
@@ -167,8 +168,8 @@ impl View {
         }
     }
 
-    /// Runs a query, and retries it if a truncation intervenes. Returns the result, and the number
-    /// of truncations before it.
+    /// Runs a query, and retries it if a truncation intervenes. Returns the result, and the
+    /// truncation count for which the result is valid.
     pub(super) fn retry_if_truncated<T>(&self, query: impl Fn() -> T) -> (T, u64) {
         loop {
             let truncations = self.truncations();
@@ -223,17 +224,17 @@ impl View {
 
     /// Finds the first record whose batch was closed at or after `time_ms`.
     pub(crate) fn lsn_at_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
-        let (result, _) = self.retry_if_truncated(|| self.find_time(time_ms));
+        let (result, _) = self.retry_if_truncated(|| self.search_segments_by_time(time_ms));
         result
     }
 
-    fn find_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
+    fn search_segments_by_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
         loop {
             let segments = self.segments().all();
             let older_count =
                 segments.partition_point(|segment| segment.extent().last_time_ms < time_ms);
             let Some(segment) = segments.get(older_count) else { return Ok(self.end_lsn()) };
-            match self.find_time_in(segment, time_ms) {
+            match self.first_lsn_at_time_in(segment, time_ms) {
                 // The segment was dropped meanwhile, so the search is repeated without it.
                 Err(_) if !self.segments().has(segment) => {}
                 result => return result,
@@ -241,7 +242,7 @@ impl View {
         }
     }
 
-    fn find_time_in(&self, segment: &Arc<Segment>, time_ms: u64) -> Result<Lsn, ReadError> {
+    fn first_lsn_at_time_in(&self, segment: &Arc<Segment>, time_ms: u64) -> Result<Lsn, ReadError> {
         let mut cursor = Cursor::at_start(self.disk(), segment, self.read_mode())?;
         let index = self.index(segment)?;
         if let Some(entry) = index.as_ref().and_then(|index| index.find_before_time(time_ms)) {

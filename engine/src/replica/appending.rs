@@ -1,8 +1,8 @@
-//! Appends to the log of a replica: pieces that another replica wrote, markers for records that the
-//! other replica has lost, and starts of epochs.
+//! The appends that only a replica makes: pieces copied from another replica, markers for records
+//! that the other replica has lost, and the batch that starts a leader's epoch.
 //!
-//! This module does the waiting, for buffer capacity and for new segments. The writer in `wal`
-//! decides which pieces are accepted.
+//! The writer in `wal` decides which pieces are accepted, but never blocks. This module waits for
+//! buffer capacity and for new segments, and then retries.
 //!
 //! Terms:
 //! - A *piece* is a segment header or a sequence of batches, byte for byte as on the disk.
@@ -66,17 +66,17 @@ impl Replica {
     /// start is durable; records may be appended at once. An epoch is started only once.
     ///
     /// # Errors
-    /// [`PromiseError::Promised`] if the promise is not to this open of this replica, or its epoch
-    /// was started before.
+    /// [`PromiseError::Promised`] if the promise was made to another replica or before the log was
+    /// last opened, or if its epoch was already started.
     pub fn lead(&self) -> Result<Ticket, PromiseError> {
         let shared = self.shared();
         let maintenance = shared.lock_maintenance();
         let start = maintenance.superblock.current().epoch_start(shared.nonce);
         let promise = stored_promise(&maintenance);
         drop(maintenance);
-        let is_own =
+        let is_promised_to_self =
             promise.leader.incarnation == start.incarnation && promise.leader.nonce == start.nonce;
-        if !is_own || promise.epoch <= self.end_place().epoch {
+        if !is_promised_to_self || promise.epoch <= self.end_place().epoch {
             return Err(PromiseError::Promised(promise));
         }
         self.log.sync()?;
@@ -113,8 +113,9 @@ impl Replica {
         }
     }
 
-    /// Assigns every accepted record its position, so that [`Replica::read_buffer`] returns it
-    /// before it is written. In a log with threads, this happens when the current write ends.
+    /// Closes the open batch, which assigns a position to every accepted record.
+    /// [`Replica::read_buffer`] can then return the records before they are written. A log with
+    /// threads does this by itself when the current write ends.
     ///
     /// # Errors
     /// As for [`Log::append`](crate::Log::append).
@@ -122,8 +123,8 @@ impl Replica {
         let shared = self.shared();
         let _turn = shared.take_turn();
         loop {
-            let closed = shared.lock_state().writer.close(shared.now_ms());
-            if closed.is_ok() {
+            let close_result = shared.lock_state().writer.close(shared.now_ms());
+            if close_result.is_ok() {
                 shared.replication_buffer.announce();
                 return Ok(());
             }
@@ -147,10 +148,11 @@ impl Replica {
         shared.replication_buffer.take_unannounced();
     }
 
-    /// With `true`, [`OrderedAppender::try_submit_batch`] and
-    /// [`OrderedAppender::try_submit_batch_as`] no longer start to write: the caller does, with
-    /// [`Replica::start_write`]. The caller can thus send the records to other replicas first, so
-    /// that all replicas write in parallel. `false` ends this, and starts to write what is pending.
+    /// Turns deferred writes on or off. While they are on, [`OrderedAppender::try_submit_batch`]
+    /// and [`OrderedAppender::try_submit_batch_as`] only queue records, and the caller starts the
+    /// write with [`Replica::start_write`]. The caller can thus send the records to other replicas
+    /// first, so that all replicas write in parallel. Turning them off starts to write the pending
+    /// records.
     ///
     /// [`OrderedAppender::try_submit_batch`]: crate::OrderedAppender::try_submit_batch
     /// [`OrderedAppender::try_submit_batch_as`]: crate::OrderedAppender::try_submit_batch_as
@@ -193,6 +195,7 @@ impl Replica {
         let _guard = shared.poison_on_panic();
         let _turn = shared.take_turn();
         let (state, ticket) = self.push_all(&pieces)?;
+        // If another thread is already driving writes, it picks up these pieces too.
         let is_idle = !state.has_driver();
         drop(state);
         if is_idle {
@@ -215,9 +218,9 @@ impl Replica {
         }
 
         let level = shared.level.load(Ordering::Acquire);
-        let needed = pieces.iter().map(|piece| piece.level(level)).max();
+        let needed_level = pieces.iter().map(|piece| piece.level(level)).max();
         // From now on, versions that do not support these pieces must not open the log.
-        shared.raise_level(needed.unwrap_or(level)).map_err(to_raw_error)?;
+        shared.raise_level(needed_level.unwrap_or(level)).map_err(to_raw_error)?;
         Ok(pieces)
     }
 
@@ -283,8 +286,8 @@ impl Replica {
 
     /// Marks the records from the end of this log up to `to` as lost: readers get an error for
     /// them, and can continue after them. `to` is a position of the other log, in the same segment
-    /// or in the next one. A next segment gets the length `segment_bytes`, which is doubled until
-    /// the segment reaches `to`.
+    /// or in the next one. If a new segment is needed, its length is `segment_bytes`, doubled as
+    /// often as necessary to contain `to`.
     ///
     /// # Errors
     /// As for [`Replica::append_raw`].

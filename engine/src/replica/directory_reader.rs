@@ -1,5 +1,5 @@
-//! Reads the directory of a replica in order to copy it. Another process may have the log open
-//! meanwhile.
+//! Read-only access to a replica's directory, for copying its log. Another process may have the log
+//! open meanwhile.
 //!
 //! Terms:
 //! - The *watermark* is a small file in which the writer periodically stores how far the log is
@@ -68,7 +68,8 @@ impl DirectoryReader {
         Identity::of(&self.reader.snapshot().superblock, 0)
     }
 
-    /// The embedder's durable cell; see [`Log::cell`](crate::Log::cell).
+    /// The small durable value that the embedder stores with the log; see
+    /// [`Log::cell`](crate::Log::cell).
     #[must_use]
     pub fn cell(&self) -> &[u8] {
         &self.reader.snapshot().superblock.cell

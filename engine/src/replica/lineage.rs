@@ -32,7 +32,7 @@ use crate::sync::atomic::Ordering;
 pub struct NewLineage {
     /// The lineage. Replicas of different lineages never exchange records.
     pub lineage_id: u128,
-    /// The id of the directory. Promises that it gave under its old id no longer bind it.
+    /// The new id of the directory. The replica is not bound by promises made under its old id.
     pub incarnation: u128,
 }
 
@@ -45,8 +45,8 @@ impl Replica {
     /// The open log keeps its old ids: close it and open it again.
     ///
     /// # Errors
-    /// As for [`Log::set_cell`](crate::Log::set_cell), and for [`Replica::truncate_to`] if a state
-    /// is removed.
+    /// As for [`Log::set_cell`](crate::Log::set_cell), and for [`Replica::truncate_to`] if a
+    /// checkpoint is removed.
     pub fn begin_lineage(&self, new: NewLineage, cell: &[u8]) -> Result<(), ChangeError> {
         self.change_lineage(lineage_change(new, cell)?)
     }
@@ -102,8 +102,8 @@ impl Replica {
         })
     }
 
-    /// Takes a checkpoint of a state before the newest checkpoint. [`Replica::roll_back`] to `lsn`
-    /// then keeps it. The next regular checkpoint may remove it.
+    /// Writes a checkpoint at an LSN before the newest checkpoint, so that [`Replica::roll_back`]
+    /// to `lsn` has a state to restore. The next regular checkpoint may remove it.
     ///
     /// # Errors
     /// As for [`Log::checkpoint`](crate::Log::checkpoint), except [`ChangeError::Outdated`].
@@ -116,7 +116,7 @@ impl Replica {
     }
 }
 
-/// Checks the cell, and returns the change of the superblock that starts a lineage.
+/// Validates `cell`, and returns a closure that writes the new ids and the cell to a superblock.
 fn lineage_change(
     new: NewLineage,
     cell: &[u8],

@@ -34,7 +34,7 @@ use crate::segment::batches::Cursor;
 use crate::sync::Arc;
 use crate::wal::scan::LogPosition;
 
-/// Most batches are at most this long.
+/// The size that most batches stay below. Used only to reserve buffer capacity.
 const TYPICAL_BATCH_BYTES_MAX: usize = 2 << 20;
 
 /// Pieces of the log, for [`Replica::append_raw`](crate::replica::Replica::append_raw) on another
@@ -57,7 +57,7 @@ pub struct RawReader {
     current: Option<OpenSegment>,
 }
 
-/// A segment with a cursor in it.
+/// The segment that is being read, and the read cursor in it.
 #[derive(Debug)]
 struct OpenSegment {
     segment: Arc<Segment>,
@@ -140,8 +140,9 @@ impl RawReader {
         let Some(current) = &self.current else {
             return false;
         };
-        let listed = self.view.segments().get(current.segment.number());
-        current.is_sealed && listed.is_some_and(|listed| Arc::ptr_eq(&listed, &current.segment))
+        let live_segment = self.view.segments().get(current.segment.number());
+        current.is_sealed
+            && live_segment.is_some_and(|live_segment| Arc::ptr_eq(&live_segment, &current.segment))
     }
 
     /// The number of the current segment and the offset at which its batches end. `None` unless the
@@ -182,7 +183,7 @@ impl RawReader {
         let open = self.current.as_mut().expect("a segment is open");
         let remaining =
             to_usize(open.segment.extent().end_offset.saturating_sub(self.position.offset));
-        // The batch that reaches the limit fits too, unless it is unusually long.
+        // Also reserve space for the batch that crosses the limit.
         bytes.reserve(remaining.min(bytes_max + TYPICAL_BATCH_BYTES_MAX));
         while !open.is_at_end() {
             let (header, batch) = open.cursor.next(self.view.disk())?;
@@ -275,8 +276,8 @@ impl Replica {
         Ok(raw.map(|raw| raw.bytes))
     }
 
-    /// The position with this segment and offset, if a durable batch or header ends there;
-    /// otherwise `None`.
+    /// Expands a segment number and an offset to a full position. `None` unless a durable batch or
+    /// a segment header ends there.
     ///
     /// # Errors
     /// As for [`Replica::read_raw`].
@@ -302,6 +303,7 @@ impl Replica {
         else {
             return Ok(None);
         };
+        // The segment itself did not reveal the epoch, so look it up in the epoch history.
         if position.epoch == Epoch::NONE {
             position.epoch = shared.epochs.lock().epoch_before(number, first_offset);
         }
@@ -333,7 +335,7 @@ fn open_at(
         link: header.prev_checksum,
     };
 
-    // Try to begin near the offset, with the help of the segment's index.
+    // Use the segment's index to start near the offset instead of scanning from the beginning.
     let index = segments.index(&segment, disk).ok().flatten();
     let entry = index.as_deref().and_then(|index| index.find_before_offset(offset));
     if let Some(entry) = entry {

@@ -2,8 +2,9 @@
 //!
 //! [`SegmentRepair`] writes a new file for one segment. It copies the intact local batches, and
 //! fills the gaps with batches from other replicas. It does not use the network: the caller fetches
-//! the range that [`SegmentRepair::wanted`] returns. `scrub` repairs what parity can rebuild, and
-//! `offline::repair` works on logs that no process has open.
+//! the range that [`SegmentRepair::wanted`] returns. Two other modules also repair: `scrub` fixes
+//! the damage that parity can rebuild, and `offline::repair` works on logs that no process has
+//! open.
 //!
 //! Terms:
 //! - A segment is *sealed* once it is complete and receives no more batches.
@@ -81,7 +82,7 @@ pub enum SegmentRepairError {
 pub struct Wanted {
     /// The position where the range starts. With offset 0, the header of the segment is missing.
     pub at: LogPosition,
-    /// The offset in the same segment at which it ends.
+    /// The offset in the same segment at which the range ends.
     pub to: u64,
 }
 
@@ -90,19 +91,19 @@ pub struct Wanted {
 pub enum RepairedSegment {
     /// A new, intact file has replaced the segment.
     Mended,
-    /// The segment could be read completely this time. Nothing was changed.
+    /// The segment turned out to be intact. Nothing was changed.
     WasWhole,
 }
 
 /// The repair of a damaged segment, started by
 /// [`Replica::repair_segment`](crate::replica::Replica::repair_segment). While
 /// [`SegmentRepair::wanted`] returns a range, fetch it and pass it to [`SegmentRepair::supply`].
-/// Then call [`SegmentRepair::finish`]. Dropping it changes nothing.
+/// Then call [`SegmentRepair::finish`]. Dropping an unfinished repair leaves the segment unchanged.
 #[derive(Debug)]
 pub struct SegmentRepair {
     shared: Arc<LogShared>,
     segment: Arc<Segment>,
-    /// The local data; `None` if it is missing or not reliable.
+    /// A reader for the local copy. `None` if that copy is missing, or failed its digest check.
     local: Option<Window>,
     /// The new file.
     rewriter: Rewriter,
@@ -115,7 +116,7 @@ pub struct SegmentRepair {
 }
 
 /// Returns a function that attaches the operation and the segment to an I/O error.
-fn segment_failure<'a>(
+fn map_segment_error<'a>(
     operation: &'static str,
     segment: u64,
 ) -> impl Fn(std::io::Error) -> IoFailure + 'a {
@@ -127,7 +128,7 @@ fn temporary_name(segment: u64) -> String {
 }
 
 impl SegmentRepair {
-    /// Starts with the local data of a sealed segment.
+    /// Starts the repair of a sealed segment, and copies its local batches up to the first damage.
     pub(crate) fn begin(
         shared: &Arc<LogShared>,
         number: u64,
@@ -147,7 +148,7 @@ impl SegmentRepair {
             shared.scrub.is_splicing.store(false, Ordering::SeqCst);
         }
         let mut repair = created?;
-        repair.copy_local()?;
+        repair.copy_local_batches()?;
         Ok(repair)
     }
 
@@ -159,8 +160,8 @@ impl SegmentRepair {
         let name = temporary_name(number);
         let file = remove_if_exists(&*shared.disk, &name)
             .and_then(|()| shared.disk.create(&name, segment.header.segment_bytes));
-        let file = file.map_err(segment_failure("make a copy of", number))?;
-        let local = local_file(shared, &segment).map(Window::direct);
+        let file = file.map_err(map_segment_error("make a copy of", number))?;
+        let local = open_local_copy(shared, &segment).map(Window::direct);
         let header = (!segment.header_is_derived).then(|| segment.header.clone());
         Ok(SegmentRepair {
             shared: Arc::clone(shared),
@@ -186,17 +187,17 @@ impl SegmentRepair {
         self.wanted
     }
 
-    /// Accepts the header if that is wanted, or else whole batches from the start of the wanted
-    /// range on, as [`Replica::read_range`](crate::replica::Replica::read_range) returns them. They
-    /// may cover only a part of it.
+    /// Supplies bytes that [`Replica::read_range`](crate::replica::Replica::read_range) returned on
+    /// another replica: the segment header if that is missing, or else complete batches from the
+    /// start of the wanted range. The batches need not cover the whole range.
     ///
     /// # Errors
-    /// [`SegmentRepairError::Refused`]: batches before the fault were accepted, so [`SegmentRepair::wanted`] may
-    /// have changed.
+    /// [`SegmentRepairError::Refused`]: batches before the fault were accepted, so
+    /// [`SegmentRepair::wanted`] may have changed.
     pub fn supply(&mut self, bytes: &[u8]) -> Result<(), SegmentRepairError> {
         let result = self.accept(bytes);
         // Even after an error, the wanted range must reflect the batches that were accepted.
-        self.copy_local()?;
+        self.copy_local_batches()?;
         result
     }
 
@@ -219,8 +220,8 @@ impl SegmentRepair {
         Ok(())
     }
 
-    /// Accepts a segment header if it matches the reconstructed one in all fields that could be
-    /// reconstructed.
+    /// Accepts a segment header from another replica. Recovery has reconstructed the damaged local
+    /// header, except for its epoch and time, and all reconstructed fields must match.
     fn accept_header(&mut self, header: SegmentHeader) -> Result<(), SegmentRepairError> {
         let mut expected = self.segment.header.clone();
         expected.epoch = header.epoch;
@@ -258,7 +259,7 @@ impl SegmentRepair {
 
     /// Copies local batches as long as they are valid, and then stores the next missing range in
     /// `wanted`.
-    fn copy_local(&mut self) -> Result<(), SegmentRepairError> {
+    fn copy_local_batches(&mut self) -> Result<(), SegmentRepairError> {
         self.wanted = None;
         if self.header.is_none() {
             let at = LogPosition { offset: 0, ..self.rewriter.chain.position() };
@@ -289,7 +290,7 @@ impl SegmentRepair {
         (header.end_offset() <= end_offset).then(|| (header, bytes.to_vec()))
     }
 
-    /// The next offset at which the local data has a header of this segment.
+    /// The offset of the next valid batch header in the local copy, which is where the damage ends.
     fn next_local_header_offset(&mut self, end_offset: u64) -> Option<u64> {
         let chain = &self.rewriter.chain;
         let start = chain.offset + u64::from(chain.block_bytes);
@@ -308,11 +309,12 @@ impl SegmentRepair {
     ) -> Result<(), SegmentRepairError> {
         self.digest.add(header, bytes).map_err(SegmentRepairError::Refused)?;
         let written = self.rewriter.put(header, bytes);
-        Ok(written.map_err(segment_failure("make a copy of", header.segment))?)
+        Ok(written.map_err(map_segment_error("make a copy of", header.segment))?)
     }
 
-    /// Call this if no other replica has the wanted range: the local data before it may be wrong.
-    /// The next repair of the segment fetches everything from other replicas.
+    /// Abandons the repair and marks the local copy as untrusted. Call this if no other replica has
+    /// the wanted range, which suggests that the local batches before that range are wrong. The
+    /// next repair of the segment fetches everything from other replicas.
     pub fn ignore_local_copy(self) {
         self.shared.mark_digest_mismatch(&self.segment);
     }
@@ -326,8 +328,9 @@ impl SegmentRepair {
     /// Replaces the damaged file by the new one.
     ///
     /// # Errors
-    /// [`SegmentRepairError::Refused`] if a range is still wanted, or if the result is not what was
-    /// sealed here. In the second case the next repair of the segment fetches everything.
+    /// [`SegmentRepairError::Refused`] if a range is still wanted, or if the result differs from
+    /// the segment that this replica sealed. In the second case the next repair of the segment
+    /// fetches everything.
     pub fn finish(mut self) -> Result<RepairedSegment, SegmentRepairError> {
         if self.wanted.is_some() {
             return Err(SegmentRepairError::Refused(Fault::Short));
@@ -358,7 +361,7 @@ impl SegmentRepair {
             return Ok(RepairedSegment::WasWhole);
         }
         let written = self.rewriter.finish(&header, Sealing::Sealed, &|_| ());
-        written.map_err(segment_failure("make a copy of", header.segment))?;
+        written.map_err(map_segment_error("make a copy of", header.segment))?;
         self.publish(TableEntry { header, trailer, digest: sealed_digest })?;
         Ok(RepairedSegment::Mended)
     }
@@ -370,7 +373,7 @@ impl SegmentRepair {
         }
         self.segment
             .digest_in_parity(&*self.shared.disk)
-            .map_err(segment_failure("read the parity of", self.segment.number()))
+            .map_err(map_segment_error("read the parity of", self.segment.number()))
     }
 
     /// Whether the old file can stay, because all of it is valid.
@@ -394,7 +397,7 @@ impl SegmentRepair {
         let number = self.segment.number();
         let name = file_name(number);
         let temporary = temporary_name(number);
-        back_up_once(shared, &name).map_err(segment_failure("keep a copy of", number))?;
+        back_up_once(shared, &name).map_err(map_segment_error("keep a copy of", number))?;
 
         // The scrub must not replace the segment meanwhile.
         let _turn = shared.take_scrub_turn()?;
@@ -403,8 +406,8 @@ impl SegmentRepair {
         if shared.lock_state().closed || !shared.segments.has(&self.segment) {
             return Err(SegmentRepairError::NoSuchSegment(number));
         }
-        shared.disk.rename(&temporary, &name).map_err(segment_failure("replace", number))?;
-        shared.sync_directory().map_err(segment_failure("replace", number))?;
+        shared.disk.rename(&temporary, &name).map_err(map_segment_error("replace", number))?;
+        shared.sync_directory().map_err(map_segment_error("replace", number))?;
 
         if self.segment.header_is_derived {
             shared.segments.replace(&self.segment, entry);
@@ -435,9 +438,9 @@ impl Drop for SegmentRepair {
     }
 }
 
-/// The local data of a segment, read with the help of parity; `None` if it is missing or not
-/// reliable.
-fn local_file(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn DiskFile>> {
+/// Opens the local copy of a segment. Damaged blocks are rebuilt from parity, if there is any.
+/// `None` if the copy is missing, or failed its digest check.
+fn open_local_copy(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn DiskFile>> {
     let number = segment.number();
     if shared.scrub.fault_of(number) == Some(Fault::Digest) {
         return None;
@@ -462,8 +465,9 @@ fn back_up_once(shared: &LogShared, name: &str) -> std::io::Result<()> {
 }
 
 impl LogShared {
-    /// Searches for epochs before the known ones; `first` is the epoch in which the log starts. The
-    /// caller holds `maintenance`, so nothing is truncated meanwhile.
+    /// Completes the epoch history with older epochs that damage may have hidden. `first` is the
+    /// epoch in which the log starts. The caller holds `maintenance`, so nothing is truncated
+    /// meanwhile.
     fn find_older_epochs(&self, first: Option<EpochEntry>) {
         let first_lsn = self.segments.first().map_or(Lsn::FIRST, |first| first.header.base_lsn);
         let first_known_segment = {
@@ -486,7 +490,8 @@ impl LogShared {
         self.epochs.lock().complete(history);
     }
 
-    /// Records that the local batches are valid, but not those that were sealed.
+    /// Marks the segment as damaged because its batches, although valid, differ from the sealed
+    /// ones. The next repair then ignores the local copy.
     fn mark_digest_mismatch(&self, segment: &Arc<Segment>) {
         self.record_segment_damage(segment, segment.damage(0, Fault::Digest));
     }

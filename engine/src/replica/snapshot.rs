@@ -1,10 +1,10 @@
 //! Installs a snapshot: replaces the whole log with the log of another replica, starting at the
 //! first segment that the other replica keeps.
 //!
-//! The installation takes effect with a single write of the superblock. From then on the log ends
-//! before that segment, its only checkpoint is the one that came with the snapshot, and its old
-//! content is invalid. Recovery then removes that content, as after a truncation. The replication
-//! crate decides when to install a snapshot.
+//! The installation takes effect with a single write of the superblock. From then on the log is
+//! empty and continues with that segment, its only checkpoint is the one that came with the
+//! snapshot, and its old content is invalid. Recovery then removes that content, as after a
+//! truncation. The replication crate decides when to install a snapshot.
 //!
 //! Terms:
 //! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
@@ -23,7 +23,7 @@
 //!      superblock refers to it, because recovery would otherwise conclude from its LSN that this
 //!      log has lost durable records.
 //!
-//! Threads: as for a truncation.
+//! Threads: like a truncation, an installation blocks appends, checkpoints and truncations.
 //! Crash: a crash leaves the new log, or the old log and perhaps a transfer that the next open
 //! removes.
 //! Test: `a_power_cut_at_every_operation_of_an_installation`.
@@ -50,7 +50,7 @@ use crate::wal::scan::LogPosition;
 use crate::{Lsn, layout};
 
 layout! {
-    /// The start of a trimmed log. Another replica needs it to continue from there.
+    /// Where a trimmed log starts. Another replica needs this to install the log as a snapshot.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct LogStart {
         /// The position before the first segment kept.
@@ -63,7 +63,7 @@ layout! {
 }
 
 impl LogStart {
-    /// `None` if the log has its first record, or if an older version trimmed it.
+    /// `None` if the log was never trimmed, or if an older version trimmed it.
     pub(crate) fn of(superblock: &Superblock) -> Option<LogStart> {
         let at = LogPosition::before_first_segment(superblock);
         let time_ms = superblock.beginning.time_ms;
@@ -71,10 +71,11 @@ impl LogStart {
         (started.epoch == at.epoch).then_some(LogStart { at, time_ms, started })
     }
 
-    /// Whether a log with this block size can start here. The values come from another node.
+    /// Whether a log with this block size can start here. The values come from another node, so
+    /// they are not trusted.
     fn is_valid(&self, block_bytes: u32) -> bool {
         let LogStart { at, time_ms, started } = *self;
-        let counts = [
+        let counters = [
             at.segment,
             at.offset,
             at.lsn.get(),
@@ -85,7 +86,7 @@ impl LogStart {
             started.lsn.get(),
         ];
         let epoch_starts_earlier = (started.segment, started.offset) < (at.segment, at.offset);
-        counts.into_iter().all(|count| count < COUNT_MAX - 1)
+        counters.into_iter().all(|count| count < COUNT_MAX - 1)
             && at.segment > 0
             && at.offset > 0
             && at.offset.is_multiple_of(u64::from(block_bytes))
@@ -98,7 +99,7 @@ impl LogStart {
 
 impl Replica {
     /// The start of a trimmed log, for installing a snapshot on another replica. `None` if the log
-    /// has its first record, or if an older version trimmed it.
+    /// was never trimmed, or if an older version trimmed it.
     #[must_use]
     pub fn beginning(&self) -> Option<LogStart> {
         LogStart::of(self.shared().lock_maintenance().superblock.current())
@@ -112,7 +113,8 @@ impl Replica {
     }
 
     /// Receives a checkpoint of another replica. It becomes a checkpoint of this log with
-    /// [`Replica::install_snapshot`]. The next transfer or the next open discards it.
+    /// [`Replica::install_snapshot`]. Until it is installed, the next transfer or the next open
+    /// discards it.
     ///
     /// # Errors
     /// [`ChangeError::NotTaken`] if it cannot be written.
@@ -128,8 +130,9 @@ impl Replica {
     /// # Errors
     /// Nothing was changed, except after [`ChangeError::Poisoned`]. [`ChangeError::Committed`] if
     /// this log has committed records after the start. [`ChangeError::NoSuchPlace`] if this log
-    /// contains the position or leads, if no log can start there, or if there is no such transfer.
-    /// Others as for [`Log::truncate`](crate::Log::truncate).
+    /// already contains the start, this replica is the leader, the start is invalid, or no
+    /// checkpoint was received for `state_lsn`. Others as for
+    /// [`Log::truncate`](crate::Log::truncate).
     pub fn install_snapshot(
         &self,
         beginning: &LogStart,
@@ -146,9 +149,9 @@ impl Replica {
         let first_lsn = maintenance.superblock.current().first_lsn;
         let kept_lsn = kept_lsn.max(first_lsn).min(end_lsn);
         let fork = if kept_lsn < end_lsn {
-            let mut place = shared.find_cut_point(kept_lsn).map_err(ChangeError::Unreadable)?;
-            place.restore = Restore::default();
-            shared.write_fork(&maintenance, &place, kept_lsn..end_lsn)?
+            let mut cut_point = shared.find_cut_point(kept_lsn).map_err(ChangeError::Unreadable)?;
+            cut_point.restore = Restore::default();
+            shared.write_fork(&maintenance, &cut_point, kept_lsn..end_lsn)?
         } else {
             None
         };
@@ -156,7 +159,7 @@ impl Replica {
 
         let epoch = shared.epoch();
         let result = maintenance.superblock.change(|superblock| {
-            restart_log(superblock, beginning, epoch, state_lsn);
+            reset_to_empty_log(superblock, beginning, epoch, state_lsn);
             let count = superblock.truncations.count + 1;
             superblock.truncations = Truncations { count, last_lsn: kept_lsn };
         });
@@ -225,7 +228,12 @@ impl Replica {
 
 /// Changes a superblock so that the log is empty and starts at `beginning`. `epoch` is the promised
 /// epoch, and `state_lsn` the LSN of the checkpoint that came with the snapshot.
-fn restart_log(superblock: &mut Superblock, beginning: &LogStart, epoch: Epoch, state_lsn: Lsn) {
+fn reset_to_empty_log(
+    superblock: &mut Superblock,
+    beginning: &LogStart,
+    epoch: Epoch,
+    state_lsn: Lsn,
+) {
     let start = beginning.at;
     let first_segment = start.segment + 1;
     superblock.first_lsn = start.lsn;

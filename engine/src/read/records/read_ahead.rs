@@ -39,13 +39,14 @@ impl Reader for Records {
         self.batch = None;
         let is_durable = self.next < self.view.end_lsn();
         let batch = if is_durable { self.take_from_memory() } else { None };
-        // Checked after the lookup, so that the batch cannot be from a later state of the log.
-        let is_same_log = match &self.view {
+        // Check for a truncation after the lookup. Checking first would miss a truncation in
+        // between, and the batch could then hold records that replaced the removed ones.
+        let is_untruncated = match &self.view {
             View::Live(shared) => shared.progress.is_untruncated_since(self.truncations),
             View::Snapshot(_) => true,
         };
-        if !is_same_log {
-            self.forget_read_ahead();
+        if !is_untruncated {
+            self.discard_read_ahead();
             // Let the worker handle the truncation, because that may block.
             return Ok(NextRecord::OnDisk);
         }
@@ -61,13 +62,13 @@ impl Reader for Records {
     }
 
     fn read_ahead(&mut self) -> Result<(), ReadError> {
-        if !self.enter_batch()? {
+        if !self.load_batch()? {
             return Ok(());
         }
 
         // `fetch` reads the batch at `next`, so `next` moves ahead here and is restored at the end.
         let position = self.next;
-        let current = self.batch.as_ref().expect("a batch was entered");
+        let current = self.batch.as_ref().expect("`load_batch` returned true");
         let mut bytes = current.bytes.len();
         self.next = current.header.end_lsn();
         let mut ahead = VecDeque::new();
