@@ -39,8 +39,8 @@ pub struct Config {
     /// larger batch. Default: 1 MiB.
     pub batch_bytes_max: usize,
     /// The maximum number of bytes in flight, which means accepted but not yet durable. Appends
-    /// wait while this limit is reached. At least 256 KiB more than the largest batch. An open
-    /// after a crash searches twice as many bytes after the end of the log. Default: 17 MiB.
+    /// wait while this limit is reached. At least 256 KiB more than the largest batch. Crash
+    /// recovery scans twice this many bytes past the end of the log. Default: 17 MiB.
     pub inflight_bytes_max: usize,
     /// Memory for the newest durable batches, which readers at the tail get without I/O. Default: 8
     /// MiB.
@@ -54,7 +54,7 @@ pub struct Config {
     /// error, and nothing more is acknowledged. A thread inside the system call itself still waits
     /// for it. 0: wait forever. Default: 30 seconds.
     pub stall_deadline_ms: u32,
-    /// Write a parity file beside each sealed segment, off the write path. It adds 3.3 % of the
+    /// Write a parity file for each sealed segment, off the write path. It adds 3.3 % of the
     /// segment's length, and can rebuild any 32 damaged blocks of 4 KiB in each 4 MiB. Default:
     /// true.
     pub parity: bool,
@@ -75,9 +75,9 @@ pub struct Config {
     /// Number of the embedder's checkpoints to keep, at least 2: if the newest one is damaged, the
     /// one before it is used. Default: 2.
     pub checkpoints_kept: usize,
-    /// Block all trims, including those by retention, until there are two checkpoints. One
-    /// checkpoint is enough if the first record is already gone. Use this for states that cannot be
-    /// rebuilt without the first record if the only checkpoint is damaged. A
+    /// Block all trims, including those by retention, until there are two checkpoints, or one if
+    /// the log was already trimmed. Use this if the state must survive a damaged checkpoint: it can
+    /// then be rebuilt from the other checkpoint, or from the first record. A
     /// [`StateLog`](crate::StateLog) sets this. Default: false.
     pub trim_needs_checkpoint: bool,
     /// Retention drops nothing until the first call of
@@ -102,18 +102,19 @@ pub struct Config {
     /// of the file system. Turn it off to fill a log with existing data in half the time. Default:
     /// true.
     pub prewrites_segments: bool,
-    /// Pack old segments: their files are replaced by compressed ones. Readers and other replicas
-    /// notice nothing, but engines without packing refuse the log until
-    /// [`Log::unpack`](crate::Log::unpack). Default: false.
+    /// Pack old segments: their files are replaced by compressed ones. This is transparent to
+    /// readers and other replicas, but versions that do not support packing refuse to open the log
+    /// until [`Log::unpack`](crate::Log::unpack). Default: false.
     pub pack: bool,
     /// Number of dropped segment files to keep for reuse. Default: 2.
     pub spare_segments_max: usize,
-    /// The id that the log must have, or gets if this open creates it: the id of its other
-    /// replicas. Default: any, or random.
+    /// The expected id of the log, which all its replicas share. A new log is created with this id.
+    /// Default: `None`, which accepts any existing log, and gives a new log a random id.
     pub log_id: Option<u128>,
     /// The lineage that the log gets if this open creates it. Default: random.
     pub lineage_id: Option<u128>,
-    /// Memory for batches that are being written, for sending them to other replicas. Default: 0.
+    /// The size of the replication buffer, which holds the newest batches for sending to other
+    /// replicas. Default: 0.
     pub feed_bytes_max: usize,
     /// Whether the log is one of several replicas. [`Replica`](crate::replica::Replica) sets this.
     /// The open then starts no epoch, and the log accepts records only after one was started.
@@ -126,15 +127,16 @@ pub struct Config {
     /// fetch the records from another replica, and do not count this replica toward a quorum until
     /// then. Default: false.
     pub gives_up_damage: bool,
-    /// No other replica has the records of this one, so a missing segment file is damage, as in a
-    /// log that is not replicated. By default such a replica opens without a segment that the
-    /// engine's checkpoint lists, and fetches it from another one. Default: false.
+    /// Set this if no other replica has this replica's records. A missing segment file is then
+    /// treated as damage, as in a standalone log. Otherwise a replica opens even if a segment that
+    /// the engine's checkpoint lists is missing, and fetches that segment from another replica.
+    /// Default: false.
     pub is_only_copy: bool,
     /// The driver for concurrent writes. Default: io_uring if the kernel allows it.
     pub backend: BackendChoice,
     /// How writes become durable. `None` measures both ways when the log is opened and uses the
-    /// faster one. On file systems that are not known to sync a write that requests it, every write
-    /// is followed by a sync. Default: `None`.
+    /// faster one. On file systems that are not known to honor a per-write sync flag, every write
+    /// is followed by an explicit sync. Default: `None`.
     pub durable_write: Option<DurableWrite>,
 }
 
@@ -142,11 +144,11 @@ pub struct Config {
 pub(crate) const CHECKPOINTS_KEPT_MIN: usize = 2;
 
 /// Why a retention of 0 is refused.
-const KEEP_EVERYTHING: &str =
+const ZERO_RETENTION_REASON: &str =
     "0 would delete all records but the newest ones; to keep everything, remove this setting";
 
-/// An append to streams may be this much longer than others, for its operations and for the
-/// prefixes of up to 65,536 records.
+/// An append to streams may exceed the normal batch limit by this much. That leaves space for its
+/// operation records, and for the length prefixes of up to 65,536 records.
 const STREAM_OVERHEAD_BYTES: usize = 512 << 10;
 /// The budget for bytes in flight must exceed the largest batch by this much.
 const INFLIGHT_MARGIN_BYTES: usize = 4 * 65536;
@@ -211,8 +213,8 @@ impl ConfigError {
 }
 
 impl Config {
-    /// A configuration for small segments. The limits for records and batches, and the reserve, are
-    /// lowered to what fits.
+    /// A configuration for small segments. The limits for records and batches, and
+    /// `fork_reserve_bytes`, are lowered to what fits.
     #[must_use]
     pub fn with_segment_bytes(segment_bytes: u64) -> Config {
         let mut config = Config { segment_bytes, ..Config::default() };
@@ -223,7 +225,8 @@ impl Config {
         config
     }
 
-    /// Whether the age of records matters, and so the time that passes while the log is closed.
+    /// Whether a setting depends on the age of records. If so, the time that passes while the log
+    /// is closed matters too.
     pub(crate) fn depends_on_record_age(&self) -> bool {
         self.retain_seconds.is_some() || self.undo_seconds.is_some()
     }
@@ -292,10 +295,10 @@ impl Config {
             return Err(ConfigError::new("checkpoints_kept", "at least 2"));
         }
         if self.retain_bytes == Some(0) {
-            return Err(ConfigError::new("retain_bytes", KEEP_EVERYTHING));
+            return Err(ConfigError::new("retain_bytes", ZERO_RETENTION_REASON));
         }
         if self.retain_seconds == Some(0) {
-            return Err(ConfigError::new("retain_seconds", KEEP_EVERYTHING));
+            return Err(ConfigError::new("retain_seconds", ZERO_RETENTION_REASON));
         }
         if self.watermark_interval_ms == 0 {
             return Err(ConfigError::new("watermark_interval_ms", "at least 1"));

@@ -5,8 +5,8 @@ use std::fmt;
 
 /// The term of a leader, written in every batch. The first is 1, and 0 means none.
 ///
-/// An epoch belongs to one open of one process. Opening the log again starts a greater one; a
-/// replica starts one only when it leads.
+/// An epoch never outlives the process that started it. A standalone log starts a greater epoch
+/// each time it is opened, and a replica starts one only when it becomes the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch(u64);
 

@@ -64,7 +64,7 @@ impl From<Fault> for io::Error {
     }
 }
 
-/// What is wrong with the content of a file, if the error is about that.
+/// The format [`Fault`] inside an I/O error, if the error wraps one.
 pub(crate) fn fault_of(error: &io::Error) -> Option<Fault> {
     error.get_ref()?.downcast_ref().copied()
 }
@@ -83,8 +83,8 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether a read error concerns the content of the file. Missing permissions, descriptors or
-/// memory do not.
+/// Whether a read error is attributed to the file itself. That is every error except a lack of
+/// permissions, file descriptors or memory.
 pub(crate) fn is_file_content_error(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let process_errors = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::ACCESS, Errno::PERM];
@@ -164,8 +164,8 @@ pub enum OpenError {
         /// The findings of recovery.
         report: Box<RecoveryReport>,
     },
-    /// The directory holds another log than [`Config::log_id`](crate::Config::log_id). Nothing was
-    /// changed. Choose another directory.
+    /// The id of the log in the directory differs from [`Config::log_id`](crate::Config::log_id).
+    /// Nothing was changed. Choose another directory.
     #[error("{directory}: this is log {found:032x}, not {expected:032x}")]
     AnotherLog {
         /// The directory.
@@ -219,7 +219,7 @@ pub enum AppendError {
     },
     /// The records do not fit into one batch. Nothing was written. Use several calls.
     BatchTooLarge {
-        /// Length of the records, with four more bytes for each.
+        /// The total length of the records, including a four-byte length prefix for each.
         bytes: usize,
         /// The limit.
         bytes_max: usize,
@@ -245,7 +245,7 @@ pub enum AppendError {
     /// acknowledged. The record may or may not be in the log. Close the log, check the disk, and
     /// open it again: recovery decides by what is on the disk.
     Poisoned(IoFailure),
-    /// Another replica leads. The record is not in the log; append it there.
+    /// Another replica leads. The record is not in the log; append it on the leader.
     NotLeading,
     /// The log is closed. The record is not in it.
     Closed,
@@ -278,7 +278,8 @@ impl fmt::Display for AppendError {
 }
 
 impl Error for AppendError {
-    /// The system's error. The [`IoFailure`] is left out of the chain: the message has all of it.
+    /// The system's error. The [`IoFailure`] is left out of the chain, because the message already
+    /// includes its text.
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
             AppendError::Full(failure)
@@ -372,8 +373,8 @@ pub enum ChangeError {
     /// the system's error, then take it again.
     #[error("the checkpoint could not be written: {0}")]
     NotTaken(#[source] IoFailure),
-    /// Records from this LSN on were trimmed, so the log cannot end there, and no checkpoint can be
-    /// taken there.
+    /// This LSN is in the trimmed part of the log, so the log cannot end there, and no checkpoint
+    /// can be taken there.
     #[error("LSN {lsn} is before the first record kept, {first_lsn}")]
     Trimmed {
         /// The requested LSN.
@@ -381,8 +382,8 @@ pub enum ChangeError {
         /// The limit.
         first_lsn: Lsn,
     },
-    /// Every intact checkpoint covers records from this LSN on, and the log no longer has its first
-    /// record: no state could be restored. Truncate to `oldest_lsn` or later.
+    /// Every intact checkpoint is after this LSN, and the log was trimmed, so no state could be
+    /// restored after the truncation. Truncate to `oldest_lsn` or later.
     #[error("LSN {lsn} is before the oldest checkpoint kept, at {oldest_lsn}")]
     BeforeCheckpoints {
         /// The requested LSN.
@@ -534,8 +535,8 @@ pub struct RecoveryReport {
     pub first_lsn: Lsn,
     /// The LSN of the next record.
     pub end_lsn: Lsn,
-    /// Records below this LSN were durable, according to the watermark, the checkpoints, and
-    /// batches after the end.
+    /// Records below this LSN were durable, according to the watermark, the checkpoints, and the
+    /// headers of batches found after the end of the log.
     pub evidence_lsn: Lsn,
     /// The epoch of this open; for a replica, the latest promised one.
     pub epoch: Epoch,
@@ -547,12 +548,12 @@ pub struct RecoveryReport {
     pub segments_listed: u64,
     /// Number of segments whose batches were read because they are not sealed.
     pub segments_scanned: u64,
-    /// Number of batches read in them.
+    /// Number of batches read in the unsealed segments.
     pub batches_scanned: u64,
     /// The I/O backend for submitted (non-blocking) appends: `io_uring` or `blocking`. Consider
     /// logging it in your application.
     pub backend: &'static str,
-    /// Why the driver is not io_uring. Empty if it is, or if `blocking` was configured.
+    /// Why the backend is not io_uring. Empty if it is, or if `blocking` was configured.
     pub backend_reason: String,
     /// Other files in the directory. They were left alone.
     pub foreign: Vec<String>,

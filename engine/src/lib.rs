@@ -65,6 +65,7 @@
 //!   openraft 0.10 or 0.9.
 //! - `sim`: module `sim`, a simulated disk whose power can be cut at any operation, for testing
 //!   your own state machine.
+//!
 //! # Frozen parts
 //!
 //! These parts keep working and get bug fixes, but no new features. Prefer the alternative in new

@@ -39,7 +39,7 @@ impl Lsn {
         self.0
     }
 
-    /// The LSN of the record `records` later, at most [`Lsn::MAX`].
+    /// This LSN advanced by `records`. Saturates at [`Lsn::MAX`].
     #[must_use]
     pub const fn plus(self, records: u64) -> Lsn {
         Lsn(self.0.saturating_add(records))

@@ -15,9 +15,9 @@ use crate::error::Corruption;
 use crate::format::BatchHeader;
 use crate::format::batch::Records as RecordRanges;
 
-/// Small records are copied out of a write buffer together, this many bytes at a time.
+/// Small records are copied out of a write buffer in chunks of this size, and share the copy.
 const COPY_BYTES: usize = 32 << 10;
-/// A record of at least this length is copied alone.
+/// A record of at least this length gets its own copy.
 const COPIED_ALONE_BYTES: usize = 4 << 10;
 
 /// A record that owns its bytes. It may keep its whole batch in memory, plus up to 128 KiB of
@@ -120,11 +120,12 @@ impl Deref for BatchBytes {
     }
 }
 
-/// A part of a batch, in memory that records may keep.
+/// All or part of a batch, in memory that an owned [`Record`] may hold on to indefinitely. It is
+/// never a write buffer.
 #[derive(Debug)]
 pub(crate) struct KeptBytes {
     bytes: BatchBytes,
-    /// Where `bytes` are in the batch.
+    /// The range of the batch that `bytes` contains.
     part: Range<usize>,
 }
 
@@ -183,9 +184,10 @@ impl BatchRecords {
         Ok(range.map(|range| (lsn, range)))
     }
 
-    /// Makes an owned record of what [`BatchRecords::next_lsn_and_range`] has just returned. The
-    /// reader ends at `end_lsn`, so later records are not copied.
+    /// Builds an owned record from the LSN and range that [`BatchRecords::next_lsn_and_range`] has
+    /// just returned. The reader ends at `end_lsn`, so later records are not copied.
     pub(crate) fn record(&mut self, lsn: Lsn, range: Range<usize>, end_lsn: Lsn) -> Record {
+        // Reuse the previous copy only if it also contains this record.
         if self.kept.as_ref().is_some_and(|kept| kept.part.end < range.end) {
             self.kept = None;
         }

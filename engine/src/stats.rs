@@ -60,7 +60,7 @@ pub struct Stats {
     pub units_damaged: u64,
     /// Damaged units that the scrub repaired.
     pub units_mended: u64,
-    /// Batches that readers got only with the help of parity.
+    /// Batches that had to be rebuilt from parity while they were read.
     pub mended_reads: u64,
     /// Segments with damage that this node cannot repair itself; see
     /// [`Log::damage`](crate::Log::damage).
@@ -73,11 +73,12 @@ pub struct Stats {
     pub segments_spliced: u64,
     /// Bytes that other replicas supplied for these repairs.
     pub spliced_bytes: u64,
-    /// The driver in use.
+    /// The I/O backend in use: `io_uring` or `blocking`.
     pub backend: &'static str,
 }
 
-/// The old segments of a log: what [`Config::pack`](crate::Config::pack) saves, or would save.
+/// Compression statistics for old segments: how much space [`Config::pack`](crate::Config::pack)
+/// saves, or would save.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 #[non_exhaustive]
 pub struct Archive {
@@ -87,7 +88,7 @@ pub struct Archive {
     pub packed: u64,
     /// Bytes of the packed files.
     pub bytes: u64,
-    /// Bytes of the plain files that the packed ones replace.
+    /// Bytes of the uncompressed files that the packed ones replace.
     pub plain_bytes: u64,
     /// Segments that are waiting to be packed, or would be if packing were on.
     pub waiting: u64,

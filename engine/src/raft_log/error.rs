@@ -24,8 +24,8 @@ pub enum RaftLogError {
         /// The LSN of the record.
         lsn: Lsn,
     },
-    /// An append would leave a gap, and nothing was written. Or entries are missing in a log that
-    /// is opened.
+    /// Either an append would leave a gap, and nothing was written, or an open found that entries
+    /// are missing.
     #[error("entry {index} would leave a gap: the next index is {next}")]
     Hole {
         /// The index of the entry after the gap.
@@ -33,14 +33,14 @@ pub enum RaftLogError {
         /// The index that must come next.
         next: u64,
     },
-    /// An entry is too large, and nothing was written. Or this write or an earlier one failed: open
-    /// the log again.
+    /// Either an entry is too large, and nothing was written, or this write or an earlier one
+    /// failed. In the second case, reopen the log.
     #[error(transparent)]
     Append(#[from] AppendError),
     /// Records cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The log cannot be marked or trimmed.
+    /// The log cannot be trimmed, or a new log cannot be marked as a Raft log.
     #[error(transparent)]
     Change(#[from] ChangeError),
     /// A value cannot be encoded or decoded.

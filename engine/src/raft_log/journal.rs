@@ -3,10 +3,11 @@
 //! Entries and states are opaque bytes here, and the `log` module encodes them. `record` defines
 //! the layout of the records, and `memory` holds the in-memory index and cache.
 //!
-//! Replaying the records in order gives the Raft log. The replay may start at any record, provided
-//! that no live entry and no newest state is before it. A purge is written with the next record.
-//! Once that record is durable, the next append, purge or open trims the log. The trim stops at the
-//! record with the purge or at the oldest remaining entry, whichever comes first.
+//! Replaying the records in order gives the Raft log. The replay may start at any record, as long
+//! as it includes every live entry and the newest state. A purge is not written at once, but
+//! together with the next record. Once that record is durable, the next append, purge or open trims
+//! the log. The trim stops at the record with the purge or at the oldest remaining entry, whichever
+//! comes first.
 //!
 //! Terms:
 //! - The *state* is the Raft metadata besides the entries: the vote, and the committed and purged
@@ -42,8 +43,8 @@ use crate::read::View;
 use crate::sync::plain::Mutex;
 use crate::{Config, Log, Lsn, OrderedAppender, Records, Ticket};
 
-/// Marks a log as a Raft log, in its durable cell.
-const MARK: &[u8] = b"cairnlog raft log 1";
+/// The value in the durable cell that identifies a log as a Raft log.
+const RAFT_LOG_MAGIC: &[u8] = b"cairnlog raft log 1";
 
 /// An encoded entry of the Raft log.
 pub(super) struct EncodedEntry {
@@ -66,8 +67,8 @@ impl Journal {
     pub(super) fn new(log: Log, config: &Config) -> Result<Journal, RaftLogError> {
         let cell = log.cell();
         if cell.is_empty() && log.end_lsn() == Lsn::FIRST {
-            log.set_cell(MARK)?;
-        } else if cell != MARK {
+            log.set_cell(RAFT_LOG_MAGIC)?;
+        } else if cell != RAFT_LOG_MAGIC {
             return Err(RaftLogError::Foreign);
         }
 
@@ -130,7 +131,7 @@ impl Journal {
             return Ok(None);
         };
         self.log.shared().yield_sometimes().await;
-        // Trim what was purged before the previous append.
+        // An earlier purge may have become durable by now, so its records can be trimmed.
         self.trim().await?;
 
         for (entry, next) in entries.iter().zip(first_index..) {
@@ -138,7 +139,7 @@ impl Journal {
                 return Err(RaftLogError::Hole { index: entry.index, next });
             }
         }
-        let records = self.entry_records(&entries)?;
+        let records = self.encode_entries(&entries)?;
 
         let mut last_ticket = None;
         let mut next_index = first_index;
@@ -175,7 +176,7 @@ impl Journal {
     }
 
     /// Makes the records for entries, and checks their length before any of them is written.
-    fn entry_records(&self, entries: &[EncodedEntry]) -> Result<Vec<Vec<u8>>, AppendError> {
+    fn encode_entries(&self, entries: &[EncodedEntry]) -> Result<Vec<Vec<u8>>, AppendError> {
         let mut records = Vec::with_capacity(entries.len());
         for entry in entries {
             let record = encode_record(Kind::Entry, entry.index, &entry.bytes);
@@ -290,7 +291,8 @@ impl Journal {
                 }
                 result => result?,
             };
-            // If the read stopped early, the entries in memory would follow a gap.
+            // Add the cached entries only if the disk read was complete. Otherwise the result would
+            // have a gap.
             if entries.len() == count_on_disk {
                 entries.extend(entries_in_memory);
             }
@@ -307,13 +309,13 @@ fn read_entries(log: Arc<LogShared>, lsns: &[Lsn]) -> Result<Vec<Vec<u8>>, ReadE
     };
     let last = lsns[lsns.len() - 1];
     let mut bytes = 0;
-    let mut wanted = lsns.iter().peekable();
+    let mut remaining_lsns = lsns.iter().peekable();
     let mut records = Records::new(View::Live(log), first..last.next())?;
     while bytes < READ_BYTES_MAX
         && let Some(record) = records.next_record()?
     {
         // Skips states and truncated entries.
-        if wanted.next_if_eq(&&record.lsn).is_some() {
+        if remaining_lsns.next_if_eq(&&record.lsn).is_some() {
             bytes += record.bytes().len();
             entries.push(record.bytes()[HEAD_BYTES..].to_vec());
         }

@@ -73,7 +73,7 @@ impl<C, K: Codec> RaftLog<C, K> {
     ///
     /// # Errors
     /// See [`RaftLogError`]. A directory with another kind of log is not changed. Values are
-    /// decoded when openraft reads them, so a wrong codec shows only then.
+    /// decoded when openraft reads them, so a wrong codec is detected only then.
     pub fn open(
         directory: impl AsRef<Path>,
         config: Config,
@@ -113,7 +113,7 @@ impl<C, K: Codec> RaftLog<C, K> {
         Ok(RaftLog { shared: Arc::new(shared), types: PhantomData })
     }
 
-    /// The log with the types of one version of openraft.
+    /// A view of the log that uses the vote, log id and entry types of one openraft version.
     pub(super) fn typed<V, I, E>(&self) -> Typed<'_, V, I, E, K> {
         Typed { shared: &self.shared, types: PhantomData }
     }
@@ -161,7 +161,7 @@ where
         Ok(())
     }
 
-    /// Appends entries with their indexes. They are durable when [`durable`] returns.
+    /// Appends entries with their indexes. They are durable when [`wait_until_durable`] returns.
     pub(super) async fn append(
         &self,
         entries: impl Iterator<Item = (u64, E)>,
@@ -170,7 +170,8 @@ where
         for (index, entry) in entries {
             let bytes = K::encode(&entry)?;
             if K::READS_BACK {
-                // A node cannot start with an entry that it cannot decode.
+                // Reject the entry now if it does not round-trip. Once stored, it would keep the
+                // node from restarting.
                 K::decode::<E>(&bytes)?;
             }
             encoded.push(EncodedEntry { index, bytes });
@@ -199,7 +200,7 @@ where
         }
     }
 
-    /// Reads the first entries of a range; at least one, if there is any.
+    /// Reads a size-limited prefix of a range, which has at least one entry if the range has any.
     pub(super) async fn first_entries(&self, range: Range<u64>) -> Result<Vec<E>, RaftLogError> {
         let entries = self.shared.journal.read(range).await?;
         Ok(entries.iter().map(|bytes| K::decode(bytes)).collect::<io::Result<_>>()?)
@@ -233,7 +234,7 @@ where
 }
 
 /// Waits until appended entries are durable.
-pub(super) async fn durable(ticket: Ticket) -> io::Result<()> {
+pub(super) async fn wait_until_durable(ticket: Ticket) -> io::Result<()> {
     ticket.await.map_err(io::Error::other)?;
     Ok(())
 }

@@ -28,8 +28,8 @@ const DISK_ENTRIES_MAX: usize = 4096;
 pub(super) struct Memory {
     /// The index of the first entry. If all entries were purged, the index that the next entry must
     /// have.
-    first: u64,
-    /// The LSN of each entry, from `first` on.
+    first_index: u64,
+    /// The LSN of each entry, from `first_index` on.
     lsns: VecDeque<Lsn>,
     /// The newest entries, as records.
     recent: VecDeque<Vec<u8>>,
@@ -42,11 +42,12 @@ pub(super) struct Memory {
     is_dirty: bool,
     /// The LSN of the last state in the log.
     saved_lsn: Lsn,
-    /// The first record that a replay needs, once that state is durable.
+    /// The log can be trimmed up to this LSN once the state at `saved_lsn` is durable.
     needed_lsn: Lsn,
     /// The log was trimmed up to this LSN.
     trimmed_lsn: Lsn,
-    /// During the replay of a trimmed log, true until the first entry, which may have any index.
+    /// True while a trimmed log is replayed and no entry has been seen yet. The first entry may
+    /// then have any index.
     is_after_trim: bool,
 }
 
@@ -73,9 +74,9 @@ impl Memory {
         }
         memory.is_after_trim = false;
 
-        // A trim may only have removed entries that were purged.
-        if is_trimmed && memory.first > memory.purged_to {
-            return Err(RaftLogError::Hole { index: memory.first, next: memory.purged_to });
+        // Only purged entries may have been trimmed. If others are missing, the log has a gap.
+        if is_trimmed && memory.first_index > memory.purged_to {
+            return Err(RaftLogError::Hole { index: memory.first_index, next: memory.purged_to });
         }
         Ok(memory)
     }
@@ -95,7 +96,7 @@ impl Memory {
         self.is_dirty
     }
 
-    /// The record that stores the state, and the purge with it.
+    /// Encodes the state and the purge index as one record.
     pub(super) fn state_record(&self) -> Vec<u8> {
         encode_record(Kind::State, self.purged_to, &self.state)
     }
@@ -112,16 +113,17 @@ impl Memory {
 
     /// Whether the entry that was stored at this LSN has been purged.
     pub(super) fn is_purged(&self, lsn: Lsn) -> bool {
-        self.lsns.front().is_none_or(|oldest| lsn < *oldest)
+        self.lsns.front().is_none_or(|oldest_lsn| lsn < *oldest_lsn)
     }
 
     /// The index after the last entry.
     pub(super) fn end_index(&self) -> u64 {
-        self.first + self.lsns.len() as u64
+        self.first_index + self.lsns.len() as u64
     }
 
-    /// Whether this can be the next entry. The first entry of a log may have any index. If no
-    /// entries are left, purged ones may be appended again; openraft's test suite does that.
+    /// Whether an entry with this index may be appended next. The first entry of a log may have any
+    /// index. If no entries are left, purged ones may be appended again; openraft's test suite does
+    /// that.
     pub(super) fn is_next(&self, index: u64) -> bool {
         let can_be_first = self.purged_to == 0 || index < self.end_index() || self.is_after_trim;
         index == self.end_index() || (self.lsns.is_empty() && can_be_first)
@@ -133,7 +135,7 @@ impl Memory {
             return false;
         }
         if self.lsns.is_empty() {
-            self.first = index;
+            self.first_index = index;
         }
         self.is_after_trim = false;
         self.lsns.push_back(lsn);
@@ -151,17 +153,17 @@ impl Memory {
         }
         if self.lsns.is_empty() {
             // `index` can be lower than the first entry, if that was truncated and appended again.
-            self.first = index.min(self.first);
+            self.first_index = index.min(self.first_index);
         }
     }
 
     /// Removes the entries below `to`.
     pub(super) fn purge(&mut self, to: u64) {
-        while self.first < to && self.lsns.pop_front().is_some() {
-            self.first += 1;
+        while self.first_index < to && self.lsns.pop_front().is_some() {
+            self.first_index += 1;
         }
         if self.lsns.is_empty() {
-            self.first = to.max(self.first);
+            self.first_index = to.max(self.first_index);
         }
         while self.recent.len() > self.lsns.len() {
             self.pop_recent();
@@ -169,17 +171,18 @@ impl Memory {
         self.purged_to = to.max(self.purged_to);
     }
 
-    /// Records that the state is in the log at `lsn`, before the next entry.
+    /// Marks the state as submitted to the log at `lsn`, and updates how far the log may be
+    /// trimmed.
     pub(super) fn handle_state_written(&mut self, lsn: Lsn) {
         self.is_dirty = false;
         self.saved_lsn = lsn;
         if self.purged_to > 0 {
-            self.needed_lsn = self.lsns.front().map_or(lsn, |oldest| lsn.min(*oldest));
+            self.needed_lsn = self.lsns.front().map_or(lsn, |oldest_lsn| lsn.min(*oldest_lsn));
         }
     }
 
     fn pop_recent(&mut self) {
-        let record = self.recent.pop_front().expect("the caller checked that it is not empty");
+        let record = self.recent.pop_front().expect("the cache of recent entries is not empty");
         self.recent_bytes -= record.len();
     }
 
@@ -187,8 +190,8 @@ impl Memory {
     /// last one stays too, because openraft often requests the end of the log.
     pub(super) fn evict_recent(&mut self, durable_lsn: Lsn) {
         while self.recent_bytes > RECENT_BYTES_MAX && self.recent.len() > 1 {
-            let oldest = self.lsns[self.lsns.len() - self.recent.len()];
-            if oldest >= durable_lsn {
+            let oldest_lsn = self.lsns[self.lsns.len() - self.recent.len()];
+            if oldest_lsn >= durable_lsn {
                 break;
             }
             self.pop_recent();
@@ -214,9 +217,9 @@ impl Memory {
         true
     }
 
-    /// Finds as many entries of a range as one read returns.
+    /// Locates the first entries of a range, up to the limits for one read.
     pub(super) fn look_up(&self, range: Range<u64>) -> Lookup {
-        let start = range.start.max(self.first);
+        let start = range.start.max(self.first_index);
         let end = range.end.min(self.end_index());
         let first_recent = self.end_index() - self.recent.len() as u64;
 
@@ -227,7 +230,7 @@ impl Memory {
                 if lookup.lsns_on_disk.len() == DISK_ENTRIES_MAX {
                     break;
                 }
-                lookup.lsns_on_disk.push(self.lsns[to_usize(index - self.first)]);
+                lookup.lsns_on_disk.push(self.lsns[to_usize(index - self.first_index)]);
             } else {
                 if bytes >= READ_BYTES_MAX {
                     break;

@@ -17,7 +17,7 @@ use openraft_0_10::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft_0_10::{OptionalSend, RaftTypeConfig};
 
 use super::codec::Codec;
-use super::log::{RaftLog, Typed, durable};
+use super::log::{RaftLog, Typed, wait_until_durable};
 
 fn typed<C: RaftTypeConfig, K: Codec>(
     log: &RaftLog<C, K>,
@@ -81,9 +81,9 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
         let entries = entries.into_iter().map(|entry| (entry.index(), entry));
         match typed(self).append(entries).await.map_err(io::Error::other)? {
             None => callback.io_completed(Ok(())),
-            // The task ends with the write, so its handle is not needed.
+            // Detach the task: it ends by itself when the write completes.
             Some(ticket) => drop(C::spawn(async move {
-                callback.io_completed(durable(ticket).await);
+                callback.io_completed(wait_until_durable(ticket).await);
             })),
         }
         Ok(())

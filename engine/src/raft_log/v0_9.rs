@@ -16,7 +16,7 @@ use openraft::{
 
 use super::codec::Codec;
 use super::error::RaftLogError;
-use super::log::{RaftLog, Typed, durable};
+use super::log::{RaftLog, Typed, wait_until_durable};
 
 type Entry<C> = <C as RaftTypeConfig>::Entry;
 type LogId<C> = openraft::LogId<<C as RaftTypeConfig>::NodeId>;
@@ -107,9 +107,9 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
         let entries = entries.into_iter().map(|entry| (entry.get_log_id().index, entry));
         match typed(self).append(entries).await.map_err(write_error::<C>)? {
             None => callback.log_io_completed(Ok(())),
-            // The task ends with the write, so its handle is not needed.
+            // Detach the task: it ends by itself when the write completes.
             Some(ticket) => drop(C::AsyncRuntime::spawn(async move {
-                callback.log_io_completed(durable(ticket).await);
+                callback.log_io_completed(wait_until_durable(ticket).await);
             })),
         }
         Ok(())

@@ -28,7 +28,7 @@ use super::{Failure, REPLAY_VARIABLE, Report, Scenario, SeedReport, SimDisk};
 use crate::format::{to_u64, to_usize};
 use crate::sync::plain::Mutex;
 
-/// A cut at this operation never happens.
+/// An operation number that is never reached, for runs without a power cut.
 const NO_CUT: u64 = u64::MAX;
 /// At most this many outcomes of each cut during recovery are checked.
 const SECOND_CUT_OUTCOMES_MAX: u64 = 3;
@@ -227,14 +227,14 @@ impl Explorer {
         let seed = dry_run.seed;
         // Operations are numbered from 1.
         let first_cut = 1 + pseudo_random(seed, 0, 0) % self.cut_every;
-        // The cuts at the stride are always followed by one after the last operation.
+        // Besides every `cut_every`-th operation, there is always a cut after the last operation.
         let last_cut = dry_run.operations + 1;
         let stride_cuts = last_cut.saturating_sub(first_cut).div_ceil(self.cut_every);
 
         let next = AtomicU64::new(0);
         let failed: Mutex<Option<FailedCut>> = Mutex::new(None);
         // The operation of the earliest failed cut so far, which workers can read without the lock.
-        let failed_at = AtomicU64::new(u64::MAX);
+        let earliest_failed_cut = AtomicU64::new(u64::MAX);
         let work = || {
             let mut tally = Tally::default();
             let runner = SeedRunner { explorer: self, scenario, seed };
@@ -247,11 +247,11 @@ impl Explorer {
                 };
                 // Cuts before a failed one are still checked, so that the earliest failure is
                 // reported.
-                if number > stride_cuts || cut > failed_at.load(Ordering::Relaxed) {
+                if number > stride_cuts || cut > earliest_failed_cut.load(Ordering::Relaxed) {
                     return tally;
                 }
                 if let Err(failure) = runner.explore_cut(cut, &mut tally) {
-                    failed_at.fetch_min(cut, Ordering::Relaxed);
+                    earliest_failed_cut.fetch_min(cut, Ordering::Relaxed);
                     let mut failed = failed.lock();
                     if failed.as_ref().is_none_or(|other| cut < other.operation) {
                         *failed = Some(FailedCut { operation: cut, failure });
@@ -358,7 +358,7 @@ impl<S: Scenario> SeedRunner<'_, S> {
         for attempt in 0..self.explorer.second_cuts {
             let outcome = Outcome::Random(FIRST_SEEDED_OUTCOME + attempt);
             let first = Cut { operation: cut.operation, outcome };
-            let Some((disk, operation)) = self.cut_recovery(&cut.disk, first)? else {
+            let Some((disk, operation)) = self.cut_during_recovery(&cut.disk, first)? else {
                 continue;
             };
             tally.report.cuts += 1;
@@ -374,7 +374,7 @@ impl<S: Scenario> SeedRunner<'_, S> {
         Ok(())
     }
 
-    /// Counts a state, and checks it unless `checked` has the fingerprint of an equal one.
+    /// Counts a state, and checks it unless an identical state was already checked after this cut.
     fn check_once(
         &self,
         state: &SimDisk,
@@ -399,19 +399,23 @@ impl<S: Scenario> SeedRunner<'_, S> {
 
     /// Cuts the power during a recovery. Returns the disk and the operation of the second cut, or
     /// `None` if the recovery has no operation.
-    fn cut_recovery(&self, disk: &SimDisk, first: Cut) -> Result<Option<(SimDisk, u64)>, Failure> {
+    fn cut_during_recovery(
+        &self,
+        disk: &SimDisk,
+        first: Cut,
+    ) -> Result<Option<(SimDisk, u64)>, Failure> {
         // A recovery without a cut shows how many operations there are to choose from.
         let Some(dry_run) = self.state(disk, first) else { return Ok(None) };
         let name = Replay { seed: self.seed, cut: first, second: None };
-        let before = dry_run.operations();
+        let operations_before = dry_run.operations();
         self.recover(&dry_run, NO_CUT, &name)?;
-        let operations = dry_run.operations() - before;
+        let operations = dry_run.operations() - operations_before;
         if operations == 0 {
             return Ok(None);
         }
 
         let Some(state) = self.state(disk, first) else { return Ok(None) };
-        let second = 1 + pseudo_random(self.seed, first.operation, before) % operations;
+        let second = 1 + pseudo_random(self.seed, first.operation, operations_before) % operations;
         let name =
             Replay { second: Some(Cut { operation: second, outcome: Outcome::Random(0) }), ..name };
         self.recover(&state, second, &name)?;

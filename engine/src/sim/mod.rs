@@ -1,9 +1,9 @@
 //! Crash tests for your own code, on a simulated disk that loses power at every operation.
 //!
-//! A [`SimDisk`] is a disk in memory. After a power cut it keeps what was durable, and any possible
-//! part of the rest. An [`Explorer`] runs a [`Scenario`] on it once for each operation, cuts the
-//! power there, and checks many or all of the states that the cut can leave. It reports a failure
-//! with a command that reproduces exactly that state.
+//! A [`SimDisk`] is a disk in memory. After a power cut it keeps what was durable, and an arbitrary
+//! subset of the unsynced writes. An [`Explorer`] runs a [`Scenario`] on it once for each
+//! operation, cuts the power there, and checks many or all of the states that the cut can leave. It
+//! reports a failure with a command that reproduces exactly that state.
 //!
 //! The code under test is yours: a state machine on [`Log::open_on`](crate::Log::open_on), or any
 //! code on the [`Disk`](crate::disk::Disk) trait. `examples/crash_lab.rs` is a tutorial: a small
@@ -61,7 +61,7 @@ pub use scenario::Scenario;
 
 pub use crate::disk::sim::{OperationKind, POWER_CUT, PowerCut, SECTOR_BYTES, SimDisk};
 
-/// The bytes of a segment as every replica has them, packed or not.
+/// The uncompressed bytes of a segment, for comparing replicas. Empty if it cannot be read.
 #[doc(hidden)]
 #[must_use]
 pub fn read_segment(disk: &SimDisk, segment: u64) -> Vec<u8> {

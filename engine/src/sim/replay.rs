@@ -1,9 +1,9 @@
-//! The names of the states that power cuts leave, with which a failure is replayed.
+//! Names for the disk states after power cuts. A failure is reproduced by passing its name.
 //!
 //! A name is `seed:cut:outcome`, followed by a second `:cut:outcome` if the power was cut again
-//! during recovery. A cut is the number of an operation, counted from 1. A second cut counts from
-//! the first operation of the recovery. An outcome is the number of a random outcome or, after an
-//! `x`, its number in the enumeration of all outcomes.
+//! during recovery. `cut` is the number of the disk operation at which the power fails, counted
+//! from 1. A second `cut` counts from the first operation of the recovery. `outcome` is `N` for the
+//! Nth random outcome, or `xN` for the Nth outcome of the exhaustive enumeration.
 //!
 //! Terms:
 //! - A *cut* is a simulated power failure at one disk operation.

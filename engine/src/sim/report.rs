@@ -11,7 +11,7 @@ use std::fmt;
 pub struct SeedReport {
     /// The seed.
     pub seed: u64,
-    /// Number of operations without a power cut.
+    /// The number of disk operations in a run without a power cut.
     pub operations: u64,
     /// A hash of these operations ([`SimDisk::trace`](super::SimDisk::trace)). It is the same in
     /// every process and on every machine while the code does not change.
@@ -32,7 +32,7 @@ pub struct Report {
     /// Number of distinct states, compared by file names and file contents. States of different
     /// seeds nearly always differ, because their ids and records do.
     pub distinct_states: u64,
-    /// Cuts of which every possible outcome was checked. Only with
+    /// The number of cuts for which every possible outcome was checked. Only with
     /// [`Explorer::every_outcome`](super::Explorer::every_outcome).
     pub cuts_exhausted: u64,
     /// Cuts with more outcomes than the limit. For these cuts, the outcomes were enumerated up to

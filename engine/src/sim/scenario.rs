@@ -1,8 +1,8 @@
-//! The trait of the code that an exploration tests.
+//! [`Scenario`]: the workload and the checks that a crash test provides to the explorer.
 
 use super::SimDisk;
 
-/// Work on a disk, and what must be true after a power cut during it.
+/// A workload on a simulated disk, and the conditions that must hold after a power cut.
 ///
 /// A panic in any method counts as a failure, so assertions can be used.
 pub trait Scenario: Sync {
@@ -18,8 +18,8 @@ pub trait Scenario: Sync {
     fn run(&self, disk: &SimDisk, seed: u64) -> Self::Evidence;
 
     /// Restarts after a power cut and closes again, without other work. With
-    /// `Explorer::second_cuts`, the explorer also cuts the power during this. The default does
-    /// nothing, and is an error with second cuts.
+    /// `Explorer::second_cuts`, the explorer also cuts the power during this recovery. The default
+    /// does nothing, so it must be overridden if second cuts are enabled.
     fn recover(&self, disk: &SimDisk) {
         let _ = disk;
     }

@@ -46,18 +46,20 @@ pub(super) struct Shared<S> {
     /// on `applied`, because a writer that waits for that `RwLock` would block all readers.
     turn: Mutex<()>,
     /// Tasks that wait for the turn.
-    tasks: Mutex<Vec<Waker>>,
-    /// The reader with which tasks continue to apply records. Locked during the turn.
+    waiting_tasks: Mutex<Vec<Waker>>,
+    /// The reader that async tasks apply records from, kept between polls. Locked only by the
+    /// holder of the turn.
     task_reader: Mutex<Option<TaskReader<Records>>>,
-    /// Whether a checkpoint is waiting for [`StateMachine::save`], as opposed to the disk.
+    /// True while the application's own code in [`StateMachine::save`] runs, and false while that
+    /// code waits for a disk write. Lets a close tell a slow state machine from a stalled disk.
     is_in_save: AtomicBool,
     applied: RwLock<Applied<S>>,
     /// Records below this LSN were applied. Written under `applied`, read without a lock.
     applied_lsn: AtomicU64,
     /// Bytes of the batches applied.
     applied_bytes: AtomicU64,
-    /// Held while a checkpoint is taken. Taken first, so that a thread that waits for it blocks
-    /// nothing else.
+    /// Held while a checkpoint is written. It is first in the lock order, so a thread that waits
+    /// for it holds no other lock.
     schedule: Mutex<CheckpointSchedule>,
     /// Why the last background checkpoint failed.
     failure: Mutex<Option<String>>,
@@ -71,14 +73,14 @@ pub(super) struct Shared<S> {
 struct Turn<'a> {
     /// This is an `Option` only so that `drop` can unlock before it wakes the tasks.
     guard: Option<MutexGuard<'a, ()>>,
-    tasks: &'a Mutex<Vec<Waker>>,
+    waiting_tasks: &'a Mutex<Vec<Waker>>,
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.guard = None;
-        let tasks = std::mem::take(&mut *self.tasks.lock());
-        for task in tasks {
+        let waiting_tasks = std::mem::take(&mut *self.waiting_tasks.lock());
+        for task in waiting_tasks {
             task.wake();
         }
     }
@@ -130,7 +132,7 @@ impl<S> Shared<S> {
     }
 
     /// Fails if an earlier record was not applied (STATE-4).
-    fn check(&self, applied: &Applied<S>) -> Result<(), StateError> {
+    fn check_no_apply_error(&self, applied: &Applied<S>) -> Result<(), StateError> {
         let Some(reason) = &applied.apply_error else { return Ok(()) };
         Err(StateError::Apply { lsn: self.applied_lsn(), reason: reason.to_string() })
     }
@@ -139,7 +141,7 @@ impl<S> Shared<S> {
         self.log.shared().disk.elapsed_ms()
     }
 
-    /// Whether the log has been closing for longer than it should wait for a checkpoint.
+    /// Whether a close has exceeded its time limit for waiting for a checkpoint.
     pub(super) fn is_close_overdue(&self) -> bool {
         let closing_since_ms = self.closing_since_ms.load(Ordering::SeqCst);
         if closing_since_ms == NOT_CLOSING {
@@ -179,14 +181,13 @@ impl<S: StateMachine> Shared<S> {
             return Err(StateError::NoCheckpoint { first_lsn: next });
         }
 
-        // The records after the checkpoint count toward the next one, with their bytes and with the
-        // age of the oldest. Otherwise a series of short-lived processes would never take a
-        // checkpoint.
+        // The replayed records count toward the next checkpoint, by size and by the age of the
+        // oldest record. Otherwise a series of short-lived processes would never take a checkpoint.
         let now_ms = log.shared().now_ms();
         let age_ms = log.read(next).map_or(0, |record| now_ms.saturating_sub(record.time_ms));
         // Backdate the last checkpoint by that age. This wraps if the age exceeds the monotonic
         // clock, which is harmless because the schedule subtracts with wrapping too.
-        let taken_ms = log.shared().disk.elapsed_ms().wrapping_sub(age_ms);
+        let last_checkpoint_ms = log.shared().disk.elapsed_ms().wrapping_sub(age_ms);
         let every_ms = policy.every_seconds.map(|seconds| seconds.saturating_mul(1000));
 
         let end = log.durable_lsn();
@@ -195,13 +196,17 @@ impl<S: StateMachine> Shared<S> {
             log,
             trims: policy.trims,
             turn: Mutex::new(()),
-            tasks: Mutex::default(),
+            waiting_tasks: Mutex::default(),
             task_reader: Mutex::default(),
             is_in_save: AtomicBool::new(false),
             applied: RwLock::new(Applied { state, apply_error: None }),
             applied_lsn: AtomicU64::new(next.get()),
             applied_bytes: AtomicU64::new(0),
-            schedule: Mutex::new(CheckpointSchedule::new(policy.every_bytes, every_ms, taken_ms)),
+            schedule: Mutex::new(CheckpointSchedule::new(
+                policy.every_bytes,
+                every_ms,
+                last_checkpoint_ms,
+            )),
             failure: Mutex::default(),
             signal: Signal::default(),
             closing_since_ms: AtomicU64::new(NOT_CLOSING),
@@ -211,12 +216,12 @@ impl<S: StateMachine> Shared<S> {
     }
 
     fn take_turn(&self) -> Turn<'_> {
-        Turn { guard: Some(self.turn.lock()), tasks: &self.tasks }
+        Turn { guard: Some(self.turn.lock()), waiting_tasks: &self.waiting_tasks }
     }
 
     fn try_take_turn(&self) -> Option<Turn<'_>> {
         let guard = self.turn.try_lock()?;
-        Some(Turn { guard: Some(guard), tasks: &self.tasks })
+        Some(Turn { guard: Some(guard), waiting_tasks: &self.waiting_tasks })
     }
 
     /// Applies durable records, at least up to `end`.
@@ -224,8 +229,8 @@ impl<S: StateMachine> Shared<S> {
         self.catch_up_locked(&self.take_turn(), end)
     }
 
-    /// Like `catch_up`, for a task, which is woken if another thread has the turn, or if a
-    /// worker has to read the records.
+    /// The async form of `catch_up`. Returns `Pending` while another thread has the turn, or while
+    /// a worker thread reads the records from the disk.
     pub(super) fn poll_applied(
         &self,
         end: Lsn,
@@ -235,11 +240,11 @@ impl<S: StateMachine> Shared<S> {
             return self.poll_applied_locked(&turn, end, context);
         }
 
-        let mut tasks = self.tasks.lock();
-        if !tasks.iter().any(|task| task.will_wake(context.waker())) {
-            tasks.push(context.waker().clone());
+        let mut waiting_tasks = self.waiting_tasks.lock();
+        if !waiting_tasks.iter().any(|task| task.will_wake(context.waker())) {
+            waiting_tasks.push(context.waker().clone());
         }
-        drop(tasks);
+        drop(waiting_tasks);
 
         // Try again: the turn may have been released before the waker was registered, and then
         // nothing would wake this task.
@@ -257,7 +262,7 @@ impl<S: StateMachine> Shared<S> {
         context: &Context<'_>,
     ) -> Poll<Result<(), StateError>> {
         let mut applied = self.applied.write();
-        self.check(&applied)?;
+        self.check_no_apply_error(&applied)?;
         if self.applied_lsn() >= end {
             return Poll::Ready(Ok(()));
         }
@@ -307,7 +312,7 @@ impl<S: StateMachine> Shared<S> {
         applied.apply_error = Some("the state machine panicked".into());
         if let Err(error) = applied.state.apply(record) {
             applied.apply_error = Some(error.to_string().into());
-            return self.check(applied);
+            return self.check_no_apply_error(applied);
         }
         applied.apply_error = None;
         self.applied_lsn.store(record.lsn.next().get(), Ordering::Release);
@@ -317,7 +322,7 @@ impl<S: StateMachine> Shared<S> {
     /// Applies all durable records in the calling thread, unless the state has reached `end`.
     fn catch_up_locked(&self, _turn: &Turn<'_>, end: Lsn) -> Result<(), StateError> {
         let mut applied = self.applied.write();
-        self.check(&applied)?;
+        self.check_no_apply_error(&applied)?;
         if self.applied_lsn() >= end {
             return Ok(());
         }
@@ -339,7 +344,7 @@ impl<S: StateMachine> Shared<S> {
         if self.log.shared().has_threads {
             self.signal.raise();
         } else {
-            self.checkpoint_in_background();
+            self.checkpoint_and_record_failure();
         }
     }
 
@@ -351,10 +356,11 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Takes a checkpoint that no caller waits for, and stores its failure.
-    fn checkpoint_in_background(&self) {
+    fn checkpoint_and_record_failure(&self) {
         let failure = self.checkpoint().err().map(|error| error.to_string());
         if failure.is_some() {
             let now_ms = self.elapsed_ms();
+            // Report the failure to the schedule, which backs off before the next attempt.
             self.schedule.lock().note(0, now_ms, now_ms, false);
         }
         *self.failure.lock() = failure;
@@ -367,12 +373,13 @@ impl<S: StateMachine> Shared<S> {
         let mut schedule = self.schedule.lock();
         let turn = self.take_turn();
         let applied = self.applied.read();
-        self.check(&applied)?;
+        self.check_no_apply_error(&applied)?;
         let lsn = self.applied_lsn();
         let bytes = self.applied_bytes.load(Ordering::Relaxed);
 
         // The state is a function of the records, so an existing checkpoint at this LSN has the
         // same content and need not be written again.
+        // The `Option` lets the closure take ownership of the locks.
         let mut locks = Some((turn, applied));
         self.log.checkpoint_unless_taken(lsn, |out| {
             // Release the locks as soon as the state is saved, before the sync.
@@ -409,7 +416,7 @@ impl<S: StateMachine> Shared<S> {
         loop {
             let is_closing = self.closing_since_ms.load(Ordering::SeqCst) != NOT_CLOSING;
             if self.is_due() {
-                self.checkpoint_in_background();
+                self.checkpoint_and_record_failure();
             }
             if is_closing {
                 return;

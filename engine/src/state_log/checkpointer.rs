@@ -42,7 +42,7 @@ impl<S: StateMachine + 'static> Checkpointer<S> {
 }
 
 impl<S> Checkpointer<S> {
-    /// Whether [`Checkpointer::stop`] has left the thread running.
+    /// Whether [`Checkpointer::stop`] gave up waiting, and left the thread running.
     pub(super) fn is_detached(&self) -> bool {
         self.is_detached.load(Ordering::SeqCst)
     }
@@ -61,15 +61,15 @@ impl<S> Checkpointer<S> {
 
         // The lock is held to the end, so that a concurrent close of another clone also waits for
         // the thread.
-        let mut slot = self.thread.lock();
-        let Some(handle) = slot.take() else {
+        let mut thread_guard = self.thread.lock();
+        let Some(handle) = thread_guard.take() else {
             return;
         };
         let requested_ms = log.disk.running_ms();
         self.shared.begin_closing();
         if handle.thread().id() == thread::current().id() {
-            // The checkpoint thread has dropped the last clone of the log, in a waker that it
-            // called. It cannot join itself.
+            // This is the checkpoint thread itself: a waker that it called has dropped the last
+            // clone of the log. A thread cannot join itself.
             return;
         }
 

@@ -1,8 +1,8 @@
-//! A log with the state that its records produce. Recovery restores the newest checkpoint and
-//! applies the records after it.
+//! A log combined with an in-memory state machine that is built from its records. Recovery restores
+//! the newest checkpoint and applies the records after it.
 //!
 //! [`StateLog`] applies records in LSN order when they are durable, and takes checkpoints in a
-//! thread of its own. `applied` owns the state, and `checkpointer` that thread.
+//! thread of its own. The module `applied` owns the state, and `checkpointer` owns the thread.
 //!
 //! Invariants
 //!  STATE-1. A record is applied once, in LSN order, and only when it is durable.
@@ -19,7 +19,7 @@
 //! Threads: any number of appenders and readers, and one thread that takes checkpoints. While a
 //! state is saved, appends wait to be applied, and reads continue.
 //! Test: `only_appends_wait_for_a_state_to_be_saved`.
-//! Crash: as for the log and its checkpoints.
+//! Crash: the state lives only in memory, so it has the guarantees of the log and its checkpoints.
 
 mod applied;
 mod checkpointer;
@@ -133,8 +133,8 @@ pub struct StateLog<S> {
 }
 
 impl<S: StateMachine + 'static> StateLog<S> {
-    /// Opens the log in a directory and brings `state`, which must be empty, up to its end. Nothing
-    /// is trimmed before there are two checkpoints: [`Config::trim_needs_checkpoint`] is always on.
+    /// Opens the log in a directory and rebuilds `state`, which must be empty. Nothing is trimmed
+    /// before there are two checkpoints: [`Config::trim_needs_checkpoint`] is always on.
     ///
     /// # Errors
     /// See [`StateError`].
@@ -218,8 +218,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
     }
 
     /// Appends a record and returns a ticket, without waiting for the disk; see [`Log::submit`].
-    /// The ticket reports when the record is durable and applied. A record whose ticket is dropped
-    /// is applied with a later one.
+    /// The ticket reports when the record is durable and applied. If the ticket is dropped, the
+    /// record is applied when a later record is.
     ///
     /// # Errors
     /// As for [`Log::submit`].
@@ -250,12 +250,11 @@ impl<S: StateMachine + 'static> StateLog<S> {
         Ok(lsn)
     }
 
-    /// Reads the state, with every record applied whose append has returned. After a
-    /// [`StateError::Apply`] it may hold a part of that record.
+    /// Runs `query` on the state, which reflects every append that has returned. After a
+    /// [`StateError::Apply`], the failed record may have been applied in part.
     ///
     /// `query` must not append to this log, take a checkpoint or call `read`, because that would
-    /// deadlock. Inside `query`,
-    /// [`StateLog::applied_lsn`] is the LSN of the state.
+    /// deadlock. Inside `query`, [`StateLog::applied_lsn`] matches the state that the query sees.
     pub fn read<T>(&self, query: impl FnOnce(&S) -> T) -> T {
         self.shared.read_state(query)
     }
@@ -276,8 +275,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
     }
 
     /// Why the last background checkpoint failed; `None` if it succeeded, or if there was none yet.
-    /// It is retried after one second, then less often, down to every ten minutes. Raise an alarm
-    /// for a failure, because the log then grows, and the next open takes longer.
+    /// A failed checkpoint is retried with a backoff from one second to ten minutes. Alert on
+    /// failures, because the log then grows, and the next open takes longer.
     #[must_use]
     pub fn checkpoint_failure(&self) -> Option<String> {
         self.shared.checkpoint_failure()
@@ -293,8 +292,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
     }
 
     /// Takes the checkpoint that is due, if any, and closes the log, for every clone. If saving
-    /// takes longer than a quarter of [`Config::stall_deadline_ms`], the checkpoint is dropped. The
-    /// directory stays locked until [`StateMachine::save`] returns.
+    /// takes longer than a quarter of [`Config::stall_deadline_ms`], the checkpoint is abandoned.
+    /// The directory stays locked until [`StateMachine::save`] returns.
     ///
     /// # Errors
     /// As for [`Log::close`].

@@ -63,8 +63,8 @@ impl StateLogOptions {
         StateLogOptions::default()
     }
 
-    /// Limits of the log. [`Config::trim_needs_checkpoint`] is always on. Default:
-    /// [`Config::default`].
+    /// Sets the configuration of the underlying log. [`Config::trim_needs_checkpoint`] is always
+    /// on. Default: [`Config::default`].
     pub fn config(mut self, config: Config) -> StateLogOptions {
         self.config = config;
         self
@@ -86,13 +86,14 @@ impl StateLogOptions {
 
     /// Drops the segments before the oldest checkpoint kept. Default: true. Set it to false if
     /// other processes read the log without a [`Consumer`](crate::Consumer): they would miss the
-    /// records dropped.
+    /// dropped records.
     pub fn trim(mut self, trim: bool) -> StateLogOptions {
         self.policy.trims = trim;
         self
     }
 
-    /// Opens the log in a directory and brings `state`, which must be empty, up to its end.
+    /// Opens the log in a directory and rebuilds `state`, which must be empty, from the newest
+    /// checkpoint and the records after it.
     ///
     /// # Errors
     /// See [`StateError`].

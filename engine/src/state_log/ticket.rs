@@ -11,8 +11,8 @@ use crate::{Lsn, LsnRange, Ticket};
 /// A handle for submitted records that are not yet durable and applied to the state of a
 /// [`StateLog`](crate::StateLog).
 ///
-/// Wait with [`StateTicket::wait`], or `.await` it in any runtime. The records are durable and
-/// applied afterwards. The ticket keeps the log open.
+/// Wait with [`StateTicket::wait`], or `.await` it in any runtime. When the wait succeeds, the
+/// records are durable and applied. The ticket keeps the log open.
 #[must_use = "the records are durable and applied only when the ticket says so"]
 pub struct StateTicket<S> {
     shared: Arc<Shared<S>>,
