@@ -7,7 +7,7 @@ const POWER_CUT: &str = "all::raft_log::power_cut::a_power_cut_keeps_a_prefix_of
 pub(super) const RAFT: &[Mutation] = &[
     Mutation {
         what: "raft log: a purge trims live entries",
-        edits: &[("raft_log/memory.rs", "|oldest| lsn.min(*oldest));", "|_| lsn);")],
+        edits: &[("raft_log/memory.rs", "|oldest_lsn| lsn.min(*oldest_lsn));", "|_| lsn);")],
         test: POWER_CUT,
     },
     Mutation {
@@ -52,8 +52,8 @@ pub(super) const RAFT: &[Mutation] = &[
         what: "raft log: truncated entries are read",
         edits: &[(
             "raft_log/journal.rs",
-            "if wanted.next_if_eq(&&record.lsn).is_some() {",
-            "if wanted.next().is_some() {",
+            "if remaining_lsns.next_if_eq(&&record.lsn).is_some() {",
+            "if remaining_lsns.next().is_some() {",
         )],
         test: "all::raft_log::entries_come_back_from_the_disk",
     },

@@ -234,8 +234,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: an epoch starts without a promise",
         edits: &[(
             "replica/appending.rs",
-            "if !is_own || promise.epoch",
-            "if (!is_own && false) || promise.epoch",
+            "if !is_promised_to_self || promise.epoch",
+            "if (!is_promised_to_self && false) || promise.epoch",
         )],
         test: "all::replica::promised_epochs_only_increase",
     },

@@ -56,7 +56,7 @@ pub(super) const SPLICING: &[Mutation] = &[
             ),
             (
                 "replica/segment_repair.rs",
-                "shared.disk.rename(&temporary, &name).map_err(segment_failure(\"replace\", number))?;",
+                "shared.disk.rename(&temporary, &name).map_err(map_segment_error(\"replace\", number))?;",
                 "let _ = (&temporary, &name);",
             ),
         ],
@@ -84,7 +84,7 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: the replaced file is not kept",
         edits: &[(
             "replica/segment_repair.rs",
-            "        back_up_once(shared, &name).map_err(segment_failure(\"keep a copy of\", number))?;\n",
+            "        back_up_once(shared, &name).map_err(map_segment_error(\"keep a copy of\", number))?;\n",
             "        let _ = back_up_once;\n",
         )],
         test: "all::segment_repair::meanwhile::a_power_cut_while",
