@@ -38,7 +38,7 @@ pub enum Action {
     Run(Operation),
     /// Reads the log, or stores the cluster state or the lineages.
     LookUp(Lookup),
-    /// Refuses appends from now on.
+    /// Makes the log reject clients' appends from now on.
     StopLeading,
     /// Publishes a new `commit_lsn`.
     Commit(Lsn),
@@ -84,7 +84,7 @@ pub enum Operation {
     /// [`Node::handle_began`](super::node::Node::handle_began) or
     /// [`Node::handle_not_begun`](super::node::Node::handle_not_begun).
     Begin(Promise),
-    /// Clears the mark of data loss on disk, because the replica has fetched the lost records
+    /// Clears the data-loss flag on disk, because the replica has fetched the lost records
     /// again. Result: [`Node::handle_refilled`](super::node::Node::handle_refilled).
     Refilled,
 }
@@ -166,13 +166,13 @@ pub struct ReadRequest {
     pub flow: u64,
     /// Where to read.
     pub from: LogPosition,
-    /// Limit of the bytes to read. A single batch may exceed it.
+    /// Maximum number of bytes to read. A single batch may exceed it.
     pub bytes_max: u64,
     /// The `commit_lsn` to send with the bytes.
     pub commit_lsn: Lsn,
 }
 
-/// An event that operators or callers may want to know.
+/// An event that may be of interest to operators or callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Notice {

@@ -28,8 +28,8 @@ use super::members::is_same_directory;
 use super::node::{Node, Role};
 use super::node_id::NodeId;
 
-/// A replica that responds but stores nothing gets this many times `alone_after_ms`, because a disk
-/// may be slower than the network.
+/// If the other replica responds but stores nothing, the leader waits `alone_after_ms` multiplied
+/// by this factor, because a disk may be slower than the network.
 const STALL_FACTOR: u64 = 5;
 
 /// The second replica in a cluster of two, also called the partner.
@@ -72,7 +72,7 @@ impl Node {
         }
     }
 
-    /// This node's own directory: the set of a leader that continues alone.
+    /// A membership that contains only this node's directory, as a leader needs to continue alone.
     pub(crate) fn own_directory(&self) -> BTreeMap<NodeId, u128> {
         let node = self.settings.node;
         let incarnation = self.settings.leader.incarnation;

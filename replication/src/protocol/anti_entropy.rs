@@ -9,10 +9,10 @@
 //!
 //! Invariants
 //!
-//! - DIGEST-1. Only segments that are sealed and committed on both replicas are compared. Fetched
-//!   bytes need not be committed here, because they are accepted only if they match what was sealed
-//!   here. Test: `only_committed_segments_have_digests` in the engine's
-//!   `tests/segment_repair/meanwhile.rs`.
+//! - DIGEST-1. Only segments that are sealed and committed on both replicas are compared. A repair
+//!   does not require the segment to be committed locally, because fetched bytes are accepted only
+//!   if they match what this replica sealed. Test: `only_committed_segments_have_digests` in the
+//!   engine's `tests/segment_repair/meanwhile.rs`.
 //! - DIGEST-2. Messages are exchanged only with peers that have the same log. Test:
 //!   `only_peers_with_the_same_log`.
 //! - DIGEST-3. At most one range is read for each peer at a time. Of the peer's further requests,
@@ -36,22 +36,22 @@ use super::view::Voters;
 
 /// Maximum number of digests in a message.
 pub(crate) const DIGESTS_MAX: usize = 128;
-/// Maximum bytes of a range in a message. Larger messages would delay replication, for which
-/// clients wait.
+/// Maximum size of a *part*, the portion of a byte range that one message carries. Larger messages
+/// would delay replication, and so increase the latency of appends.
 pub(crate) const PART_BYTES_MAX: usize = 32 << 10;
-/// Maximum size of a range of several batches.
+/// Maximum size of a byte range that spans several batches.
 pub(crate) const RANGE_BYTES: usize = 256 << 10;
 /// Maximum size of any range: the largest batch (32 MiB) plus [`RANGE_BYTES`].
 pub(crate) const RANGE_BYTES_MAX: u64 = (32 << 20) + RANGE_BYTES as u64;
 /// Maximum number of peers whose digests are compared.
 const PEERS_MAX: usize = 64;
 /// Pause before the next request to a peer, if there is nothing more to compare at the moment.
-const CHECK_MS: u64 = 1000;
+const POLL_INTERVAL_MS: u64 = 1000;
 /// Maximum number of mismatches that are remembered.
 const DISPUTES_MAX: usize = 64;
 
-/// A task for the caller. Jobs must finish in the order in which they were issued. Other tasks may
-/// finish in any order.
+/// A task for the caller. [`Job`]s must finish in the order in which they were issued. Other tasks
+/// may finish in any order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "nearly all of them are messages")]
 pub(crate) enum RepairTask {
@@ -100,7 +100,7 @@ pub(crate) struct RangeRequest {
     pub(crate) at: LogPosition,
     /// Where the range ends: an offset in the same segment.
     pub(crate) to: u64,
-    /// Bytes of the response that the peer already has.
+    /// The number of leading bytes of the range that the peer has already received.
     pub(crate) skip: u64,
 }
 
@@ -125,29 +125,29 @@ pub(crate) struct Mismatch {
     pub(crate) node: Option<NodeId>,
 }
 
-/// What a segment contains, as far as replicas compare it.
+/// The values by which replicas compare a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Content {
+struct Fingerprint {
     end_lsn: Lsn,
     digest: [u8; 32],
 }
 
-impl Content {
-    fn of(sealed: &SealedDigest) -> Content {
-        Content { end_lsn: sealed.end_lsn, digest: sealed.digest }
+impl Fingerprint {
+    fn of(sealed: &SealedDigest) -> Fingerprint {
+        Fingerprint { end_lsn: sealed.end_lsn, digest: sealed.digest }
     }
 }
 
 /// The versions of a segment whose digest differs between replicas.
 #[derive(Debug)]
 struct Dispute {
-    own: Content,
-    others: BTreeMap<NodeId, Content>,
+    own: Fingerprint,
+    others: BTreeMap<NodeId, Fingerprint>,
     /// The last report about this segment; `None` before the first one.
     reported: Option<Mismatch>,
 }
 
-/// How far the digests of a peer were compared.
+/// The progress of the digest comparison with one peer.
 #[derive(Debug)]
 struct PeerProgress {
     /// The next segment to compare.
@@ -174,7 +174,7 @@ pub(crate) struct AntiEntropy {
 }
 
 impl AntiEntropy {
-    /// Starts the comparison for a node.
+    /// Creates the state machine for the node `own`, without any peers.
     pub(crate) fn new(own: NodeId, now_ms: u64) -> AntiEntropy {
         AntiEntropy {
             own,
@@ -212,7 +212,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Handles a message of [`Message::is_for_anti_entropy`].
+    /// Handles a message for which [`Message::is_for_anti_entropy`] is true.
     pub(crate) fn handle_message(&mut self, now_ms: u64, from: NodeId, message: Message) {
         if !self.peers.contains_key(&from) {
             return;
@@ -235,9 +235,10 @@ impl AntiEntropy {
     }
 
     fn handle_range_request(&mut self, from: NodeId, request: RangeRequest) {
-        if let Some(waiting) = self.range_reads.get_mut(&from) {
-            // The peer no longer waits for its earlier request.
-            *waiting = Some(request);
+        if let Some(queued_request) = self.range_reads.get_mut(&from) {
+            // A read for this peer is in progress, so queue the request. It replaces any request
+            // that is already queued, which the peer has abandoned (DIGEST-3).
+            *queued_request = Some(request);
         } else {
             self.range_reads.insert(from, None);
             self.tasks.push_back(RepairTask::RunJob(Job::ReadRange(from, request)));
@@ -246,8 +247,8 @@ impl AntiEntropy {
 
     /// Result of [`Job::ReadRange`].
     pub(crate) fn handle_range_read(&mut self, peer: NodeId) {
-        if let Some(waiting) = self.range_reads.remove(&peer).flatten() {
-            self.handle_range_request(peer, waiting);
+        if let Some(queued_request) = self.range_reads.remove(&peer).flatten() {
+            self.handle_range_request(peer, queued_request);
         }
     }
 
@@ -264,6 +265,7 @@ impl AntiEntropy {
         }
 
         let mut next_segment = first_segment;
+        // A full response suggests that the peer has more digests.
         let mut has_more = compared.len() == DIGESTS_MAX;
         for (peer_digest, own_digest) in compared {
             match own_digest {
@@ -284,7 +286,7 @@ impl AntiEntropy {
             && progress.next == first_segment
         {
             progress.next = next_segment;
-            progress.due_ms = Some(if has_more { now_ms } else { now_ms + CHECK_MS });
+            progress.due_ms = Some(if has_more { now_ms } else { now_ms + POLL_INTERVAL_MS });
         }
         self.report_mismatches();
     }
@@ -292,7 +294,8 @@ impl AntiEntropy {
     /// Reports each mismatch that is new, or whose blamed node has changed since the last report.
     fn report_mismatches(&mut self) {
         for (&segment, dispute) in &mut self.disputes {
-            let mismatch = Mismatch { segment, node: dispute.minority(self.own, &self.voters) };
+            let mismatch =
+                Mismatch { segment, node: dispute.dissenting_node(self.own, &self.voters) };
             if dispute.reported != Some(mismatch) {
                 dispute.reported = Some(mismatch);
                 self.tasks.push_back(RepairTask::Mismatched(mismatch));
@@ -304,17 +307,17 @@ impl AntiEntropy {
     /// that segment, to find a majority.
     fn compare(&mut self, peer: NodeId, peer_digest: &SealedDigest, own_digest: &SealedDigest) {
         let segment = own_digest.segment;
-        let own = Content::of(own_digest);
-        let peer_content = Content::of(peer_digest);
+        let own = Fingerprint::of(own_digest);
+        let peer_fingerprint = Fingerprint::of(peer_digest);
 
         if let Some(dispute) = self.disputes.get_mut(&segment) {
-            dispute.others.insert(peer, peer_content);
+            dispute.others.insert(peer, peer_fingerprint);
             dispute.own = own;
             if dispute.others.values().all(|other| *other == own) {
                 self.disputes.remove(&segment);
             }
-        } else if peer_content != own && self.disputes.len() < DISPUTES_MAX {
-            let others = BTreeMap::from([(peer, peer_content)]);
+        } else if peer_fingerprint != own && self.disputes.len() < DISPUTES_MAX {
+            let others = BTreeMap::from([(peer, peer_fingerprint)]);
             self.disputes.insert(segment, Dispute { own, others, reported: None });
             for other in self.peers.keys().filter(|other| **other != peer) {
                 let message = Message::AskDigests { from: segment };
@@ -345,7 +348,8 @@ impl AntiEntropy {
     pub(crate) fn mismatches(&self) -> Vec<Mismatch> {
         let mut mismatches = Vec::new();
         for (&segment, dispute) in &self.disputes {
-            mismatches.push(Mismatch { segment, node: dispute.minority(self.own, &self.voters) });
+            mismatches
+                .push(Mismatch { segment, node: dispute.dissenting_node(self.own, &self.voters) });
         }
         mismatches
     }
@@ -353,18 +357,18 @@ impl AntiEntropy {
 
 impl Dispute {
     /// The first node that differs from the majority of the members. `None` without a majority.
-    fn minority(&self, own: NodeId, voters: &Voters) -> Option<NodeId> {
+    fn dissenting_node(&self, own: NodeId, voters: &Voters) -> Option<NodeId> {
         let mut versions = self.others.clone();
         versions.insert(own, self.own);
 
-        let mut votes: BTreeMap<Content, usize> = BTreeMap::new();
-        for (node, content) in &versions {
+        let mut votes: BTreeMap<Fingerprint, usize> = BTreeMap::new();
+        for (node, fingerprint) in &versions {
             if voters.connected.contains(node) {
-                *votes.entry(*content).or_default() += 1;
+                *votes.entry(*fingerprint).or_default() += 1;
             }
         }
         let (majority, _) = votes.into_iter().find(|(_, votes)| *votes > voters.set_size / 2)?;
-        let (node, _) = versions.into_iter().find(|(_, content)| *content != majority)?;
+        let (node, _) = versions.into_iter().find(|(_, fingerprint)| *fingerprint != majority)?;
         Some(node)
     }
 }

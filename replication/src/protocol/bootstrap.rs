@@ -10,8 +10,8 @@
 //!
 //! A cluster is created only when all configured nodes are connected, have the same list of nodes,
 //! and have no log. The node with the lowest number chooses the id of the log, and each node
-//! creates its directory. A node stores the directories as members when it has seen all of them.
-//! Directories that appear later are not members.
+//! creates its directory. Once a node has received the summaries of all configured nodes, it stores
+//! their directories as the members. Directories that appear later are not members.
 //!
 //! One of the nodes may already have a log with records, provided that no server has opened that
 //! log before. That node is then the only member, and adds the others when they have these records
@@ -42,7 +42,7 @@ pub(crate) enum Step {
     Join {
         /// The id of the log.
         log_id: u128,
-        /// The id of the cluster's history.
+        /// The id of the log's lineage.
         lineage_id: u128,
     },
     /// Wait, because this peer has a different list of nodes.
@@ -111,7 +111,8 @@ pub(crate) fn members(
 ) -> Option<Members> {
     for summary in peers.values() {
         if summary.log_id == own_summary.log_id && !summary.members.is_empty() {
-            // This node's directory need not be one of these members.
+            // The cluster already exists. If this node's directory is new, it is not among these
+            // members.
             return Some(summary.members.clone());
         }
     }

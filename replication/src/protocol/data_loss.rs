@@ -13,9 +13,10 @@
 //! summary reports the loss to the other nodes.
 //!
 //! A leader has every record that was committed before its epoch. If this replica acknowledged
-//! records in the leader's own epoch, the leader remembers how many. So this replica has recovered
-//! when its log reaches two positions: the end that the leader's log had when it connected, and the
-//! last acknowledgement that the leader remembers. Records beyond these were never committed.
+//! records in the leader's own epoch, the leader remembers up to which position. So this replica
+//! has recovered when its log reaches two positions: the end that the leader's log had when it
+//! connected, and the last acknowledgement that the leader remembers. Records beyond these were
+//! never committed.
 //!
 //! Invariants
 //!
@@ -36,14 +37,14 @@ use super::segment_offset::SegmentOffset;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DataLoss {
     missing: Missing,
-    /// Whether the replica has recovered, and the mark of data loss is being cleared on disk.
-    is_ending: bool,
+    /// Whether the replica has recovered, and the data-loss flag is being cleared on disk.
+    is_clearing_flag: bool,
 }
 
 impl DataLoss {
     /// The data loss that this replica's summary reports, if any.
     pub(super) fn of(own_summary: &Summary) -> Option<DataLoss> {
-        own_summary.missing.map(|missing| DataLoss { missing, is_ending: false })
+        own_summary.missing.map(|missing| DataLoss { missing, is_clearing_flag: false })
     }
 }
 
@@ -54,11 +55,11 @@ impl Node {
         self.data_loss.map(|data_loss| data_loss.missing)
     }
 
-    /// Ends the data loss if the replica has recovered.
+    /// Starts to clear the data-loss flag if the replica has recovered.
     pub(super) fn check_recovery(&mut self) {
-        let Some(DataLoss { missing, is_ending: false }) = self.data_loss else { return };
+        let Some(DataLoss { missing, is_clearing_flag: false }) = self.data_loss else { return };
         if self.has_recovered() {
-            self.data_loss = Some(DataLoss { missing, is_ending: true });
+            self.data_loss = Some(DataLoss { missing, is_clearing_flag: true });
             self.act(Action::Run(Operation::Refilled));
         }
     }
@@ -69,6 +70,7 @@ impl Node {
         let Some(promised) = self.settled_promise() else { return false };
         let Some(leader_summary) = self.summary_of(leader) else { return false };
 
+        // Positions are comparable only if both logs end in the leader's current epoch.
         let is_summary_of_epoch =
             leader_summary.promised == promised && leader_summary.end.epoch == promised.epoch;
         let follows_in_epoch =

@@ -50,7 +50,7 @@ layout! {
         pub incarnation: u128,
         /// How often the directory was opened for writing.
         pub start_counter: u64,
-        /// The id of the process.
+        /// A random id of the process that has the directory open.
         pub nonce: u128,
         /// The newest promise: the replica's stored vote, which binds an epoch to one leader.
         pub promised: Promise,
@@ -112,9 +112,9 @@ impl Summary {
 
 /// The last position that two logs have in common.
 ///
-/// `None` if the logs are different, or diverged before the oldest epoch in a summary. The result
-/// is at least the start of the log if both summaries list all their epochs, or if either log is
-/// empty.
+/// `None` if the logs are different, or diverged before the oldest epoch in a summary. For replicas
+/// of the same log, the result is always `Some` if both summaries list all their epochs, or if
+/// either replica is empty.
 pub(crate) fn common_position(left: &Summary, right: &Summary) -> Option<SegmentOffset> {
     if left.log_id != right.log_id {
         return None;
@@ -124,7 +124,8 @@ pub(crate) fn common_position(left: &Summary, right: &Summary) -> Option<Segment
     }
 
     for (left_index, boundary) in left.epochs.iter().enumerate().rev() {
-        // `after` is unknown if the batch before the epoch was trimmed, so it is not compared.
+        // `boundary.after`, the position before the epoch, is not compared: it is unknown if the
+        // preceding batch was trimmed.
         let right_index = right
             .epochs
             .iter()
@@ -139,7 +140,7 @@ pub(crate) fn common_position(left: &Summary, right: &Summary) -> Option<Segment
 }
 
 /// A replica that lacks at most this many bytes catches up quickly enough to campaign.
-const CLOSE_BYTES: u64 = 1 << 20;
+const SMALL_LAG_BYTES_MAX: u64 = 1 << 20;
 
 /// Whether the log that ends at `own` lags so far behind the log that ends at `other` that catching
 /// up may take long. Across epochs or segments the distance is unknown, so any lag is treated as
@@ -151,7 +152,7 @@ pub(super) fn is_far_behind(own: &LogPosition, other: &LogPosition) -> bool {
     if own.segment != other.segment {
         return own.segment < other.segment;
     }
-    own.offset + CLOSE_BYTES < other.offset
+    own.offset + SMALL_LAG_BYTES_MAX < other.offset
 }
 
 #[cfg(test)]

@@ -52,13 +52,15 @@ pub(super) struct Vote {
     pub(super) leader_lease: Option<LeaderLease>,
 }
 
-/// The end of the lease of a leader that has voted. By voting, a leader gives up its lease.
+/// Stands in for the expiry time of a lease that was released. A leader releases its lease by
+/// voting for the candidate.
 const LEASE_RELEASED: u64 = 0;
 
 /// The state of a campaign.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     pub(super) promise: Promise,
+    /// The sets whose votes the candidate needs.
     pub(super) sets: Sets,
     step: Step,
     /// The voters' summaries.
@@ -69,7 +71,7 @@ pub(super) struct Candidate {
     /// When the candidate gives up unless it makes progress.
     deadline_ms: u64,
     /// When to retry the vote requests. A voter does not respond while it writes another promise.
-    retry_ms: u64,
+    next_retry_ms: u64,
     /// Whether a vote or fetched data has arrived since `deadline_ms` was set.
     has_progress: bool,
 }
@@ -91,13 +93,14 @@ impl Candidate {
 
     fn due_ms(&self) -> u64 {
         match self.step {
-            Step::Collecting => self.deadline_ms.min(self.retry_ms),
+            Step::Collecting => self.deadline_ms.min(self.next_retry_ms),
             Step::Waiting => self.deadline_ms.min(self.leases_end_ms()),
             _ => self.deadline_ms,
         }
     }
 
-    /// When the last lease of an earlier leader ends. A leader that voted holds no lease.
+    /// When the last lease of any earlier leader expires. [`LEASE_RELEASED`] if there is no lease
+    /// to wait for.
     fn leases_end_ms(&self) -> u64 {
         self.leases.values().max().copied().unwrap_or(LEASE_RELEASED)
     }
@@ -142,7 +145,7 @@ impl Node {
         }
     }
 
-    /// Campaigns for this epoch with these sets, also as the leader of an earlier epoch. Does
+    /// Campaigns for `epoch` with `sets`, even if this node is the leader of an earlier epoch. Does
     /// nothing if the node is a candidate, lacks data, or does not count in the new set. The epoch
     /// must be later than every epoch that the node knows.
     pub(crate) fn campaign_for(&mut self, now_ms: u64, epoch: Epoch, mut sets: Sets) {
@@ -153,20 +156,21 @@ impl Node {
             return;
         }
 
-        let previous = self.settings.members.clone();
-        sets.adopt_losses(&previous);
+        let previous_members = self.settings.members.clone();
+        // The caller may not know that some of these directories were restored from older copies.
+        sets.adopt_losses(&previous_members);
         if !sets.members.counts(self.settings.node, self.settings.leader.incarnation) {
             return;
         }
         if self.settings.members.merge(&sets.members) {
-            self.handle_new_members(&previous);
+            self.handle_new_members(&previous_members);
         }
 
         self.raise_max_known_epoch(epoch);
         self.start_campaign(now_ms, epoch, sets);
     }
 
-    /// If a member has returned with a new data directory that has caught up, starts a campaign for
+    /// If a member has rejoined with a new data directory and has caught up, starts a campaign for
     /// an epoch in which the new directory is a voter. Returns whether a campaign started. Only
     /// leaders without a register (the service that grants epochs) use this.
     ///
@@ -176,14 +180,14 @@ impl Node {
         let Some((node, directory)) = self.directory_to_admit(now_ms) else { return false };
 
         let epoch = self.next_epoch();
-        let previous = self.settings.members.clone();
-        let mut directories = previous.directories.clone();
+        let previous_members = self.settings.members.clone();
+        let mut directories = previous_members.directories.clone();
         directories.insert(node, directory);
         let mut members = Members { since: epoch, directories, ..Members::default() };
-        members.adopt_losses(&previous);
+        members.adopt_losses(&previous_members);
 
         self.raise_max_known_epoch(epoch);
-        self.start_campaign(now_ms, epoch, Sets { members, earlier: vec![previous] });
+        self.start_campaign(now_ms, epoch, Sets { members, earlier: vec![previous_members] });
         true
     }
 
@@ -204,7 +208,7 @@ impl Node {
             votes: BTreeMap::new(),
             leases: BTreeMap::new(),
             deadline_ms: now_ms + self.settings.campaign_ms_max,
-            retry_ms: now_ms + self.settings.heartbeat_interval_ms,
+            next_retry_ms: now_ms + self.settings.heartbeat_interval_ms,
             has_progress: false,
         };
         candidate.record_lease(self.settings.node, self.leader_lease);
@@ -239,8 +243,9 @@ impl Node {
     /// Forgets the vote of a disconnected peer. If the candidate was fetching from that peer, it
     /// continues with the remaining votes.
     ///
-    /// The candidate may have truncated records since its own vote. They were not committed: the
-    /// most complete log of a vote quorum lacked them.
+    /// The candidate may have truncated records since its own vote, so its own summary is
+    /// refreshed. The truncated records were not committed, because the most complete log in a vote
+    /// quorum lacked them.
     pub(super) fn forget_voter(&mut self, disconnected: NodeId, own_summary: &Summary) {
         let own = self.settings.node;
         let Role::Candidate(candidate) = &mut self.role else { return };
@@ -268,6 +273,7 @@ impl Node {
             self.abort_campaign(Reason::OldMembers);
             return;
         }
+        // Not a vote for this campaign: either a rejection, or a stale response to an earlier one.
         if promised != candidate.promise {
             if promised.epoch >= candidate.promise.epoch {
                 self.abort_campaign(Reason::Fenced(promised));
@@ -317,7 +323,7 @@ impl Node {
         let from = match common_position(own_summary, best_summary) {
             Some(common) => common,
             // The voter has trimmed the position where both logs diverge, so it will send its
-            // checkpoint instead.
+            // checkpoint (a snapshot) instead.
             None if best_summary.first_lsn > Lsn::FIRST => SegmentOffset::START,
             None => {
                 self.abort_campaign(Reason::TooFarBehind(voter));
@@ -330,13 +336,13 @@ impl Node {
     }
 
     /// Handles progress of a candidate's fetch, and starts the epoch if the fetch is complete. The
-    /// fetched records are durable up to `durable`, and this log ends at `end_of_log`.
-    pub(super) fn handle_fetched(&mut self, durable: LogPosition, end_of_log: LogPosition) {
+    /// fetched records are durable up to `durable`, and this log ends at `log_end`.
+    pub(super) fn handle_fetch_progress(&mut self, durable: LogPosition, log_end: LogPosition) {
         let Role::Candidate(candidate) = &mut self.role else { return };
         candidate.record_progress();
         if matches!(candidate.step, Step::Fetching { end, .. } if end == durable) {
-            if end_of_log != durable {
-                // The peer sent more records than it had when it voted.
+            if log_end != durable {
+                // The voter sent more records than it had reported in its vote.
                 self.abort_campaign(Reason::NotFetched);
                 return;
             }
@@ -345,7 +351,8 @@ impl Node {
         }
     }
 
-    /// Starts the epoch when no other leader can hold a lease.
+    /// Starts the epoch at once if no earlier leader can hold a lease. Otherwise
+    /// [`Node::handle_timeout`] starts the epoch after the leases have expired.
     fn begin_after_leases(&mut self) {
         let Role::Candidate(candidate) = &mut self.role else { return };
         if candidate.leases_end_ms() != LEASE_RELEASED {
@@ -393,8 +400,8 @@ impl Node {
         self.inbound = None;
     }
 
-    /// Does what is due at `now_ms`: stores the members' history, sends heartbeats, or advances the
-    /// campaign.
+    /// Fires the timers that have expired at `now_ms`: persists the members' histories, sends
+    /// heartbeats, or advances the campaign.
     pub fn handle_timeout(&mut self, now_ms: u64) {
         self.save_history_if_due(now_ms);
         match &self.role {
@@ -426,8 +433,8 @@ impl Node {
             candidate.has_progress = false;
             candidate.deadline_ms = now_ms + campaign_ms_max;
         }
-        if candidate.is_collecting_votes() && now_ms >= candidate.retry_ms {
-            candidate.retry_ms = now_ms + heartbeat_interval_ms;
+        if candidate.is_collecting_votes() && now_ms >= candidate.next_retry_ms {
+            candidate.next_retry_ms = now_ms + heartbeat_interval_ms;
             self.request_votes();
         }
     }

@@ -59,16 +59,19 @@ pub use super::grant::{ActivationResult, EpochGrant, EpochRequest};
 
 /// For how many heartbeat intervals a replica defers to a peer that has more records. That peer may
 /// time out one interval later, and then needs time for its own PreVote round.
-const LAGGING_HEARTBEATS: u64 = 3;
+const LAGGING_WAIT_HEARTBEATS: u64 = 3;
 /// Pause before the next attempt to mark an epoch as active.
-pub(super) const ACTIVATE_AGAIN_MS: u64 = 1000;
-/// Pause before the next change of members, and after an epoch became active.
-pub(super) const CHANGE_AGAIN_MS: u64 = 1000;
-/// Pauses after failed attempts are random, and last up to 2^`FAILURES_MAX` heartbeat intervals.
-const FAILURES_MAX: u32 = 4;
-/// After each promise that produced no leader, the next node gets twice the time, up to
-/// 2^`PROMISES_MAX` times. A slow disk delays both the promises and the start of the epoch.
-const PROMISES_MAX: u32 = 4;
+pub(super) const ACTIVATION_RETRY_MS: u64 = 1000;
+/// Minimum time before a membership change, measured from the previous change or from the
+/// activation of the epoch.
+pub(super) const MEMBER_CHANGE_PAUSE_MS: u64 = 1000;
+/// The pause after a failed attempt is random. Its upper bound doubles with each failure, up to
+/// 2^`PAUSE_DOUBLINGS_MAX` heartbeat intervals.
+const PAUSE_DOUBLINGS_MAX: u32 = 4;
+/// After each promise that produced no leader, the next candidate gets twice as long to become
+/// leader, with at most this many doublings. The time must grow because a slow disk delays both the
+/// promises and the start of the epoch.
+const LEAD_TIME_DOUBLINGS_MAX: u32 = 4;
 
 /// A task for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,7 +100,8 @@ pub(super) enum CampaignMode {
     /// The node only replaces a missing leader. It yields to a node that got a later epoch, and to
     /// a leader whose heartbeat arrives meanwhile.
     IfLeaderless,
-    /// The node campaigns in any case: it leads already, or an operator or the leader chose it.
+    /// The node campaigns in any case: it is already the leader, or was chosen by an operator or by
+    /// the current leader.
     Forced,
 }
 
@@ -149,8 +153,8 @@ pub(crate) struct Failover {
     /// The number of promises in a row that produced no leader.
     failed_promises: u32,
     /// The highest epoch that the register has granted to another node, as far as this node knows.
-    max_granted: Epoch,
-    /// The number of the last request to the peers or the register.
+    max_granted_epoch: Epoch,
+    /// The sequence number of the last request to the peers or the register.
     last_number: u64,
     /// The number of failed attempts in a row.
     failures: u32,
@@ -158,7 +162,7 @@ pub(crate) struct Failover {
     activation_requested: Epoch,
     /// When a failed activation is retried.
     next_activation_ms: u64,
-    /// The epoch of this leader, if the register has granted a later one.
+    /// This leader's epoch, once the register is known to have granted a later epoch.
     superseded_epoch: Epoch,
     /// The epoch that is active in the register.
     active_epoch: Epoch,
@@ -206,7 +210,8 @@ impl Failover {
         self.tasks.pop_front()
     }
 
-    /// When [`Failover::check_node`] is due, if the node does not change before.
+    /// When [`Failover::check_node`] is next due, unless the node's state changes earlier.
+    /// [`u64::MAX`] if no timer is running.
     pub(crate) fn poll_timeout(&self, node: &Node) -> u64 {
         if self.manual.is_some() {
             return u64::MAX;
@@ -230,8 +235,8 @@ impl Failover {
     /// When this node starts a PreVote round. It may agree to the attempts of others earlier than
     /// that.
     fn prevote_at_ms(&self, node: &Node) -> u64 {
-        let yields_ms = if self.yields { self.interval_ms } else { 0 };
-        (self.election_timeout_at_ms(node) + yields_ms).max(self.next_attempt_ms)
+        let extra_wait_ms = if self.yields { self.interval_ms } else { 0 };
+        (self.election_timeout_at_ms(node) + extra_wait_ms).max(self.next_attempt_ms)
     }
 
     fn has_timed_out(&self, now_ms: u64, node: &Node) -> bool {
@@ -243,8 +248,8 @@ impl Failover {
         matches!(self.step, Step::AcquiringEpoch { .. } | Step::Campaigning(_))
     }
 
-    /// Checks what to do after the node has changed, or when [`Failover::poll_timeout`] is due.
-    /// `random` returns a random number.
+    /// Advances the state machine, and queues the resulting tasks. Call it after the node has
+    /// changed, and when [`Failover::poll_timeout`] is due. `random` returns a random number.
     pub(crate) fn check_node(&mut self, now_ms: u64, random: impl FnOnce() -> u64, node: &Node) {
         if !self.tasks.is_empty() {
             // The pending tasks will change the role of the node.
@@ -275,7 +280,7 @@ impl Failover {
         // The new promise is treated as failed until `observe_leader` sees a leader. The first
         // promise that this process observes may date from before its start, and is not counted.
         self.failed_promises =
-            if is_first { 0 } else { (self.failed_promises + 1).min(PROMISES_MAX) };
+            if is_first { 0 } else { (self.failed_promises + 1).min(LEAD_TIME_DOUBLINGS_MAX) };
     }
 
     /// Postpones the election timeout for as long as another node needs to become leader.
@@ -295,19 +300,19 @@ impl Failover {
 
         if node.settled_promise().is_some()
             && let Some((epoch, leader)) = node.epoch_and_leader()
-            && epoch >= self.max_granted
+            && epoch >= self.max_granted_epoch
             && let Some(lease) = node.leader_lease
             && lease.leader == Some(leader)
             && lease.lease_ms > now_ms
         {
-            // The node that got the promise leads. From now on, this node times out as soon as that
-            // leader's lease ends.
+            // The candidate that this node voted for has become the leader. From now on, this node
+            // times out as soon as that leader's lease ends.
             self.quiet_until_ms = self.quiet_until_ms.min(now_ms);
             self.failed_promises = 0;
         }
     }
 
-    /// Starts, continues or ends an attempt, if the node or the time requires that.
+    /// Starts, continues or ends an attempt, depending on the node's state and on expired timers.
     fn advance_step(&mut self, now_ms: u64, random: impl FnOnce() -> u64, node: &Node) {
         match &self.step {
             // This node leads, and no quorum has responded to its heartbeats for too long.
@@ -389,7 +394,8 @@ impl Failover {
             return;
         }
         if *is_lagging {
-            self.step = Step::Waiting { until_ms: now_ms + LAGGING_HEARTBEATS * self.interval_ms };
+            self.step =
+                Step::Waiting { until_ms: now_ms + LAGGING_WAIT_HEARTBEATS * self.interval_ms };
         } else {
             self.acquire_epoch(now_ms, node, CampaignMode::IfLeaderless, None);
         }
@@ -415,7 +421,7 @@ impl Failover {
         self.step = Step::AcquiringEpoch { number, until_ms, mode };
 
         let request = EpochRequest {
-            above: node.max_known_epoch.max(node.promised().epoch).max(self.max_granted),
+            above: node.max_known_epoch.max(node.promised().epoch).max(self.max_granted_epoch),
             insists: mode == CampaignMode::Forced,
             members: node.settings.members.clone(),
             wanted,
@@ -425,7 +431,7 @@ impl Failover {
 
     /// Schedules the next attempt after a random pause, which grows with each failure.
     fn back_off(&mut self, now_ms: u64, random: u64) {
-        self.failures = (self.failures + 1).min(FAILURES_MAX);
+        self.failures = (self.failures + 1).min(PAUSE_DOUBLINGS_MAX);
         let pause_ms = self.interval_ms * (1 + random % (1 << self.failures));
         self.next_attempt_ms = now_ms + pause_ms;
         self.step = Step::Idle;
@@ -434,8 +440,8 @@ impl Failover {
         self.activation_requested = Epoch::NONE;
     }
 
-    /// Requests an epoch and campaigns for it, even if another node leads. An operator or the
-    /// present leader requests this. Does nothing if this node leads, is a candidate, does not
+    /// Requests an epoch and campaigns for it, even if another node leads. Called on behalf of an
+    /// operator or the current leader. Does nothing if this node leads, is a candidate, does not
     /// count, or already waits for an epoch.
     pub(crate) fn campaign(&mut self, now_ms: u64, node: &Node) {
         if !self.is_acquiring_epoch() && node.role() == RoleKind::Follower {
@@ -452,7 +458,7 @@ impl Failover {
         }
     }
 
-    /// Handles a message of [`Message::is_for_failover`].
+    /// Handles a message for which [`Message::is_for_failover`] is true.
     pub(crate) fn handle_message(
         &mut self,
         now_ms: u64,
@@ -465,9 +471,9 @@ impl Failover {
         }
         match *message {
             Message::PreVote { number } => {
-                // The last heartbeat of a dead leader may have reached only some replicas. These
-                // replicas time out one interval later than the sender, so a replica also agrees if
-                // it will time out within one interval.
+                // The last heartbeat of a dead leader may have reached this replica but not the
+                // requester. This replica would then time out one interval later, so it also agrees
+                // if its timeout is at most one interval away.
                 let misses = self.has_timed_out(now_ms + self.interval_ms, node);
                 let response = Message::PreVoteAnswer { number, misses, end: node.durable };
                 self.tasks.push_back(ElectionTask::Send(from, response));
@@ -489,8 +495,8 @@ impl Failover {
         }
     }
 
-    /// Result of [`ElectionTask::AcquireEpoch`]. If another node got an epoch, that node gets the
-    /// time to become leader. `random` is a random number.
+    /// Result of [`ElectionTask::AcquireEpoch`]. If the epoch was granted to another node, this
+    /// node postpones its own timeout to let that node become leader. `random` is a random number.
     pub(crate) fn handle_epoch_response(
         &mut self,
         now_ms: u64,
@@ -504,16 +510,16 @@ impl Failover {
             return;
         }
 
-        let is_needed = mode == CampaignMode::Forced || self.has_timed_out(now_ms, node);
+        let should_campaign_now = mode == CampaignMode::Forced || self.has_timed_out(now_ms, node);
         match grant {
-            EpochGrant::Granted(epoch, sets) if is_needed => {
+            EpochGrant::Granted(epoch, sets) if should_campaign_now => {
                 self.step = Step::Campaigning(epoch);
                 self.tasks.push_back(ElectionTask::Campaign(epoch, sets));
             }
             // A leader's heartbeat has arrived in the meantime, so the epoch stays unused.
             EpochGrant::Granted(..) => self.step = Step::Idle,
             EpochGrant::Denied(epoch) => {
-                self.max_granted = self.max_granted.max(epoch);
+                self.max_granted_epoch = self.max_granted_epoch.max(epoch);
                 self.postpone_timeout(now_ms, 0);
                 self.step = Step::Idle;
             }

@@ -1,5 +1,5 @@
 //! Starts and drives the replication flows that this node sends: as a leader to every peer, or as a
-//! voter to the candidate that fetches from it. `outbound` has the state of one flow.
+//! voter to the candidate that fetches from it. `outbound` holds the state of one flow.
 //!
 //! Terms
 //!
@@ -49,14 +49,14 @@ impl Node {
     /// records that are not durable here yet, the flow waits for them.
     pub(super) fn start_flow(&mut self, peer: NodeId, own_summary: &Summary) {
         let Role::Leader(Leader { promise, .. }) = self.role else { return };
-        let Some(state) = self.peers.get_mut(&peer) else { return };
-        let Some(summary) = &state.summary else { return };
+        let Some(peer_state) = self.peers.get_mut(&peer) else { return };
+        let Some(summary) = &peer_state.summary else { return };
         // The peer has records of this epoch that are not durable here yet. This leader may already
         // have counted them towards a commit, so the flow must not make the peer truncate them. It
         // starts when they are durable here too.
-        state.is_delayed = summary.end.epoch == promise.epoch
+        peer_state.is_flow_delayed = summary.end.epoch == promise.epoch
             && SegmentOffset::of(&summary.end) > SegmentOffset::of(&own_summary.end);
-        if state.is_delayed {
+        if peer_state.is_flow_delayed {
             return;
         }
         let common = common_position(own_summary, summary);
@@ -64,14 +64,18 @@ impl Node {
         let lookup = FlowLookup { at, promised: promise, until: None };
         match common {
             Some(_) => self.look_up_position(peer, lookup),
-            None => self.look_up_log_start(peer, lookup),
+            None => self.look_up_checkpoint(peer, lookup),
         }
     }
 
     /// Retries the flows that [`Node::start_flow`] delayed until more of this log is durable.
     pub(super) fn start_delayed_flows(&mut self, own_summary: &Summary) {
-        let delayed: Vec<NodeId> =
-            self.peers.iter().filter(|(_, peer)| peer.is_delayed).map(|(node, _)| *node).collect();
+        let delayed: Vec<NodeId> = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.is_flow_delayed)
+            .map(|(node, _)| *node)
+            .collect();
         for peer in delayed {
             self.start_flow(peer, own_summary);
         }
@@ -86,11 +90,11 @@ impl Node {
         until: Option<LogPosition>,
     ) {
         let mut outbound = Outbound::new(flow, at, until, self.settings.window_bytes);
-        let state = self.peers.entry(peer).or_default();
-        if std::mem::take(&mut state.has_refused) {
+        let peer_state = self.peers.entry(peer).or_default();
+        if std::mem::take(&mut peer_state.has_refused) {
             outbound.shrink_window();
         }
-        state.outbound = Some(outbound);
+        peer_state.outbound = Some(outbound);
     }
 
     /// Handles a peer's rejection of a flow by exchanging summaries with the peer. If this node
@@ -99,18 +103,19 @@ impl Node {
         if self.current_outbound(from, flow).is_none() {
             return;
         }
-        let state = self.peers.entry(from).or_default();
-        state.outbound = None;
-        state.has_refused = true;
+        let peer_state = self.peers.entry(from).or_default();
+        peer_state.outbound = None;
+        peer_state.has_refused = true;
         self.exchange_summaries(from, own_summary);
     }
 
-    /// The driver could not read the log for this flow or lookup. If this node leads, both nodes
-    /// exchange summaries, then a new flow starts. Failures of older flows are ignored.
+    /// Handles a failure to read the log for the flow or lookup `number`. If this node leads, both
+    /// nodes exchange summaries, then a new flow starts. Failures of older flows are ignored.
     pub fn handle_read_failed(&mut self, peer: NodeId, number: u64, own_summary: &Summary) {
-        let Some(state) = self.peers.get(&peer) else { return };
-        let is_current_flow = state.outbound.as_ref().is_some_and(|sent| sent.flow() == number);
-        let is_current_lookup = state.lookup.is_some_and(|pending| pending.number == number);
+        let Some(peer_state) = self.peers.get(&peer) else { return };
+        let is_current_flow =
+            peer_state.outbound.as_ref().is_some_and(|outbound| outbound.flow() == number);
+        let is_current_lookup = peer_state.lookup.is_some_and(|pending| pending.number == number);
         if is_current_flow || is_current_lookup {
             self.restart_flow(peer, own_summary);
         }
@@ -118,9 +123,9 @@ impl Node {
 
     /// Ends the flow to a peer. A leader starts a new flow when the peer's summary arrives.
     pub(super) fn restart_flow(&mut self, peer: NodeId, own_summary: &Summary) {
-        if let Some(state) = self.peers.get_mut(&peer) {
-            state.outbound = None;
-            state.lookup = None;
+        if let Some(peer_state) = self.peers.get_mut(&peer) {
+            peer_state.outbound = None;
+            peer_state.lookup = None;
         }
         if self.leads() {
             self.exchange_summaries(peer, own_summary);
@@ -136,26 +141,26 @@ impl Node {
 
     /// Looks up where this log starts, and its newest checkpoint, because the peer's log diverges
     /// at a position that this log may have trimmed.
-    pub(super) fn look_up_log_start(&mut self, peer: NodeId, lookup: FlowLookup) {
+    pub(super) fn look_up_checkpoint(&mut self, peer: NodeId, lookup: FlowLookup) {
         let number = self.start_lookup(peer, lookup);
         self.act(Action::LookUp(Lookup::Checkpoint { peer, number }));
     }
 
-    /// Ends the present flow to a peer, and registers the lookup for the next one. Returns the
+    /// Ends the current flow to a peer, and registers the lookup for the next one. Returns the
     /// number of the lookup.
     fn start_lookup(&mut self, peer: NodeId, lookup: FlowLookup) -> u64 {
         let number = self.next_number();
-        let state = self.peers.entry(peer).or_default();
-        state.outbound = None;
-        state.lookup = Some(PendingLookup { number, lookup });
+        let peer_state = self.peers.entry(peer).or_default();
+        peer_state.outbound = None;
+        peer_state.lookup = Some(PendingLookup { number, lookup });
         number
     }
 
     /// Removes and returns the pending lookup if it has this number. `None` if the number is stale:
     /// the log may have been truncated since that lookup, so its result must be ignored.
     pub(super) fn take_lookup(&mut self, peer: NodeId, number: u64) -> Option<FlowLookup> {
-        let state = self.peers.get_mut(&peer)?;
-        let pending = state.lookup.take_if(|pending| pending.number == number)?;
+        let peer_state = self.peers.get_mut(&peer)?;
+        let pending = peer_state.lookup.take_if(|pending| pending.number == number)?;
         Some(pending.lookup)
     }
 
@@ -166,7 +171,8 @@ impl Node {
         let at = match found {
             Some(at) if SegmentOffset::of(&at) == lookup.at => at,
             _ => {
-                self.look_up_log_start(peer, lookup);
+                // The position may have been trimmed, in which case the peer needs a checkpoint.
+                self.look_up_checkpoint(peer, lookup);
                 return;
             }
         };
@@ -188,7 +194,7 @@ impl Node {
         self.advance_commit();
     }
 
-    /// The log has new batches, durable or not.
+    /// Resumes all flows because the log has new batches, which need not be durable yet.
     pub fn handle_log_growth(&mut self) {
         for peer in self.peer_ids() {
             if let Some(outbound) = self.outbound(peer) {

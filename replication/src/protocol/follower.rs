@@ -1,5 +1,5 @@
 //! What a follower does: it accepts the leader's replication flow and heartbeats. A candidate
-//! receives the records that it lacks in the same way. `inbound` has the state of the flow.
+//! receives the records that it lacks in the same way. `inbound` holds the state of the flow.
 //!
 //! Terms
 //!
@@ -25,9 +25,8 @@ use super::node_id::NodeId;
 use super::segment_offset::SegmentOffset;
 
 impl Node {
-    /// A peer offers a flow. The node accepts it from the leader that its promise names, or from
-    /// the replica that it fetches from as a candidate. A leader of a later epoch gets a promise
-    /// first.
+    /// Handles a peer's offer of a flow that starts at `at`. If [`Node::accepts_flow`] allows the
+    /// flow, truncates the log at that position.
     pub(super) fn handle_flow_offer(
         &mut self,
         from: NodeId,
@@ -53,7 +52,8 @@ impl Node {
         self.act(Action::Run(Operation::Truncate { number, at }));
     }
 
-    /// Whether this node has promised a later epoch, or the same epoch to another leader.
+    /// Whether this node has promised a later epoch than `promised`, or the same epoch to another
+    /// leader.
     fn is_fenced_off(&self, promised: Promise) -> bool {
         let newest = self.promised();
         promised.epoch < newest.epoch || (promised.epoch == newest.epoch && promised != newest)
@@ -64,7 +64,7 @@ impl Node {
     /// epoch first, and returns false.
     pub(super) fn accepts_flow(&mut self, from: NodeId, promised: Promise) -> bool {
         if self.is_fenced_off(promised) {
-            self.fence(from);
+            self.send_fenced(from);
             return false;
         }
         if promised.epoch > self.promised().epoch {
@@ -108,7 +108,7 @@ impl Node {
         }
         self.send(from, Message::Ready { flow });
         // A candidate may have nothing more to fetch.
-        self.handle_fetched(start, start);
+        self.handle_fetch_progress(start, start);
     }
 
     /// Appends a piece of the flow, which lies between `after` and `end`.
@@ -139,7 +139,8 @@ impl Node {
         self.act(Action::Run(Operation::Append(bytes)));
     }
 
-    /// The log refused the last batches, so the flow must start again.
+    /// Rejects the inbound flow after the log has refused its last batches. The sender must start a
+    /// new flow.
     pub fn handle_append_failed(&mut self) {
         if let Some(inbound) = &self.inbound {
             self.refuse_flow(inbound.sender(), inbound.flow());
@@ -157,7 +158,7 @@ impl Node {
         sequence: u64,
     ) -> bool {
         if self.is_fenced_off(promised) {
-            self.fence(from);
+            self.send_fenced(from);
             return false;
         }
         if promised.leader.node != from.get() {
@@ -190,8 +191,8 @@ impl Node {
         }
     }
 
-    /// Adopts a `commit_lsn` that the leader of `epoch` has reported in a response to a request, so
-    /// that this node need not wait for the next heartbeat.
+    /// Adopts a `commit_lsn` that the leader of `epoch` has reported in its response to a client
+    /// request, so that this node need not wait for the next heartbeat.
     pub(crate) fn handle_committed(&mut self, leader: NodeId, epoch: Epoch, commit_lsn: Lsn) {
         if self.promised().epoch == epoch {
             self.adopt_commit_lsn(leader, commit_lsn);
@@ -215,18 +216,19 @@ impl Node {
         }
     }
 
-    /// A candidate that this replica voted for requests records.
+    /// Handles a candidate's request for records. Starts a flow if this replica voted for that
+    /// candidate.
     pub(super) fn handle_fetch(&mut self, from: NodeId, promised: Promise, at: SegmentOffset) {
         if promised == self.promised() && promised.leader.node == from.get() {
             self.look_up_position(from, FlowLookup { at, promised, until: Some(self.durable) });
         } else {
-            self.fence(from);
+            self.send_fenced(from);
         }
     }
 
     /// Rejects a peer's request by sending the newer promise that forbids the request. The node
     /// sends nothing while that promise is being written, and the peer retries.
-    fn fence(&mut self, peer: NodeId) {
+    fn send_fenced(&mut self, peer: NodeId) {
         if let Some(promised) = self.settled_promise() {
             self.send(peer, Message::Fenced(promised));
         }

@@ -21,7 +21,8 @@ use super::node_id::NodeId;
 pub struct EpochRequest {
     /// The highest epoch that the node knows. The granted epoch will be above this one.
     pub above: Epoch,
-    /// Whether to request an epoch even if the register has granted a later one to another node.
+    /// Whether the register should grant an epoch even if it has already granted an epoch later
+    /// than `above` to another node.
     pub insists: bool,
     /// The newest set that the node knows.
     pub members: Members,

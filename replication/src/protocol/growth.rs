@@ -33,8 +33,8 @@ impl Node {
         self.configured.clone_from(nodes);
     }
 
-    /// The configured nodes that do not count, while this leader is the only member. Empty for one
-    /// of two replicas that continues alone (see `alone`).
+    /// The configured nodes that are not voters yet, while this leader is the only member. Empty if
+    /// this is a cluster of two whose leader continues without its partner (see `alone`).
     pub(crate) fn awaited_members(&self) -> BTreeSet<NodeId> {
         if !self.leads() || self.set().len() != 1 || self.settings.partner.is_some() {
             return BTreeSet::new();

@@ -3,7 +3,8 @@
 //! because the disk is full.
 //!
 //! Heartbeats need no disk, so followers never time out on a leader whose disk is full or slow. The
-//! leader sends a handover request to another replica, and leads until that replica does.
+//! leader sends a handover request to another replica, and remains the leader until that replica
+//! takes over.
 //!
 //! Invariants
 //!
@@ -37,13 +38,13 @@ use super::view::PeerView;
 /// A leader's disk is slow if it stores records this much later than the other replicas.
 pub(super) const LAG_MS: u64 = 200;
 /// The leader hands over when its disk has been slow for this time.
-pub(super) const SLOW_MS_MAX: u64 = 3000;
+pub(super) const SLOW_DISK_MS_MAX: u64 = 3000;
 /// Measurements older than this are discarded.
 const MEASUREMENT_AGE_MS_MAX: u64 = 1000;
 /// The leader hands over when its log has refused records for this time.
 pub(super) const REFUSAL_MS_MAX: u64 = 1000;
 /// A refusal older than this does not show that the disk is still full.
-pub(super) const REFUSED_MS: u64 = 3000;
+pub(super) const REFUSAL_EXPIRY_MS: u64 = 3000;
 /// Time between two handover requests. The requests go to the suitable replicas in turn. After this
 /// time, the replica that got the previous request has either obtained an epoch or failed.
 pub(super) const REQUEST_INTERVAL_MS: u64 = 3000;
@@ -53,24 +54,24 @@ pub(super) const DECLINES_MS: u64 = 30_000;
 /// A leader that is about to stop sends at most this many handover requests.
 const STOP_REQUESTS: u64 = 4;
 
-/// A period in which the log refuses records, and stores none.
+/// A period in which the log refuses records and makes no progress.
 #[derive(Clone, Copy, Debug)]
-struct RefusingLog {
+struct RefusalPeriod {
     durable: LogPosition,
     since_ms: u64,
     last_ms: u64,
 }
 
-impl RefusingLog {
+impl RefusalPeriod {
     /// Whether the refusals continue: the log has stored nothing, and the last refusal is recent.
     fn continues(&self, durable: LogPosition, now_ms: u64) -> bool {
-        self.durable == durable && now_ms < self.last_ms + REFUSED_MS
+        self.durable == durable && now_ms < self.last_ms + REFUSAL_EXPIRY_MS
     }
 }
 
 /// A period in which the disk is slow.
 #[derive(Clone, Copy, Debug)]
-struct Slow {
+struct SlowPeriod {
     since_ms: u64,
     last_ms: u64,
     /// The end of the durable records at the last measurement.
@@ -86,29 +87,29 @@ struct Sample {
 
 /// How much later a leader's disk stores records than the other replicas.
 #[derive(Clone, Copy, Debug, Default)]
-struct Lag {
+struct DiskLag {
     /// The epoch to which the measurements belong.
     epoch: Epoch,
     /// A `commit_lsn` that this disk has not reached yet, so the followers were faster.
     pending_commit: Option<Sample>,
-    slow: Option<Slow>,
+    slow: Option<SlowPeriod>,
     /// With two replicas: the end of the durable records, while this disk makes no progress.
     stuck: Option<Sample>,
     /// Whether appends are blocked until the log accepts records again.
     are_appends_blocked: bool,
     /// The time of the last measurement.
-    measured_ms: u64,
+    last_measured_ms: u64,
 }
 
-impl Lag {
+impl DiskLag {
     /// Measures the disk in a cluster of two. If the other replica has more records, returns the
     /// time since which this disk has stored nothing.
     ///
     /// Only a stuck disk is detected. With two replicas, each commit needs both disks, whichever
     /// node leads, so a handover from a disk that is merely slow would not help.
     fn measure_stuck_disk(&mut self, now_ms: u64, durable_lsn: Lsn, acked_lsn: Lsn) -> Option<u64> {
-        let was_paused = now_ms >= self.measured_ms + MEASUREMENT_AGE_MS_MAX;
-        self.measured_ms = now_ms;
+        let was_paused = now_ms >= self.last_measured_ms + MEASUREMENT_AGE_MS_MAX;
+        self.last_measured_ms = now_ms;
         if durable_lsn >= acked_lsn {
             self.stuck = None;
             return None;
@@ -125,17 +126,17 @@ impl Lag {
     /// Updates the measurement. If the disk is slow now, returns the start of the slow period.
     fn measure(&mut self, now_ms: u64, durable_lsn: Lsn, commit_lsn: Lsn) -> Option<u64> {
         // After a gap the old values say nothing about the disk: the process may have been paused.
-        if now_ms >= self.measured_ms + MEASUREMENT_AGE_MS_MAX {
+        if now_ms >= self.last_measured_ms + MEASUREMENT_AGE_MS_MAX {
             self.pending_commit = None;
         }
         if self.slow.is_some_and(|slow| now_ms >= slow.last_ms + MEASUREMENT_AGE_MS_MAX) {
             self.slow = None;
         }
-        self.measured_ms = now_ms;
+        self.last_measured_ms = now_ms;
 
         let slow_since_ms = self.slow_since_ms(now_ms, durable_lsn);
         if let Some(since_ms) = slow_since_ms {
-            self.slow = Some(Slow { since_ms, last_ms: now_ms, durable_lsn });
+            self.slow = Some(SlowPeriod { since_ms, last_ms: now_ms, durable_lsn });
         }
 
         if self.pending_commit.is_some_and(|commit| durable_lsn >= commit.lsn) {
@@ -159,28 +160,28 @@ impl Lag {
         };
         // While this node creates a segment, no replica gets records, so its disk cannot fall
         // behind. A slow disk remains slow meanwhile (HANDOVER-4).
-        let creates_segment = self.are_appends_blocked && slow.durable_lsn == durable_lsn;
-        if overdue_commit.is_some() || creates_segment { Some(slow.since_ms) } else { None }
+        let is_creating_segment = self.are_appends_blocked && slow.durable_lsn == durable_lsn;
+        if overdue_commit.is_some() || is_creating_segment { Some(slow.since_ms) } else { None }
     }
 }
 
 /// Watches a leader's disk, and chooses successors.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
-    refusing: Option<RefusingLog>,
+    refusing: Option<RefusalPeriod>,
     /// This node accepts no handover before this time.
     declines_until_ms: u64,
-    lag: Lag,
+    lag: DiskLag,
     /// The next handover request is not sent before this time.
     next_request_ms: u64,
     /// The number of handover requests so far. It selects the successors in round-robin order.
     requests: usize,
-    stop: Option<Stop>,
+    stop: Option<ShutdownSchedule>,
 }
 
 /// The schedule of a node that is about to stop.
 #[derive(Clone, Copy, Debug)]
-struct Stop {
+struct ShutdownSchedule {
     /// The node waits for a successor until this time.
     until_ms: u64,
     /// Time between two handover requests.
@@ -188,14 +189,14 @@ struct Stop {
 }
 
 impl Handover {
-    /// The log refused records because the disk is full.
+    /// Records that the log has refused records because the disk is full.
     pub(crate) fn record_refusal(&mut self, now_ms: u64, node: &Node) {
         let durable = node.durable;
         let since_ms = match self.refusing {
             Some(refusing) if refusing.continues(durable, now_ms) => refusing.since_ms,
             _ => now_ms,
         };
-        self.refusing = Some(RefusingLog { durable, since_ms, last_ms: now_ms });
+        self.refusing = Some(RefusalPeriod { durable, since_ms, last_ms: now_ms });
         self.declines_until_ms = now_ms + DECLINES_MS;
     }
 
@@ -209,11 +210,14 @@ impl Handover {
         self.stop.is_none() && now_ms >= self.declines_until_ms
     }
 
-    /// This node is about to stop. It accepts no handover from now on and, if it leads, sends
-    /// handover requests. Each successor gets `lead_time_ms` to become leader.
+    /// Prepares a graceful shutdown. The node accepts no handover from now on and, if it leads,
+    /// sends handover requests. Each successor gets `lead_time_ms` to become leader.
     pub(super) fn prepare_stop(&mut self, now_ms: u64, lead_time_ms: u64, node: &Node) {
         let wait_ms = if node.leads() { STOP_REQUESTS * lead_time_ms } else { 0 };
-        self.stop = Some(Stop { until_ms: now_ms + wait_ms, request_interval_ms: lead_time_ms });
+        self.stop = Some(ShutdownSchedule {
+            until_ms: now_ms + wait_ms,
+            request_interval_ms: lead_time_ms,
+        });
         self.next_request_ms = now_ms;
     }
 
@@ -228,8 +232,8 @@ impl Handover {
         let set_size = node.set().len();
         let may_continue_alone = set_size == 2 && node.settings.partner.is_some();
         // The successor must be able to commit without this node (HANDOVER-5).
-        let needed = if may_continue_alone { 1 } else { commit_quorum(set_size) };
-        node.connected_voters() >= needed
+        let voters_needed = if may_continue_alone { 1 } else { commit_quorum(set_size) };
+        node.connected_voters() >= voters_needed
     }
 
     /// Measures the disk, and returns the replica that should get a handover request now, if any.
@@ -238,20 +242,20 @@ impl Handover {
         let is_slow = self.measure_slowness(now_ms, node);
         let is_full = self.is_full(now_ms, node);
         let stop = if self.awaits_successor(now_ms, node) { self.stop } else { None };
-        let hands_over = is_slow || is_full || stop.is_some();
-        if !hands_over || now_ms < self.next_request_ms {
+        let should_hand_over = is_slow || is_full || stop.is_some();
+        if !should_hand_over || now_ms < self.next_request_ms {
             return None;
         }
 
         let mut successors = node.peers();
         successors.retain(|peer| {
             let Some(acked) = peer.acked else { return false };
-            let has_enough = match stop {
+            let is_caught_up = match stop {
                 // The successor fetches the few remaining records from this leader.
                 Some(_) => acked.lsn >= node.commit_lsn && !is_far_behind(&acked, &node.durable),
                 None => acked.lsn >= node.durable.lsn.max(node.commit_lsn),
             };
-            peer.is_voter() && has_enough
+            peer.is_voter() && is_caught_up
         });
         if successors.is_empty() {
             return None;
@@ -272,18 +276,19 @@ impl Handover {
         Some(successor.node)
     }
 
-    /// Measures the leader's disk. Returns whether it has been slow for [`SLOW_MS_MAX`].
+    /// Measures the leader's disk. Returns whether it has been slow for [`SLOW_DISK_MS_MAX`].
     fn measure_slowness(&mut self, now_ms: u64, node: &Node) -> bool {
         let epoch = node.led_epoch().unwrap_or(Epoch::NONE);
         if self.lag.epoch != epoch {
-            self.lag = Lag { epoch, ..Lag::default() };
+            self.lag = DiskLag { epoch, ..DiskLag::default() };
         }
+        // Only with three or more members can the followers commit without this disk.
         let since_ms = if node.settings.members.len() > 2 {
             self.lag.measure(now_ms, node.durable.lsn, node.commit_lsn)
         } else {
             self.lag.measure_stuck_disk(now_ms, node.durable.lsn, acked_lsn(node))
         };
-        since_ms.is_some_and(|since_ms| now_ms >= since_ms + SLOW_MS_MAX)
+        since_ms.is_some_and(|since_ms| now_ms >= since_ms + SLOW_DISK_MS_MAX)
     }
 
     /// Whether the log has refused records for [`REFUSAL_MS_MAX`], and still does.

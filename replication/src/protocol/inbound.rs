@@ -58,19 +58,19 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    /// A flow that starts at `start`, after the truncation with the number `truncation`.
+    /// A flow that starts at `start` once the operation `truncation_number` has truncated the log.
     pub(super) fn new(
         sender: NodeId,
         flow: u64,
         promised: Promise,
         start: LogPosition,
-        truncation: u64,
+        truncation_number: u64,
     ) -> Inbound {
         Inbound {
             sender,
             flow,
             promised,
-            phase: ReceivePhase::Truncating(truncation),
+            phase: ReceivePhase::Truncating(truncation_number),
             start,
             checkpoint: None,
             received_end: start,
@@ -138,13 +138,13 @@ impl Inbound {
         if self.phase == ReceivePhase::Checkpoint { self.checkpoint.as_mut() } else { None }
     }
 
-    /// The checkpoint is complete. The operation with this number replaces the log with it.
+    /// Records that the checkpoint is complete, and that the operation `number` is installing it.
     pub(super) fn start_installing(&mut self, number: u64) {
         assert_eq!(self.phase, ReceivePhase::Checkpoint, "SNAPSHOT-1: one installation per flow");
         self.phase = ReceivePhase::Truncating(number);
     }
 
-    /// The log now ends where the flow starts.
+    /// Starts to accept pieces. Call it once the log ends where the flow starts.
     pub(super) fn start_receiving(&mut self) {
         assert!(
             matches!(self.phase, ReceivePhase::Truncating(_)),
@@ -166,8 +166,8 @@ impl Inbound {
         true
     }
 
-    /// The log is durable up to this position. Returns the end of the last piece that became
-    /// durable, which is to be acknowledged; `None` if there is no such piece.
+    /// Records that the log is durable up to `durable`. Returns the position to acknowledge, which
+    /// is the end of the last piece that became durable; `None` if there is no such piece.
     pub(super) fn handle_durable(&mut self, durable: LogPosition) -> Option<LogPosition> {
         let mut last_durable = None;
         while let Some(end) = self.pending_ends.front()

@@ -5,12 +5,12 @@
 //!
 //! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
 //!   fences off all earlier epochs.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer.
 //! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 //!
-//! Each assertion here and elsewhere in `protocol` follows from the node's own code, whatever
-//! messages arrive and in whatever order. Input that violates the protocol is ignored or reported,
-//! and never asserted on.
+//! Each assertion in `protocol` can fail only through a bug in this node, regardless of which
+//! messages arrive and in what order. Input that violates the protocol is ignored or reported, and
+//! never asserted on.
 
 use super::message::Message;
 use super::node::Node;
@@ -57,8 +57,9 @@ impl Node {
         }
     }
 
-    /// Asserts what must hold while the node campaigns or starts to lead. Data loss is known from
-    /// the start of the node, and a conflict between lineages ends a campaign at once.
+    /// Asserts what must hold while the node campaigns or starts to lead. Neither condition can
+    /// arise unnoticed during a campaign: data loss is detected only at startup, and a conflict
+    /// between lineages aborts the campaign at once.
     pub(super) fn assert_may_lead(&self) {
         assert!(self.data_loss.is_none(), "LOSS-1: a replica with data loss does not lead");
         assert!(self.lineage_conflict().is_none(), "LINEAGE-1: a stopped lineage has no leader");

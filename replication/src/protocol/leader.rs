@@ -7,7 +7,7 @@
 //! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
 //!   fences off all earlier epochs.
 //! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer.
 //! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
 //!   log.
 
@@ -16,7 +16,7 @@ use cairnlog_engine::replica::{LogPosition, Promise};
 
 use super::action::{Action, Notice};
 use super::divergence::Summary;
-use super::lease::Rounds;
+use super::lease::HeartbeatRounds;
 use super::members::{Members, MembershipChange};
 use super::message::Message;
 use super::node::{Node, Role};
@@ -31,12 +31,13 @@ pub(super) struct Leader {
     pub(super) promise: Promise,
     /// The replicas that count in this epoch.
     pub(super) members: Members,
-    pub(super) rounds: Rounds,
+    /// The heartbeats and their responses, from which the lease is derived.
+    pub(super) rounds: HeartbeatRounds,
     /// The change of members that an operator requested in this epoch.
     pub(super) requested_change: Option<MembershipChange>,
     /// Whether a batch of this epoch is committed.
     has_committed: bool,
-    began_ms: u64,
+    epoch_start_ms: u64,
     /// The `commit_lsn` at the last heartbeat.
     last_commit_lsn: Lsn,
     /// The `commit_lsn` at the heartbeat before the last one.
@@ -47,9 +48,9 @@ pub(super) struct Leader {
     /// The number of the next heartbeat.
     sequence: u64,
     /// When the next heartbeat is due.
-    heartbeat_ms: u64,
+    next_heartbeat_ms: u64,
     /// When to campaign for a later epoch, because a replica has promised this one to another node.
-    campaign_ms: Option<u64>,
+    campaign_at_ms: Option<u64>,
 }
 
 impl Leader {
@@ -58,22 +59,22 @@ impl Leader {
             promise,
             members,
             has_committed: false,
-            rounds: Rounds::default(),
-            began_ms: now_ms,
+            rounds: HeartbeatRounds::default(),
+            epoch_start_ms: now_ms,
             last_commit_lsn: commit_lsn,
             earlier_commit_lsn: commit_lsn,
             stalled_since_ms: None,
             requested_change: None,
             sequence: 1,
-            heartbeat_ms: now_ms,
-            campaign_ms: None,
+            next_heartbeat_ms: now_ms,
+            campaign_at_ms: None,
         }
     }
 
     /// The send time of the last heartbeat that a quorum acknowledged. Before the first such
     /// heartbeat: the start of the epoch.
     pub(super) fn heard_ms(&self) -> u64 {
-        self.rounds.confirmed_ms().unwrap_or(self.began_ms)
+        self.rounds.confirmed_ms().unwrap_or(self.epoch_start_ms)
     }
 
     /// Whether a batch of this epoch is committed.
@@ -105,21 +106,22 @@ impl Leader {
 
     /// When the next heartbeat or campaign is due.
     pub(super) fn due_ms(&self) -> u64 {
-        self.campaign_ms.map_or(self.heartbeat_ms, |campaign_ms| campaign_ms.min(self.heartbeat_ms))
+        self.campaign_at_ms
+            .map_or(self.next_heartbeat_ms, |at_ms| at_ms.min(self.next_heartbeat_ms))
     }
 
     /// Schedules a campaign for a later epoch, unless one is scheduled already.
-    pub(super) fn campaign_again_at(&mut self, at_ms: u64) {
-        self.campaign_ms.get_or_insert(at_ms);
+    pub(super) fn schedule_campaign(&mut self, at_ms: u64) {
+        self.campaign_at_ms.get_or_insert(at_ms);
     }
 
     pub(super) fn is_campaign_due(&self, now_ms: u64) -> bool {
-        self.campaign_ms.is_some_and(|campaign_ms| campaign_ms <= now_ms)
+        self.campaign_at_ms.is_some_and(|at_ms| at_ms <= now_ms)
     }
 }
 
 impl Node {
-    /// What each member has acknowledged in this epoch. Heartbeats contain it.
+    /// What each member has acknowledged in this epoch. Each heartbeat carries this list.
     fn acked_by_members(&self) -> Vec<(NodeId, SegmentOffset)> {
         let mut acked = Vec::new();
         for &node in self.set().directories.keys() {
@@ -130,8 +132,8 @@ impl Node {
         acked
     }
 
-    /// How much of this leader's log a member has. `None` if the member does not count, or its
-    /// flow has not started.
+    /// The position up to which a member has this leader's log on disk. `None` if the member does
+    /// not count, or its flow has not started.
     pub(super) fn acked_by(&self, node: NodeId) -> Option<LogPosition> {
         if node == self.settings.node {
             return Some(self.durable);
@@ -188,9 +190,12 @@ impl Node {
         let Some(committed) = commit_position(&acked, leader.promise.epoch) else { return };
 
         assert_eq!(leader.promise, self.promised(), "NODE-1: a fenced leader commits nothing");
-        let holders =
+        let replicas_with_commit =
             acked.iter().filter(|end| SegmentOffset::of(end) >= SegmentOffset::of(&committed));
-        assert!(2 * holders.count() > acked.len(), "QUORUM-1: a majority has each commit");
+        assert!(
+            2 * replicas_with_commit.count() > acked.len(),
+            "QUORUM-1: a majority has each commit"
+        );
 
         if let Role::Leader(leader) = &mut self.role {
             leader.has_committed = true;
@@ -209,7 +214,8 @@ impl Node {
                 candidate.sets.members.clone()
             }
             _ => {
-                // The node has made a later promise in the meantime.
+                // The campaign has ended in the meantime, for example because of a later promise.
+                // The log already accepts appends for this epoch, and must stop doing so.
                 self.act(Action::StopLeading);
                 return;
             }
@@ -243,7 +249,7 @@ impl Node {
         let sequence = leader.sequence;
         leader.sequence += 1;
         leader.rounds.record_sent(sequence, now_ms);
-        leader.heartbeat_ms = now_ms + self.settings.heartbeat_interval_ms;
+        leader.next_heartbeat_ms = now_ms + self.settings.heartbeat_interval_ms;
 
         for peer in self.peer_ids() {
             let acked = acked.clone();

@@ -1,4 +1,4 @@
-//! Leases: how long a leader knows that no other node leads.
+//! Leader leases: periods during which a leader can be sure that no other node is the leader.
 //!
 //! Terms
 //!
@@ -31,13 +31,14 @@ use super::node::{Node, Role};
 use super::node_id::NodeId;
 use super::quorum::commit_quorum;
 
-/// A leader steps down when no quorum has responded to its heartbeats for this many leases. In a
-/// cluster of two, a leader that may continue without its partner waits twice as long.
+/// A leader steps down when no quorum has responded to its heartbeats for this many lease
+/// durations. In a cluster of two, a leader that may continue without its partner waits twice as
+/// long.
 const LEASES_WITHOUT_QUORUM: u64 = 4;
-/// Other nodes wait longer than a lease by one part in `DRIFT`, because clock speeds differ.
+/// To allow for clock drift, the other nodes extend a lease by 1/`DRIFT` of its duration.
 pub const DRIFT: u64 = 8;
 /// Maximum number of unconfirmed heartbeats that a leader remembers.
-const ROUNDS_MAX: usize = 64;
+const UNCONFIRMED_HEARTBEATS_MAX: usize = 64;
 
 /// The last known leader, and its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +59,7 @@ struct SentHeartbeat {
 
 /// The heartbeats of a leader, and their responses.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Rounds {
+pub(super) struct HeartbeatRounds {
     /// For each member, the number of the last heartbeat to which it responded.
     responses: BTreeMap<NodeId, u64>,
     /// Heartbeats without a quorum of responses, oldest first.
@@ -67,7 +68,7 @@ pub(super) struct Rounds {
     confirmed_ms: Option<u64>,
 }
 
-impl Rounds {
+impl HeartbeatRounds {
     /// The send time of the last heartbeat that a quorum acknowledged.
     pub(super) fn confirmed_ms(&self) -> Option<u64> {
         self.confirmed_ms
@@ -76,23 +77,23 @@ impl Rounds {
     pub(super) fn record_sent(&mut self, sequence: u64, now_ms: u64) {
         // With long round trips the queue is full before the first response arrives. So a full
         // queue keeps its oldest heartbeats, to which the next responses belong.
-        if self.unconfirmed.len() < ROUNDS_MAX {
+        if self.unconfirmed.len() < UNCONFIRMED_HEARTBEATS_MAX {
             self.unconfirmed.push_back(SentHeartbeat { sequence, sent_ms: now_ms });
         }
     }
 
-    /// Handles a response. `needed` is the size of a commit quorum without the leader.
-    fn record_response(&mut self, node: NodeId, sequence: u64, needed: usize) {
-        let last = self.responses.entry(node).or_default();
-        *last = sequence.max(*last);
-        if needed == 0 || self.responses.len() < needed {
+    /// Handles a response. `responses_needed` is the size of a commit quorum without the leader.
+    fn record_response(&mut self, node: NodeId, sequence: u64, responses_needed: usize) {
+        let last_sequence = self.responses.entry(node).or_default();
+        *last_sequence = sequence.max(*last_sequence);
+        if responses_needed == 0 || self.responses.len() < responses_needed {
             return;
         }
 
         let mut sequences: Vec<u64> = self.responses.values().copied().collect();
         sequences.sort_unstable();
-        // At least `needed` members have acknowledged this heartbeat or a later one.
-        let confirmed_sequence = sequences[sequences.len() - needed];
+        // At least `responses_needed` members have acknowledged this heartbeat or a later one.
+        let confirmed_sequence = sequences[sequences.len() - responses_needed];
         while let Some(heartbeat) = self.unconfirmed.front().copied()
             && heartbeat.sequence <= confirmed_sequence
         {
@@ -104,7 +105,7 @@ impl Rounds {
 
 impl Node {
     /// The send time of the last heartbeat that a commit quorum acknowledged. No other node led at
-    /// that time. A leader that needs no other replica returns `now_ms`. `None` if this node does
+    /// that time. Returns `now_ms` if this node is the only member. `None` if this node does
     /// not lead, no batch of its epoch is committed, or no quorum has responded yet.
     pub(crate) fn confirmed_ms(&self, now_ms: u64) -> Option<u64> {
         let Role::Leader(leader) = &self.role else { return None };
@@ -141,11 +142,11 @@ impl Node {
     /// Handles the response to a heartbeat.
     pub(super) fn handle_heard(&mut self, from: NodeId, epoch: Epoch, sequence: u64) {
         // The leader itself is one member of the quorum.
-        let needed = commit_quorum(self.set().len()).saturating_sub(1);
+        let responses_needed = commit_quorum(self.set().len()).saturating_sub(1);
         let counts = self.counts(from);
         let Role::Leader(leader) = &mut self.role else { return };
         if counts && epoch == leader.promise.epoch {
-            leader.rounds.record_response(from, sequence, needed);
+            leader.rounds.record_response(from, sequence, responses_needed);
         }
     }
 

@@ -1,5 +1,5 @@
-//! The lineages of one log, and which of them operators have *given up*, that is, abandoned for
-//! good.
+//! Tracks the lineages of one log, and which of them are *given up*: permanently abandoned by an
+//! operator.
 //!
 //! Terms
 //!
@@ -28,7 +28,7 @@
 //! - LINEAGE-4. Merging reports only adds knowledge, and their order does not matter. Test:
 //!   `knowledge_merges_in_any_order`.
 //!
-//! Bounds: [`LINEAGES_MAX`] lineages.
+//! At most [`LINEAGES_MAX`] lineages are tracked.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -61,17 +61,18 @@ layout! {
 /// A digest of a lineage in at most eight digits, for use in the read positions that clients store.
 /// It is never 0, which stands for an unknown lineage.
 pub(crate) fn lineage_digest(lineage_id: u128) -> u32 {
-    1 + u32::try_from(lineage_id % 99_999_999).expect("eight digits")
+    1 + u32::try_from(lineage_id % 99_999_999).expect("an eight-digit number fits in u32")
 }
 
 /// The LSN at which a log with these epochs diverged from the earlier lineage with this digest.
 /// Below that LSN, both lineages have the same records. If no epoch belongs to that lineage, the
-/// two share at most the records that are older than all its epochs.
+/// two share at most the records that precede `epochs[0]`. [`Lsn::MAX`] if the log has not
+/// diverged.
 pub(crate) fn divergence_lsn(epochs: &[EpochEntry], digest: u32) -> Lsn {
     let last_of_lineage =
         epochs.iter().rposition(|entry| lineage_digest(entry.start.lineage_id) == digest);
-    let first_after = last_of_lineage.map_or(0, |index| index + 1);
-    epochs.get(first_after).map_or(Lsn::MAX, |entry| entry.lsn)
+    let next_epoch_index = last_of_lineage.map_or(0, |index| index + 1);
+    epochs.get(next_epoch_index).map_or(Lsn::MAX, |entry| entry.lsn)
 }
 
 /// Why a lineage must not continue.
@@ -111,14 +112,16 @@ impl Lineages {
         Lineages::of_log(summary.log_id, summary.lineage_id, &summary.epochs)
     }
 
-    /// The lineages that a log with these epochs reveals. `own` is its current lineage, and the
-    /// lineages of all other epochs were given up. If no epoch belongs to `own`, nothing is given
-    /// up, because a repair and not an operator may have assigned `own` (LINEAGE-3).
-    pub(crate) fn of_log(log_id: u128, own: u128, epochs: &[EpochBoundary]) -> Lineages {
-        let mut lineages = Lineages { log_id, known: [(own, false)].into() };
-        if epochs.iter().any(|boundary| boundary.start.lineage_id == own) {
+    /// The lineages that a log with these epochs reveals. `own_lineage` is its current lineage, and
+    /// the lineages of all other epochs were given up. If no epoch belongs to `own_lineage`,
+    /// nothing is given up, because a superblock repair, rather than an operator, may have assigned
+    /// `own_lineage` (LINEAGE-3).
+    pub(crate) fn of_log(log_id: u128, own_lineage: u128, epochs: &[EpochBoundary]) -> Lineages {
+        let mut lineages = Lineages { log_id, known: [(own_lineage, false)].into() };
+        if epochs.iter().any(|boundary| boundary.start.lineage_id == own_lineage) {
             lineages.give_up_epochs(epochs);
-            lineages.known.insert(own, false);
+            // The previous call also gave up the current lineage. Undo that.
+            lineages.known.insert(own_lineage, false);
         }
         lineages
     }
@@ -146,7 +149,8 @@ impl Lineages {
         }
     }
 
-    /// Adds a lineage with the state that another node reports. A given-up lineage stays so.
+    /// Adds a lineage with the state that another node reports. A lineage that is already given up
+    /// is never revived.
     pub fn note(&mut self, lineage_id: u128, is_given_up: bool) {
         if is_given_up {
             self.give_up(lineage_id);
@@ -179,28 +183,29 @@ impl Lineages {
         self.known.get(&lineage_id) == Some(&true)
     }
 
-    /// Why the lineage `own` must not continue. `None` if it may continue.
-    pub(crate) fn conflict(&self, own: u128) -> Option<Conflict> {
-        if self.is_given_up(own) {
+    /// Why the lineage `own_lineage` must not continue. `None` if it may continue.
+    pub(crate) fn conflict(&self, own_lineage: u128) -> Option<Conflict> {
+        if self.is_given_up(own_lineage) {
             return Some(Conflict::GivenUp);
         }
-        let is_disputed = self.known.iter().any(|(id, is_given_up)| !is_given_up && *id != own);
+        let is_disputed =
+            self.known.iter().any(|(id, is_given_up)| !is_given_up && *id != own_lineage);
         is_disputed.then_some(Conflict::Disputed)
     }
 
-    /// Whether `other` is about this log, and has a common history with the lineage `own`
+    /// Whether `other` is about this log, and has a common history with the lineage `own_lineage`
     /// (LINEAGE-2).
-    fn is_related(&self, own: u128, other: &Lineages) -> bool {
+    fn is_related(&self, own_lineage: u128, other: &Lineages) -> bool {
         if self.log_id != other.log_id {
             return false;
         }
-        other.known.contains_key(&own)
+        other.known.contains_key(&own_lineage)
             || other.known.keys().any(|id| other.is_given_up(*id) && self.is_given_up(*id))
     }
 
     /// Adds what another node or a client knows. Returns whether anything has changed.
-    pub fn merge(&mut self, own: u128, other: &Lineages) -> bool {
-        if !self.is_related(own, other) {
+    pub fn merge(&mut self, own_lineage: u128, other: &Lineages) -> bool {
+        if !self.is_related(own_lineage, other) {
             return false;
         }
 
@@ -247,9 +252,9 @@ impl Node {
         }
     }
 
-    /// Handles the lineage of a peer, and what the peer knows of others. A peer whose lineage must
-    /// not continue sends no summary.
-    pub(super) fn handle_lineages_of(
+    /// Handles a peer's report of its own lineage and of the others that it knows. A peer in a
+    /// lineage conflict sends no summary, so this report is the only sign that the peer is foreign.
+    pub(super) fn handle_peer_lineages(
         &mut self,
         from: NodeId,
         lineage_id: u128,
@@ -282,7 +287,7 @@ impl Node {
         let Some(peer) = self.peers.get(&from) else { return false };
         match message {
             Message::Lineages { lineage_id, lineages } => {
-                self.handle_lineages_of(from, *lineage_id, lineages);
+                self.handle_peer_lineages(from, *lineage_id, lineages);
                 false
             }
             Message::Hello { summary, .. } => {

@@ -34,23 +34,23 @@ use super::view::RoleKind;
 
 /// Minimum interval between automatic campaigns.
 const RETRY_MS: u64 = 2000;
-/// A deposed leader gives the other candidate this time to become leader.
-const DEPOSED_MS: u64 = 1000;
-/// The other candidate gets this longer time if the deposed leader promised the epoch to it.
-const FAILED_MS: u64 = 15_000;
+/// How long a deposed leader waits for the other candidate to become leader.
+const DEPOSED_WAIT_MS: u64 = 1000;
+/// How long a deposed leader waits if it has itself voted for the other candidate.
+const DEPOSED_VOTER_WAIT_MS: u64 = 15_000;
 
 /// The state that decides when a node campaigns automatically.
 #[derive(Debug, Default)]
 pub(crate) struct ManualElection {
     /// The next attempt does not start before this time.
-    next_ms: u64,
+    next_attempt_ms: u64,
     /// The operator's last promotion of this node failed.
-    was_refused: bool,
+    has_promotion_failed: bool,
     /// When this node stopped leading, if it has not followed another leader since.
-    deposed_ms: Option<u64>,
+    deposed_at_ms: Option<u64>,
     /// The time since which this node has been connected to enough replicas to lead, without any
     /// leader.
-    leaderless_ms: Option<u64>,
+    leaderless_since_ms: Option<u64>,
 }
 
 impl ManualElection {
@@ -58,45 +58,48 @@ impl ManualElection {
     pub(crate) fn handle_notice(&mut self, notice: Notice, now_ms: u64) {
         match notice {
             Notice::Leads(_) => {
-                self.was_refused = false;
-                self.deposed_ms = None;
+                self.has_promotion_failed = false;
+                self.deposed_at_ms = None;
             }
             Notice::Follows(..) => {
-                self.deposed_ms = None;
-                self.leaderless_ms = None;
+                self.deposed_at_ms = None;
+                self.leaderless_since_ms = None;
             }
-            Notice::StoppedLeading(_) => self.deposed_ms = Some(now_ms),
+            Notice::StoppedLeading(_) => self.deposed_at_ms = Some(now_ms),
             _ => {}
         }
     }
 
     /// Records that an operator's promotion of this node has failed (MANUAL-2).
     pub(crate) fn handle_failed_promotion(&mut self) {
-        self.was_refused = true;
+        self.has_promotion_failed = true;
     }
 
-    /// Whether the node should campaign now.
+    /// Returns whether the node should campaign now and, if so, records the attempt.
     pub(super) fn should_campaign(&mut self, node: &Node, now_ms: u64) -> bool {
         let has_no_leader = node.role() == RoleKind::Follower && node.leader().is_none();
         let other_voters = node.connected_voters();
         if has_no_leader && other_voters > 0 && node.is_vote_quorum(1 + other_voters) {
-            self.leaderless_ms.get_or_insert(now_ms);
+            self.leaderless_since_ms.get_or_insert(now_ms);
         } else {
-            self.leaderless_ms = None;
+            self.leaderless_since_ms = None;
         }
-        if !has_no_leader || now_ms < self.next_ms || self.was_refused {
+        if !has_no_leader || now_ms < self.next_attempt_ms || self.has_promotion_failed {
             return false;
         }
 
-        let was_deposed = self.deposed_ms.is_some_and(|since_ms| now_ms >= since_ms + DEPOSED_MS);
-        let resumes = is_chosen(node) && (has_newest_promise(node) || was_deposed);
+        let was_deposed =
+            self.deposed_at_ms.is_some_and(|since_ms| now_ms >= since_ms + DEPOSED_WAIT_MS);
+        let should_resume_leading = is_chosen(node) && (has_newest_promise(node) || was_deposed);
         // If the other candidate had become leader, it would have contacted this node by now.
         let has_successor_failed = was_deposed
-            && self.leaderless_ms.is_some_and(|since_ms| now_ms >= since_ms + FAILED_MS);
-        if !resumes && !has_successor_failed {
+            && self
+                .leaderless_since_ms
+                .is_some_and(|since_ms| now_ms >= since_ms + DEPOSED_VOTER_WAIT_MS);
+        if !should_resume_leading && !has_successor_failed {
             return false;
         }
-        self.next_ms = now_ms + RETRY_MS;
+        self.next_attempt_ms = now_ms + RETRY_MS;
         true
     }
 }
@@ -116,8 +119,8 @@ fn is_chosen(node: &Node) -> bool {
         // The cluster has had no leader, as far as the connected members know. All members must be
         // connected, because a missing one may have been promoted.
         None => is_first && voters == set_size,
-        // With two nodes, one vote is a quorum. The other node must be connected nevertheless, even
-        // if its disk was replaced.
+        // With two nodes, one vote is a quorum. The last condition still requires the other node to
+        // be connected, even if its disk was replaced so that it is not a voter.
         Some(last_leader) => {
             last_leader == node.own()
                 && node.is_vote_quorum(voters)

@@ -36,22 +36,22 @@ pub use self::MembershipChange as Wish;
 /// Maximum number of nodes in a cluster. The limit comes from the size of the log's metadata, in
 /// which a node stores the members.
 pub const MEMBERS_MAX: usize = 12;
-/// Members that must remain after a removal. Two would be too few: they have no majority without
-/// each other.
+/// The minimum number of members after a removal. With only two, the failure of either would leave
+/// no majority.
 pub(crate) const MEMBERS_MIN: usize = 3;
 
 /// Added to the name of a directory each time it is readmitted.
-const READMITTED: u128 = 1 << 120;
+const READMISSION_INCREMENT: u128 = 1 << 120;
 
-/// Whether this name in a set is that of the directory.
+/// Whether `name`, an entry of a set, refers to the directory with this incarnation.
 #[must_use]
 pub fn is_same_directory(name: u128, incarnation: u128) -> bool {
-    // The XOR is a multiple of `READMITTED` exactly if the lower 120 bits are equal. The bits above
-    // them hold the count of readmissions.
-    (name ^ incarnation).is_multiple_of(READMITTED)
+    // The XOR is a multiple of `READMISSION_INCREMENT` exactly if the lower 120 bits are equal. The
+    // bits above them hold the count of readmissions.
+    (name ^ incarnation).is_multiple_of(READMISSION_INCREMENT)
 }
 
-/// A set of replicas.
+/// A set: one version of the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Members {
     /// The epoch in which the set took effect; [`Epoch::NONE`] for the first set of a cluster.
@@ -63,13 +63,14 @@ pub struct Members {
 }
 
 impl Members {
-    /// Number of replicas for quorums. It includes the members in `lost`.
+    /// The number of members, from which quorum sizes are derived. It includes the members in
+    /// `lost`.
     #[must_use]
     pub fn len(&self) -> usize {
         self.directories.len()
     }
 
-    /// The node that has this directory.
+    /// The member that owns the directory with this incarnation.
     #[must_use]
     pub fn node_of(&self, incarnation: u128) -> Option<NodeId> {
         self.directories.keys().copied().find(|node| self.has(*node, incarnation))
@@ -107,13 +108,13 @@ impl Members {
     pub(super) fn admitted(&self, node: NodeId, incarnation: u128) -> Option<u128> {
         match self.directories.get(&node) {
             Some(name) if is_same_directory(*name, incarnation) => {
-                self.lost.contains(&node).then(|| name.wrapping_add(READMITTED))
+                self.lost.contains(&node).then(|| name.wrapping_add(READMISSION_INCREMENT))
             }
             _ => Some(incarnation),
         }
     }
 
-    /// The directories that count.
+    /// The voters, each with the name of its directory.
     pub fn counting(&self) -> impl Iterator<Item = (NodeId, u128)> {
         self.directories
             .iter()
@@ -150,13 +151,13 @@ impl Members {
 }
 
 layout! {
-    /// The bytes of one member of a set.
+    /// The encoded form of one member of a set.
     struct StoredMember {
         directory: u128,
         is_lost: bool,
     }
 
-    /// The bytes of a set.
+    /// The encoded form of a set.
     struct Stored {
         since: Epoch as PromisedEpoch,
         members: BTreeMap<NodeId, StoredMember> as UpTo<MEMBERS_MAX>,
@@ -215,12 +216,12 @@ impl Sets {
         Sets { members, earlier: Vec::new() }
     }
 
-    /// Whether these votes elect a leader. Each vote has a node, its directory, and the epoch of
-    /// its last durable batch.
+    /// Whether these votes elect a leader. Each vote consists of the voter, its incarnation, and
+    /// the epoch of its last durable batch.
     ///
-    /// A vote quorum of each set is needed. Exception: a set does not matter if a voter has a batch
-    /// of a later set's first epoch, or of an epoch after it. The leader of that epoch had every
-    /// record committed before.
+    /// A vote quorum of each set is needed. Exception: a set is skipped if some voter holds a batch
+    /// that was written after a newer set took effect. The leader that wrote this batch already had
+    /// every record that the older set committed.
     ///
     /// If too many directories of a set have lost data, all of its directories must vote, including
     /// the lost ones. Then the most complete remaining copy of the log is among the voters.
@@ -232,14 +233,14 @@ impl Sets {
                 continue;
             }
 
-            let counting_votes =
+            let valid_votes =
                 votes.iter().filter(|(node, incarnation, _)| set.counts(*node, *incarnation));
             let have_all_voted = set.directories.keys().all(|member| {
                 votes
                     .iter()
                     .any(|(node, incarnation, _)| node == member && set.has(*node, *incarnation))
             });
-            if counting_votes.count() < vote_quorum(set.len()) && !have_all_voted {
+            if valid_votes.count() < vote_quorum(set.len()) && !have_all_voted {
                 return false;
             }
         }

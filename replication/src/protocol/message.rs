@@ -7,13 +7,14 @@
 //!   fences off all earlier epochs.
 //! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
 //!   log.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one
+//!   [`Message::Batches`] each.
 //! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 //! - The *register* is a compare-and-set record that all nodes share. It grants each epoch to one
 //!   node.
 //! - A *sealed* segment is complete and immutable, and its *digest* is a hash of its content.
 //!
-//! A message may be sent only when the data named after "Durable before" is on disk.
+//! "Durable before" lists what must be on the sender's disk before the message may be sent.
 
 use std::collections::BTreeSet;
 
@@ -42,31 +43,31 @@ layout! {
     /// A message from one node to another.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum Message: u32 {
-        /// The sender's summary. It is the first message in each direction of a connection, after
+        /// The sender's summary. Each side of a new connection sends it right after
         /// [`Message::Here`].
         ///
         /// Durable before: the log and the promise of the summary.
         1 => Hello {
             /// Whether the receiver must respond with its own summary.
             wants_summary: bool,
-            /// What the sender has.
+            /// The state of the sender's replica.
             summary: Summary,
         },
-        /// The sender's log id and its address for clients. It is the first message in each
-        /// direction of a connection. The owner of the connections handles it, not the node.
+        /// The sender's log id and its address for clients. Each side of a new connection sends it
+        /// before [`Message::Hello`]. The connection layer handles it, not the node.
         28 => Here {
             /// 0 if the sender has no log yet.
             log_id: u128,
             /// `host:port`; empty if the node was not given its own address.
             address: String as Text<ADDRESS_BYTES_MAX>,
         },
-        /// Facts about the sender: names and values. It comes before [`Message::Here`], and only
-        /// between nodes that support it. Unknown names are ignored. The owner of the connections
-        /// handles it, not the node.
+        /// Metadata about the sender, as name-value pairs. It is sent before [`Message::Here`], and
+        /// only between nodes that support this message. Unknown names are ignored. The connection
+        /// layer handles it, not the node.
         31 => About(Vec<(String, String)> as UpTo<FACTS_MAX, Fact>),
-        /// The sender's wall clock. The owner of the connections handles it, not the node.
+        /// The sender's wall clock. The connection layer handles it, not the node.
         32 => Clock {
-            /// Milliseconds since 1970.
+            /// Milliseconds since the Unix epoch.
             time_ms: u64,
         },
         /// Bootstrap: the sender has no log yet. A node that has a log responds with
@@ -75,11 +76,12 @@ layout! {
             /// The nodes of the new cluster, as the operator configured them.
             configured: BTreeSet<NodeId> as UpTo<MEMBERS_MAX>,
         },
-        /// Bootstrap: the receiver, which has no log yet, creates one with these ids.
+        /// Bootstrap: the sender founds (creates) the cluster. The receiver, which has no log yet,
+        /// creates a log with these ids.
         14 => Found {
             /// The id of the log.
             log_id: u128,
-            /// The id of the cluster's history.
+            /// The id of the log's lineage.
             lineage_id: u128,
         },
         /// RequestVote: the receiver should promise this epoch to the sender, and send its summary.
@@ -91,7 +93,8 @@ layout! {
         ///
         /// Durable before: the promise, and all records of the summary.
         3 => Vote {
-            /// The greatest promise of the sender: the requested one, or the one that prevents it.
+            /// The sender's highest promise: the requested promise if the vote is granted,
+            /// otherwise the conflicting promise.
             promised: Promise,
             /// The last leader from which the sender received a heartbeat, and for how many more
             /// milliseconds it may hold a lease.
@@ -107,12 +110,12 @@ layout! {
             /// Where both logs diverge.
             from: SegmentOffset,
         },
-        /// AppendEntries, first probe: batches follow from this position. The receiver removes
-        /// what its log has after the position.
+        /// AppendEntries, first probe: batches follow from this position. The receiver truncates
+        /// its log at the position.
         ///
         /// Durable before: everything before the position.
         5 => StartFlow {
-            /// Number of the flow. It distinguishes late messages of an older flow.
+            /// Number of the flow. It identifies stale messages from an older flow.
             flow: u64,
             /// The epoch in which the flow is sent, and its leader.
             promised: Promise,
@@ -221,7 +224,7 @@ layout! {
         16 => Answer {
             /// Number of the request.
             number: u64,
-            /// What the sender has.
+            /// The state of the sender's replica.
             summary: Summary,
         },
         /// Anti-entropy: requests digests of sealed segments. The node ignores this message and the
@@ -246,7 +249,7 @@ layout! {
             at: LogPosition,
             /// Where the part ends: an offset in the same segment.
             to: u64,
-            /// Bytes of the response that the sender already has.
+            /// The number of leading bytes of the range that the sender has already received.
             skip: u64,
         },
         /// Anti-entropy: the response to [`Message::AskRange`], or a part of it.
@@ -262,8 +265,7 @@ layout! {
             bytes: Vec<u8> as Rest<PART_BYTES_MAX>,
         },
         /// PreVote: checks whether the receiver's election timeout has expired too.
-        /// [`Failover`](super::failover::Failover) handles
-        /// this message and its response.
+        /// [`Failover`](super::failover::Failover) handles this message and its response.
         24 => PreVote {
             /// Number of the request.
             number: u64,

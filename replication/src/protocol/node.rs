@@ -10,7 +10,7 @@
 //! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
 //! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
 //!   log.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer.
 //! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 //! - The *driver* is the event loop that does the I/O for the protocol's state machines.
 //!
@@ -55,23 +55,24 @@ use super::segment_offset::SegmentOffset;
 pub struct Settings {
     /// This node.
     pub node: NodeId,
-    /// Identity of this start of the process. Promises name it.
+    /// The identity under which this node campaigns and leads. It changes with each restart of the
+    /// process, so a promise is valid for one process only.
     pub leader: LeaderId,
     /// The voters. All other replicas are learners, including a member that returns with another
     /// directory.
     pub members: Members,
     /// What is known of the members' directories, as last stored.
     pub histories: BTreeMap<NodeId, MemberHistory>,
-    /// Limit of the bytes that are sent to one peer and not acknowledged.
+    /// Maximum number of unacknowledged bytes in flight to one peer.
     pub window_bytes: u64,
     /// Time between two heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// How long a leader holds a lease after it sent a heartbeat to which a commit quorum
-    /// responded.
+    /// The duration of a leader's lease, measured from the send time of a heartbeat that a majority
+    /// acknowledged.
     pub lease_ms: u64,
     /// In a cluster of two: the other replica, if either may continue without the other.
     pub partner: Option<OtherReplica>,
-    /// A candidate gives up after a period of this length in which it made no progress.
+    /// A candidate aborts its campaign after this long without progress.
     pub campaign_ms_max: u64,
 }
 
@@ -103,7 +104,7 @@ struct PendingPromise {
 
 /// One replica of a log, as a state machine without I/O.
 ///
-/// Many handlers get `own_summary`: the summary of this replica's log, as the driver last read it.
+/// Many handlers take `own_summary`: the summary of this replica's log, as the driver last read it.
 #[derive(Debug)]
 pub struct Node {
     pub(crate) settings: Settings,
@@ -116,7 +117,7 @@ pub struct Node {
     /// The newest durable promise.
     promised: Promise,
     /// The promise that is being written, if any.
-    promising: Option<PendingPromise>,
+    pending_promise: Option<PendingPromise>,
     /// The greatest epoch that any node has mentioned.
     pub(super) max_known_epoch: Epoch,
     /// The end of the durable log.
@@ -124,10 +125,12 @@ pub struct Node {
     pub(super) commit_lsn: Lsn,
     /// The greatest `commit_lsn` that a leader has sent since the process started.
     pub(crate) leader_commit_lsn: Option<Lsn>,
-    /// What is known of the other members' directories.
+    /// What each other member is known to have promised and acknowledged. Used to detect a
+    /// directory that was restored from an older copy.
     pub(super) histories: BTreeMap<NodeId, MemberHistory>,
+    /// When `histories` must next be written to disk.
     pub(super) store_schedule: StoreSchedule,
-    /// Set while this replica lacks records that it had.
+    /// Set while this replica is missing records that were once durable on its disk.
     pub(super) data_loss: Option<DataLoss>,
     /// The last known leader, and when its lease ends at the latest.
     pub(super) leader_lease: Option<LeaderLease>,
@@ -157,7 +160,7 @@ impl Node {
             peers: BTreeMap::new(),
             inbound: None,
             promised: own_summary.promised,
-            promising: None,
+            pending_promise: None,
             max_known_epoch: own_summary.promised.epoch,
             durable: own_summary.end,
             commit_lsn: own_summary.commit_lsn,
@@ -221,11 +224,11 @@ impl Node {
         self.settings.node
     }
 
-    /// The greatest promise, durable or being written. The node accepts nothing of an earlier
-    /// epoch.
+    /// The highest promise, whether durable or still being written. The node rejects everything
+    /// from an earlier epoch.
     #[must_use]
     pub fn promised(&self) -> Promise {
-        self.promising.map_or(self.promised, |pending| pending.promise)
+        self.pending_promise.map_or(self.promised, |pending| pending.promise)
     }
 
     /// The newest promise that is on disk.
@@ -235,7 +238,7 @@ impl Node {
 
     /// The greatest promise if it is durable; `None` while a promise is being written.
     pub(super) fn settled_promise(&self) -> Option<Promise> {
-        self.promising.is_none().then_some(self.promised)
+        self.pending_promise.is_none().then_some(self.promised)
     }
 
     /// The connected peers.
@@ -298,9 +301,9 @@ impl Node {
                 self.handle_flow_offer(from, flow, promised, at);
             }
             Message::InstallSnapshot { flow, promised, offer } => {
-                self.handle_snapshot(from, flow, promised, offer, own_summary);
+                self.handle_snapshot_offer(from, flow, promised, offer, own_summary);
             }
-            Message::RequestChunk { flow, offset } => self.send_chunk(from, flow, offset),
+            Message::RequestChunk { flow, offset } => self.handle_chunk_request(from, flow, offset),
             Message::Chunk { flow, offset, bytes } => self.handle_chunk(from, flow, offset, bytes),
             Message::Ready { flow } => self.handle_ready(from, flow),
             Message::Unready { flow } => self.handle_unready(from, flow, own_summary),
@@ -324,7 +327,7 @@ impl Node {
                 self.resolve_suspected_rollback(from, number, &summary)
             }
             Message::Fenced(promised) => self.handle_fenced(now_ms, promised),
-            // Ignored: this node already has a log, or another part handles the message.
+            // Ignored: this node already has a log, or another component handles the message.
             Message::Here { .. }
             | Message::About(_)
             | Message::Clock { .. }
@@ -342,7 +345,8 @@ impl Node {
         }
     }
 
-    /// Records what the members have acknowledged, as the heartbeat of an epoch reports it.
+    /// Records the acknowledged position of each member, as reported by the leader of `epoch` in a
+    /// heartbeat.
     fn record_acks_of_members(&mut self, epoch: Epoch, acked: &[(NodeId, SegmentOffset)]) {
         for &(member, end) in acked {
             self.record_ack(member, epoch, end);
@@ -383,7 +387,8 @@ impl Node {
         own_summary: &Summary,
     ) {
         if !self.is_member() {
-            // An unknown directory may have forgotten earlier promises.
+            // A node that is not a voter must not vote. If its directory is new or restored, it may
+            // have forgotten earlier promises.
             return;
         }
         let has_same_log =
@@ -400,7 +405,7 @@ impl Node {
             // From here on the node responds to no heartbeat of an earlier epoch.
             let leader_lease = self.remaining_lease(now_ms);
             self.start_promise(promise, PromiseReason::Vote { candidate: from, leader_lease });
-        } else if self.promising.is_none() {
+        } else if self.pending_promise.is_none() {
             // Reject the request: the response carries the promise that conflicts with the
             // requested one.
             self.send_vote(from, own_summary, None);
@@ -423,7 +428,7 @@ impl Node {
         }
         self.stop_leading();
         self.inbound = None;
-        self.promising = Some(PendingPromise { promise, reason });
+        self.pending_promise = Some(PendingPromise { promise, reason });
         self.act(Action::Run(Operation::Promise(promise)));
     }
 
@@ -431,9 +436,10 @@ impl Node {
     pub fn handle_promised(&mut self, promise: Promise, own_summary: &Summary) {
         self.promised = promise;
         self.durable = own_summary.end;
-        let Some(pending) = self.promising.take_if(|pending| pending.promise == promise) else {
-            // A greater promise is being written, so this one gets no response. A candidate that
-            // waits for it will retry.
+        let Some(pending) = self.pending_promise.take_if(|pending| pending.promise == promise)
+        else {
+            // A higher promise is already being written, so no response is sent for `promise`. A
+            // candidate that is waiting for the vote will retry.
             return;
         };
         match pending.reason {
@@ -458,14 +464,14 @@ impl Node {
             let sender = inbound.sender();
             let flow = inbound.flow();
             self.send(sender, Message::Ack { flow, durable: acked });
-            self.handle_fetched(acked, own_summary.end);
+            self.handle_fetch_progress(acked, own_summary.end);
         }
         self.check_recovery();
         self.start_delayed_flows(own_summary);
         self.advance_commit();
     }
 
-    /// The next number for a flow, a truncation, a lookup, or a chunk that is being written.
+    /// Allocates a unique id for a flow or a disk request, by which stale results are recognized.
     pub(super) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -484,13 +490,13 @@ impl Node {
         } else if promised.epoch == own.epoch && promised != own {
             // The peer has promised this epoch to another node, so it can follow this node only in
             // a later epoch. If the number of members is even, two nodes can lead the same epoch,
-            // but neither can commit. They wait for different times, so that one of them campaigns
-            // first.
+            // but neither can commit. Each delays its next campaign by an amount that depends on
+            // its node number, so that one of the two goes first.
             let members = &self.settings.members.directories;
-            let lower_nodes = members.range(..self.settings.node).count() as u64;
-            let delay_ms = self.settings.heartbeat_interval_ms * (lower_nodes + 1);
+            let lower_numbered_members = members.range(..self.settings.node).count() as u64;
+            let delay_ms = self.settings.heartbeat_interval_ms * (lower_numbered_members + 1);
             if let Role::Leader(leader) = &mut self.role {
-                leader.campaign_again_at(now_ms + delay_ms);
+                leader.schedule_campaign(now_ms + delay_ms);
             }
         }
     }
@@ -506,7 +512,7 @@ impl Node {
         for peer in self.peers.values_mut() {
             peer.outbound = None;
             peer.lookup = None;
-            peer.is_delayed = false;
+            peer.is_flow_delayed = false;
         }
     }
 
@@ -534,7 +540,7 @@ impl Node {
         self.send(peer, Message::Hello { summary: own_summary.clone(), wants_summary: false });
     }
 
-    /// Sends this replica's summary to a peer, and requests that of the peer.
+    /// Sends this replica's summary to a peer, and requests the peer's summary in return.
     pub(super) fn exchange_summaries(&mut self, peer: NodeId, own_summary: &Summary) {
         self.send(peer, Message::Hello { summary: own_summary.clone(), wants_summary: true });
     }
@@ -552,9 +558,9 @@ impl Node {
         }
 
         // A node whose lineage must not continue sends nothing but the lineages (LINEAGE-1).
-        let is_silent =
+        let must_stay_silent =
             self.lineage_conflict().is_some() && !matches!(message, Message::Lineages { .. });
-        if self.peers.contains_key(&to) && !is_silent {
+        if self.peers.contains_key(&to) && !must_stay_silent {
             self.act(Action::Send { to, message });
         }
     }

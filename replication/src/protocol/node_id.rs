@@ -1,4 +1,4 @@
-//! Numbers of nodes.
+//! The numeric ids of nodes.
 
 use std::fmt;
 

@@ -19,7 +19,7 @@ use super::action::SentPiece;
 /// After a replica has rejected a flow, the window of its next flow is divided by this number until
 /// the replica has stored some data. A replica with a full disk rejects about ten flows per second,
 /// and each would waste a whole window.
-const REFUSED_DIVISOR: u64 = 256;
+const WINDOW_DIVISOR_AFTER_REFUSAL: u64 = 256;
 
 /// The progress of the reads for a flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ enum ReadState {
     /// A read is in progress.
     Reading,
     /// A read is in progress, and the log has grown since the read was requested.
-    ReadingAndGrown,
+    ReadingWhileLogGrew,
     /// The last read found no more data, and the log has not grown since.
     AtEnd,
 }
@@ -43,8 +43,9 @@ pub(super) struct Outbound {
     is_ready: bool,
     /// The send window: the limit of unacknowledged bytes.
     window_bytes: u64,
-    /// Whether the receiver refused its last flow, and has stored nothing since.
-    has_refused: bool,
+    /// Whether the window is reduced: the receiver rejected the previous flow, and has stored
+    /// nothing since.
+    is_window_shrunk: bool,
     /// The end of the sent pieces.
     sent: LogPosition,
     /// The end of the acknowledged pieces.
@@ -70,7 +71,7 @@ impl Outbound {
             flow,
             is_ready: false,
             window_bytes,
-            has_refused: false,
+            is_window_shrunk: false,
             sent: at,
             acked: at,
             in_flight: VecDeque::new(),
@@ -86,15 +87,16 @@ impl Outbound {
 
     /// Reduces the window until the receiver has stored something.
     pub(super) fn shrink_window(&mut self) {
-        self.has_refused = true;
+        self.is_window_shrunk = true;
     }
 
-    /// What the receiver has on disk, identical to this log; `None` before the flow has started.
+    /// The position up to which the receiver's log is durable and identical to this log; `None`
+    /// before the flow has started.
     pub(super) fn acked(&self) -> Option<LogPosition> {
         self.is_ready.then_some(self.acked)
     }
 
-    /// The receiver's log now ends where the flow starts.
+    /// Starts the flow, because the receiver's log now ends at the flow's start position.
     pub(super) fn handle_ready(&mut self) {
         self.is_ready = true;
     }
@@ -108,8 +110,11 @@ impl Outbound {
             return None;
         }
 
-        let window_bytes =
-            if self.has_refused { self.window_bytes / REFUSED_DIVISOR } else { self.window_bytes };
+        let window_bytes = if self.is_window_shrunk {
+            self.window_bytes / WINDOW_DIVISOR_AFTER_REFUSAL
+        } else {
+            self.window_bytes
+        };
         let free_bytes = window_bytes.saturating_sub(self.in_flight_bytes);
         if free_bytes == 0 {
             return None;
@@ -118,12 +123,13 @@ impl Outbound {
         Some((self.sent, free_bytes))
     }
 
-    /// The read has ended. `piece` is what was sent, or `None` if the log had no more data.
+    /// Records the result of a read. `piece` is what was sent, or `None` if the log had no more
+    /// data.
     pub(super) fn handle_sent(&mut self, piece: Option<SentPiece>) {
         self.read_state = match self.read_state {
             ReadState::Reading if piece.is_none() => ReadState::AtEnd,
             // A read that found nothing may have missed what was appended since it was requested.
-            ReadState::Reading | ReadState::ReadingAndGrown => ReadState::Idle,
+            ReadState::Reading | ReadState::ReadingWhileLogGrew => ReadState::Idle,
             ReadState::Idle | ReadState::AtEnd => unreachable!("a result follows a read"),
         };
         let Some(piece) = piece else { return };
@@ -138,11 +144,11 @@ impl Outbound {
         self.sent = piece.end;
     }
 
-    /// The log has grown.
+    /// Records that the log has grown, so that the flow reads again.
     pub(super) fn handle_log_growth(&mut self) {
         self.read_state = match self.read_state {
             ReadState::Idle | ReadState::AtEnd => ReadState::Idle,
-            ReadState::Reading | ReadState::ReadingAndGrown => ReadState::ReadingAndGrown,
+            ReadState::Reading | ReadState::ReadingWhileLogGrew => ReadState::ReadingWhileLogGrew,
         };
     }
 
@@ -160,7 +166,7 @@ impl Outbound {
             self.in_flight_bytes -= piece.bytes;
         }
         self.acked = durable;
-        self.has_refused = false;
+        self.is_window_shrunk = false;
         assert!(
             !self.in_flight.is_empty() || (self.acked == self.sent && self.in_flight_bytes == 0),
             "OUTBOUND-2: each sent piece is either in flight or acknowledged"

@@ -12,7 +12,7 @@ use super::flows::PendingLookup;
 use super::outbound::Outbound;
 use super::rollback_detection::SuspectedRollback;
 
-/// The state of the present connection to a peer.
+/// The state of the current connection to a peer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Peer {
     /// The newest summary on this connection.
@@ -23,7 +23,7 @@ pub(super) struct Peer {
     pub(super) has_refused: bool,
     /// Whether the peer has records of this leader's epoch that are not durable here yet, which
     /// delays its flow.
-    pub(super) is_delayed: bool,
+    pub(super) is_flow_delayed: bool,
     /// The flow whose start is being looked up.
     pub(super) lookup: Option<PendingLookup>,
     /// Set while the peer must confirm a summary which suggests that its data directory was
@@ -36,7 +36,8 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// How much of this node's log the peer has on disk; `None` before its flow has started.
+    /// The position up to which the peer has this node's log on disk; `None` before its flow has
+    /// started.
     pub(super) fn acked(&self) -> Option<LogPosition> {
         self.outbound.as_ref()?.acked()
     }

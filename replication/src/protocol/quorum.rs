@@ -6,8 +6,8 @@
 //!   the members.
 //! - An *epoch* is what Raft calls a term.
 //!
-//! Invariant QUORUM-1: every commit quorum of a set shares a replica with every vote quorum, and
-//! with every other commit quorum. Test: `quorums_overlap`.
+//! Invariant QUORUM-1: every commit quorum of a given membership shares a replica with every vote
+//! quorum, and with every other commit quorum. Test: `quorums_overlap`.
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
@@ -38,8 +38,8 @@ pub const fn vote_quorum(n: usize) -> usize {
 pub(crate) fn commit_position(durable: &[LogPosition], own_epoch: Epoch) -> Option<LogPosition> {
     let mut farthest_first = durable.to_vec();
     farthest_first.sort_by_key(|end| std::cmp::Reverse(SegmentOffset::of(end)));
-    let on_quorum = *farthest_first.get(commit_quorum(durable.len()) - 1)?;
-    (on_quorum.epoch == own_epoch).then_some(on_quorum)
+    let quorum_position = *farthest_first.get(commit_quorum(durable.len()) - 1)?;
+    (quorum_position.epoch == own_epoch).then_some(quorum_position)
 }
 
 #[cfg(test)]

@@ -83,6 +83,7 @@ impl Node {
 
         let mut directories = leader.members.directories.clone();
         directories.remove(&removed);
+        // A leader cannot remove itself.
         if !directories.contains_key(&self.settings.node) {
             return None;
         }
@@ -91,18 +92,20 @@ impl Node {
             self.caught_up_directory(**node)
                 .is_some_and(|incarnation| leader.members.counts(**node, incarnation))
         });
+        // The 1 is this leader.
         let has_quorum = 1 + caught_up_peers.count() >= commit_quorum(directories.len());
         has_quorum.then_some(directories)
     }
 
-    /// A member that returned with a new or restored directory, and the name under which that
-    /// directory can become a voter in a new epoch. Conditions:
+    /// Finds a member that has returned with a new or restored directory and is ready to become a
+    /// voter. Returns the member and the *name* of its directory in the next set: the incarnation,
+    /// plus a count of readmissions. Conditions:
     ///
     /// - The directory contains the first batch of this epoch, and all records that were committed
     ///   before it connected.
     /// - Enough members for an election are connected. If the leader needs other votes, a quorum
     ///   has responded to a recent heartbeat.
-    /// - No newer set than that of this epoch is known.
+    /// - No set newer than this epoch's set is known.
     ///
     /// The directory need not have the records that were committed after it connected: the old
     /// directory did not help to commit those, so the other members already form their quorum.
@@ -131,22 +134,23 @@ impl Node {
     /// Whether this leader can expect a vote quorum. A campaign ends the current epoch, so a leader
     /// without that quorum would step down for nothing.
     fn may_win_election(&self, leader: &Leader, now_ms: u64) -> bool {
-        let needed = vote_quorum(leader.members.len());
-        if needed == 1 {
+        let votes_needed = vote_quorum(leader.members.len());
+        if votes_needed == 1 {
             return true;
         }
 
         let following_peers = leader.members.directories.keys().filter(|node| {
             self.counts(**node) && self.peers.get(node).and_then(Peer::acked).is_some()
         });
-        let recent_ms = 2 * self.settings.heartbeat_interval_ms;
-        1 + following_peers.count() >= needed
-            && now_ms <= leader.heard_ms().saturating_add(recent_ms)
+        let heartbeat_age_ms_max = 2 * self.settings.heartbeat_interval_ms;
+        1 + following_peers.count() >= votes_needed
+            && now_ms <= leader.heard_ms().saturating_add(heartbeat_age_ms_max)
     }
 
-    /// The directory of a peer that has all records which were committed two heartbeats ago.
-    /// Requiring the latest commits would exclude every peer while clients append. The older
-    /// commits are enough, because the next election also needs a quorum of the earlier sets.
+    /// The incarnation of a peer's directory, if the peer has all records that were committed two
+    /// heartbeats ago. Requiring the latest commits would exclude every peer while clients append.
+    /// The older commits are enough, because the next election also needs a quorum of the earlier
+    /// sets.
     pub(super) fn caught_up_directory(&self, node: NodeId) -> Option<u128> {
         let Role::Leader(leader) = &self.role else { return None };
         let peer = self.peers.get(&node)?;

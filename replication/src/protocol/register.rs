@@ -26,14 +26,14 @@ use super::grant::{EpochGrant, EpochRequest};
 use super::members::{Members, Sets};
 use super::node_id::NodeId;
 
-/// Maximum number of earlier sets. When it is reached, the members cannot change before an epoch is
+/// Maximum number of earlier sets. At this limit, the members cannot change until an epoch becomes
 /// active.
-const SETS_MAX: usize = 4;
+const EARLIER_SETS_MAX: usize = 4;
 
-/// The present leader, its epoch, and the members.
+/// The current leader, its epoch, and the members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Register {
-    /// The id of the cluster's history; 0 if the register is empty.
+    /// The id of the log's lineage; 0 if the register is empty.
     pub lineage_id: u128,
     /// The newest granted epoch.
     pub epoch: Epoch,
@@ -53,7 +53,8 @@ impl Register {
     ///   this, unless the request changes the members and the later epoch went to another process.
     ///
     /// # Errors
-    /// The response for the requester if the register does not change.
+    /// `Err` means that the register stays unchanged, and holds the response for the requester: a
+    /// denial, or the repetition of an earlier grant.
     pub fn claimed(
         &self,
         lineage_id: u128,
@@ -63,8 +64,8 @@ impl Register {
         let is_outdated_change = request.wanted.is_some() && self.leader != leader;
         let may_overtake = request.insists && !is_outdated_change;
         if self.epoch > request.above && !may_overtake {
-            // The register may have granted this epoch to the same process, which did not get the
-            // response.
+            // If this process already owns the epoch, the response to its earlier request was
+            // probably lost. Repeat the grant, leaving the register unchanged.
             if self.leader == leader && !self.is_active {
                 return Err(EpochGrant::Granted(self.epoch, self.sets.clone()));
             }
@@ -97,12 +98,13 @@ impl Register {
             sets.earlier.clear();
         }
         if request.members.since > sets.members.since {
-            // The register is an older copy, or a wrong one (REGISTER-3).
+            // The requester knows a newer set, so the register was restored from a backup, or is
+            // the wrong register (REGISTER-3).
             let older = std::mem::replace(&mut sets.members, request.members.clone());
             sets.earlier.push(older);
         }
         sets.adopt_losses(&request.members);
-        let may_change = counts(&sets.members, leader) && sets.earlier.len() < SETS_MAX;
+        let may_change = counts(&sets.members, leader) && sets.earlier.len() < EARLIER_SETS_MAX;
         if may_change && let Some(directories) = request.wanted.clone() {
             let mut members = Members { since: epoch, directories, ..Members::default() };
             members.adopt_losses(&sets.members);

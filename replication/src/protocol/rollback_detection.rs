@@ -1,6 +1,6 @@
 //! Detects member directories that were restored from an older copy. Such a directory may have
 //! forgotten promises and acknowledged records, so it no longer counts: its node becomes a learner.
-//! When it has all records again, a new set readmits it, like a new directory.
+//! Once the learner has caught up, a new set readmits it in the same way as a new directory.
 //!
 //! Terms
 //!
@@ -13,9 +13,9 @@
 //!
 //! Every node keeps a *history* of each member's directory: how often it was started, and what it
 //! has promised and acknowledged. The nodes exchange these histories in their summaries. A summary
-//! that shows less than the history may merely be stale, overtaken by newer reports from other
-//! nodes. So the node requests a fresh summary, ignores the member's acknowledgements and votes
-//! meanwhile, and decides when the response arrives.
+//! that lags behind the history may merely be stale, overtaken by newer reports from other nodes.
+//! So the node requests a fresh summary, ignores the member's acknowledgements and votes meanwhile,
+//! and decides when the response arrives.
 //!
 //! A replica may have fewer records than it acknowledged if it has promised a later epoch since:
 //! the leader of that epoch may have truncated its log.
@@ -35,8 +35,9 @@
 //! - ROLLBACK-2. A directory that lost nothing keeps counting, even if leaders truncated its log.
 //!   Tests: `truncation_by_a_later_leader_is_no_rollback`, and `no_promise_is_broken` in
 //!   `tests/cluster.rs`.
-//! - ROLLBACK-3. Older copies vote only if all directories do, and if no member is known to have
-//!   acknowledged more than one of them has. Test: `k3_restored_members_continue_together`.
+//! - ROLLBACK-3. Restored copies vote only if all directories vote, and if at least one directory
+//!   contains everything that any member is known to have acknowledged. Test:
+//!   `k3_restored_members_continue_together`.
 //!
 //! A crash forgets what the node learned in the last [`STORE_INTERVAL_MS`], except for restarts of
 //! members, which are stored at once.
@@ -62,9 +63,9 @@ layout! {
     /// What is known of a member's directory.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct MemberHistory {
-        /// How often it was opened.
+        /// How many times the directory was opened.
         pub start_counter: u64,
-        /// Identity of the process that opened it last.
+        /// The random id of the process that last opened the directory; 0 if unknown.
         pub nonce: u128,
         /// The greatest epoch that it promised.
         pub promised: Epoch,
@@ -87,7 +88,7 @@ pub struct ClusterState {
 impl MemberHistory {
     /// Whether this history contains a start, a promise or acknowledged records that the summary
     /// lacks.
-    fn exceeds(&self, summary: &Summary) -> bool {
+    fn is_ahead_of(&self, summary: &Summary) -> bool {
         let forgot_start = summary.start_counter < self.start_counter;
         // Two processes started from the same counter, so one of them used an older copy.
         let repeated_start = summary.start_counter == self.start_counter
@@ -132,29 +133,30 @@ impl MemberHistory {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StoreSchedule {
     /// Whether there are changes to write.
-    changed: bool,
+    has_unsaved_changes: bool,
     /// Whether to write the changes at once.
     is_urgent: bool,
     /// When the history was last written.
-    last_ms: u64,
+    last_write_ms: u64,
     /// Whether to send a summary to all peers after the next write.
-    broadcast_due: bool,
+    broadcast_after_write: bool,
     /// Number of the next [`Message::Question`].
-    next_question: u64,
+    next_request_number: u64,
 }
 
-/// A peer that must send its summary again, because the last one showed less than its history.
+/// A peer that must send its summary again, because its last summary lagged behind its history.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SuspectedRollback {
     /// The number of the [`Message::Question`].
     number: u64,
     /// What was known of the peer's directory when the request was sent. The response is newer than
-    /// this history, so it cannot be stale.
+    /// this snapshot, so a response that still lags behind it proves a rollback.
     history: MemberHistory,
 }
 
 impl Node {
-    /// Compares a peer's summary with what is known of its directory.
+    /// Merges the members and histories from a peer's summary, and checks the summary for signs of
+    /// a rollback.
     pub(super) fn check_summary(&mut self, from: NodeId, summary: &Summary, own_summary: &Summary) {
         if summary.log_id != own_summary.log_id {
             return;
@@ -165,7 +167,7 @@ impl Node {
         }
         self.merge_history(summary);
         let history = *self.histories.entry(from).or_default();
-        if history.exceeds(summary) {
+        if history.is_ahead_of(summary) {
             self.suspect_rollback(from, history);
         } else if !self.is_suspected(from) {
             self.update_history(from, summary);
@@ -176,15 +178,15 @@ impl Node {
         let history = self.histories.entry(node).or_default();
         let previous = *history;
         history.update(summary);
-        self.schedule_store(node, previous);
+        self.schedule_history_write(node, previous);
     }
 
     /// Schedules storing the history of a member if it has changed. A restart of the member is
     /// stored at once. Otherwise a backup of this directory might lack the restart, and a node
     /// restored from it would not detect a rollback of that member.
-    fn schedule_store(&mut self, node: NodeId, previous: MemberHistory) {
+    fn schedule_history_write(&mut self, node: NodeId, previous: MemberHistory) {
         let history = self.histories.get(&node).copied().unwrap_or_default();
-        self.store_schedule.changed |= previous != history;
+        self.store_schedule.has_unsaved_changes |= previous != history;
         self.store_schedule.is_urgent |= previous.start_counter != history.start_counter;
     }
 
@@ -194,8 +196,8 @@ impl Node {
         if peer.suspicion.is_some() {
             return;
         }
-        let number = self.store_schedule.next_question;
-        self.store_schedule.next_question += 1;
+        let number = self.store_schedule.next_request_number;
+        self.store_schedule.next_request_number += 1;
         peer.suspicion = Some(SuspectedRollback { number, history });
         self.send(node, Message::Question { number });
     }
@@ -219,9 +221,9 @@ impl Node {
             return;
         }
 
-        if suspicion.history.exceeds(summary) {
+        if suspicion.history.is_ahead_of(summary) {
             self.act(Action::Notice(Notice::RolledBack(from)));
-            self.exclude(from);
+            self.mark_lost(from);
             assert!(
                 !self.is_voting_directory(from, summary),
                 "ROLLBACK-1: an older copy does not count"
@@ -229,7 +231,7 @@ impl Node {
             return;
         }
 
-        // The peer counts again, so its vote or its acknowledgements may be the missing ones.
+        // The peer counts again, so its vote or its acknowledgements may complete a quorum.
         self.update_history(from, summary);
         match &self.role {
             Role::Candidate(candidate) if candidate.is_collecting_votes() => {
@@ -239,7 +241,7 @@ impl Node {
         }
     }
 
-    /// A member has acknowledged records of an epoch's leader.
+    /// Records that `node` has acknowledged the log up to `end` in `epoch`.
     pub(super) fn record_ack(&mut self, node: NodeId, epoch: Epoch, end: SegmentOffset) {
         // Reports from epochs before this set may concern other directories.
         if !self.tracks_history_of(node) || epoch < self.settings.members.since {
@@ -248,7 +250,7 @@ impl Node {
         let history = self.histories.entry(node).or_default();
         let previous = *history;
         history.record_ack(epoch, end);
-        self.store_schedule.changed |= previous != *history;
+        self.store_schedule.has_unsaved_changes |= previous != *history;
     }
 
     /// Whether to remember the history of a node: it must be a member whose directory has lost
@@ -288,14 +290,14 @@ impl Node {
 
     /// Stores the members, and schedules a summary to all peers for when the write has finished.
     pub(super) fn save_and_broadcast_members(&mut self) {
-        self.store_schedule.broadcast_due = true;
+        self.store_schedule.broadcast_after_write = true;
         self.save_cluster_state();
     }
 
     /// Adopts what a peer knows of the other members.
     fn merge_history(&mut self, summary: &Summary) {
         for (&node, reported) in &summary.histories {
-            // The peer may know another directory of that node.
+            // The peer's history may describe a different directory of the same node.
             let is_same_directory = self.settings.members.directories.get(&node)
                 == summary.members.directories.get(&node);
             if node == self.settings.node || !is_same_directory || !self.tracks_history_of(node) {
@@ -305,12 +307,12 @@ impl Node {
             let history = self.histories.entry(node).or_default();
             let previous = *history;
             history.merge(reported);
-            self.schedule_store(node, previous);
+            self.schedule_history_write(node, previous);
         }
     }
 
-    /// The directories of the next set, in which all members count again. `None` unless too few
-    /// members count, and the older copies may vote (ROLLBACK-3).
+    /// The directories of a new set that readmits all restored members. Returns `Some` only if too
+    /// few voters remain for a quorum, and ROLLBACK-3 allows the restored copies to vote.
     pub(super) fn restored_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
         let members = &self.settings.members;
         let has_quorum = members.counting().count() >= commit_quorum(members.len());
@@ -321,7 +323,7 @@ impl Node {
 
         let mut directories = self.own_directory();
         let mut newest_end = (self.durable.epoch, SegmentOffset::of(&self.durable));
-        for (&node, &name) in &members.directories {
+        for (&node, &current_name) in &members.directories {
             if node == self.settings.node {
                 continue;
             }
@@ -331,18 +333,20 @@ impl Node {
                 return None;
             }
             newest_end = newest_end.max((summary.end.epoch, SegmentOffset::of(&summary.end)));
-            directories.insert(node, members.admitted(node, summary.incarnation).unwrap_or(name));
+            // A restored directory is readmitted under a new name. A voter keeps its name.
+            directories
+                .insert(node, members.admitted(node, summary.incarnation).unwrap_or(current_name));
         }
 
-        let has_all_acked = self
+        let covers_all_acked_records = self
             .histories
             .values()
             .all(|history| (history.acked_epoch, history.acked) <= newest_end);
-        has_all_acked.then_some(directories)
+        covers_all_acked_records.then_some(directories)
     }
 
     /// Marks a member's directory as an older copy, which does not count.
-    fn exclude(&mut self, node: NodeId) {
+    fn mark_lost(&mut self, node: NodeId) {
         let previous = self.settings.members.clone();
         self.settings.members.lost.insert(node);
         self.handle_new_members(&previous);
@@ -350,7 +354,7 @@ impl Node {
 
     /// Stores the members and their history.
     fn save_cluster_state(&mut self) {
-        self.store_schedule.changed = false;
+        self.store_schedule.has_unsaved_changes = false;
         self.store_schedule.is_urgent = false;
         let members = self.settings.members.clone();
         let histories = self.histories.clone();
@@ -359,27 +363,29 @@ impl Node {
 
     /// Result of [`Lookup::SaveState`]. `own_summary` contains the stored members.
     pub fn handle_state_saved(&mut self, own_summary: &Summary) {
-        if self.store_schedule.broadcast_due && own_summary.members == self.settings.members {
-            self.store_schedule.broadcast_due = false;
+        if self.store_schedule.broadcast_after_write && own_summary.members == self.settings.members
+        {
+            self.store_schedule.broadcast_after_write = false;
             self.broadcast_summary(own_summary);
         }
     }
 
     pub(super) fn save_history_if_due(&mut self, now_ms: u64) {
         if self.store_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
-            self.store_schedule.last_ms = now_ms;
+            self.store_schedule.last_write_ms = now_ms;
             self.save_cluster_state();
         }
     }
 
     /// When the history should be stored; `None` if it has not changed.
     pub(super) fn store_due_ms(&self) -> Option<u64> {
-        let StoreSchedule { changed, is_urgent, last_ms, .. } = self.store_schedule;
-        if !changed {
+        let StoreSchedule { has_unsaved_changes, is_urgent, last_write_ms, .. } =
+            self.store_schedule;
+        if !has_unsaved_changes {
             return None;
         }
-        // `last_ms` is in the past, so an urgent write is due at once.
-        Some(if is_urgent { last_ms } else { last_ms + STORE_INTERVAL_MS })
+        // `last_write_ms` is in the past, so an urgent write is due at once.
+        Some(if is_urgent { last_write_ms } else { last_write_ms + STORE_INTERVAL_MS })
     }
 }
 

@@ -3,7 +3,7 @@
 //! Terms
 //!
 //! - A *checkpoint* is a snapshot of the state that the log's records produce.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer.
 //! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
 //!   fences off all earlier epochs.
 //! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
@@ -52,7 +52,8 @@ pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 pub const STATE_BYTES_MAX: u64 = 4 << 30;
 
 layout! {
-    /// The offer of a log start and a checkpoint.
+    /// Describes the sender's checkpoint, and the position at which the receiver's new log would
+    /// start.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Offer {
         /// Where the sender's log starts.
@@ -88,7 +89,8 @@ impl Node {
         own_summary: &Summary,
     ) {
         let Some(lookup) = self.take_lookup(peer, number) else { return };
-        // Only flows to candidates have an end.
+        // A node that is not the leader may send only to a candidate. Such a flow is recognized by
+        // its fixed end, `until`.
         let may_send = self.leads() || lookup.until.is_some();
         if lookup.promised != self.promised() || !may_send {
             return;
@@ -96,7 +98,7 @@ impl Node {
 
         // If the peer only missed more epochs than a summary lists, the full list of epochs shows
         // where the logs diverge, and the peer needs no checkpoint (SNAPSHOT-4).
-        if let Some(at) = self.older_divergence(peer, &lookup, own_summary) {
+        if let Some(at) = self.divergence_in_older_epochs(peer, &lookup, own_summary) {
             self.look_up_position(peer, FlowLookup { at, until: None, ..lookup });
             return;
         }
@@ -119,7 +121,7 @@ impl Node {
 
     /// Where a follower's log diverges, if the first comparison found no common position but the
     /// full list of epochs in `own_summary` does.
-    fn older_divergence(
+    fn divergence_in_older_epochs(
         &self,
         peer: NodeId,
         lookup: &FlowLookup,
@@ -132,8 +134,9 @@ impl Node {
         (common > SegmentOffset::START).then_some(common)
     }
 
-    /// A peer requests the next chunk.
-    pub(super) fn send_chunk(&mut self, from: NodeId, flow: u64, offset: u64) {
+    /// Starts to read the chunk that a peer has requested. Once the peer has installed the
+    /// checkpoint and its flow has started, further requests are ignored.
+    pub(super) fn handle_chunk_request(&mut self, from: NodeId, flow: u64, offset: u64) {
         let Some(outbound) = self.current_outbound(from, flow) else { return };
         let has_started = outbound.acked().is_some();
         if !has_started {
@@ -148,8 +151,9 @@ impl Node {
         }
     }
 
-    /// A peer has trimmed records that this replica needs, and offers its checkpoint.
-    pub(super) fn handle_snapshot(
+    /// Handles the offer of a checkpoint from a peer that has trimmed records which this replica
+    /// needs.
+    pub(super) fn handle_snapshot_offer(
         &mut self,
         from: NodeId,
         flow: u64,
@@ -181,7 +185,7 @@ impl Node {
         }
     }
 
-    /// A chunk of the checkpoint arrived.
+    /// Writes a received chunk. An unexpected chunk ends the flow.
     pub(super) fn handle_chunk(&mut self, from: NodeId, flow: u64, offset: u64, bytes: Vec<u8>) {
         let promised = self.promised();
         let Some(inbound) = &mut self.inbound else { return };
@@ -189,7 +193,10 @@ impl Node {
             return;
         }
 
-        if inbound.incoming_checkpoint().is_some_and(|incoming| incoming.expects(offset, &bytes)) {
+        if inbound
+            .incoming_checkpoint()
+            .is_some_and(|incoming| incoming.is_expected_chunk(offset, &bytes))
+        {
             self.write_chunk(bytes);
         } else {
             self.refuse_flow(from, flow);
@@ -258,7 +265,7 @@ impl IncomingCheckpoint {
     }
 
     /// Whether this chunk is the requested one, and has a valid size.
-    fn expects(&self, offset: u64, chunk: &[u8]) -> bool {
+    fn is_expected_chunk(&self, offset: u64, chunk: &[u8]) -> bool {
         let end = offset.saturating_add(chunk.len() as u64);
         self.pending_write.is_none()
             && offset == self.offset

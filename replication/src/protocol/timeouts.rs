@@ -9,7 +9,7 @@
 //!   earlier epochs.
 //! - A *handover* is a transfer of leadership.
 //!
-//! Only liveness depends on them. The length of a lease never changes.
+//! These timeouts affect only liveness. Safety depends on the lease duration, which never changes.
 //!
 //! Invariants
 //!
@@ -31,7 +31,7 @@ use super::message::Message;
 const REGISTER_MS_MIN: u64 = 2000;
 /// The timeout of a request to the register is also at least this many round trips.
 const REGISTER_ROUND_TRIPS: u64 = 10;
-/// The wait for the register doubles after each timeout, at most this many times.
+/// The timeout of a request to the register doubles each time it expires, at most this many times.
 const REGISTER_DOUBLINGS_MAX: u32 = 3;
 /// No timeout backs off beyond this time.
 const BACKOFF_MS_MAX: u64 = 16_000;
@@ -86,7 +86,7 @@ impl Timeouts {
         self.configured_round_trip_ms = round_trip_ms;
     }
 
-    /// Lets the backoff end when no more messages are late.
+    /// Forgets old delays, so that the backoff ends once messages arrive on time.
     pub(super) fn expire(&mut self, now_ms: u64) {
         self.delays.expire(now_ms);
     }
@@ -98,7 +98,8 @@ impl Timeouts {
         self.prevotes.push_back(SentPreVote { number, sent_ms: now_ms });
     }
 
-    /// This node leads `epoch`, and a quorum has responded to its heartbeat of `heard_ms`.
+    /// Records that this node leads `epoch`, and that a quorum has acknowledged the heartbeat sent
+    /// at `heard_ms`.
     pub(super) fn record_leadership(&mut self, epoch: Epoch, heard_ms: u64) {
         self.leadership = Some(Leadership { epoch, heard_ms });
     }
@@ -156,7 +157,7 @@ impl Timeouts {
 
     /// How much longer than a lease a follower waits for a heartbeat. 0 without backoff.
     pub(super) fn backoff_ms(&self) -> u64 {
-        // The next stall may be longer than the estimate.
+        // Add a margin of 50%, because the next stall may be longer than the estimate.
         self.delays.estimate_ms() * 3 / 2
     }
 
@@ -187,8 +188,8 @@ impl Timeouts {
         (2 * self.lease_ms + self.heartbeat_interval_ms).max(round_trip_ms.saturating_mul(4))
     }
 
-    /// How long a leader that stops gives each successor. This time does not back off: a service
-    /// manager waits for the process.
+    /// How long a leader that is shutting down waits for each successor. This time does not back
+    /// off, because a service manager is waiting for the process to exit.
     pub(super) fn handover_ms(&self) -> u64 {
         let round_trip_ms = self.configured_round_trip_ms;
         let prevotes_ms = self.prevote_ms_for(round_trip_ms).saturating_mul(HANDOVER_PREVOTES);

@@ -7,7 +7,7 @@
 //!   the members.
 //! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
 //!   log.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer.
 //! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 
 use std::collections::BTreeSet;
@@ -56,9 +56,10 @@ impl RoleKind {
 /// A connected peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PeerView {
-    /// Its number.
+    /// The peer's node id.
     pub node: NodeId,
-    /// Up to where it has acknowledged this leader's log; `None` before its flow has started.
+    /// The position up to which the peer has acknowledged this leader's log; `None` before its flow
+    /// has started.
     pub acked: Option<LogPosition>,
     /// Whether its acknowledgements count; `None` before it has sent its summary.
     pub counts: Option<bool>,
@@ -83,7 +84,7 @@ pub(crate) struct Voters {
 }
 
 impl Node {
-    /// The present role.
+    /// The current role.
     #[must_use]
     pub fn role(&self) -> RoleKind {
         match &self.role {
@@ -99,7 +100,8 @@ impl Node {
     /// Whether [`Node::handle_durable`] needs an up-to-date summary of this log. Otherwise the
     /// caller may pass an older one.
     pub(crate) fn needs_summary(&self) -> bool {
-        matches!(self.role, Role::Candidate(_)) || self.peers.values().any(|peer| peer.is_delayed)
+        matches!(self.role, Role::Candidate(_))
+            || self.peers.values().any(|peer| peer.is_flow_delayed)
     }
 
     /// Whether this node leads.
@@ -128,7 +130,7 @@ impl Node {
         }
     }
 
-    /// The present leader and its epoch. `None` if no leader is known, or this node has promised a
+    /// The current leader and its epoch. `None` if no leader is known, or this node has promised a
     /// later epoch to another node.
     pub(crate) fn epoch_and_leader(&self) -> Option<(Epoch, NodeId)> {
         let promised = self.promised();
@@ -178,6 +180,7 @@ impl Node {
     pub(crate) fn can_elect_and_commit(&self, count: usize) -> bool {
         let members = &self.settings.members;
         let connected = self.peers.keys().filter(|node| members.directories.contains_key(node));
+        // The 1 is this node.
         let may_commit = 1 + connected.count() >= commit_quorum(members.len());
         self.is_vote_quorum(count) && (members.len() == 2 || may_commit)
     }

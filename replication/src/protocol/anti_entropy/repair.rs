@@ -3,7 +3,7 @@
 //!
 //! Terms
 //!
-//! - A *sealed* segment is complete and immutable, and its *digest* is a hash of its content.
+//! - A *sealed* segment is complete and immutable.
 //! - *Parity* is local redundancy from which the log repairs small damage without a peer.
 //!
 //! The node sends its requests to the peers in turn, not only to the leader, because the leader's
@@ -25,16 +25,16 @@ use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
 /// Time between two searches for damage.
-pub(super) const SEARCH_MS: u64 = 1000;
+pub(super) const SEARCH_INTERVAL_MS: u64 = 1000;
 
 /// How long to wait for a peer's response before the request goes to the next peer.
-pub(super) const RESPONSE_MS: u64 = 5000;
+pub(super) const RESPONSE_TIMEOUT_MS: u64 = 5000;
 
 /// Time before the next attempt to repair a segment.
 pub(super) const RETRY_MS: u64 = 5000;
 
 /// Maximum number of failed repairs that are remembered.
-const FAILED_MAX: usize = 1024;
+const FAILED_REPAIRS_MAX: usize = 1024;
 
 /// The state of a repair, as the log reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ struct Repair {
 #[derive(Debug)]
 pub(super) struct PeerRepair {
     /// When to search for damaged segments next.
-    search_ms: u64,
+    next_search_ms: u64,
     /// The number of the last request to a peer.
     last_number: u64,
     current: Option<Repair>,
@@ -99,15 +99,15 @@ pub(super) struct PeerRepair {
 
 impl PeerRepair {
     pub(super) fn new(now_ms: u64) -> PeerRepair {
-        let search_ms = now_ms + SEARCH_MS;
-        PeerRepair { search_ms, last_number: 0, current: None, failed: BTreeMap::new() }
+        let next_search_ms = now_ms + SEARCH_INTERVAL_MS;
+        PeerRepair { next_search_ms, last_number: 0, current: None, failed: BTreeMap::new() }
     }
 
     /// When the next search starts, or the request in flight times out. [`u64::MAX`] while the
     /// repair thread works.
     pub(super) fn due_ms(&self) -> u64 {
         match &self.current {
-            None => self.search_ms,
+            None => self.next_search_ms,
             Some(Repair { phase: Phase::Request(request), .. }) => request.deadline_ms,
             Some(_) => u64::MAX,
         }
@@ -123,8 +123,8 @@ impl AntiEntropy {
     /// Searches for damage when that is due, and replaces a peer that has not responded in time.
     pub(super) fn continue_repair(&mut self, now_ms: u64) {
         match &mut self.repair.current {
-            None if now_ms >= self.repair.search_ms => {
-                self.repair.search_ms = now_ms + SEARCH_MS;
+            None if now_ms >= self.repair.next_search_ms => {
+                self.repair.next_search_ms = now_ms + SEARCH_INTERVAL_MS;
                 if !self.peers.is_empty() {
                     self.tasks.push_back(RepairTask::FindDamage);
                 }
@@ -160,7 +160,7 @@ impl AntiEntropy {
         self.tasks.push_back(RepairTask::RunJob(Job::Open(segment)));
     }
 
-    /// Reports the progress of a repair.
+    /// Handles the result of a repair job, and starts the next step.
     pub(crate) fn handle_step(&mut self, now_ms: u64, step: RepairStep) {
         let Some(current) = &mut self.repair.current else { return };
         assert!(matches!(current.phase, Phase::Working), "FETCH-1: a step is the result of a job");
@@ -184,21 +184,21 @@ impl AntiEntropy {
             RepairStep::Finished => {
                 self.repair.current = None;
                 // Search again at once, because more segments may be damaged.
-                self.repair.search_ms = now_ms;
+                self.repair.next_search_ms = now_ms;
             }
-            RepairStep::Failed => self.fail(now_ms),
+            RepairStep::Failed => self.fail_repair(now_ms),
         }
     }
 
     /// Ends the repair without success. The segment is tried again after [`RETRY_MS`].
-    fn fail(&mut self, now_ms: u64) {
+    fn fail_repair(&mut self, now_ms: u64) {
         let repair = &mut self.repair;
         if let Some(current) = repair.current.take()
-            && repair.failed.len() < FAILED_MAX
+            && repair.failed.len() < FAILED_REPAIRS_MAX
         {
             repair.failed.insert(current.segment, now_ms + RETRY_MS);
         }
-        repair.search_ms = now_ms + SEARCH_MS;
+        repair.next_search_ms = now_ms + SEARCH_INTERVAL_MS;
     }
 
     /// Requests the wanted range from the next peer. If all were tried, the repair fails for now.
@@ -209,7 +209,7 @@ impl AntiEntropy {
         if untried.is_empty() {
             let was_denied = current.was_denied;
             self.tasks.push_back(RepairTask::RunJob(Job::GiveUp { was_denied }));
-            self.fail(now_ms);
+            self.fail_repair(now_ms);
             return;
         }
 
@@ -222,7 +222,7 @@ impl AntiEntropy {
             number: self.repair.last_number,
             bytes: Vec::new(),
             total: None,
-            deadline_ms: now_ms + RESPONSE_MS,
+            deadline_ms: now_ms + RESPONSE_TIMEOUT_MS,
         });
         self.request_next_part(now_ms);
     }
@@ -234,14 +234,14 @@ impl AntiEntropy {
         else {
             unreachable!("FETCH-1: a part is requested only while a range is wanted");
         };
-        request.deadline_ms = now_ms + RESPONSE_MS;
+        request.deadline_ms = now_ms + RESPONSE_TIMEOUT_MS;
         let number = request.number;
         let skip = request.bytes.len() as u64;
         let message = Message::AskRange { number, at: wanted.at, to: wanted.to, skip };
         self.tasks.push_back(RepairTask::Send(request.peer, message));
     }
 
-    /// Handles a part of a range, whose whole length is `total`.
+    /// Handles one part of the requested range. `total` is the length of the entire range.
     pub(super) fn handle_range(
         &mut self,
         now_ms: u64,
@@ -258,9 +258,10 @@ impl AntiEntropy {
 
         let has_same_total = request.total.is_none_or(|earlier| earlier == total);
         request.total = Some(total);
-        let length = request.bytes.len() as u64 + bytes.len() as u64;
-        let fits = bytes.len() <= PART_BYTES_MAX && length <= total && total <= RANGE_BYTES_MAX;
-        if bytes.is_empty() || !has_same_total || !fits {
+        let received_bytes = request.bytes.len() as u64 + bytes.len() as u64;
+        let is_within_limits =
+            bytes.len() <= PART_BYTES_MAX && received_bytes <= total && total <= RANGE_BYTES_MAX;
+        if bytes.is_empty() || !has_same_total || !is_within_limits {
             // The peer lacks the range, or its content has changed.
             current.tried.insert(from);
             current.was_denied = true;
@@ -269,7 +270,7 @@ impl AntiEntropy {
         }
 
         request.bytes.extend_from_slice(&bytes);
-        if length < total {
+        if received_bytes < total {
             self.request_next_part(now_ms);
             return;
         }

@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::answers::Epoch;
 
-use super::{ACTIVATE_AGAIN_MS, CHANGE_AGAIN_MS, CampaignMode, ElectionTask, Failover, Step};
+use super::{
+    ACTIVATION_RETRY_MS, CampaignMode, ElectionTask, Failover, MEMBER_CHANGE_PAUSE_MS, Step,
+};
 use crate::protocol::grant::ActivationResult;
 use crate::protocol::message::Message;
 use crate::protocol::node::Node;
@@ -61,13 +63,13 @@ impl Failover {
                 Some(self.active_epoch),
                 "FAILOVER-5: the members change only in an active epoch"
             );
-            self.next_change_ms = now_ms + CHANGE_AGAIN_MS;
+            self.next_change_ms = now_ms + MEMBER_CHANGE_PAUSE_MS;
             self.acquire_epoch(now_ms, node, CampaignMode::Forced, Some(wanted));
         }
     }
 
-    /// When this leader requests an epoch in which it counts alone. Its present epoch need not be
-    /// active, because an activation needs a commit by both replicas.
+    /// When this leader will request an epoch in which it is the only voter. Its current epoch need
+    /// not be active, because an activation needs a commit by both replicas.
     fn continue_alone_at_ms(&self, node: &Node) -> u64 {
         node.continue_alone_at_ms().max(self.next_attempt_ms).max(self.quiet_until_ms)
     }
@@ -89,9 +91,9 @@ impl Failover {
         is_due.then_some(epoch)
     }
 
-    /// Result of [`ElectionTask::Activate`]. If a later epoch was granted, its owner gets the time
-    /// to become leader. If that does not happen, this leader requests a new epoch, because the
-    /// members can change only in an active one.
+    /// Result of [`ElectionTask::Activate`]. If a later epoch was granted, this leader first waits
+    /// for that epoch's owner to take over. If the owner fails to do so, this leader requests a new
+    /// epoch, because the members can change only in an active epoch.
     pub(crate) fn handle_activated(
         &mut self,
         now_ms: u64,
@@ -106,7 +108,7 @@ impl Failover {
             ActivationResult::Active => {
                 self.timeouts.reset_register_timeout();
                 self.active_epoch = epoch;
-                self.next_change_ms = now_ms + CHANGE_AGAIN_MS;
+                self.next_change_ms = now_ms + MEMBER_CHANGE_PAUSE_MS;
             }
             ActivationResult::Unknown => {
                 self.retry_activation(now_ms);
@@ -115,9 +117,12 @@ impl Failover {
             ActivationResult::Superseded => {
                 self.retry_activation(now_ms);
                 // The owner of the later epoch has until the retry to depose this leader.
-                let is_second_time = self.superseded_epoch == epoch;
+                let was_already_superseded = self.superseded_epoch == epoch;
                 self.superseded_epoch = epoch;
-                if is_second_time && self.step == Step::Idle && node.led_epoch() == Some(epoch) {
+                if was_already_superseded
+                    && self.step == Step::Idle
+                    && node.led_epoch() == Some(epoch)
+                {
                     self.acquire_epoch(now_ms, node, CampaignMode::Forced, None);
                 }
             }
@@ -126,6 +131,6 @@ impl Failover {
 
     fn retry_activation(&mut self, now_ms: u64) {
         self.activation_requested = Epoch::NONE;
-        self.next_activation_ms = now_ms + ACTIVATE_AGAIN_MS;
+        self.next_activation_ms = now_ms + ACTIVATION_RETRY_MS;
     }
 }

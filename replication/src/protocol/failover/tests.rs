@@ -335,9 +335,9 @@ fn activation_is_retried() {
     failover.check_node(1002, || 0, &node);
     assert_eq!(tasks(&mut failover), []);
     failover.handle_activated(1003, Epoch::new(1), ActivationResult::Unknown, &node);
-    failover.check_node(1003 + ACTIVATE_AGAIN_MS - 1, || 0, &node);
+    failover.check_node(1003 + ACTIVATION_RETRY_MS - 1, || 0, &node);
     assert_eq!(tasks(&mut failover), []);
-    failover.check_node(1003 + ACTIVATE_AGAIN_MS, || 0, &node);
+    failover.check_node(1003 + ACTIVATION_RETRY_MS, || 0, &node);
     assert_eq!(tasks(&mut failover), [ElectionTask::Activate(Epoch::new(1))]);
     failover.handle_activated(3000, Epoch::new(1), ActivationResult::Active, &node);
     failover.check_node(9000, || 0, &node);
@@ -397,7 +397,7 @@ fn a_replaced_directory_becomes_a_member() {
     assert_eq!(at(&mut node, &mut failover, 1030), [], "FAILOVER-5");
     failover.handle_activated(1040, Epoch::new(1), ActivationResult::Active, &node);
     assert_eq!(at(&mut node, &mut failover, 1050), [], "not immediately");
-    let asked = at(&mut node, &mut failover, 1040 + CHANGE_AGAIN_MS);
+    let asked = at(&mut node, &mut failover, 1040 + MEMBER_CHANGE_PAUSE_MS);
     let [ElectionTask::AcquireEpoch { number, request: claim }] = &asked[..] else {
         panic!("{asked:?}")
     };

@@ -36,7 +36,11 @@ fn a_full_leader_asks_a_complete_replica() {
     handover.record_refusal(5999, &node);
     assert_eq!(handover.successor(5999, &node), None, "it gets time to lead");
     assert_eq!(handover.successor(6000, &node), Some(node_id(3)), "node 2 does not lead");
-    assert_eq!(handover.successor(5999 + REFUSED_MS, &node), None, "there were no refusals since");
+    assert_eq!(
+        handover.successor(5999 + REFUSAL_EXPIRY_MS, &node),
+        None,
+        "there were no refusals since"
+    );
     // There is still space for small records.
     let more = LogPosition { segment: 1, offset: 4608, ..end(1, 8) };
     let mine = Summary { promised: promise(1), end: more, ..Summary::empty(LEADERS) };
@@ -103,9 +107,9 @@ fn a_stuck_disk_of_two_replicas_is_detected() {
     assert_eq!((node.durable.lsn, node.commit_lsn()), (Lsn::FIRST, Lsn::NONE));
     let mut handover = Handover::default();
     let asked = (2000..9000).step_by(50).find(|at| handover.successor(*at, &node).is_some());
-    assert_eq!(asked, Some(2000 + SLOW_MS_MAX));
+    assert_eq!(asked, Some(2000 + SLOW_DISK_MS_MAX));
     // With two replicas, a slow disk delays every commit, whichever node leads.
-    let mut lag = Lag::default();
+    let mut lag = DiskLag::default();
     for at in (2000..9000).step_by(50) {
         let since_ms = lag.measure_stuck_disk(at, Lsn::new(at / 1000), Lsn::new(99));
         assert!(since_ms.is_some_and(|since_ms| at < since_ms + 1000), "{at}");
@@ -115,7 +119,7 @@ fn a_stuck_disk_of_two_replicas_is_detected() {
 /// Measures from 1000 ms on, every 50 ms. The leader's disk is `late_ms` behind the others while
 /// `is_late`. Returns when it counts as slow.
 fn slow_after(late_ms: u64, is_late: impl Fn(u64) -> bool) -> Option<u64> {
-    let mut lag = Lag::default();
+    let mut lag = DiskLag::default();
     let mut durable_lsn = 0;
     (20..400).map(|look| look * 50).find(|now_ms| {
         // One record every 50 ms.
@@ -123,7 +127,7 @@ fn slow_after(late_ms: u64, is_late: impl Fn(u64) -> bool) -> Option<u64> {
         let late = if is_late(*now_ms) { late_ms / 50 } else { 0 };
         durable_lsn = (committed - late).max(durable_lsn);
         let since_ms = lag.measure(*now_ms, Lsn::new(durable_lsn), Lsn::new(committed));
-        since_ms.is_some_and(|since_ms| *now_ms >= since_ms + SLOW_MS_MAX)
+        since_ms.is_some_and(|since_ms| *now_ms >= since_ms + SLOW_DISK_MS_MAX)
     })
 }
 
@@ -132,12 +136,12 @@ fn slow_after(late_ms: u64, is_late: impl Fn(u64) -> bool) -> Option<u64> {
 fn a_slow_disk_of_a_leader_is_detected() {
     assert_eq!(slow_after(0, |_| true), None);
     assert_eq!(slow_after(LAG_MS - 50, |_| true), None, "this lag is allowed");
-    assert_eq!(slow_after(LAG_MS, |_| true), Some(1000 + SLOW_MS_MAX));
-    assert_eq!(slow_after(900, |_| true), Some(1000 + SLOW_MS_MAX));
+    assert_eq!(slow_after(LAG_MS, |_| true), Some(1000 + SLOW_DISK_MS_MAX));
+    assert_eq!(slow_after(900, |_| true), Some(1000 + SLOW_DISK_MS_MAX));
     // The disk is fast half of the time.
     assert_eq!(slow_after(900, |now_ms| now_ms % 4000 < 2000), None);
     // The disk is slow once, then there are no appends.
-    let mut lag = Lag::default();
+    let mut lag = DiskLag::default();
     assert_eq!(lag.measure(1000, Lsn::new(5), Lsn::new(6)), None);
     assert_eq!(lag.measure(1300, Lsn::new(6), Lsn::new(6)), Some(1000));
     assert!((1350..9000).step_by(50).all(|at| lag.measure(at, Lsn::new(6), Lsn::new(6)).is_none()));
@@ -148,7 +152,7 @@ fn a_slow_disk_of_a_leader_is_detected() {
     assert_eq!(lag.measure(9400, Lsn::new(7), Lsn::new(8)), None);
     assert_eq!(lag.measure(14_000, Lsn::new(8), Lsn::new(8)), None);
     // The disk hangs.
-    let mut lag = Lag::default();
+    let mut lag = DiskLag::default();
     let looks = (1000..).step_by(50).take(100);
     let since: Vec<Option<u64>> =
         looks.map(|now_ms| lag.measure(now_ms, Lsn::new(5), Lsn::new(6))).collect();
@@ -160,7 +164,7 @@ fn a_slow_disk_of_a_leader_is_detected() {
 #[test]
 fn a_slow_disk_stays_slow_while_it_creates_a_segment() {
     let slow_until_1500 = || {
-        let mut lag = Lag::default();
+        let mut lag = DiskLag::default();
         assert_eq!(lag.measure(1000, Lsn::new(5), Lsn::new(6)), None);
         assert_eq!(lag.measure(1500, Lsn::new(6), Lsn::new(6)), Some(1000));
         lag
@@ -180,6 +184,6 @@ fn a_slow_disk_stays_slow_while_it_creates_a_segment() {
         assert!(looks().all(|at| lag.measure(at, durable(at), durable(at)).is_none()), "{step_ms}");
     }
     // All disks may be equally slow.
-    let mut lag = Lag { are_appends_blocked: true, ..Lag::default() };
+    let mut lag = DiskLag { are_appends_blocked: true, ..DiskLag::default() };
     assert!(looks().all(|at| lag.measure(at, durable, committed).is_none()));
 }

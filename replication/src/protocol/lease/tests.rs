@@ -297,7 +297,7 @@ fn an_endless_lease_does_not_block_forever() {
 /// More heartbeats are on their way than the leader remembers.
 #[test]
 fn the_first_response_counts_after_a_long_round_trip() {
-    let mut rounds = Rounds::default();
+    let mut rounds = HeartbeatRounds::default();
     (1..=200).for_each(|sequence| rounds.record_sent(sequence, 40 * sequence));
     rounds.record_response(node(2), 1, 1);
     assert_eq!(rounds.confirmed_ms, Some(40));

@@ -115,9 +115,12 @@ fn a_deposed_leader_campaigns_if_no_other_leads() {
     let mut manual_election = ManualElection::default();
     assert!(!manual_election.should_campaign(&node, 10_000), "it has not led");
     manual_election.handle_notice(Notice::StoppedLeading(own.epoch), 10_000);
-    assert!(!manual_election.should_campaign(&node, 10_000 + DEPOSED_MS - 1));
-    assert!(manual_election.should_campaign(&node, 10_000 + DEPOSED_MS));
-    assert!(!manual_election.should_campaign(&node, 10_000 + DEPOSED_MS), "pause between attempts");
+    assert!(!manual_election.should_campaign(&node, 10_000 + DEPOSED_WAIT_MS - 1));
+    assert!(manual_election.should_campaign(&node, 10_000 + DEPOSED_WAIT_MS));
+    assert!(
+        !manual_election.should_campaign(&node, 10_000 + DEPOSED_WAIT_MS),
+        "pause between attempts"
+    );
     manual_election.handle_notice(Notice::Follows(id(3), Epoch::new(5)), 20_000);
     assert!(!manual_election.should_campaign(&node, 90_000), "another node leads");
     // If it has promised the epoch itself, it waits longer.
@@ -129,8 +132,8 @@ fn a_deposed_leader_campaigns_if_no_other_leads() {
             .any(|a| matches!(a, Action::Run(Operation::Promise(_))))
     );
     assert!(!manual_election.should_campaign(&node, 100_000));
-    assert!(!manual_election.should_campaign(&node, 90_000 + FAILED_MS - 1));
-    assert!(manual_election.should_campaign(&node, 90_000 + FAILED_MS));
+    assert!(!manual_election.should_campaign(&node, 90_000 + DEPOSED_VOTER_WAIT_MS - 1));
+    assert!(manual_election.should_campaign(&node, 90_000 + DEPOSED_VOTER_WAIT_MS));
     // An isolated node does not know whether another one leads.
     node.handle_disconnected(id(2), &mine);
     node.handle_disconnected(id(3), &mine);

@@ -43,7 +43,7 @@ fn unfinished_changes_of_members_are_limited() {
     for third in 0..20 {
         register = register.taken(7, leader(1), &claim(&members(13), Some(100 + third)));
     }
-    assert_eq!(register.sets.earlier.len(), SETS_MAX);
+    assert_eq!(register.sets.earlier.len(), EARLIER_SETS_MAX);
     assert_eq!(register.epoch, Epoch::new(21));
 }
 
