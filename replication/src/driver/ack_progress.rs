@@ -1,5 +1,5 @@
-//! How far the log is durable and committed. Appends wait for this progress until they reach their
-//! acknowledgement level.
+//! How far the log is durable and committed. Each append watches this progress until its records
+//! reach the requested acknowledgement level.
 //!
 //! Terms
 //!
@@ -34,8 +34,8 @@ pub(crate) struct AckProgress {
     ///
     /// [`Node::confirmed_ms`]: crate::protocol::node::Node::confirmed_ms
     pub(crate) confirmed_ms: Option<u64>,
-    /// Whether `quorum` and `all` are acknowledged at `local`, because too few followers keep up
-    /// and the configuration allows it.
+    /// Whether appends at the levels `quorum` and `all` are acknowledged at level `local`, because
+    /// too few followers keep up and the configuration allows it.
     pub(crate) degraded: bool,
     /// Whether this node is still the only voter although its operator has configured more nodes.
     /// Until they join, no record is considered to be on a quorum.

@@ -44,6 +44,8 @@ impl RepairWorker {
             Job::Supply(bytes) => self.supply(&bytes),
             Job::Finish => self.finish(),
             Job::GiveUp { was_denied } => {
+                // If the peers could not confirm the local copy, that copy may itself be wrong, so
+                // the next repair fetches the entire segment.
                 if let Some(repair) = self.repair.take()
                     && was_denied
                 {
@@ -97,7 +99,8 @@ impl RepairWorker {
     /// The response with the next part of a range. It is empty if the range cannot be read.
     fn read_part(&mut self, storage: &Storage, request: RangeRequest) -> Message {
         let RangeRequest { number, at, to, skip } = request;
-        // The first part of a range is always read from disk.
+        // A request for the first part (`skip == 0`) starts a new transfer, and always rereads the
+        // range from disk. Later parts come from the cache.
         let is_cached =
             skip > 0 && self.cached.as_ref().is_some_and(|range| range.at == at && range.to == to);
         if !is_cached {
@@ -117,7 +120,7 @@ impl RepairWorker {
         let end = total.min(start.saturating_add(PART_BYTES_MAX));
         let bytes = range.bytes[start..end].to_vec();
         if end == total {
-            // The peer has the whole range.
+            // This is the last part, so the cached range is no longer needed.
             self.cached = None;
         }
         Message::Range { number, total: total as u64, bytes }

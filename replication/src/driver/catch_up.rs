@@ -36,11 +36,11 @@ use crate::protocol::snapshot_install::CHUNK_BYTES_MAX;
 const IDLE: Duration = Duration::from_secs(5);
 
 /// Pause before a change of the superblock is retried because the disk was full.
-const FULL_PAUSE: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Maximum size of a read while the throttle is active, so that one read delays appends only
 /// briefly.
-const THROTTLED_BYTES: u64 = 1 << 20;
+const THROTTLED_READ_BYTES_MAX: u64 = 1 << 20;
 
 /// The state of the catch-up thread.
 struct CatchUp {
@@ -54,7 +54,7 @@ struct CatchUp {
     throttle: CatchUpThrottle,
     started: Instant,
     /// The next read does not start before this time, in microseconds since `started`.
-    not_before_us: u64,
+    next_read_us: u64,
     /// Whether the throttle imposed a pause after the last read.
     is_throttled: bool,
     /// Writes to the superblock that failed because the disk was full, and will be retried.
@@ -85,7 +85,7 @@ pub(super) fn spawn_catch_up(
         snapshots: SnapshotSender::default(),
         throttle: CatchUpThrottle::default(),
         started: Instant::now(),
-        not_before_us: 0,
+        next_read_us: 0,
         is_throttled: false,
         postponed: VecDeque::new(),
         retry_at: Instant::now(),
@@ -124,10 +124,10 @@ impl CatchUp {
         let mut timeout = if self.reads.is_empty() {
             IDLE
         } else {
-            Duration::from_micros(self.not_before_us.saturating_sub(self.now_us()))
+            Duration::from_micros(self.next_read_us.saturating_sub(self.now_us()))
         };
         if !self.postponed.is_empty() {
-            timeout = timeout.min(FULL_PAUSE);
+            timeout = timeout.min(DISK_FULL_RETRY_PAUSE);
         }
         requests.recv_timeout(timeout)
     }
@@ -139,12 +139,14 @@ impl CatchUp {
     /// Runs a lookup that is not throttled, and reports its result.
     fn look_up(&mut self, lookup: Lookup) -> Result<(), LoopEnded> {
         match &lookup {
-            // An older state that waits for free space must not replace this one later.
+            // Drop any older state that is waiting for free space: its retry would overwrite this
+            // newer state.
             Lookup::SaveState(_) => {
                 self.postponed.retain(|waiting| !matches!(waiting, Lookup::SaveState(_)));
             }
             Lookup::SaveLineages(lineages) => {
-                // A failure is harmless: peers and clients send again what the file lacks.
+                // A failure is harmless: peers and clients report the lineages again after a
+                // restart.
                 let _ = lineage_file::save(&self.directory, lineages);
             }
             _ => {}
@@ -156,11 +158,12 @@ impl CatchUp {
         }
     }
 
-    /// Schedules the retry of a write to the superblock, after [`FULL_PAUSE`]. Reads continue
-    /// meanwhile.
+    /// Schedules the retry of a write to the superblock, after [`DISK_FULL_RETRY_PAUSE`]. Reads
+    /// continue meanwhile.
     fn postpone(&mut self, lookup: Lookup) -> Result<(), LoopEnded> {
         self.postponed.push_back(lookup);
-        self.retry_at = Instant::now() + FULL_PAUSE;
+        self.retry_at = Instant::now() + DISK_FULL_RETRY_PAUSE;
+        // No event is sent on this path, so check explicitly whether the loop has ended.
         if self.events.is_closed() { Err(LoopEnded) } else { Ok(()) }
     }
 
@@ -172,7 +175,7 @@ impl CatchUp {
             return Ok(());
         };
         if self.is_throttled {
-            request.bytes_max = request.bytes_max.min(THROTTLED_BYTES);
+            request.bytes_max = request.bytes_max.min(THROTTLED_READ_BYTES_MAX);
         }
 
         let began_us = self.now_us();
@@ -190,7 +193,7 @@ impl CatchUp {
         self.throttle.is_shared = self.storage.is_shared();
         let pause_us = self.throttle.pause_us(began_us, now_us, appended_bytes, read_bytes);
         self.is_throttled = pause_us > 0;
-        self.not_before_us = now_us + pause_us;
+        self.next_read_us = now_us + pause_us;
 
         if !self.is_throttled && self.reads.is_empty() && read_bytes > 0 {
             let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);

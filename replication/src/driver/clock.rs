@@ -21,13 +21,14 @@ impl Clock {
 
     /// Milliseconds since the clock was started.
     pub(crate) fn now_ms(&self) -> u64 {
-        let since = since_boot().saturating_sub(self.started);
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+        let elapsed = since_boot().saturating_sub(self.started);
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
     }
 }
 
 fn since_boot() -> Duration {
     let now = clock_gettime(ClockId::Boottime);
+    // The conversions cannot fail: this clock is never negative.
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
     Duration::new(seconds, u32::try_from(now.tv_nsec).unwrap_or(0))
 }

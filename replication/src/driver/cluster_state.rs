@@ -1,21 +1,21 @@
-//! The encoding of the members and their history in the superblock's *cell*, a small area for data
-//! of the engine's user. A member's *history* is what other nodes know about its directory. It
-//! reveals when that directory is restored from an older copy.
+//! The encoding of the members and their history in the superblock's *cell*, a small area that the
+//! storage engine reserves for application data. A member's *history* is what other nodes know
+//! about its directory. It reveals when that directory is restored from an older copy.
 //!
 //! Terms
 //!
 //! - The *superblock* is the log's small metadata file.
 //! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
 //!
-//! Format: magic (4 bytes), then the members as in messages. The history of each member follows, in
-//! the same order: start counter (8), nonce (16), promised epoch (8), the last epoch in which it
-//! acknowledged records (8), and the position of that acknowledgement (segment 8, offset 8).
-//! Numbers are little-endian. A member without history has zeros. The superblock has a checksum, so
-//! the cell has none.
+//! Format, with sizes in bytes: magic (4), then the members in their wire encoding. The history of
+//! each member follows, in the same order: start counter (8), nonce (16), promised epoch (8), the
+//! last epoch in which it acknowledged records (8), and the position of that acknowledgement
+//! (segment 8, offset 8). Numbers are little-endian. A member without history has zeros. The
+//! superblock's checksum covers the cell, so the cell needs no checksum of its own.
 //!
-//! The old format is read and never written. It has its own magic and a count (4). Each member then
-//! consists of its node (8), its incarnation (16; 0 if the directory has lost data), and its
-//! history.
+//! The old format can still be read, but is never written. It has its own magic and a count (4).
+//! Each member then consists of its node (8), its incarnation (16; 0 if the directory has lost
+//! data), and its history.
 //!
 //! Invariant CELL-1: encoding and decoding are inverse. Test: `an_encoded_state_decodes_to_itself`.
 //!

@@ -17,7 +17,7 @@ pub(super) struct Degradation {
     /// The `commit_lsn` at the last update.
     commit_lsn: Lsn,
     /// Time of the last commit, or when the first waiting record was appended.
-    progress_ms: u64,
+    last_progress_ms: u64,
     /// Whether all durable records were committed at the last update.
     was_all_committed: bool,
     /// Set while degraded: records below this LSN must be committed before the node waits for a
@@ -38,17 +38,17 @@ impl Degradation {
     pub(super) fn update(&mut self, commit_lsn: Lsn, durable_lsn: Lsn, now_ms: u64) {
         // If nothing was waiting at the last update, the wait starts only now.
         if commit_lsn > self.commit_lsn || self.was_all_committed {
-            self.progress_ms = now_ms;
+            self.last_progress_ms = now_ms;
         }
         let is_all_committed = commit_lsn >= durable_lsn;
         self.was_all_committed = is_all_committed;
         self.commit_lsn = commit_lsn;
 
         let Some(after_ms) = self.after_ms else { return };
-        let is_stalled = now_ms.saturating_sub(self.progress_ms) >= after_ms;
+        let is_stalled = now_ms.saturating_sub(self.last_progress_ms) >= after_ms;
         match self.target_lsn {
             Some(target_lsn) if commit_lsn >= target_lsn => self.target_lsn = None,
-            // The quorum has stalled again, so it must also catch up with the records since then.
+            // Commits have stalled again, so move the target to the current end of the durable log.
             Some(_) if is_stalled => self.target_lsn = Some(durable_lsn),
             None if is_stalled && !is_all_committed => self.target_lsn = Some(durable_lsn),
             // While the quorum catches up, new records do not extend its target.
@@ -58,12 +58,12 @@ impl Degradation {
 
     /// Excludes `gap_ms`, during which the process was suspended, from the time without a commit.
     pub(super) fn skip(&mut self, gap_ms: u64) {
-        self.progress_ms += gap_ms;
+        self.last_progress_ms += gap_ms;
     }
 
-    /// Ends the degraded mode, when the node is not the leader.
+    /// Leaves the degraded mode. Called while the node is not the leader.
     pub(super) fn reset(&mut self, now_ms: u64) {
         self.target_lsn = None;
-        self.progress_ms = now_ms;
+        self.last_progress_ms = now_ms;
     }
 }

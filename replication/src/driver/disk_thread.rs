@@ -20,7 +20,8 @@ use crate::protocol::action::Operation;
 /// Queued appends are combined into one write up to this size.
 const GATHER_BYTES: usize = 1 << 20;
 
-/// Pause after a failed operation, so that retries do not overload the disk.
+/// Pause after an operation that was refused or has failed, so that retries do not overload the
+/// disk.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Starts the disk thread.
@@ -66,7 +67,8 @@ fn run_with_retries(
     operation: Operation,
     events: &UnboundedSender<Event>,
 ) -> Result<Done, StorageError> {
-    // Only these two operations are retried here. The node handles a refusal of the others.
+    // Only these two operations, which write the superblock, are retried here. Any other operation
+    // reports a refusal, which the node handles.
     if !matches!(operation, Operation::Promise(_) | Operation::Refilled) {
         return storage.run(operation);
     }

@@ -133,16 +133,15 @@ pub(crate) enum Event {
     /// An operator wants this node to lead. The response is the epoch, or the reason why the node
     /// did not become leader.
     Promote(oneshot::Sender<Result<Epoch, String>>),
-    /// A client reports what it knows of the log's lineages. The response is
-    /// what this node knows.
+    /// A client reports the lineages that it knows. The response lists those that this node knows.
     Lineages(Lineages, oneshot::Sender<Lineages>),
-    /// The leader of an epoch has committed everything below this LSN. A front end has learned that
-    /// from a response of the leader.
+    /// The leader of an epoch has committed everything below this LSN. A client-facing component of
+    /// this node learned the LSN from one of the leader's responses.
     LeaderCommitted { leader: NodeId, epoch: Epoch, commit_lsn: Lsn },
     /// An operator wants to change the members.
     ChangeMembers(MembershipChange),
     /// This node is about to stop. If it leads, it hands over to another node. The loop drops the
-    /// sender when another node leads, or when no successor is to be expected.
+    /// sender when another node leads, or when waiting for a successor has become pointless.
     HandOver(oneshot::Sender<()>),
     /// Ends the loop.
     Stop,

@@ -1,5 +1,5 @@
-//! Runs the `NodeLoop` of a server: feeds it the events of the connections and threads, and the
-//! time.
+//! Runs the `NodeLoop` of a server, and supplies it with the current time and with events from the
+//! connections and threads.
 //!
 //! The loop is a task of the runtime that also serves the connections, so a message and its
 //! response cross no thread boundary, except for disk I/O. The loop never blocks on the disk. It

@@ -29,8 +29,8 @@ pub(crate) struct Handle {
     pub(super) lease_ms: u64,
 }
 
-// The status is only replaced as a whole or cloned under its lock, so a panic cannot leave it
-// inconsistent.
+// Unwind safety: the holder of the status lock only replaces or clones the entire status, so a
+// panic cannot leave the status inconsistent.
 impl std::panic::UnwindSafe for Handle {}
 impl std::panic::RefUnwindSafe for Handle {}
 

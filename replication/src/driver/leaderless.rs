@@ -4,11 +4,11 @@
 //!
 //! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
 //!   term) to one node.
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! - A *directory* is a replica's data directory.
 //! - Without a register, elections are *manual*: an operator promotes a node to leader.
 //!
-//! Every message that reports a missing leader uses this text. It names the nodes that are needed,
-//! and the next step.
+//! Every error or event about a missing leader includes this explanation, which lists the nodes
+//! that are needed and the operator's next step.
 
 use super::node_status::{NodeStatus, list_of};
 use crate::protocol::action::Reason;
@@ -28,6 +28,7 @@ impl NodeStatus {
         if let Some(conflict) = self.conflict {
             return conflict.to_string();
         }
+        // The register holds a newer membership that excludes this node.
         if !self.register.newest.is_empty() {
             let nodes = list_of(&self.register.newest);
             return format!(
@@ -77,7 +78,7 @@ impl NodeStatus {
         }
     }
 
-    /// How many members must be connected, so that one of them can lead.
+    /// The number of members that must be connected to elect a leader.
     fn members_needed(&self) -> usize {
         match self.members.len() {
             // In a cluster of two, one vote elects a leader.
@@ -88,9 +89,10 @@ impl NodeStatus {
     }
 
     /// Explains that too many directories were restored from older copies. `None` if enough voters
-    /// remain.
+    /// remain, or the cluster has at most two members.
     fn explain_older_copies(&self, absent: &[NodeId]) -> Option<String> {
         let members = self.members.len();
+        // `self.directories` lists only the voters, so it omits the restored directories.
         if members <= 2 || self.directories.len() >= commit_quorum(members) {
             return None;
         }

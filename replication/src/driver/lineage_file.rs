@@ -1,13 +1,12 @@
-//! The file in which a node keeps what it knows of its log's lineages. Only logs with several
-//! lineages have one.
+//! Persists the lineages that a node knows. The file exists only if the log has several lineages.
 //!
 //! Terms
 //!
 //! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 //! - The *superblock* is the log's small metadata file.
 //!
-//! Format: magic (4 bytes), the lineages as in messages, and the CRC-32 of all that. The superblock
-//! is too small for this content.
+//! Format: magic (4 bytes), the lineages in their wire encoding, and a CRC-32 of the preceding
+//! bytes. A separate file is needed because the lineages may not fit in the superblock.
 //!
 //! A crash leaves the old file or the new one. A lost or damaged file is harmless as long as a peer
 //! or a client knows its content.
@@ -57,6 +56,7 @@ pub(crate) fn save(directory: &Path, lineages: &Lineages) -> io::Result<()> {
     file.write_all(&content)?;
     file.sync_all()?;
     std::fs::rename(temporary, directory.join(NAME))?;
+    // Fsync the directory to make the rename durable.
     File::open(directory)?.sync_all()
 }
 

@@ -44,7 +44,7 @@ impl Lookup {
                 }
             }
             Lookup::Checkpoint { peer, number } => {
-                // An unreadable checkpoint counts as no checkpoint.
+                // An unreadable checkpoint is treated as a missing checkpoint.
                 let offer = snapshots.find(storage, peer, number).unwrap_or(None);
                 Some(Event::CheckpointFound { peer, number, offer })
             }

@@ -72,13 +72,13 @@ use crate::protocol::segment_offset::SegmentOffset;
 pub(crate) use self::outputs::Outputs;
 
 /// Maximum time between two checks of the node and its log.
-const CHECK_MS: u64 = 100;
+const LOG_CHECK_INTERVAL_MS: u64 = 100;
 
 /// Maximum size of a message with batches. A single larger batch gets its own message. Larger
 /// messages would use more of the leader's memory, without speeding up a follower.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
 
-/// The present connection to a peer.
+/// The current connection to a peer.
 struct Connection {
     number: u64,
     link: Box<dyn Link>,
@@ -94,21 +94,23 @@ pub(crate) struct NodeLoop {
     pub(crate) node: Node,
 
     pub(crate) storage: Arc<Storage>,
-    /// This replica, as its peers see it.
+    /// The cached summary of this replica. It is refreshed before the handlers that depend on it.
     summary: Summary,
     links: BTreeMap<NodeId, Connection>,
     outputs: Outputs,
     anti_entropy: AntiEntropy,
     pub(crate) log_wakeup: LogWakeup,
-    /// Counts the checks of the log; see [`Handle::append_checks`].
+    /// Incremented whenever appends may have become durable or failed; see
+    /// [`Handle::append_checks`].
     append_checks: watch::Sender<u64>,
     /// Records may have been appended whose write has not started.
-    has_appended: bool,
+    may_have_unwritten_records: bool,
     /// When to check the log for such records, even if no event reports them.
-    check_ms: u64,
+    next_log_check_ms: u64,
     /// The end of the durable log, as the node last learned it.
     durable: LogPosition,
     pub(crate) ack_progress: watch::Sender<AckProgress>,
+    /// Publishes the current leader and its epoch.
     leaders: watch::Sender<Option<(Epoch, NodeId)>>,
     pub(crate) status: Arc<Mutex<NodeStatus>>,
     status_source: StatusSource,
@@ -119,16 +121,17 @@ pub(crate) struct NodeLoop {
     watcher: Watcher,
     refusal_pause: RefusalPause,
     event_sink: Arc<EventSink>,
+    /// The nodes in the operator's configuration, including this one.
     configured: BTreeSet<NodeId>,
     retain_for_followers_bytes: u64,
     /// The first LSN of the log as it was last sent to the followers.
     announced_first_lsn: Lsn,
     /// Responds to an operator who waits for the outcome of this node's promotion.
-    promotion: Option<oneshot::Sender<Result<Epoch, String>>>,
+    promotion_response: Option<oneshot::Sender<Result<Epoch, String>>>,
     /// Dropped to tell a waiting shutdown that leadership was transferred, or will not be.
-    stop: Option<oneshot::Sender<()>>,
+    shutdown_waiter: Option<oneshot::Sender<()>>,
     failover: Failover,
-    /// The first members of the cluster are being stored.
+    /// Whether this process has begun to store the initial members of the cluster.
     is_bootstrapping: bool,
 }
 
@@ -160,8 +163,8 @@ impl NodeLoop {
             anti_entropy: AntiEntropy::new(own, now_ms),
             log_wakeup,
             append_checks: watch::Sender::new(0),
-            has_appended: false,
-            check_ms: now_ms + CHECK_MS,
+            may_have_unwritten_records: false,
+            next_log_check_ms: now_ms + LOG_CHECK_INTERVAL_MS,
             ack_progress: watch::Sender::new(AckProgress::default()),
             leaders: watch::Sender::new(None),
             status: Arc::new(Mutex::new(status)),
@@ -174,14 +177,14 @@ impl NodeLoop {
             configured: setup.configured,
             retain_for_followers_bytes: setup.retain_for_followers_bytes,
             announced_first_lsn: Lsn::FIRST,
-            promotion: None,
-            stop: None,
+            promotion_response: None,
+            shutdown_waiter: None,
             failover,
             is_bootstrapping: false,
         }
     }
 
-    /// The handle of this loop.
+    /// Creates a handle through which other tasks send events to this loop and read its state.
     pub(super) fn create_handle(&self, clock: Clock, lease_ms: u64) -> Handle {
         Handle {
             events: self.outputs.events.clone(),
@@ -202,12 +205,12 @@ impl NodeLoop {
         self.node.set_configured(&self.configured);
         self.node.handle_lineages(stored);
         if self.node.lineages.has_given_up() && self.node.lineages != *stored {
-            // Only old epochs of the log show these abandoned lineages, and retention may delete
-            // them.
-            self.look_up(Lookup::SaveLineages(self.node.lineages.clone()))?;
+            // The node inferred abandoned lineages from old epochs of its log. Persist these
+            // lineages now, because retention may delete those epochs.
+            self.submit_lookup(Lookup::SaveLineages(self.node.lineages.clone()))?;
         }
         self.try_bootstrap()?;
-        // A single node needs no votes of others: it campaigns at once.
+        // The only node of a cluster needs no other votes, so it can campaign at once.
         self.run_election();
         self.run_actions()
     }
@@ -215,11 +218,11 @@ impl NodeLoop {
     /// When to call [`NodeLoop::advance`] if no event arrives before.
     pub(crate) fn poll_timeout(&self) -> u64 {
         let mut due_ms = self
-            .check_ms
+            .next_log_check_ms
             .min(self.anti_entropy.poll_timeout())
             .min(self.failover.poll_timeout(&self.node));
-        if let Some(node_ms) = self.node.poll_timeout() {
-            due_ms = due_ms.min(node_ms);
+        if let Some(node_due_ms) = self.node.poll_timeout() {
+            due_ms = due_ms.min(node_due_ms);
         }
         if self.is_status_stale {
             due_ms = due_ms.min(self.status_due_ms);
@@ -227,7 +230,8 @@ impl NodeLoop {
         due_ms
     }
 
-    /// Handles what is due, and publishes the state after the last events.
+    /// Fires the timers that have expired, and publishes the state that resulted from recent
+    /// events.
     pub(crate) fn advance(&mut self, now_ms: u64) -> Result<(), StorageError> {
         self.now_ms = now_ms;
         if self.node.poll_timeout().is_some_and(|due_ms| due_ms <= now_ms) {
@@ -237,17 +241,17 @@ impl NodeLoop {
         if self.anti_entropy.poll_timeout() <= now_ms {
             self.anti_entropy.handle_timeout(now_ms);
         }
-        if self.check_ms <= now_ms {
-            self.check_ms = now_ms + CHECK_MS;
-            self.has_appended = true;
+        if self.next_log_check_ms <= now_ms {
+            self.next_log_check_ms = now_ms + LOG_CHECK_INTERVAL_MS;
+            self.may_have_unwritten_records = true;
         }
 
         self.run_election();
         self.run_actions()?;
         self.publish(now_ms);
         if !self.failover.handover.awaits_successor(now_ms, &self.node) {
-            // Dropping the sender is the response.
-            self.stop = None;
+            // Dropping the sender lets a waiting shutdown proceed.
+            self.shutdown_waiter = None;
         }
         Ok(())
     }
@@ -255,7 +259,7 @@ impl NodeLoop {
     /// Whether records may have been appended since the last call. The caller must then start their
     /// write.
     pub(crate) fn take_appended(&mut self) -> bool {
-        std::mem::take(&mut self.has_appended)
+        std::mem::take(&mut self.may_have_unwritten_records)
     }
 
     /// Whether a peer is connected.
@@ -279,12 +283,12 @@ impl NodeLoop {
                 self.handle_connected(peer, Connection { number, link });
             }
             Event::Disconnected { peer, number } => {
-                if self.is_current(peer, number) {
+                if self.is_current_connection(peer, number) {
                     self.handle_disconnected(peer);
                 }
             }
             Event::Message { peer, number, message } => {
-                if self.is_current(peer, number) {
+                if self.is_current_connection(peer, number) {
                     self.handle_message(peer, message)?;
                 }
             }
@@ -313,7 +317,7 @@ impl NodeLoop {
             }
             Event::ChangeMembers(change) => self.node.request_change(change),
             Event::HandOver(response) => {
-                self.stop = Some(response);
+                self.shutdown_waiter = Some(response);
                 self.failover.prepare_stop(self.now_ms, &self.node);
             }
 
@@ -364,8 +368,8 @@ impl NodeLoop {
         }
     }
 
-    /// Whether the present connection to a peer has this number (LOOP-2).
-    fn is_current(&self, peer: NodeId, number: u64) -> bool {
+    /// Whether `number` identifies the current connection to `peer` (LOOP-2).
+    fn is_current_connection(&self, peer: NodeId, number: u64) -> bool {
         self.links.get(&peer).is_some_and(|connection| connection.number == number)
     }
 
@@ -377,7 +381,7 @@ impl NodeLoop {
             return Ok(());
         }
         if message == Message::HandOver && !self.storage.replica().has_room() {
-            // A node without free space cannot lead.
+            // Ignore the request to take over leadership: a node without free space cannot lead.
             return Ok(());
         }
         self.failover.measure_lateness(now_ms, &message);
@@ -428,7 +432,10 @@ impl NodeLoop {
         let members = bootstrap::members(self.node.own(), &self.summary, &self.configured, &peers);
         if let Some(members) = members {
             self.is_bootstrapping = true;
-            self.look_up(Lookup::SaveState(ClusterState { members, ..ClusterState::default() }))?;
+            self.submit_lookup(Lookup::SaveState(ClusterState {
+                members,
+                ..ClusterState::default()
+            }))?;
         }
         Ok(())
     }
@@ -449,8 +456,8 @@ impl NodeLoop {
             Done::ChunkWritten { number, outcome } => {
                 self.node.handle_chunk_written(number, outcome)
             }
-            // Use the current position. The one in the result may be older than what the node
-            // already knows.
+            // Read the durable end afresh: the position in the result may be older than the
+            // position that the node already knows.
             Done::Durable(_) => self.report_durable_end(),
             Done::Refused => self.node.handle_append_failed(),
             Done::Began(promise, durable) => {
@@ -471,7 +478,7 @@ impl NodeLoop {
         }
     }
 
-    /// Sends a piece that was read for a peer. `None` if the log has no more data.
+    /// Sends a piece that was read for a peer. `piece` is `None` if the log has no more data.
     fn send_piece(&mut self, request: ReadRequest, piece: Option<Piece>) {
         let ReadRequest { peer, flow, from, commit_lsn, .. } = request;
         let Some(Piece { end, bytes }) = piece else {
@@ -492,12 +499,12 @@ impl NodeLoop {
         while let Some(action) = self.node.poll_action() {
             match action {
                 Action::Send { to, message: Message::Unready { flow } } => {
-                    self.refuse(to, flow);
+                    self.reject_flow(to, flow);
                 }
                 Action::Send { to, message } => self.send(to, message),
-                Action::Run(operation) => self.submit(operation)?,
-                Action::LookUp(Lookup::Read(request)) => self.read(request)?,
-                Action::LookUp(lookup) => self.look_up(lookup)?,
+                Action::Run(operation) => self.submit_operation(operation)?,
+                Action::LookUp(Lookup::Read(request)) => self.read_and_send(request)?,
+                Action::LookUp(lookup) => self.submit_lookup(lookup)?,
                 Action::StopLeading => self.storage.replica().follow(),
                 Action::Commit(lsn) => self.storage.replica().set_commit_lsn(lsn),
                 Action::Notice(notice) => self.handle_notice(notice),
@@ -511,33 +518,34 @@ impl NodeLoop {
 
     /// Passes an operation to the disk thread, and decides whether changes of the log must wake the
     /// loop from now on.
-    fn submit(&self, operation: Operation) -> Result<(), StorageError> {
+    fn submit_operation(&self, operation: Operation) -> Result<(), StorageError> {
         match operation {
-            // The results of its appends wake a follower. It needs no other wakeups, unless records
-            // that it appended as leader are still being written.
+            // On a follower, the result of each append already wakes the loop. So stop listening to
+            // the log, unless records that this node appended as leader are still being written.
             Operation::Append(_) if self.log_wakeup.is_listening() => {
                 let log = self.storage.replica().log();
                 self.log_wakeup.set_listening(log.durable_lsn() != log.end_lsn());
             }
+            // On a leader, clients append to the log directly, bypassing the disk thread.
             Operation::Begin(_) => self.log_wakeup.set_listening(true),
             _ => {}
         }
         self.outputs.operations.send(operation).map_err(|_| thread_ended())
     }
 
-    fn look_up(&self, lookup: Lookup) -> Result<(), StorageError> {
+    fn submit_lookup(&self, lookup: Lookup) -> Result<(), StorageError> {
         self.outputs.lookups.send(lookup).map_err(|_| thread_ended())
     }
 
     /// Sends a part of the log: at once if it is in memory, otherwise after the catch-up thread has
     /// read it.
-    fn read(&mut self, mut request: ReadRequest) -> Result<(), StorageError> {
+    fn read_and_send(&mut self, mut request: ReadRequest) -> Result<(), StorageError> {
         request.bytes_max = request.bytes_max.min(PIECE_BYTES_MAX);
         let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
         match self.storage.read_memory(request.from, bytes_max) {
             MemoryRead::Piece(piece) => self.send_piece(request, Some(piece)),
             MemoryRead::AtEnd => self.send_piece(request, None),
-            MemoryRead::OnlyOnDisk => self.look_up(Lookup::Read(request))?,
+            MemoryRead::OnlyOnDisk => self.submit_lookup(Lookup::Read(request))?,
         }
         Ok(())
     }
@@ -554,7 +562,7 @@ impl NodeLoop {
         self.report_durable_end();
 
         let log = self.storage.replica().log();
-        self.has_appended = log.durable_lsn() != log.end_lsn();
+        self.may_have_unwritten_records = log.durable_lsn() != log.end_lsn();
         self.append_checks.send_modify(|checks| *checks += 1);
         Ok(())
     }

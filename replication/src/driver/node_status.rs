@@ -7,7 +7,7 @@
 //!   fences off all earlier epochs.
 //! - The *register* is a compare-and-set record that all nodes share. It grants each epoch to one
 //!   node.
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! - A *directory* is a replica's data directory, identified by a random id.
 //! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 //! - A client chooses an acknowledgement level: `local` (the leader's disk), `quorum` (a majority)
 //!   or `all`.
@@ -115,11 +115,11 @@ pub(crate) struct NodeStatus {
     pub(crate) register: RegisterState,
     /// Whether an operator chooses the leader.
     pub(crate) is_manual: bool,
-    /// Why this node did not become the leader the last time. `None` if it has known a leader
+    /// Why this node's last campaign failed. `None` if it has known a leader
     /// since.
     pub(crate) election_failure: Option<String>,
-    /// How long the register took to mark an epoch as active the last time, in milliseconds. `None`
-    /// if unknown.
+    /// The latency of the last request that marked an epoch as active in the register, in
+    /// milliseconds. `None` if unknown.
     pub(crate) register_ms: Option<u64>,
 }
 

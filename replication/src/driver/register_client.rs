@@ -35,13 +35,13 @@ use crate::protocol::timeouts::register_ms_for;
 use crate::protocol::view::RoleKind;
 
 /// The time between two checks of the register.
-const CHECK_MS: u64 = 10_000;
+const CHECK_INTERVAL_MS: u64 = 10_000;
 /// The time between two checks after a request to the register has failed.
-const CHECK_AGAIN_MS: u64 = 2000;
+const CHECK_RETRY_MS: u64 = 2000;
 
 /// After this many failures in a row, an event reports that the register does not respond. A
 /// register that the nodes host themselves may fail briefly while it elects its own leader.
-const FAILURES_REPORTED: u32 = 3;
+const FAILURES_BEFORE_REPORT: u32 = 3;
 
 /// A client of the register that grants epochs. Never blocks: results arrive as events.
 pub(crate) trait RegisterClient: Send {
@@ -70,9 +70,9 @@ pub(super) struct StoreClient {
     events: UnboundedSender<Event>,
     health: Arc<RegisterHealth>,
     /// Time of the next check of the register.
-    check_ms: u64,
+    next_check_ms: u64,
     /// Time limit of a check. It does not back off, so that operators learn of an outage early.
-    check_limit: Duration,
+    check_timeout: Duration,
     /// Whether the node leads, as it was last reported to the store.
     leads: bool,
     /// The members, as they were last reported to the store.
@@ -98,7 +98,7 @@ struct RegisterHealth {
 impl RegisterHealth {
     /// Waits for the register's response, up to the time limit. Counts failures, and reports when
     /// the register stops or resumes responding.
-    async fn wait<T>(
+    async fn await_response<T>(
         &self,
         limit: Duration,
         request: impl Future<Output = Result<T, StoreError>>,
@@ -110,14 +110,14 @@ impl RegisterHealth {
         match &response {
             Ok(_) => {
                 self.state.lock().failure = None;
-                if self.failures.swap(0, Ordering::Relaxed) >= FAILURES_REPORTED {
+                if self.failures.swap(0, Ordering::Relaxed) >= FAILURES_BEFORE_REPORT {
                     self.event_sink.emit(events::Event::new(EventKind::RegisterAnswers));
                 }
             }
             Err(StoreError(reason)) => {
                 self.state.lock().failure = Some(reason.clone());
                 // `fetch_add` returns the previous count.
-                if self.failures.fetch_add(1, Ordering::Relaxed) + 1 == FAILURES_REPORTED {
+                if self.failures.fetch_add(1, Ordering::Relaxed) + 1 == FAILURES_BEFORE_REPORT {
                     let event = events::Event::new(EventKind::RegisterSilent);
                     self.event_sink.emit(event.text("reason", reason));
                 }
@@ -134,7 +134,7 @@ impl StoreClient {
         setup: &Setup,
         events: &UnboundedSender<Event>,
     ) -> Option<Box<dyn RegisterClient>> {
-        let limit_ms = register_ms_for(setup.round_trip_ms);
+        let timeout_ms = register_ms_for(setup.round_trip_ms);
         let client = StoreClient {
             store: Arc::clone(setup.store.as_ref()?),
             lineage_id: setup.storage.identity().lineage_id,
@@ -147,24 +147,24 @@ impl StoreClient {
                 is_checking: AtomicBool::new(false),
                 state: Mutex::default(),
             }),
-            check_ms: 0,
-            check_limit: Duration::from_millis(limit_ms),
+            next_check_ms: 0,
+            check_timeout: Duration::from_millis(timeout_ms),
             leads: false,
             members: Members::default(),
         };
         Some(Box::new(client))
     }
 
-    /// Checks the register periodically, so that a lost, full or wrong one is reported before the
-    /// next election needs it.
+    /// Checks the register periodically, so that a problem with it is reported before the next
+    /// election depends on it.
     fn check_register(&mut self, node: &Node, now_ms: u64) {
-        // A learner cannot reach a register that the members keep, and does not need it.
-        let is_due = now_ms >= self.check_ms && node.role() != RoleKind::Learner;
+        // A learner cannot reach a register that the members host, and does not need it.
+        let is_due = now_ms >= self.next_check_ms && node.role() != RoleKind::Learner;
         if !is_due || self.health.is_checking.swap(true, Ordering::Relaxed) {
             return;
         }
         let is_failing = self.health.failures.load(Ordering::Relaxed) > 0;
-        self.check_ms = now_ms + if is_failing { CHECK_AGAIN_MS } else { CHECK_MS };
+        self.next_check_ms = now_ms + if is_failing { CHECK_RETRY_MS } else { CHECK_INTERVAL_MS };
 
         let store = Arc::clone(&self.store);
         let lineage_id = self.lineage_id;
@@ -175,14 +175,17 @@ impl StoreClient {
         let known_since = node.settings.members.since;
         let leader = self.leader;
         let own = node.own();
-        let limit = self.check_limit;
+        let limit = self.check_timeout;
         tokio::spawn(async move {
-            let checked = health.wait(limit, check_register(&*store, lineage_id, promised)).await;
+            let checked =
+                health.await_response(limit, check_register(&*store, lineage_id, promised)).await;
             health.is_checking.store(false, Ordering::Relaxed);
             if let Ok(members) = &checked {
-                let is_left_out =
+                // Detect a newer membership in which this node is not a voter. The status uses it
+                // to explain why this node has no leader.
+                let is_excluded =
                     members.since > known_since && !members.counts(own, leader.incarnation);
-                health.state.lock().newest = if is_left_out {
+                health.state.lock().newest = if is_excluded {
                     members.directories.keys().copied().collect()
                 } else {
                     Vec::new()
@@ -228,7 +231,8 @@ impl RegisterClient for StoreClient {
         let health = Arc::clone(&self.health);
         tokio::spawn(async move {
             let acquisition = acquire(&*store, lineage_id, &request, leader, promised);
-            let grant = health.wait(limit, acquisition).await.unwrap_or(EpochGrant::NoResponse);
+            let grant =
+                health.await_response(limit, acquisition).await.unwrap_or(EpochGrant::NoResponse);
             // The send fails only if the loop has ended.
             let _ = events.send(Event::EpochResponse { number, grant });
         });
@@ -243,7 +247,8 @@ impl RegisterClient for StoreClient {
         tokio::spawn(async move {
             let started = Instant::now();
             let activation = activate(&*store, lineage_id, epoch, leader);
-            let result = health.wait(limit, activation).await.unwrap_or(ActivationResult::Unknown);
+            let result =
+                health.await_response(limit, activation).await.unwrap_or(ActivationResult::Unknown);
             if result == ActivationResult::Active {
                 let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                 health.activation_ms.store(ms, Ordering::Relaxed);
@@ -255,7 +260,7 @@ impl RegisterClient for StoreClient {
 
     fn state(&self) -> (RegisterState, Option<u64>) {
         let health = &self.health;
-        let is_responding = health.failures.load(Ordering::Relaxed) < FAILURES_REPORTED;
+        let is_responding = health.failures.load(Ordering::Relaxed) < FAILURES_BEFORE_REPORT;
         let activation_ms = health.activation_ms.load(Ordering::Relaxed);
         let is_known = is_responding && activation_ms != UNKNOWN_MS;
         (health.state.lock().clone(), is_known.then_some(activation_ms))

@@ -12,7 +12,8 @@ use crate::protocol::node_id::NodeId;
 
 /// The parameters of [`start`](super::event_loop::start).
 pub(crate) struct Setup {
-    /// The settings of the protocol. Their members are those stored in the log's metadata.
+    /// The settings of the protocol. `settings.members` is the membership stored in the log's
+    /// metadata.
     pub(crate) settings: Settings,
     /// The log of the node.
     pub(crate) storage: Arc<Storage>,
@@ -28,8 +29,8 @@ pub(crate) struct Setup {
     /// A replica that lags without progress for this time is out of service: appends at level `all`
     /// no longer wait for it.
     pub(crate) out_of_service_ms: u64,
-    /// If records wait for a quorum for this time, they are acknowledged as soon as they are on the
-    /// leader's disk (level `local`). `None`: never.
+    /// If records have waited this long for a quorum, appends are acknowledged as soon as they are
+    /// on the leader's disk (level `local`). `None`: never.
     pub(crate) degrade_after_ms: Option<u64>,
     /// Round-trip time to the farthest node.
     pub(crate) round_trip_ms: u64,

@@ -51,8 +51,8 @@ impl SnapshotSender {
         Ok(Some(offer))
     }
 
-    /// Reads the next chunk, of at most `bytes_max`. `None` if `offset` is not the next one, or the
-    /// checkpoint cannot be read: then the peer has to start again.
+    /// Reads the next chunk, of at most `bytes_max`. `None` if `offset` does not continue the
+    /// previous chunk, or the checkpoint cannot be read. The peer must then restart the transfer.
     pub(crate) fn read(
         &mut self,
         peer: NodeId,

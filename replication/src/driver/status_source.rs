@@ -1,5 +1,5 @@
-//! Tracks the progress of a leader's followers, and derives from the state of the node what the
-//! event loop publishes: [`AckProgress`] and [`NodeStatus`].
+//! Tracks the progress of a leader's followers, and computes the two values that the event loop
+//! publishes: [`AckProgress`] and [`NodeStatus`].
 //!
 //! Terms
 //!
@@ -27,7 +27,7 @@ use crate::protocol::view::{PeerView, RoleKind};
 
 /// The loop updates the status at least ten times a second. After a longer gap than this, the
 /// process was suspended.
-const GAP_MS_MAX: u64 = 1000;
+const UPDATE_GAP_MS_MAX: u64 = 1000;
 
 /// Derives [`AckProgress`] and [`NodeStatus`] from the state of the node.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ pub(super) struct StatusSource {
     pub(super) awaited: BTreeSet<NodeId>,
     /// The first `commit_lsn` that a leader reported to this process.
     first_commit_lsn: Option<Lsn>,
-    /// `first_commit_lsn`, until all records below it are durable here.
+    /// Equal to `first_commit_lsn` while this node is still catching up to that LSN, then `None`.
     lacks_lsn: Option<Lsn>,
 }
 
@@ -60,9 +60,9 @@ struct Progress {
     /// reported its log.
     held_lsn: Option<Lsn>,
     /// Time of the last progress, or when there was nothing left to acknowledge.
-    progress_ms: u64,
+    last_progress_ms: u64,
     /// When the member was last fully caught up.
-    complete_ms: u64,
+    last_caught_up_ms: u64,
     /// Whether the leader still has the records that the member needs next.
     retained: bool,
 }
@@ -72,27 +72,27 @@ impl Progress {
         Progress {
             acked: LogPosition::START,
             held_lsn: None,
-            progress_ms: now_ms,
-            complete_ms: now_ms,
+            last_progress_ms: now_ms,
+            last_caught_up_ms: now_ms,
             retained: true,
         }
     }
 
     /// Records an acknowledgement. `durable` is the end of the leader's durable log.
     fn record_ack(&mut self, acked: LogPosition, durable: LogPosition, now_ms: u64) {
-        let is_complete = SegmentOffset::of(&acked) >= SegmentOffset::of(&durable);
-        if is_complete {
-            self.complete_ms = now_ms;
+        let is_caught_up = SegmentOffset::of(&acked) >= SegmentOffset::of(&durable);
+        if is_caught_up {
+            self.last_caught_up_ms = now_ms;
         }
-        if is_complete || self.acked != acked {
-            self.progress_ms = now_ms;
+        if is_caught_up || self.acked != acked {
+            self.last_progress_ms = now_ms;
         }
         self.acked = acked;
         self.held_lsn = Some(acked.lsn);
     }
 
     fn is_in_service(&self, now_ms: u64, out_of_service_ms: u64) -> bool {
-        now_ms.saturating_sub(self.progress_ms) < out_of_service_ms
+        now_ms.saturating_sub(self.last_progress_ms) < out_of_service_ms
     }
 }
 
@@ -110,9 +110,9 @@ impl StatusSource {
         }
     }
 
-    /// Updates the progress of the followers. Must be called before the node forgets a peer,
-    /// because the peer keeps the records that it acknowledged. `durable` is the end of this node's
-    /// durable log.
+    /// Updates the progress of the followers. Must be called before the node forgets a disconnected
+    /// peer. Otherwise the peer's last acknowledgement would be lost, although the peer still has
+    /// those records. `durable` is the end of this node's durable log.
     pub(super) fn update_follower_progress(
         &mut self,
         node: &Node,
@@ -152,15 +152,16 @@ impl StatusSource {
     fn skip_suspension(&mut self, now_ms: u64) {
         let gap_ms = now_ms.saturating_sub(self.updated_ms);
         self.updated_ms = now_ms;
-        if gap_ms > GAP_MS_MAX {
+        if gap_ms > UPDATE_GAP_MS_MAX {
             self.degradation.skip(gap_ms);
             for progress in self.progress.values_mut() {
-                progress.progress_ms += gap_ms;
+                progress.last_progress_ms += gap_ms;
             }
         }
     }
 
-    /// Whether `quorum` and `all` are acknowledged at `local`.
+    /// Whether the leader is in degraded mode, in which appends at the levels `quorum` and `all`
+    /// are acknowledged as soon as they reach level `local`.
     fn is_degraded(&self) -> bool {
         self.degradation.is_degraded() || !self.awaited.is_empty()
     }
@@ -222,18 +223,18 @@ impl StatusSource {
     }
 
     /// Updates which followers can still get the records that they need. `first_segment` is the
-    /// first segment of the log, and `front` the position where the log starts.
+    /// first segment of the log, and `log_start` is the position where the log starts.
     pub(super) fn update_retained(
         &mut self,
         node: &Node,
         first_segment: u64,
-        front: SegmentOffset,
+        log_start: SegmentOffset,
     ) {
         for (peer, progress) in &mut self.progress {
             progress.retained = match node.needed_by(*peer) {
                 // A follower with an empty log is at segment 0, and needs segment 1. A follower at
-                // `front` needs only the records after that position, which the log still has.
-                Some(needed) => needed.segment.max(1) >= first_segment || needed == front,
+                // `log_start` needs only the records after that position, which the log still has.
+                Some(needed) => needed.segment.max(1) >= first_segment || needed == log_start,
                 None => true,
             };
         }
@@ -254,8 +255,8 @@ impl StatusSource {
                 // The event loop knows no addresses.
                 address: String::new(),
                 durable_lsn: progress.acked.lsn.get(),
-                behind_bytes: self.distance(&progress.acked, &end),
-                behind_ms: now_ms.saturating_sub(progress.complete_ms),
+                behind_bytes: self.bytes_between(&progress.acked, &end),
+                behind_ms: now_ms.saturating_sub(progress.last_caught_up_ms),
                 in_service: progress.is_in_service(now_ms, self.out_of_service_ms),
                 connected: connected.contains(&peer),
                 retained: progress.retained,
@@ -289,7 +290,7 @@ impl StatusSource {
     }
 
     /// Bytes between two positions, if all segments in between have the configured size.
-    fn distance(&self, from: &LogPosition, to: &LogPosition) -> u64 {
+    fn bytes_between(&self, from: &LogPosition, to: &LogPosition) -> u64 {
         let segments = to.segment.saturating_sub(from.segment);
         (segments * self.segment_bytes + to.offset).saturating_sub(from.offset)
     }

@@ -1,5 +1,6 @@
 //! The log of a node, as the event loop and its threads share it: the engine's replica, a copy of
-//! the superblock's content, and what the log has refused or discarded since the last report.
+//! the superblock's content, and the refusals and discarded records that have not been reported
+//! yet.
 //!
 //! Terms
 //!
@@ -46,7 +47,7 @@ const DISCARDED_MAX: usize = 16;
 pub(crate) struct Discarded {
     /// The discarded records.
     pub(crate) lsns: LsnRange,
-    /// The fork file that contains them. `None` if there were none.
+    /// The fork file that contains them. `None` if no records were discarded.
     pub(crate) fork: Option<String>,
     /// If a checkpoint replaced the log: the LSN of the installed checkpoint.
     pub(crate) state_lsn: Option<Lsn>,
@@ -72,7 +73,7 @@ pub(crate) enum Done {
     NotBegun,
     /// The cluster state is stored.
     StateSaved,
-    /// The mark of data loss is cleared, because the lost records were fetched again.
+    /// The data-loss flag is cleared, because the lost records were fetched again.
     Refilled,
 }
 
@@ -138,7 +139,7 @@ pub(crate) struct Storage {
     identity: Identity,
     /// The checkpoint that is being received.
     received_checkpoint: Mutex<Option<ReceivedCheckpoint>>,
-    /// The checkpoints that backups are copying, the newest ones first.
+    /// The checkpoints that backups are copying, newest first.
     pub(crate) sent_checkpoints: Mutex<VecDeque<SentCheckpoint>>,
     /// Copy of the superblock's content, so that readers don't wait for the disk.
     metadata: Mutex<Metadata>,
@@ -149,7 +150,8 @@ pub(crate) struct Storage {
     discarded: Mutex<VecDeque<Discarded>>,
     /// Why the log refused records, until [`Storage::take_refused`] fetches it.
     refused: Mutex<Option<String>>,
-    /// Each caller in [`Storage::wait_for_room`] holds a clone, so the count shows waiting callers.
+    /// Counts the callers that are blocked in [`Storage::wait_for_room`]: each holds a clone, so a
+    /// reference count above 1 means that some caller is waiting.
     waiting: Arc<()>,
     /// The oldest segment that the backup lacks; [`u64::MAX`] without a backup.
     backup_segment: AtomicU64,
@@ -218,6 +220,7 @@ impl Storage {
     ///
     /// [`Log::wait_for_room`]: cairnlog_engine::Log::wait_for_room
     pub(crate) async fn wait_for_room(&self) -> Result<(), AppendError> {
+        // Held during the wait, so that `are_appends_blocked` sees this caller.
         let _waiting = Arc::clone(&self.waiting);
         let waited = self.replica.log().wait_for_room_async().await;
         waited.inspect_err(|error| self.record_refusal(error))
@@ -243,6 +246,7 @@ impl Storage {
 
     fn record_discarded(&self, truncated: Truncated, state_lsn: Option<Lsn>) {
         let mut discarded = self.discarded.lock();
+        // Drop the oldest entry if the queue is full.
         discarded.truncate(DISCARDED_MAX - 1);
         discarded.push_front(Discarded {
             lsns: truncated.given_up,
@@ -292,6 +296,7 @@ impl Storage {
             commit_lsn: self.replica.commit_lsn(),
             missing,
             members: members.unwrap_or_default(),
+            // The node fills in the histories when it sends the summary.
             histories: BTreeMap::new(),
         }
     }

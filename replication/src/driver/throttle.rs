@@ -34,8 +34,8 @@ struct Sample {
 pub(super) struct CatchUpThrottle {
     /// The sample of the last read.
     last_sample: Option<Sample>,
-    /// Whether the process has other logs. Their appends are not measured, so reads are then
-    /// throttled even while this log is idle.
+    /// Whether the process hosts other logs. Appends to those logs are not measured, so reads are
+    /// then throttled even while this log is idle.
     pub(super) is_shared: bool,
 }
 
@@ -54,13 +54,13 @@ impl CatchUpThrottle {
         let Some(previous) = previous else { return 0 };
 
         let elapsed_us = now_us - previous.at_us;
-        let new_bytes = appended_bytes - previous.appended_bytes;
-        let is_idle = new_bytes == 0 && !self.is_shared;
+        let newly_appended_bytes = appended_bytes - previous.appended_bytes;
+        let is_idle = newly_appended_bytes == 0 && !self.is_shared;
         if is_idle || elapsed_us == 0 || elapsed_us > SAMPLE_US_MAX {
             return 0;
         }
 
-        let allowed_bytes = APPEND_RATE_FACTOR * new_bytes;
+        let allowed_bytes = APPEND_RATE_FACTOR * newly_appended_bytes;
         let bytes_per_second = allowed_bytes.saturating_mul(MICROS_PER_SECOND) / elapsed_us;
         let bytes_per_second = bytes_per_second.max(FLOOR_BYTES_PER_SECOND);
         // The read and the pause together last as long as the read would at the allowed rate.

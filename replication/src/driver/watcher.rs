@@ -40,24 +40,25 @@ use crate::protocol::node_id::NodeId;
 use crate::protocol::segment_offset::SegmentOffset;
 use crate::protocol::view::RoleKind;
 
-/// A handover is reported again if the node still leads, and has sent no handover request for this
-/// time.
-const HANDS_OVER_AGAIN_MS: u64 = 600_000;
-/// If waiting records do not become durable for this time, the disk is reported as stalled.
-const STALLED_MS: u64 = 5000;
-/// After this time without a leader, and at most once in this time, the reason is reported.
-const LEADERLESS_MS: u64 = 10_000;
+/// A handover request within this time of the previous request is a retry, and is not reported.
+const HANDOVER_REPORT_GAP_MS: u64 = 600_000;
+/// The disk is reported as stalled if appended records make no progress towards durability for this
+/// long.
+const DISK_STALL_TIMEOUT_MS: u64 = 5000;
+/// How long the node must be without a leader before the reason is reported. Also the minimum time
+/// between two such reports.
+const LEADERLESS_REPORT_INTERVAL_MS: u64 = 10_000;
 /// Once there is free space again, a refusal is forgotten this long after it happened.
-const REFUSED_MS: u64 = 3000;
+const REFUSAL_EXPIRY_MS: u64 = 3000;
 /// Interval between checks for damaged segments.
-const DAMAGE_CHECK_MS: u64 = 1000;
+const DAMAGE_CHECK_INTERVAL_MS: u64 = 1000;
 
 /// What to do with an event.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Report {
     /// Count the event and log it.
     Event(Event),
-    /// Only count the event, because its log lines are limited.
+    /// Only count the event, because logging it is rate-limited.
     Count(EventKind),
     /// Only log the event, which was counted before.
     Log(Event),
@@ -68,7 +69,7 @@ pub(super) enum Report {
 struct FollowedLeader {
     node: NodeId,
     /// When the leader's last heartbeat arrived, or else when this node began to follow it.
-    contact_ms: u64,
+    last_contact_ms: u64,
     /// Whether the leader was reported as lost.
     is_lost: bool,
 }
@@ -88,18 +89,18 @@ pub(super) struct Watcher {
     is_formed: bool,
     role: RoleKind,
     /// A leader is reported as lost after this time without a heartbeat.
-    missed_ms: u64,
+    leader_timeout_ms: u64,
     leader: Option<FollowedLeader>,
-    /// The last time at which a node was known to lead.
-    led_ms: Option<u64>,
+    /// The last time at which any node was known to be the leader.
+    leader_last_seen_ms: Option<u64>,
     /// `None` before the first status.
     promised: Option<PromisedEpoch>,
     /// The last time at which this leader sent a handover request because of its disk.
-    handed_over_ms: Option<u64>,
+    last_handover_request_ms: Option<u64>,
     /// Whether the election timeouts are extended.
     is_backed_off: bool,
     /// The start of the period without a leader, or the time of the last report about that period.
-    leaderless_ms: u64,
+    leaderless_since_ms: u64,
     /// The last reported reason why no node leads.
     leaderless_reason: String,
     /// Members that are not connected.
@@ -115,38 +116,39 @@ pub(super) struct Watcher {
     /// free space.
     refused: Option<String>,
     /// The time of the last refusal.
-    refused_ms: u64,
+    last_refusal_ms: u64,
     followers: BTreeMap<NodeId, FollowerStatus>,
     durable: LogPosition,
     /// When the disk last made progress, or had nothing to write.
-    durable_ms: u64,
+    last_disk_progress_ms: u64,
     is_stalled: bool,
     /// The segments that were reported as damaged.
     damaged: BTreeSet<u64>,
     /// Whether the replica has lost records.
-    is_missing: bool,
+    has_missing_records: bool,
     /// The number of blocks that parity had repaired at the last check.
     repaired_blocks: u64,
     /// When the next check for damage is due.
-    damage_check_ms: u64,
+    next_damage_check_ms: u64,
     reports: VecDeque<Report>,
 }
 
 impl Watcher {
     /// A watcher for a node that starts with this log.
     pub(super) fn new(settings: &Settings, durable: LogPosition, now_ms: u64) -> Watcher {
-        let missed_ms = settings.heartbeat_interval_ms.saturating_mul(u64::from(MISSED_HEARTBEATS));
+        let leader_timeout_ms =
+            settings.heartbeat_interval_ms.saturating_mul(u64::from(MISSED_HEARTBEATS));
         Watcher {
             own: settings.node,
-            missed_ms,
+            leader_timeout_ms,
             is_formed: !settings.members.is_empty(),
             role: RoleKind::Follower,
             leader: None,
-            led_ms: None,
+            leader_last_seen_ms: None,
             promised: None,
-            handed_over_ms: None,
+            last_handover_request_ms: None,
             is_backed_off: false,
-            leaderless_ms: now_ms,
+            leaderless_since_ms: now_ms,
             leaderless_reason: String::new(),
             absent: Vec::new(),
             election_failure: None,
@@ -154,20 +156,20 @@ impl Watcher {
             degraded: Flap::new(),
             refusing: Flap::new(),
             refused: None,
-            refused_ms: now_ms,
+            last_refusal_ms: now_ms,
             followers: BTreeMap::new(),
             durable,
-            durable_ms: now_ms,
+            last_disk_progress_ms: now_ms,
             is_stalled: false,
             damaged: BTreeSet::new(),
-            is_missing: false,
+            has_missing_records: false,
             repaired_blocks: 0,
-            damage_check_ms: now_ms,
+            next_damage_check_ms: now_ms,
             reports: VecDeque::new(),
         }
     }
 
-    /// The next event.
+    /// Removes and returns the oldest pending report.
     pub(super) fn poll_report(&mut self) -> Option<Report> {
         self.reports.pop_front()
     }
@@ -176,21 +178,21 @@ impl Watcher {
         self.reports.push_back(Report::Event(event));
     }
 
-    /// Handles an event of the node.
+    /// Translates a notice from the protocol state machine into an event for operators.
     pub(super) fn handle_notice(&mut self, notice: Notice, now_ms: u64) {
         let event = match notice {
             Notice::Leads(epoch) => {
-                self.handed_over_ms = None;
+                self.last_handover_request_ms = None;
                 let event = Event::new(EventKind::Leads).epoch(epoch);
-                match self.led_ms {
-                    Some(led_ms) => event.number("leaderless_ms", now_ms.saturating_sub(led_ms)),
+                match self.leader_last_seen_ms {
+                    Some(seen_ms) => event.number("leaderless_ms", now_ms.saturating_sub(seen_ms)),
                     None => event,
                 }
             }
             Notice::StoppedLeading(epoch) => Event::new(EventKind::LeadershipLost).epoch(epoch),
             Notice::Follows(leader, epoch) => {
                 self.leader =
-                    Some(FollowedLeader { node: leader, contact_ms: now_ms, is_lost: false });
+                    Some(FollowedLeader { node: leader, last_contact_ms: now_ms, is_lost: false });
                 Event::new(EventKind::Follows).node(leader).epoch(epoch)
             }
             Notice::DidNotLead(epoch, reason) => {
@@ -210,12 +212,13 @@ impl Watcher {
         self.emit(event);
     }
 
-    /// This leader sends a handover request. It retries until another node leads, and only the
-    /// first request is reported.
+    /// Reports that this leader has sent a handover request. The leader retries until another node
+    /// takes over, and only the first request is reported.
     pub(super) fn handle_handover(&mut self, to: NodeId, now_ms: u64) {
-        let is_retry =
-            self.handed_over_ms.is_some_and(|last_ms| now_ms < last_ms + HANDS_OVER_AGAIN_MS);
-        self.handed_over_ms = Some(now_ms);
+        let is_retry = self
+            .last_handover_request_ms
+            .is_some_and(|last_ms| now_ms < last_ms + HANDOVER_REPORT_GAP_MS);
+        self.last_handover_request_ms = Some(now_ms);
         if !is_retry {
             self.emit(Event::new(EventKind::HandsOver).node(to));
         }
@@ -235,7 +238,8 @@ impl Watcher {
         }
     }
 
-    /// A sealed segment differs between replicas, or it became known which replica is wrong.
+    /// Reports that a sealed (immutable) segment differs between replicas, and which replica is
+    /// wrong, if that is known.
     pub(super) fn handle_mismatch(&mut self, mismatch: Mismatch) {
         let event = Event::new(EventKind::DigestsDiffer).number("segment", mismatch.segment);
         self.emit(match mismatch.node {
@@ -244,7 +248,7 @@ impl Watcher {
         });
     }
 
-    /// The log discarded records.
+    /// Reports records that were discarded by a truncation or by the installation of a snapshot.
     pub(super) fn handle_discarded(&mut self, discarded: &Discarded) {
         let Discarded { lsns, fork, state_lsn } = discarded;
         let event = match state_lsn {
@@ -255,7 +259,7 @@ impl Watcher {
         self.emit(event.given_up(lsns, fork.as_deref()));
     }
 
-    /// The log dropped old records.
+    /// Reports old records that retention has deleted.
     pub(super) fn handle_dropped(&mut self, dropped: &Dropped) {
         let event = Event::new(EventKind::RecordsDropped)
             .number("first_lsn", dropped.lsns.start.get())
@@ -266,7 +270,7 @@ impl Watcher {
         self.emit(event);
     }
 
-    /// A segment was repaired with data of a peer.
+    /// Reports that a segment was repaired with data from a peer.
     pub(super) fn handle_repaired(&mut self, segment: u64) {
         if !self.damaged.remove(&segment) {
             // The repair was faster than the periodic check, so the damage was not reported yet.
@@ -277,9 +281,9 @@ impl Watcher {
 
     /// Returns whether [`Watcher::handle_damaged`] is due and, if so, schedules the next check.
     pub(super) fn poll_damage_check(&mut self, now_ms: u64) -> bool {
-        let is_due = now_ms >= self.damage_check_ms;
+        let is_due = now_ms >= self.next_damage_check_ms;
         if is_due {
-            self.damage_check_ms = now_ms.saturating_add(DAMAGE_CHECK_MS);
+            self.next_damage_check_ms = now_ms.saturating_add(DAMAGE_CHECK_INTERVAL_MS);
         }
         is_due
     }
@@ -301,17 +305,18 @@ impl Watcher {
         }
     }
 
-    /// The log refused records, for example because the disk is full.
+    /// Remembers why the log refused records. The next [`Watcher::handle_status`] reports the
+    /// reason.
     pub(super) fn handle_refused(&mut self, reason: String, now_ms: u64) {
         self.refused = Some(reason);
-        self.refused_ms = now_ms;
+        self.last_refusal_ms = now_ms;
     }
 
-    /// Handles free space in the log. A node that reports itself as not ready may receive no
-    /// appends that would show its recovery, so a refusal is forgotten after [`REFUSED_MS`] even
-    /// without progress.
+    /// Called when the log has free space again. A node that reports itself as not ready may
+    /// receive no appends that would show its recovery, so a refusal is forgotten after
+    /// [`REFUSAL_EXPIRY_MS`] even without progress.
     pub(super) fn handle_free_space(&mut self, now_ms: u64) {
-        if now_ms >= self.refused_ms + REFUSED_MS {
+        if now_ms >= self.last_refusal_ms + REFUSAL_EXPIRY_MS {
             self.refused = None;
         }
     }
@@ -323,34 +328,39 @@ impl Watcher {
 
     /// Reports when the disk stalls or resumes: it stalls if `durable` stops advancing towards
     /// `end`, the end of the appended records. Any progress also clears the reason for a refusal.
-    pub(super) fn handle_log(&mut self, durable: LogPosition, end: LogPosition, now_ms: u64) {
+    pub(super) fn handle_log_progress(
+        &mut self,
+        durable: LogPosition,
+        end: LogPosition,
+        now_ms: u64,
+    ) {
         if durable != self.durable {
             self.refused = None;
         }
-        let is_complete = SegmentOffset::of(&durable) >= SegmentOffset::of(&end);
-        let waits_ms = now_ms.saturating_sub(self.durable_ms);
-        if is_complete || durable != self.durable {
+        let is_all_durable = SegmentOffset::of(&durable) >= SegmentOffset::of(&end);
+        let stalled_ms = now_ms.saturating_sub(self.last_disk_progress_ms);
+        if is_all_durable || durable != self.durable {
             self.durable = durable;
-            self.durable_ms = now_ms;
+            self.last_disk_progress_ms = now_ms;
             if std::mem::take(&mut self.is_stalled) {
-                self.emit(Event::new(EventKind::DiskAnswers).number("stalled_ms", waits_ms));
+                self.emit(Event::new(EventKind::DiskAnswers).number("stalled_ms", stalled_ms));
             }
-        } else if waits_ms >= STALLED_MS && !self.is_stalled {
+        } else if stalled_ms >= DISK_STALL_TIMEOUT_MS && !self.is_stalled {
             self.is_stalled = true;
-            self.emit(Event::new(EventKind::DiskStalled).number("stalled_ms", waits_ms));
+            self.emit(Event::new(EventKind::DiskStalled).number("stalled_ms", stalled_ms));
         }
     }
 
     /// Reports what has changed since the previous status of the node.
     pub(super) fn handle_status(&mut self, status: &NodeStatus, now_ms: u64) {
-        self.check_cluster(status);
+        self.check_cluster_formed(status);
         self.check_role(status);
         self.check_leader(status, now_ms);
         self.check_leaderless(status, now_ms);
         self.check_promise(status);
         self.check_links(status, now_ms);
         self.check_followers(status);
-        self.check_missing(status);
+        self.check_missing_records(status);
         self.check_degraded(status, now_ms);
         self.check_refused(now_ms);
     }
@@ -375,7 +385,7 @@ impl Watcher {
         self.emit_flap(event, report);
     }
 
-    fn check_cluster(&mut self, status: &NodeStatus) {
+    fn check_cluster_formed(&mut self, status: &NodeStatus) {
         if status.is_formed && !self.is_formed {
             self.is_formed = true;
             let members: Vec<String> = status.members.iter().map(NodeId::to_string).collect();
@@ -383,14 +393,14 @@ impl Watcher {
         }
     }
 
-    fn check_missing(&mut self, status: &NodeStatus) {
-        let was_missing = self.is_missing;
-        self.is_missing = status.missing_lsn.is_some();
+    fn check_missing_records(&mut self, status: &NodeStatus) {
+        let had_missing_records = self.has_missing_records;
+        self.has_missing_records = status.missing_lsn.is_some();
         match status.missing_lsn {
-            Some(lsn) if !was_missing => {
+            Some(lsn) if !had_missing_records => {
                 self.emit(Event::new(EventKind::RecordsMissing).number("lsn", lsn.get()));
             }
-            None if was_missing => self.emit(Event::new(EventKind::RecordsRefilled)),
+            None if had_missing_records => self.emit(Event::new(EventKind::RecordsRefilled)),
             _ => {}
         }
     }
@@ -400,7 +410,8 @@ impl Watcher {
         self.role = status.role;
         match status.role {
             // Before the cluster exists, every node is a learner, which is not worth an event.
-            // Remember another role, so that a node that remains a learner afterwards is reported.
+            // Store `Follower` instead, so that the role appears to change, and is reported, if the
+            // node is still a learner once the cluster exists.
             RoleKind::Learner if !status.is_formed => self.role = RoleKind::Follower,
             RoleKind::Learner if is_new => self.emit(Event::new(EventKind::Learns)),
             RoleKind::Candidate if is_new => {
@@ -410,24 +421,24 @@ impl Watcher {
         }
     }
 
-    /// Reports why no node leads, if that lasts, and again when the reason changes.
+    /// Reports why there is no leader if the outage persists, and again when the reason changes.
     fn check_leaderless(&mut self, status: &NodeStatus, now_ms: u64) {
         self.absent = status.absent(self.own);
         let is_leader_lost = self.leader.is_some_and(|leader| leader.is_lost);
         let has_leader = status.leader.is_some() && !is_leader_lost;
         if has_leader || status.members.is_empty() {
-            self.leaderless_ms = now_ms;
+            self.leaderless_since_ms = now_ms;
             self.leaderless_reason = String::new();
             self.election_failure = None;
             return;
         }
-        if now_ms.saturating_sub(self.leaderless_ms) < LEADERLESS_MS {
+        if now_ms.saturating_sub(self.leaderless_since_ms) < LEADERLESS_REPORT_INTERVAL_MS {
             return;
         }
         let reason = status.explain_missing_leader(self.own, &[]);
         if reason != self.leaderless_reason {
             self.emit(Event::new(EventKind::NoLeader).text("reason", reason.clone()));
-            self.leaderless_ms = now_ms;
+            self.leaderless_since_ms = now_ms;
             self.leaderless_reason = reason;
         }
     }
@@ -437,7 +448,7 @@ impl Watcher {
         explain_failed_campaign(reason, &self.absent)
     }
 
-    /// Why this node did not become the leader the last time, if no node has led since.
+    /// Why this node's last campaign failed. `None` once any node has become the leader.
     pub(super) fn election_failure(&self) -> Option<&str> {
         self.election_failure.as_deref()
     }
@@ -458,11 +469,11 @@ impl Watcher {
             return;
         }
 
-        let mut silent_ms = now_ms.saturating_sub(leader.contact_ms);
+        let mut silent_ms = now_ms.saturating_sub(leader.last_contact_ms);
         if let Some(age_ms) = status.heard_ms {
             silent_ms = silent_ms.min(age_ms);
         }
-        let is_lost = silent_ms > self.missed_ms;
+        let is_lost = silent_ms > self.leader_timeout_ms;
         if is_lost && !leader.is_lost {
             let event = Event::new(EventKind::LeaderLost).node(leader.node);
             self.emit(event.number("silent_ms", silent_ms));
@@ -472,15 +483,15 @@ impl Watcher {
 
         leader.is_lost = is_lost;
         if !is_lost {
-            leader.contact_ms = now_ms - silent_ms;
+            leader.last_contact_ms = now_ms - silent_ms;
         }
         self.leader = Some(leader);
     }
 
     /// Records that some node was the leader at this time.
     fn record_leader_seen(&mut self, at_ms: u64) {
-        if self.led_ms.is_none_or(|led_ms| led_ms < at_ms) {
-            self.led_ms = Some(at_ms);
+        if self.leader_last_seen_ms.is_none_or(|seen_ms| seen_ms < at_ms) {
+            self.leader_last_seen_ms = Some(at_ms);
         }
     }
 
@@ -513,7 +524,8 @@ impl Watcher {
         }
     }
 
-    /// Counts and logs the event of a flapping state, as far as `report` allows (WATCHER-1).
+    /// Counts and logs the event of a flapping state, subject to the rate limit in `report`
+    /// (WATCHER-1).
     fn emit_flap(&mut self, event: Event, report: FlapReport) {
         if report.has_changed {
             self.reports.push_back(Report::Count(event.kind));

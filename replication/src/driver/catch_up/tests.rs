@@ -111,6 +111,6 @@ fn an_older_cluster_state_replaces_no_newer_one() {
     disk.set_free_bytes(None);
     requests.send(Lookup::SaveState(state(2))).expect("it listens");
     assert!(matches!(events.blocking_recv(), Some(Event::OperationEnded(Ok(_)))));
-    std::thread::sleep(FULL_PAUSE + Duration::from_millis(200));
+    std::thread::sleep(DISK_FULL_RETRY_PAUSE + Duration::from_millis(200));
     assert_eq!(storage.cluster_state(), Some(state(2)));
 }

@@ -20,7 +20,8 @@ use crate::protocol::message::Message;
 use crate::protocol::view::RoleKind;
 
 impl NodeLoop {
-    /// Lets the failover check the node, and carries out the resulting tasks.
+    /// Runs the failover state machine against the current state of the node, and carries out the
+    /// resulting tasks.
     pub(super) fn run_election(&mut self) {
         let now_ms = self.now_ms;
         if let Some(register) = &mut self.outputs.register {
@@ -30,12 +31,12 @@ impl NodeLoop {
         self.failover.check_node(now_ms, &mut self.outputs.random, &self.node);
         self.watcher.handle_backoff(self.failover.backoff_ms());
 
-        let limit = Duration::from_millis(self.failover.register_ms_max());
+        let register_timeout = Duration::from_millis(self.failover.register_ms_max());
         while let Some(task) = self.failover.poll_task() {
             match task {
                 ElectionTask::Send(to, message) => {
-                    // Only a handover because of a full or slow disk is reported. One before an
-                    // orderly stop is expected.
+                    // Only a handover because of a full or slow disk is reported. A handover before
+                    // a graceful shutdown is routine.
                     if message == Message::HandOver && !is_stopping {
                         self.watcher.handle_handover(to, now_ms);
                     }
@@ -43,12 +44,17 @@ impl NodeLoop {
                 }
                 ElectionTask::AcquireEpoch { number, request } => {
                     if let Some(register) = &self.outputs.register {
-                        register.acquire_epoch(number, request, self.node.promised(), limit);
+                        register.acquire_epoch(
+                            number,
+                            request,
+                            self.node.promised(),
+                            register_timeout,
+                        );
                     }
                 }
                 ElectionTask::Activate(epoch) => {
                     if let Some(register) = &self.outputs.register {
-                        register.activate(epoch, limit);
+                        register.activate(epoch, register_timeout);
                     }
                 }
                 ElectionTask::Campaign(epoch, sets) => self.node.campaign_for(now_ms, epoch, sets),
@@ -74,13 +80,14 @@ impl NodeLoop {
 
     /// Starts a campaign at an operator's request. `response` receives the outcome.
     pub(super) fn campaign(&mut self, response: oneshot::Sender<Result<Epoch, String>>) {
-        self.promotion = Some(response);
+        self.promotion_response = Some(response);
         self.failover.campaign(self.now_ms, &self.node);
         // Start a manual campaign now, so that the role below shows whether it has started.
         if self.failover.manual.is_some() && self.node.role() == RoleKind::Follower {
             self.run_election();
         }
-        // While a campaign or a request to the register is in progress, the operator waits.
+        // Respond now unless a campaign or a request to the register is in progress. In those cases
+        // the response is sent when the attempt ends.
         if self.node.role() != RoleKind::Candidate && !self.failover.is_acquiring_epoch() {
             let led = self.node.led_epoch();
             self.finish_promotion(led.ok_or_else(|| self.explain_ineligibility()));
@@ -101,9 +108,9 @@ impl NodeLoop {
 
     /// Sends the outcome of a promotion to the operator who waits for it, if any.
     pub(super) fn finish_promotion(&mut self, response: Result<Epoch, String>) {
-        if let Some(promotion) = self.promotion.take() {
+        if let Some(promotion_response) = self.promotion_response.take() {
             // The send fails only if the operator no longer waits.
-            let _ = promotion.send(response);
+            let _ = promotion_response.send(response);
         }
     }
 }

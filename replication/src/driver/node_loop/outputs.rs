@@ -18,7 +18,7 @@ pub(crate) struct Outputs {
     pub(crate) lookups: Sender<Lookup>,
     /// The requests for the repair thread.
     pub(crate) jobs: Sender<Job>,
-    /// Receives [`Event::LogChanged`] when the log has changed.
+    /// The sender of the loop's own event queue, used for [`Event::LogChanged`] and by handles.
     pub(crate) events: UnboundedSender<Event>,
     /// The client of the service that grants epochs. `None`: an operator chooses the leader.
     pub(crate) register: Option<Box<dyn RegisterClient>>,

@@ -15,7 +15,8 @@ use crate::protocol::action::Notice;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::segment_offset::SegmentOffset;
 
-/// Maximum delay of the status while events only report progress.
+/// Minimum time between two status updates while the only events are routine replication traffic.
+/// Any other event updates the status at once.
 const STATUS_INTERVAL_MS: u64 = 10;
 
 impl NodeLoop {
@@ -38,7 +39,7 @@ impl NodeLoop {
         }
         if let Some(manual) = &mut self.failover.manual {
             manual.handle_notice(notice, self.now_ms);
-            if matches!(notice, Notice::DidNotLead(..)) && self.promotion.is_some() {
+            if matches!(notice, Notice::DidNotLead(..)) && self.promotion_response.is_some() {
                 manual.handle_failed_promotion();
             }
         }
@@ -78,13 +79,13 @@ impl NodeLoop {
     /// `bytes_max`.
     pub(crate) fn retain(&mut self, bytes_max: u64) {
         self.retain_for_followers_bytes = bytes_max;
-        let needed = self.node.needed_segment().min(self.storage.backup_segment());
-        self.storage.replica().retain_from(needed, bytes_max);
+        let first_needed_segment = self.node.needed_segment().min(self.storage.backup_segment());
+        self.storage.replica().retain_from(first_needed_segment, bytes_max);
         self.storage.replica().retain_dead_from(self.node.first_lsn_of_leader());
     }
 
-    /// Updates what the log retains for the followers and the backup, sends a new start of the log
-    /// to the followers, and records which configured nodes are not voters yet.
+    /// Updates what the log retains for the followers and the backup, notifies the followers if the
+    /// start of the log has moved, and records which configured nodes are not voters yet.
     fn update_retention_and_followers(&mut self) {
         self.retain(self.retain_for_followers_bytes);
         let replica = self.storage.replica();
@@ -96,8 +97,8 @@ impl NodeLoop {
             self.announced_first_lsn = first_lsn;
             self.node.broadcast_summary(&self.storage.summary());
         }
-        let front = SegmentOffset::of(&replica.front_place());
-        self.status_source.update_retained(&self.node, replica.first_segment(), front);
+        let log_start = SegmentOffset::of(&replica.front_place());
+        self.status_source.update_retained(&self.node, replica.first_segment(), log_start);
         let awaited = self.node.awaited_members();
         // If an operator forced this node to continue as the only survivor of a cluster, its own
         // disk is the intended quorum, so it does not wait for the other configured nodes.
@@ -120,7 +121,7 @@ impl NodeLoop {
         }
         status.election_failure = self.watcher.election_failure().map(str::to_owned);
         status.refused = self.watcher.refused().map(str::to_owned);
-        self.watch(&status, end, now_ms);
+        self.update_watcher(&status, end, now_ms);
         // The status is published before the events, so that a subscriber that reacts to an event
         // sees a status that is at least as new.
         *self.status.lock() = status;
@@ -134,7 +135,7 @@ impl NodeLoop {
     }
 
     /// Passes the state of the node and its log to the watcher, which derives events from changes.
-    fn watch(&mut self, status: &NodeStatus, end: LogPosition, now_ms: u64) {
+    fn update_watcher(&mut self, status: &NodeStatus, end: LogPosition, now_ms: u64) {
         for discarded in self.storage.take_discarded() {
             self.watcher.handle_discarded(&discarded);
         }

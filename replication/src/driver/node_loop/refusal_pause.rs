@@ -1,7 +1,7 @@
 //! Delays refusals of a leader's flow while this node's log cannot accept records, for example
 //! because its disk is full.
 //!
-//! A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! A *flow* is the ordered transfer of the log to one peer.
 //!
 //! A *refusal* is the message by which a follower rejects a flow. The leader resends the same data
 //! as soon as it receives one, so immediate refusals would cause a busy loop. While the refusal is
@@ -25,7 +25,7 @@ use crate::protocol::node_id::NodeId;
 /// The delay of the first repeated refusal.
 const PAUSE_MS_MIN: u64 = 100;
 
-/// The limit of the delay, which doubles with each further refusal.
+/// Upper bound of the delay, which doubles with each further refusal.
 const PAUSE_MS_MAX: u64 = 60_000;
 
 /// A refusal, and the connection to which it belongs.
@@ -46,7 +46,7 @@ pub(super) enum FreeSpace {
 /// Holds back one refusal until it is due.
 #[derive(Debug, Default)]
 pub(super) struct RefusalPause {
-    /// How often a refusal was repeated while the log stored nothing.
+    /// The number of consecutive refusals after the first, with no record stored in between.
     repeats: u32,
     /// The end of the durable records at the last refusal.
     durable: Option<LogPosition>,
@@ -56,7 +56,8 @@ pub(super) struct RefusalPause {
 }
 
 impl RefusalPause {
-    /// Keeps a refusal until [`RefusalPause::poll`] returns it. It replaces a waiting refusal.
+    /// Holds `refusal` back until [`RefusalPause::poll`] returns it. Any refusal that was already
+    /// held back is dropped.
     pub(super) fn handle_refusal(&mut self, now_ms: u64, durable: LogPosition, refusal: Refusal) {
         let has_progress = self.durable != Some(durable);
         self.durable = Some(durable);
@@ -74,18 +75,19 @@ impl RefusalPause {
         PAUSE_MS_MIN.saturating_mul(factor).min(PAUSE_MS_MAX)
     }
 
-    /// The refusal that waits.
+    /// The refusal that is being held back, if any.
     pub(super) fn waiting(&self) -> Option<&Refusal> {
         self.waiting.as_ref()
     }
 
-    /// Whether a refusal waits.
+    /// Whether a refusal is being held back.
     pub(super) fn is_waiting(&self) -> bool {
         self.waiting.is_some()
     }
 
     /// Removes and returns the waiting refusal, if it may be sent now.
     pub(super) fn poll(&mut self, now_ms: u64, free_space: FreeSpace) -> Option<Refusal> {
+        // The first refusal is sent even if the log is full (PAUSE-1).
         let may_send = free_space == FreeSpace::Available || self.repeats == 0;
         if may_send && self.due_ms <= now_ms { self.waiting.take() } else { None }
     }

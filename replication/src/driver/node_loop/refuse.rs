@@ -28,8 +28,8 @@ impl NodeLoop {
         }
     }
 
-    /// Refuses a flow: at once, or later if the log cannot accept records now.
-    pub(super) fn refuse(&mut self, peer: NodeId, flow: u64) {
+    /// Rejects a flow: at once, or later if the log cannot accept records now.
+    pub(super) fn reject_flow(&mut self, peer: NodeId, flow: u64) {
         let now_ms = self.now_ms;
         let message = Message::Unready { flow };
         self.check_refused(now_ms);
@@ -51,13 +51,13 @@ impl NodeLoop {
     pub(super) fn watch_log(&mut self, end: LogPosition, now_ms: u64) {
         let is_delaying_leader = self.refusal_pause.waiting().is_some_and(|refusal| {
             self.node.leader() == Some(refusal.peer)
-                && self.is_current(refusal.peer, refusal.connection)
+                && self.is_current_connection(refusal.peer, refusal.connection)
         });
-        let kept_reason =
+        let reason_to_restore =
             if is_delaying_leader { self.watcher.refused().map(str::to_owned) } else { None };
 
-        self.watcher.handle_log(self.durable, end, now_ms);
-        if let Some(reason) = kept_reason
+        self.watcher.handle_log_progress(self.durable, end, now_ms);
+        if let Some(reason) = reason_to_restore
             && self.watcher.refused().is_none()
         {
             self.watcher.handle_refused(reason, now_ms);
@@ -76,7 +76,7 @@ impl NodeLoop {
             FreeSpace::Exhausted
         };
         if let Some(refusal) = self.refusal_pause.poll(now_ms, free_space)
-            && self.is_current(refusal.peer, refusal.connection)
+            && self.is_current_connection(refusal.peer, refusal.connection)
         {
             self.send(refusal.peer, refusal.message);
         }

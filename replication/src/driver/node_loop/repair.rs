@@ -35,7 +35,8 @@ impl NodeLoop {
         Ok(())
     }
 
-    /// Adds this replica's version to each of a peer's digests, which start at `first_segment`.
+    /// Pairs each of a peer's digests, which start at `first_segment`, with this replica's digest
+    /// of the same segment.
     fn pair_with_own_digests(
         &self,
         first_segment: u64,
@@ -45,13 +46,13 @@ impl NodeLoop {
         let first_peer_segment =
             peer_digests.first().map_or(first_segment, |digest| digest.segment);
         let own_digests = replica.digests(first_peer_segment, DIGESTS_MAX);
-        let first_kept = replica.first_segment();
+        let first_retained_segment = replica.first_segment();
 
         let mut pairs = Vec::with_capacity(peer_digests.len());
         for peer_digest in peer_digests {
             let own = match own_digests.iter().find(|own| own.segment == peer_digest.segment) {
                 Some(own) => OwnDigest::Known(*own),
-                None if peer_digest.segment < first_kept => OwnDigest::Trimmed,
+                None if peer_digest.segment < first_retained_segment => OwnDigest::Trimmed,
                 None => OwnDigest::NotYet,
             };
             pairs.push((peer_digest, own));

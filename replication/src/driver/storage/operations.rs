@@ -7,7 +7,7 @@
 //! - A *checkpoint* is a snapshot of the state that the log's records produce.
 //! - A *fork file* preserves the records that a truncation removes.
 //!
-//! An operation returns when it is durable. The exception is the chunks of a checkpoint, which
+//! An operation returns once its effect is durable, except for the chunks of a checkpoint, which
 //! become durable together with the last chunk. The disk thread runs one operation at a time. An
 //! operation is *refused* if the log cannot carry it out but remains usable. Only failures that
 //! require reopening the log are errors.
@@ -123,15 +123,16 @@ impl Storage {
     /// Writes a chunk of a checkpoint. Refuses a chunk that does not continue the previous one,
     /// makes the checkpoint too large, or cannot be written.
     fn write_chunk(&self, chunk: &SnapshotChunk) -> Result<Outcome, ChangeError> {
-        let mut slot = self.received_checkpoint.lock();
+        let mut incoming = self.received_checkpoint.lock();
         if chunk.offset == 0 {
             // The unfinished checkpoint is discarded before the new one is created.
-            *slot = None;
+            *incoming = None;
             let writer = self.replica.take_transfer(chunk.state_lsn)?;
-            *slot = Some(ReceivedCheckpoint { writer, offset: 0 });
+            *incoming = Some(ReceivedCheckpoint { writer, offset: 0 });
         }
 
-        let Some(mut received) = slot.take_if(|received| received.offset == chunk.offset) else {
+        let Some(mut received) = incoming.take_if(|received| received.offset == chunk.offset)
+        else {
             return Ok(Outcome::Refused);
         };
         let end = chunk.offset.saturating_add(chunk.bytes.len() as u64);
@@ -148,14 +149,15 @@ impl Storage {
             received.writer.finish()?;
         } else {
             received.offset = end;
-            *slot = Some(received);
+            *incoming = Some(received);
         }
         Ok(Outcome::Completed)
     }
 
     /// Installs the received checkpoint, and replaces the log with an empty one that starts at
-    /// `beginning`. Records that the other log may lack go to a fork file: those after the position
-    /// where both logs diverge or, if that is unknown, those above `commit_lsn`.
+    /// `beginning`. Records that the sender's log may lack go to a fork file: those after `kept`,
+    /// the position where both logs diverge, or those above `commit_lsn` if that position is
+    /// unknown.
     fn install_snapshot(
         &self,
         beginning: &LogStart,

@@ -14,7 +14,7 @@ use parking_lot::MutexGuard;
 use super::{Piece, Storage, StorageError};
 use crate::protocol::node_id::NodeId;
 
-/// A flow that reads a segment sequentially.
+/// The open segment from which one flow reads sequentially.
 #[derive(Debug)]
 pub(in crate::driver) struct Reader {
     flow: u64,
@@ -51,7 +51,7 @@ impl Reader {
 }
 
 impl Storage {
-    /// Reads the log after a position from memory.
+    /// Reads up to `bytes_max` bytes at `from`, if they are still in the log's memory buffer.
     pub(crate) fn read_memory(&self, from: LogPosition, bytes_max: usize) -> MemoryRead {
         match self.replica.read_buffer((from.segment, from.offset), bytes_max) {
             BufferRead::AtEnd => MemoryRead::AtEnd,
@@ -89,9 +89,10 @@ impl Storage {
             MemoryRead::OnlyOnDisk => {}
         }
 
-        let kept = self.readers().remove(&peer).filter(|kept| kept.continues_at(flow, from));
-        let mut open = match kept {
-            Some(kept) => kept,
+        let reusable =
+            self.readers().remove(&peer).filter(|flow_reader| flow_reader.continues_at(flow, from));
+        let mut flow_reader = match reusable {
+            Some(flow_reader) => flow_reader,
             None => {
                 let missing = ReadError::Missing { segment: from.segment, lsn: from.lsn };
                 let reader = self.replica.read_raw(from)?.ok_or(missing)?;
@@ -99,13 +100,13 @@ impl Storage {
             }
         };
 
-        let piece = match open.ahead.take() {
+        let piece = match flow_reader.ahead.take() {
             Some(ahead) => Some(ahead.piece),
-            None => open.reader.next(bytes_max)?,
+            None => flow_reader.reader.next(bytes_max)?,
         };
         // Keep the segment open for the next read, unless it has ended or was changed meanwhile.
-        if piece.is_some() && open.reader.is_current() {
-            self.readers().insert(peer, open);
+        if piece.is_some() && flow_reader.reader.is_current() {
+            self.readers().insert(peer, flow_reader);
         }
         Ok(piece)
     }
@@ -114,15 +115,15 @@ impl Storage {
     /// Keeps at most one piece.
     pub(crate) fn read_ahead(&self, peer: NodeId, bytes_max: usize) {
         // The reader is absent from the map during the read. Only the catch-up thread uses it.
-        let Some(mut kept) = self.readers().remove(&peer) else { return };
-        if kept.ahead.is_none() && kept.reader.is_current() {
-            let from = kept.reader.place();
+        let Some(mut flow_reader) = self.readers().remove(&peer) else { return };
+        if flow_reader.ahead.is_none() && flow_reader.reader.is_current() {
+            let from = flow_reader.reader.place();
             // Ignore the error: the next read opens a new reader, and returns the error if it
             // persists.
-            let Ok(Some(piece)) = kept.reader.next(bytes_max) else { return };
-            kept.ahead = Some(ReadAhead { from, piece });
+            let Ok(Some(piece)) = flow_reader.reader.next(bytes_max) else { return };
+            flow_reader.ahead = Some(ReadAhead { from, piece });
         }
-        self.readers().insert(peer, kept);
+        self.readers().insert(peer, flow_reader);
     }
 
     /// Closes all open segments.

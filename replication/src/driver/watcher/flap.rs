@@ -1,7 +1,7 @@
 //! Limits how often a flapping state is logged, with a token bucket: a burst of lines is allowed at
 //! once, and then one line per interval.
 
-/// Maximum number of log lines at once about one state.
+/// The capacity of the token bucket: the maximum number of log lines in a burst.
 pub(super) const BURST: u32 = 4;
 
 /// After a burst, one more line is allowed per interval.
@@ -13,9 +13,9 @@ pub(super) struct Flap {
     is_on: bool,
     /// Changes since the last log line.
     changes: u64,
-    /// Log lines that are allowed now.
+    /// The tokens in the bucket. Each log line consumes one.
     lines_left: u32,
-    /// When one more log line is allowed.
+    /// When the next token is added.
     next_line_ms: u64,
 }
 
@@ -34,7 +34,7 @@ impl Flap {
         Flap { is_on: false, changes: 0, lines_left: BURST, next_line_ms: 0 }
     }
 
-    /// Sets the current state.
+    /// Sets the current state, and returns whether to count and log a change.
     pub(super) fn set(&mut self, is_on: bool, now_ms: u64) -> FlapReport {
         let has_changed = is_on != self.is_on;
         self.is_on = is_on;
@@ -42,7 +42,7 @@ impl Flap {
             self.changes += 1;
         }
 
-        // While the bucket is full, it earns no further lines, so the interval starts over.
+        // While the bucket is full, it gains no tokens, so the interval starts over.
         if self.lines_left == BURST {
             self.next_line_ms = now_ms.saturating_add(LOG_INTERVAL_MS);
         } else if now_ms >= self.next_line_ms {

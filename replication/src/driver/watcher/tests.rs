@@ -68,7 +68,7 @@ fn a_start_is_no_event() {
     let mut watcher = watcher();
     let start = NodeStatus { epoch: Epoch::new(7), promised_to: 2, ..status(RoleKind::Follower) };
     assert_eq!(after(&mut watcher, &start, 0), [""; 0]);
-    watcher.handle_log(LogPosition::START, LogPosition::START, 90_000);
+    watcher.handle_log_progress(LogPosition::START, LogPosition::START, 90_000);
     watcher.handle_damaged(&[], 0);
     assert_eq!(logged(&mut watcher), [""; 0]);
 }
@@ -238,10 +238,10 @@ fn refusals_are_reported_until_a_record_is_stored() {
         watcher.handle_refused("the disk is full".to_owned(), now_ms);
         let events = ["storage_refuses reason=\"the disk is full\""];
         assert_eq!(after(&mut watcher, &is, now_ms), events[usize::from(now_ms > 1)..]);
-        watcher.handle_log(LogPosition::START, LogPosition::START, now_ms);
+        watcher.handle_log_progress(LogPosition::START, LogPosition::START, now_ms);
     }
     let durable = LogPosition { lsn: Lsn::new(7), ..LogPosition::START };
-    watcher.handle_log(durable, durable, 10);
+    watcher.handle_log_progress(durable, durable, 10);
     assert_eq!(after(&mut watcher, &is, 10), ["storage_takes"]);
 }
 
@@ -250,9 +250,9 @@ fn refusals_are_reported_until_a_record_is_stored() {
 fn a_refusal_is_forgotten_when_there_is_room() {
     let mut watcher = watcher();
     watcher.handle_refused("the disk is full".to_owned(), 1000);
-    watcher.handle_free_space(999 + REFUSED_MS);
+    watcher.handle_free_space(999 + REFUSAL_EXPIRY_MS);
     assert_eq!(watcher.refused(), Some("the disk is full"));
-    watcher.handle_free_space(1000 + REFUSED_MS);
+    watcher.handle_free_space(1000 + REFUSAL_EXPIRY_MS);
     assert_eq!(watcher.refused(), None);
 }
 
@@ -278,8 +278,10 @@ fn discarded_records_are_reported_with_their_fork() {
 #[test]
 fn damage_is_reported_until_its_repair() {
     let mut watcher = watcher();
-    assert!(watcher.poll_damage_check(0) && !watcher.poll_damage_check(DAMAGE_CHECK_MS - 1));
-    assert!(watcher.poll_damage_check(DAMAGE_CHECK_MS));
+    assert!(
+        watcher.poll_damage_check(0) && !watcher.poll_damage_check(DAMAGE_CHECK_INTERVAL_MS - 1)
+    );
+    assert!(watcher.poll_damage_check(DAMAGE_CHECK_INTERVAL_MS));
     watcher.handle_damaged(&[3, 8], 0);
     watcher.handle_damaged(&[3, 8], 2);
     watcher.handle_repaired(3);
@@ -306,17 +308,17 @@ fn damage_is_reported_until_its_repair() {
 #[test]
 fn a_stalled_disk_is_reported_once() {
     let mut watcher = watcher();
-    watcher.handle_log(place(4096), place(8192), 0);
-    watcher.handle_log(place(4096), place(9000), STALLED_MS - 1);
+    watcher.handle_log_progress(place(4096), place(8192), 0);
+    watcher.handle_log_progress(place(4096), place(9000), DISK_STALL_TIMEOUT_MS - 1);
     assert_eq!(logged(&mut watcher), [""; 0]);
-    watcher.handle_log(place(4096), place(9000), STALLED_MS);
-    watcher.handle_log(place(4096), place(9999), STALLED_MS * 2);
+    watcher.handle_log_progress(place(4096), place(9000), DISK_STALL_TIMEOUT_MS);
+    watcher.handle_log_progress(place(4096), place(9999), DISK_STALL_TIMEOUT_MS * 2);
     assert_eq!(logged(&mut watcher), ["disk_stalled stalled_ms=5000"]);
-    watcher.handle_log(place(8192), place(9999), STALLED_MS * 3);
+    watcher.handle_log_progress(place(8192), place(9999), DISK_STALL_TIMEOUT_MS * 3);
     assert_eq!(logged(&mut watcher), ["disk_answers stalled_ms=15000"]);
     // Without pending writes the disk is not stalled.
-    watcher.handle_log(place(9999), place(9999), STALLED_MS * 9);
-    watcher.handle_log(place(9999), place(10_000), STALLED_MS * 9 + 1);
+    watcher.handle_log_progress(place(9999), place(9999), DISK_STALL_TIMEOUT_MS * 9);
+    watcher.handle_log_progress(place(9999), place(10_000), DISK_STALL_TIMEOUT_MS * 9 + 1);
     assert_eq!(logged(&mut watcher), [""; 0]);
 }
 
