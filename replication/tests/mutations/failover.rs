@@ -76,7 +76,7 @@ pub(super) const FAILOVER: &[Mutation] = &[
         what: "failover: a leader that no quorum has ever answered does not step down",
         edits: &[(
             "protocol/leader.rs",
-            "self.rounds.confirmed_ms().unwrap_or(self.began_ms)",
+            "self.rounds.confirmed_ms().unwrap_or(self.epoch_start_ms)",
             "self.rounds.confirmed_ms().unwrap_or(u64::MAX / 2)",
         )],
         test: "unit::failover::tests::a_leader_without_a_quorum_steps_down",

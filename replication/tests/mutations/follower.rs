@@ -17,8 +17,8 @@ pub(super) const FOLLOWER: &[Mutation] = &[
         edits: &[
             (
                 "protocol/follower.rs",
-                "-> bool { if self.is_fenced_off(promised) { self.fence(from); return false; } if promised.epoch >",
-                "-> bool { if promised.epoch == self.promised().epoch && promised != self.promised() { self.fence(from); return false; } if promised.epoch >",
+                "-> bool { if self.is_fenced_off(promised) { self.send_fenced(from); return false; } if promised.epoch >",
+                "-> bool { if promised.epoch == self.promised().epoch && promised != self.promised() { self.send_fenced(from); return false; } if promised.epoch >",
             ),
             (
                 "protocol/follower.rs",

@@ -7,8 +7,8 @@ pub(super) const PEER_REPAIR: &[Mutation] = &[
         what: "repair: a part of a range is taken for all of it",
         edits: &[(
             "protocol/anti_entropy/repair.rs",
-            "        if length < total {\n",
-            "        if length < total && false {\n",
+            "        if received_bytes < total {\n",
+            "        if received_bytes < total && false {\n",
         )],
         test: "unit::parts_of_one_range",
     },

@@ -16,8 +16,8 @@ pub(super) const QUORUMS: &[Mutation] = &[
         what: "a batch of an earlier epoch commits itself",
         edits: &[(
             "protocol/quorum.rs",
-            "(on_quorum.epoch == own_epoch).then_some(on_quorum)",
-            "{ let _ = own_epoch; Some(on_quorum) }",
+            "(quorum_position.epoch == own_epoch).then_some(quorum_position)",
+            "{ let _ = own_epoch; Some(quorum_position) }",
         )],
         test: "unit::a_commit_needs",
     },
@@ -115,7 +115,7 @@ pub(super) const QUORUMS: &[Mutation] = &[
         edits: &[(
             "protocol/rollback_detection.rs",
             "self.suspect_rollback(from, history);",
-            "let _ = history; self.exclude(from);",
+            "let _ = history; self.mark_lost(from);",
         )],
         test: CLUSTERS,
     },
