@@ -1,7 +1,7 @@
-//! The exit codes, and the exit code of each error.
+//! Defines the exit codes and [`Failure`], and maps each library error to an exit code.
 //!
-//! Errors of the engine already say what is wrong and what to do next, so their texts are mostly
-//! used as they are.
+//! The engine's error messages already say what is wrong and what to do next, so they are mostly
+//! passed through unchanged.
 
 use std::fmt::Display;
 use std::io;
@@ -17,7 +17,7 @@ use cairnlog_replication::{ClientError, ErrorKind, Outcome, ServerError, StreamE
 /// The result of a command, as its exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// Done.
+    /// The command succeeded.
     Done = 0,
     /// The command ran, but its result is negative: for example, damage was found, or the server is
     /// not the leader.
@@ -42,7 +42,7 @@ pub(crate) struct Failure {
     pub(crate) message: Option<String>,
     /// Whether a retry of the same request to the servers may succeed.
     pub(crate) is_temporary: bool,
-    /// The numbers of records that no longer exist, if the records after them can still be read.
+    /// Set if a read hit a gap after which it can resume: the LSNs or sequence numbers in the gap.
     pub(crate) missing_records: Option<Range<u64>>,
 }
 
@@ -51,12 +51,13 @@ impl Failure {
         Failure { message: Some(message.into()), ..exit.into() }
     }
 
-    /// A failure with [`Exit::No`].
+    /// A negative result ([`Exit::No`], exit code 1), as opposed to an error.
     pub(crate) fn no(message: impl Into<String>) -> Failure {
         Failure::new(Exit::No, message)
     }
 
-    /// An error on standard output. A closed pipe counts as success.
+    /// Converts an error in writing to standard output. A closed pipe ends the command with exit
+    /// code 0.
     pub(crate) fn output(error: io::Error) -> Failure {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Exit::Done.into();
@@ -68,7 +69,7 @@ impl Failure {
     pub(crate) fn open(directory: &Path, error: &OpenError) -> Failure {
         let failure = Failure::from(error.to_string());
         match error {
-            // All other errors name the directory, or do not concern it.
+            // These errors do not mention the directory, so add it to the message.
             OpenError::Io(_) | OpenError::Full(_) | OpenError::NotAFile(_) => {
                 format!("{}: {error}", directory.display()).into()
             }
@@ -82,7 +83,7 @@ impl Failure {
         }
     }
 
-    /// Adds the command that repairs the log in `directory` to the message.
+    /// Appends a hint to run `cairnlog repair` on `directory`.
     pub(crate) fn with_repair_hint(self, directory: &Path) -> Failure {
         let repair = format!("cairnlog repair --dir {}", directory.display());
         self.with_note(&format!("`{repair}` shows what can be repaired"))

@@ -1,8 +1,8 @@
 //! The `cairnlog` binary: the log, its server and its clients, for scripts and operators.
 //!
-//! `args` defines the command line, `commands` has one file per command, `exit` the exit codes,
-//! `health` the report of what is wrong with a cluster, and `http` the HTTP side of the server.
-//! Data goes to standard output, messages go to standard error.
+//! `args` defines the command line, and `commands` has one module per command. `exit` defines the
+//! exit codes, `health` detects problems in a cluster, and `http` is the HTTP server. Data goes to
+//! standard output, messages go to standard error.
 
 #![forbid(unsafe_code)]
 
@@ -43,6 +43,7 @@ fn first_argument_is(name: &str) -> bool {
 }
 
 fn run() -> Result<(), Failure> {
+    // `cairnlog work` re-executes this binary as a helper process, with a hidden first argument.
     if first_argument_is(work::supervisor::ARGUMENT) {
         return work::supervisor::run();
     }

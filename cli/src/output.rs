@@ -21,13 +21,13 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Prints a message to standard error. Control characters are escaped, so that text from users,
 /// files and servers cannot control the terminal.
 pub(crate) fn print_message(message: impl Display) {
-    let message = without_controls(&message.to_string());
+    let message = escape_controls(&message.to_string());
     // An error on standard error cannot be reported anywhere.
     let _ = writeln!(io::stderr(), "cairnlog: {message}");
 }
 
 /// The text with its control characters escaped, except newlines.
-pub(crate) fn without_controls(text: &str) -> String {
+pub(crate) fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         if c.is_control() && c != '\n' {
@@ -67,19 +67,20 @@ pub(crate) fn print_json(value: &Value) -> Result<(), Failure> {
 }
 
 /// Formats a byte count, adding binary units if the number is large.
-pub(crate) fn readable(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     match bytes {
         0..10_000 => bytes.to_string(),
         _ => format!("{bytes} ({})", BinaryBytes(bytes)),
     }
 }
 
-/// Whether standard output is a pipe whose reader is gone.
-pub(crate) fn reader_is_gone() -> bool {
+/// Whether standard output is a pipe whose read end has been closed.
+pub(crate) fn is_stdout_closed() -> bool {
     has_event(&io::stdout(), PollFlags::ERR)
 }
 
-/// Whether `poll` reports this event. `ERR` and `HUP` mean that the other end of a pipe is closed.
+/// Whether `poll` reports `event`, without blocking. `ERR` and `HUP` mean that the other end of a
+/// pipe is closed.
 pub(crate) fn has_event(file: &impl AsFd, event: PollFlags) -> bool {
     // `poll` always reports `ERR` and `HUP`, so no events need to be requested.
     let mut descriptors = [PollFd::new(file, PollFlags::empty())];

@@ -31,12 +31,12 @@ impl Progress {
         Progress { bar: None, verb: None, started_at: Instant::now(), last_line_at: Instant::now() }
     }
 
-    /// Shows a bar that counts bytes, on a terminal.
+    /// Shows a bar that counts bytes, if standard error is a terminal.
     pub(crate) fn of_bytes() -> Progress {
         Progress::with_bar("{bar:40} {bytes}/{total_bytes}, {binary_bytes_per_sec}, {eta} left")
     }
 
-    /// Shows a bar that counts records, on a terminal.
+    /// Shows a bar that counts records, if standard error is a terminal.
     pub(crate) fn of_records() -> Progress {
         Progress::with_bar("{bar:40} {human_pos}/{human_len} records, {eta} left")
     }

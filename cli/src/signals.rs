@@ -1,5 +1,5 @@
-//! The signals that stop a command: which of them this process inherited as ignored, and how
-//! asynchronous code waits for them.
+//! Async handling of the signals that stop a command, and detection of signals that this process
+//! inherited as ignored.
 
 use std::time::{Duration, Instant};
 
@@ -57,7 +57,7 @@ impl Signals {
 
     /// Waits for a signal that is not a duplicate of the one that has just arrived. Duplicates are
     /// common, because `timeout` and terminals signal both the process and its group.
-    pub(crate) async fn next_separate(&mut self) {
+    pub(crate) async fn next_distinct(&mut self) {
         let window_end = Instant::now() + DUPLICATE_WINDOW;
         loop {
             self.next().await;

@@ -1,5 +1,4 @@
-//! The location of a log, a directory or servers: `--dir`, `--server` and `--tls-dir` of the
-//! commands that accept both.
+//! Parses where a log is: in a directory (`--dir`), or on servers (`--server` and `--tls-dir`).
 //!
 //! Invariants
 //!  LOCATION-1. There is exactly one location. Flags take precedence over the environment:
@@ -115,7 +114,7 @@ impl FromArgMatches for Location {
             return Ok(Location::Servers(Cluster { log: flags.log.number, ..flags.cluster }));
         };
         reject_flags(matches, &SERVER_FLAGS, "--server, not with --dir")?;
-        refuse_cluster_ack(matches)?;
+        reject_cluster_ack(matches)?;
         match flags.log.directory(&directory) {
             Ok(directory) => Ok(Location::Directory(directory)),
             Err(text) => Err(Error::raw(ErrorKind::Io, text)),
@@ -130,19 +129,20 @@ impl FromArgMatches for Location {
 
 /// Whether the value comes from the command line, not from the environment or a default.
 fn is_on_command_line(matches: &ArgMatches, id: &str) -> bool {
+    // `value_source` may panic for an argument that this command does not define.
     let exists = matches.try_contains_id(id).is_ok();
     exists && matches.value_source(id) == Some(ValueSource::CommandLine)
 }
 
-/// Refuses flags that have no meaning at this location.
+/// Fails if one of `flags` is on the command line. `only_with` completes the error message.
 fn reject_flags(matches: &ArgMatches, flags: &[&str], only_with: &str) -> Result<(), Error> {
     let Some(id) = flags.iter().find(|id| is_on_command_line(matches, id)) else { return Ok(()) };
     let text = format!("--{} works only with {only_with}", id.replace('_', "-"));
     Err(Error::raw(ErrorKind::ArgumentConflict, text))
 }
 
-/// Refuses `--ack quorum` and `--ack all`, which a directory cannot reach.
-fn refuse_cluster_ack(matches: &ArgMatches) -> Result<(), Error> {
+/// Rejects `--ack quorum` and `--ack all`, which require a cluster.
+fn reject_cluster_ack(matches: &ArgMatches) -> Result<(), Error> {
     if let Ok(Some(&ack)) = matches.try_get_one::<Ack>("ack")
         && is_on_command_line(matches, "ack")
         && ack > Ack::Local
@@ -161,7 +161,7 @@ pub(crate) struct WhichLog {
 }
 
 impl WhichLog {
-    /// The directory of this log, if log 1 is in `root`.
+    /// The directory of this log. Log 1 is stored in `root` itself, and the others below it.
     pub(crate) fn directory(self, root: &Path) -> Result<PathBuf, String> {
         let Some(log @ 2..) = self.number else { return Ok(root.to_owned()) };
         let path = root.join(LOGS_DIRECTORY).join(log.to_string());
@@ -185,6 +185,7 @@ impl ChosenLog {
     }
 }
 
+// Adds no flags: `--log` is defined by the `Location` that is flattened next to this type.
 impl ClapArgs for ChosenLog {
     fn augment_args(command: Command) -> Command {
         command

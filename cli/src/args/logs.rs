@@ -70,7 +70,7 @@ pub(crate) struct LogLimitArgs {
     pub(crate) retain_bytes: Option<u64>,
 }
 
-/// Refuses 0: servers read it as no limit, while the user would mean to keep nothing.
+/// Rejects 0, which a user would mean as "keep nothing" but servers interpret as "no limit".
 fn parse_size_limit(text: &str) -> Result<u64, String> {
     match parse_bytes(text)? {
         0 => Err("the limit must be at least 1 byte; `none` keeps everything".to_owned()),

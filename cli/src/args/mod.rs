@@ -1,8 +1,8 @@
 //! The command line: every flag, with its unit, default, environment variable and help text.
 //! `serve` and `config` also read a configuration file.
 //!
-//! The doc comments of clap items are the help texts, line breaks included, and the names of their
-//! fields are the flags and the keys of the configuration file.
+//! Doc comments on clap items are the help texts, including their line breaks. Field names
+//! determine the flags and the keys of the configuration file.
 //!
 //! Precedence: flag, environment variable, configuration file, default.
 
@@ -51,7 +51,7 @@ pub(crate) use serve::{ConfigArgs, Coordination, ServeArgs};
 pub(crate) use settings::{Setting, settings};
 pub(crate) use streams::{StreamCommand, StreamSettingArgs};
 pub(crate) use values::{Format, RecordFormat, Switch, ack_of_directory, config_for};
-pub(crate) use variables::{name_variables, unknown_variables};
+pub(crate) use variables::{add_variables_note, unknown_variables};
 
 /// Crash-safe replicated log.
 ///
@@ -181,7 +181,8 @@ pub(crate) fn parse() -> Result<Args, Failure> {
     reparse_with_file(&text, name, std::env::args_os()).context(path.display())
 }
 
-/// Parses the arguments again, with the values of the file as defaults.
+/// Parses the arguments again, using the configuration file `text` as the defaults of the
+/// subcommand `name`.
 fn reparse_with_file<T: Into<std::ffi::OsString> + Clone>(
     text: &str,
     name: &str,
@@ -193,12 +194,12 @@ fn reparse_with_file<T: Into<std::ffi::OsString> + Clone>(
     args.map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => error.to_string(),
 
-        // The advice on usage is left out, because it does not fit an error in a file.
-        _ => summarize_error(&variables::name_source(error).to_string()),
+        // Omit clap's usage text, which would be misleading for an error in a file.
+        _ => summarize_error(&variables::add_variable_tip(error).to_string()),
     })
 }
 
-/// Reduces an error of clap to its first line and its tip.
+/// Shortens a clap error to its first line and its tip.
 fn summarize_error(error: &str) -> String {
     let line = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
     match error.lines().find_map(|line| line.trim_start().strip_prefix("tip: ")) {

@@ -1,7 +1,7 @@
 //! Parses points in time as users type them, such as `14:03`, `yesterday 14:03`,
 //! `2026-12-22T14:03:00Z` and `2h30m ago`.
 //!
-//! [`moment_at`] is pure: it receives the current time, including the local time zone.
+//! [`parse_moment_at`] is pure: it receives the current time, including the local time zone.
 //!
 //! Invariants
 //!  MOMENT-1. A time of day without a date is never in the future.
@@ -17,14 +17,14 @@ use chrono::{
     SecondsFormat, SubsecRound, TimeDelta, TimeZone,
 };
 
-use super::units::sum_ms;
+use super::units::parse_duration_ms;
 
 /// A moment, to the millisecond, with the time zone that it was given in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment(DateTime<FixedOffset>);
 
 impl Moment {
-    /// The local time of a record.
+    /// Converts a record's timestamp to local time. `None` if it is out of range.
     pub(crate) fn of_record(time_ms: u64) -> Option<Moment> {
         let time = DateTime::from_timestamp_millis(i64::try_from(time_ms).ok()?)?;
         Some(Moment(time.with_timezone(&Local).fixed_offset()))
@@ -45,11 +45,11 @@ impl fmt::Display for Moment {
 
 /// Parses a moment. Without a zone in the text, it is local time.
 pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
-    moment_at(text, &Local::now())
+    parse_moment_at(text, &Local::now())
 }
 
 /// Parses a moment relative to the current time `now`. The zone of `now` is the local one.
-fn moment_at<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Result<Moment, String> {
+fn parse_moment_at<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Result<Moment, String> {
     let text = text.trim();
     let found = match split_zone(text) {
         Some((text, zone)) => parse_absolute(text, &now.with_timezone(&zone)),
@@ -78,7 +78,7 @@ fn split_zone(text: &str) -> Option<(&str, FixedOffset)> {
 /// `now`, or a time ago such as `2h30m ago`.
 fn parse_relative<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<FixedOffset>> {
     let ago_ms = match text.strip_suffix(" ago") {
-        Some(ago) => i64::try_from(sum_ms(ago.trim_end())?).ok()?,
+        Some(ago) => i64::try_from(parse_duration_ms(ago.trim_end())?).ok()?,
         None if text == "now" => 0,
         None => return None,
     };
@@ -91,28 +91,32 @@ fn parse_absolute<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime
     let zone = now.timezone();
     let today = now.date_naive();
     let yesterday = || today.checked_sub_days(Days::new(1));
-    if let Some(time) = time_of_day(text) {
-        let moment = in_zone(today.and_time(time), &zone)?;
+    if let Some(time) = parse_time_of_day(text) {
+        let moment = resolve_local_time(today.and_time(time), &zone)?;
         // If that time is still to come today, it refers to yesterday (MOMENT-1).
         let is_past = moment <= *now;
-        return if is_past { Some(moment) } else { in_zone(yesterday()?.and_time(time), &zone) };
+        return if is_past {
+            Some(moment)
+        } else {
+            resolve_local_time(yesterday()?.and_time(time), &zone)
+        };
     }
     let (date, time) = match text.split_once(' ').or_else(|| text.split_once('T')) {
-        Some((date, time)) => (date, time_of_day(time.trim_start())?),
+        Some((date, time)) => (date, parse_time_of_day(time.trim_start())?),
         None => (text, NaiveTime::MIN),
     };
     let date = match date {
         "today" => today,
         "yesterday" => yesterday()?,
-        date => calendar_date(date)?,
+        date => parse_date(date)?,
     };
 
-    in_zone(date.and_time(time), &zone)
+    resolve_local_time(date.and_time(time), &zone)
 }
 
 /// A date such as `2026-12-22`.
-fn calendar_date(text: &str) -> Option<NaiveDate> {
-    // The parser of chrono also accepts shorter numbers, such as `2026-2-3`.
+fn parse_date(text: &str) -> Option<NaiveDate> {
+    // Check the shape first, because chrono also accepts shorter numbers, such as `2026-2-3`.
     let shape = text.bytes().map(|byte| if byte.is_ascii_digit() { b'0' } else { byte });
     if !shape.eq(*b"0000-00-00") {
         return None;
@@ -121,8 +125,8 @@ fn calendar_date(text: &str) -> Option<NaiveDate> {
 }
 
 /// A time of day such as `14:03`, `14:03:20` or `14:03:20.5`.
-fn time_of_day(text: &str) -> Option<NaiveTime> {
-    // The parser of chrono also accepts spaces and signs.
+fn parse_time_of_day(text: &str) -> Option<NaiveTime> {
+    // Check the characters first, because chrono also accepts spaces and signs.
     let is_well_formed = text.bytes().all(|b| b.is_ascii_digit() || matches!(b, b':' | b'.'));
     if !is_well_formed {
         return None;
@@ -131,15 +135,19 @@ fn time_of_day(text: &str) -> Option<NaiveTime> {
     NaiveTime::parse_from_str(text, format).ok()
 }
 
-/// The moment at which clocks of a zone show a local time (MOMENT-2).
-fn in_zone<Z: TimeZone>(local: NaiveDateTime, zone: &Z) -> Option<DateTime<FixedOffset>> {
+/// Resolves a local time in `zone`, handling daylight saving changes (MOMENT-2).
+fn resolve_local_time<Z: TimeZone>(
+    local: NaiveDateTime,
+    zone: &Z,
+) -> Option<DateTime<FixedOffset>> {
     let shows_local_time = |moment: &DateTime<Z>| {
         let shown = zone.from_utc_datetime(&moment.naive_utc());
         shown.naive_local() == local
     };
     match zone.from_local_datetime(&local) {
         MappedLocalTime::Single(moment) => Some(moment.fixed_offset()),
-        // At the end of the repeated hour, chrono also returns a time that no clock showed.
+        // At the very end of a repeated hour, one of chrono's two candidates does not convert back
+        // to `local`. Drop that candidate, and take the earliest of the rest.
         MappedLocalTime::Ambiguous(one, other) => {
             let shown = [one, other].into_iter().filter(shows_local_time);
             shown.min().map(|moment| moment.fixed_offset())
@@ -210,7 +218,7 @@ mod tests {
     /// Parses `text` at the moment `now`, in central Europe.
     fn parsed(text: &str, now: &str) -> String {
         let now = DateTime::parse_from_rfc3339(now).unwrap().with_timezone(&Changing);
-        moment_at(text, &now).map_or_else(|error| error, |moment| moment.to_string())
+        parse_moment_at(text, &now).map_or_else(|error| error, |moment| moment.to_string())
     }
 
     #[test]
@@ -323,7 +331,7 @@ mod tests {
     #[test]
     fn moments_count_from_1970() {
         let now = DateTime::parse_from_rfc3339("1970-01-02T00:00:00Z").unwrap();
-        assert_eq!(moment_at("00:00:01.5Z", &now).unwrap().ms(), 1500);
-        assert_eq!(moment_at("10d ago", &now).unwrap().ms(), 0);
+        assert_eq!(parse_moment_at("00:00:01.5Z", &now).unwrap().ms(), 1500);
+        assert_eq!(parse_moment_at("10d ago", &now).unwrap().ms(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Parses the numbers of nodes, and the values of `--peer`.
+//! Parses node ids and the values of `--peer`.
 //!
 //! Bounds: [`ADDRESSES_MAX`] addresses for each node.
 
@@ -17,7 +17,7 @@ pub(super) struct Peer {
     pub(super) addresses: Vec<String>,
 }
 
-/// The nodes of one value of `--peer`.
+/// The nodes listed in a single `--peer` argument.
 pub(super) type PeerList = Arc<[Peer]>;
 
 pub(super) fn parse_node(text: &str) -> Result<NodeId, String> {
@@ -29,8 +29,8 @@ pub(super) fn parse_peers(text: &str) -> Result<PeerList, String> {
     split_peers(text).iter().map(|peer| parse_peer(peer)).collect()
 }
 
-/// Splits a value of `--peer` into its nodes. White space separates nodes. A comma separates
-/// nodes if the next word has the form `ID=ADDR`, and otherwise the addresses of one node.
+/// Splits a value of `--peer` into its nodes. White space separates nodes. A comma starts a new
+/// node if the next word has the form `ID=ADDR`. Otherwise it adds an address to the current node.
 pub(super) fn split_peers(text: &str) -> Vec<String> {
     let mut peers: Vec<String> = Vec::new();
     for part in text.split(',') {

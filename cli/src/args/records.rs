@@ -81,14 +81,13 @@ pub(crate) struct AppendArgs {
 const DEFAULT_TIMEOUT_SECONDS: u64 = 30;
 
 impl AppendArgs {
-    /// The time limit for servers.
+    /// How long to wait for unavailable servers (`--timeout`).
     pub(crate) fn timeout(&self) -> Duration {
         Duration::from_secs(self.timeout.unwrap_or(DEFAULT_TIMEOUT_SECONDS))
     }
 }
 
-/// Parses the name of a producer into the number that the log stores: the bytes of the name, padded
-/// with zeros.
+/// Converts a producer name to its id: the name's bytes, zero-padded, as a little-endian integer.
 fn parse_producer(text: &str) -> Result<u128, String> {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
     let mut bytes = [0; 16];
@@ -106,7 +105,7 @@ fn parse_log_id(text: &str) -> Result<u128, String> {
     }
 }
 
-/// The records that a server returns.
+/// The choices for `--visibility`.
 const VISIBILITIES: &[Choice<Visibility>] = &[
     Choice {
         name: "committed",

@@ -183,6 +183,7 @@ pub(super) fn variable_for(flag: &str) -> String {
     format!("CAIRNLOG_{}", flag.replace('-', "_").to_uppercase())
 }
 
+/// Lets an environment variable set this flag. For use with clap's `mut_args`.
 fn with_variable(arg: Arg) -> Arg {
     let Some(variable) = arg.get_long().map(variable_for) else { return arg };
     arg.env(variable)
@@ -263,7 +264,7 @@ impl ServeArgs {
             coordination
         } else if !self.etcd_urls.is_empty() {
             Coordination::Etcd
-        } else if self.peers().count() >= 3 || self.was_in_quorum() {
+        } else if self.peers().count() >= 3 || self.used_quorum_coordination() {
             Coordination::Quorum
         } else {
             Coordination::Manual
@@ -273,7 +274,7 @@ impl ServeArgs {
     /// Whether the directory belongs to a cluster of three or more nodes that elect their leader.
     /// A node that is gone for good may be missing from --peer, but it stays a member until it is
     /// removed.
-    fn was_in_quorum(&self) -> bool {
+    fn used_quorum_coordination(&self) -> bool {
         self.dir.as_ref().is_some_and(|directory| {
             directory.join(CONTROL_DIRECTORY).is_dir() && others_of(directory) > 1
         })

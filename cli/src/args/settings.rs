@@ -1,8 +1,8 @@
 //! The settings of `serve`, from flags, environment variables, a configuration file, and defaults.
 //!
-//! A key of the file is the name of a flag with `_` for `-`, and its value is parsed like that of
-//! the flag. The values replace the defaults of the clap definitions, so flags and environment
-//! variables take precedence.
+//! Each key in the file is a flag name with `-` replaced by `_`, and its value is parsed like the
+//! flag's. The file's values are installed as clap defaults, so flags and environment variables
+//! take precedence.
 //!
 //! Invariants
 //!  SETTINGS-1. Every key is used or refused, never ignored. Test: `a_file_is_checked`.
@@ -20,7 +20,7 @@ use super::peers::split_peers;
 use super::{Args, ServeArgs};
 use crate::exit::{Context, Failure};
 
-/// Similarity of two names, from 0 to 1, above which one may be a misspelling of the other.
+/// The Jaro similarity (0 to 1) above which a name is treated as a likely misspelling.
 const SIMILARITY_MIN: f64 = 0.7;
 
 /// Where a setting that differs from its default comes from.
@@ -60,6 +60,7 @@ pub(crate) fn settings(args: &ServeArgs) -> Result<Vec<Setting>, Failure> {
         Some(path) => read_to_string(path).context(path.display())?,
         None => String::new(),
     };
+    // A syntax error is reported by `with_file_as_defaults` below.
     let file = text.parse::<Table>().unwrap_or_default();
 
     let mut command = with_file_as_defaults(Args::command(), "config", &text)?;
@@ -98,7 +99,7 @@ fn setting_of(arg: &Arg, matches: &ArgMatches, file: &Table) -> Option<Setting> 
 /// Flags that a file cannot set.
 const NOT_IN_FILE: [&str; 3] = ["config", "help", "version"];
 
-/// Returns the command with the values of the file as the defaults of its subcommand `name`.
+/// Installs the values in the TOML `text` as the defaults of the subcommand `name`.
 pub(super) fn with_file_as_defaults(
     command: Command,
     name: &str,
@@ -137,7 +138,7 @@ fn unknown_key_error(command: &Command, key: &str) -> String {
     format!("unknown key `{key}`: {advice}`cairnlog config` prints all keys")
 }
 
-/// The key or variable among `candidates` of which `name` may be a misspelling.
+/// Returns the candidate that the misspelled key or variable `name` most likely refers to.
 pub(super) fn most_similar<'a>(
     name: &str,
     candidates: impl Iterator<Item = &'a str>,

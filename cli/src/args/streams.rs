@@ -136,6 +136,7 @@ pub(crate) struct Stream {
 #[derive(Clone, Debug)]
 struct Given<T>(Option<T>);
 
+/// Extends a parser to accept `none`, which clears the setting.
 fn or_none<T>(
     parse: impl Fn(&str) -> Result<T, String> + Clone,
 ) -> impl Fn(&str) -> Result<Given<T>, String> + Clone {

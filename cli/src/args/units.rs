@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-const SIZES: [(&str, u64); 10] = [
+const SIZE_UNITS: [(&str, u64); 10] = [
     ("B", 1),
     ("kB", 1000),
     ("KB", 1000),
@@ -17,7 +17,7 @@ const SIZES: [(&str, u64); 10] = [
     ("GiB", 1 << 30),
     ("TiB", 1 << 40),
 ];
-const TIMES_MS: [(&str, u64); 5] =
+const TIME_UNITS_MS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// Parses a size.
@@ -26,7 +26,7 @@ pub(super) fn parse_bytes(text: &str) -> Result<u64, String> {
         return Ok(bytes);
     }
     if let Some((quantity, "")) = Quantity::split_off(text)
-        && let Some(factor) = factor_of(&SIZES, quantity.unit)
+        && let Some(factor) = factor_of(&SIZE_UNITS, quantity.unit)
     {
         let bytes = quantity.number.checked_mul(factor);
         return bytes.ok_or_else(|| "too large: the limit is 2^64 - 1 bytes".to_owned());
@@ -55,7 +55,7 @@ pub(super) fn parse_duration(text: &str) -> Result<f64, String> {
     let seconds = match text.parse() {
         Ok(seconds) => seconds,
         Err(_) => {
-            let ms = sum_ms(text).ok_or_else(|| expected_time_error("seconds"))?;
+            let ms = parse_duration_ms(text).ok_or_else(|| expected_time_error("seconds"))?;
             Duration::from_millis(ms).as_secs_f64()
         }
     };
@@ -65,7 +65,8 @@ pub(super) fn parse_duration(text: &str) -> Result<f64, String> {
     Ok(seconds)
 }
 
-/// Parses a time into a whole number of `unit`, which is `unit_ms` long.
+/// Parses a duration into a whole number of units. `unit` names the unit in error messages, and
+/// `unit_ms` is its length.
 fn parse_time(
     text: &str,
     unit: &str,
@@ -74,7 +75,7 @@ fn parse_time(
 ) -> Result<u64, String> {
     let time = if let Ok(number) = text.parse() {
         number
-    } else if let Some(ms) = sum_ms(text)
+    } else if let Some(ms) = parse_duration_ms(text)
         && ms.is_multiple_of(unit_ms)
     {
         ms / unit_ms
@@ -93,15 +94,15 @@ fn expected_time_error(unit: &str) -> String {
     )
 }
 
-/// The sum of the parts of a time such as `2h30m`, in milliseconds.
-pub(super) fn sum_ms(mut text: &str) -> Option<u64> {
-    let mut sum_ms = 0_u64;
+/// Parses a duration such as `2h30m` into milliseconds. `None` if it is malformed or overflows.
+pub(super) fn parse_duration_ms(mut text: &str) -> Option<u64> {
+    let mut total_ms = 0_u64;
     loop {
         let (quantity, rest) = Quantity::split_off(text)?;
-        let ms = quantity.number.checked_mul(factor_of(&TIMES_MS, quantity.unit)?)?;
-        sum_ms = sum_ms.checked_add(ms)?;
+        let ms = quantity.number.checked_mul(factor_of(&TIME_UNITS_MS, quantity.unit)?)?;
+        total_ms = total_ms.checked_add(ms)?;
         if rest.is_empty() {
-            return Some(sum_ms);
+            return Some(total_ms);
         }
         text = rest;
     }

@@ -8,10 +8,10 @@ use clap::{Command, CommandFactory, Error};
 
 use super::Args;
 use super::location::parse_address;
-use super::variables::name_source;
+use super::variables::add_variable_tip;
 
-/// Commands of other programs, each with the command of this program that it stands for.
-const COMMANDS: [(&str, &str); 9] = [
+/// Command names that users know from other tools, each with its Cairnlog equivalent.
+const COMMAND_SYNONYMS: [(&str, &str); 9] = [
     ("cat", "read"),
     ("check", "verify"),
     ("info", "inspect"),
@@ -23,8 +23,8 @@ const COMMANDS: [(&str, &str); 9] = [
     ("write", "append"),
 ];
 
-/// Flags of other programs, each with the flag of this program that it stands for.
-const FLAGS: [(&str, &str); 8] = [
+/// Flag names that users know from other tools, each with its Cairnlog equivalent.
+const FLAG_SYNONYMS: [(&str, &str); 8] = [
     ("addr", "--server"),
     ("data-dir", "--dir"),
     ("host", "--server"),
@@ -47,15 +47,16 @@ pub(super) fn exit(error: Error) -> ! {
     std::process::exit(code)
 }
 
-/// The text of an error, with colors.
+/// Renders a usage error with ANSI colors, adding the usage line and a suggestion.
 fn explain(error: Error, arguments: &[String]) -> String {
     let mut command = Args::command();
     command.build();
+    // Descend to the innermost subcommand that the user typed.
     let mut words = arguments.iter();
     while let Some(inner) = words.next().and_then(|word| command.find_subcommand(word)) {
         command = inner.clone();
     }
-    let mut error = name_source(error.format(&mut command));
+    let mut error = add_variable_tip(error.format(&mut command));
     if error.get(ContextKind::Usage).is_none() {
         let usage = ContextValue::StyledStr(command.render_usage());
         error.insert(ContextKind::Usage, usage);
@@ -112,7 +113,7 @@ fn tip_for_subcommand(
 ) -> Option<String> {
     let name = name_of(command);
     if name == "cairnlog"
-        && let Some(subcommand) = translate(&COMMANDS, word)
+        && let Some(subcommand) = translate(&COMMAND_SYNONYMS, word)
     {
         return Some(format!("{name} {subcommand}"));
     }
@@ -127,7 +128,7 @@ fn tip_for_subcommand(
 }
 
 fn tip_for_long_flag(name: &str, command: &Command) -> Option<String> {
-    if let Some(flag) = translate(&FLAGS, name)
+    if let Some(flag) = translate(&FLAG_SYNONYMS, name)
         && has_flag(command, flag)
     {
         return Some(flag.to_owned());
@@ -143,7 +144,7 @@ fn context_word(error: &Error, kind: ContextKind) -> Option<&str> {
     }
 }
 
-/// Looks a word of another program up in [`COMMANDS`] or [`FLAGS`].
+/// Looks up a word in [`COMMAND_SYNONYMS`] or [`FLAG_SYNONYMS`].
 fn translate(table: &[(&str, &'static str)], word: &str) -> Option<&'static str> {
     table.iter().find(|(foreign, _)| *foreign == word).map(|(_, translation)| *translation)
 }
@@ -154,7 +155,7 @@ fn is_typo(word: &str, known: &str) -> bool {
     strsim::damerau_levenshtein(word, known) == 1
 }
 
-/// Whether the command has the flag at the beginning of this text.
+/// Whether the command accepts `flag`, which may include a value, as in `--format json`.
 fn has_flag(command: &Command, flag: &str) -> bool {
     let name = flag.split(' ').next().unwrap_or_default().trim_start_matches("--");
     command.get_arguments().any(|arg| arg.get_long() == Some(name))
@@ -165,6 +166,7 @@ fn suggest_long_flags(letter: &str, command: &Command) -> Option<String> {
     let longs = command.get_arguments().filter_map(|arg| arg.get_long());
     let matching: Vec<String> =
         longs.filter(|long| long.starts_with(letter)).map(|long| format!("--{long}")).collect();
+    // The caller adds the outer quotes.
     (!matching.is_empty()).then(|| matching.join("' or '"))
 }
 

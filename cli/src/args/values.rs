@@ -1,7 +1,7 @@
-//! Values of flags that several commands share: choices among names, and the limits of a log.
+//! Flag types that several commands share: enumerated values, and a log's size and age limits.
 //!
 //! Invariants
-//!  VALUES-1. With `--dir` an ack level never claims more than one node.
+//!  VALUES-1. With `--dir`, the acknowledgement level is never higher than `local`.
 //!            Test: `a_directory_has_no_quorum`.
 
 use cairnlog_engine::disk::BackendChoice;
@@ -15,7 +15,7 @@ use super::units::{parse_bytes, seconds};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Switch {
-    // A configuration file has `true` and `false`.
+    // The aliases let a configuration file use `true` and `false`.
     #[value(alias = "true")]
     On,
     #[value(alias = "false")]
@@ -45,8 +45,8 @@ pub(crate) enum Format {
     Json,
 }
 
-/// One of the values that a flag accepts, for types of other crates, which cannot derive
-/// [`ValueEnum`].
+/// One possible value of a flag. Used for types from other crates, for which [`ValueEnum`] cannot
+/// be derived.
 pub(super) struct Choice<T> {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
@@ -168,9 +168,9 @@ pub(crate) fn config_for(segment_bytes: Option<u64>) -> Config {
 }
 
 pub(super) fn parse_lsn(text: &str) -> Result<Lsn, String> {
-    let ordinal: u64 =
+    let number: u64 =
         text.parse().map_err(|_| "expected a whole number, 1 or greater".to_owned())?;
-    Ok(Lsn::new(ordinal))
+    Ok(Lsn::new(number))
 }
 
 #[cfg(test)]

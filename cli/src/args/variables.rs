@@ -64,8 +64,8 @@ fn is_injected_by_kubernetes(name: &str, value: &str) -> bool {
         || (name.contains("_PORT") && (value.contains("://") || name.contains("_PORT_")))
 }
 
-/// Adds a tip to an error of clap if the refused value comes from an environment variable.
-pub(super) fn name_source(mut error: Error) -> Error {
+/// Adds a tip to a clap error if the rejected value comes from an environment variable.
+pub(super) fn add_variable_tip(mut error: Error) -> Error {
     if let Some(variable) = variable_with_refused_value(&error) {
         let tip = format!("the value comes from the environment variable {variable}");
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
@@ -74,7 +74,7 @@ pub(super) fn name_source(mut error: Error) -> Error {
 }
 
 fn variable_with_refused_value(error: &Error) -> Option<String> {
-    // The context is for example `--segment-bytes <BYTES>`.
+    // `refused` is the rejected flag, for example `--segment-bytes <BYTES>`.
     let ContextValue::String(refused) = error.get(ContextKind::InvalidArg)? else { return None };
     let flag = refused.split(' ').next()?;
     let long = flag.strip_prefix("--")?;
@@ -91,8 +91,8 @@ fn variable_with_refused_value(error: &Error) -> Option<String> {
     (is_set && !is_overridden).then_some(variable)
 }
 
-/// Adds to an error about the settings of `serve` which of them come from the environment.
-pub(crate) fn name_variables(failure: Failure, args: &ServeArgs) -> Failure {
+/// Extends a configuration error of `serve` with the environment variables that are in effect.
+pub(crate) fn add_variables_note(failure: Failure, args: &ServeArgs) -> Failure {
     let names: Vec<String> = settings(args)
         .unwrap_or_default()
         .iter()

@@ -1,10 +1,10 @@
 //! `append`: store lines as records, and print their LSNs.
 //!
-//! `transfer` has the one loop for all destinations: a log or a stream, in a directory (`local`)
-//! or on servers (`remote`). The input thread reads lines (`input`) and submits them. The main
-//! thread receives the responses, in order, and drives the network meanwhile. A third thread prints
-//! LSNs (`lsn_printer`). So records are acknowledged while the input pauses, and stored while
-//! standard output blocks.
+//! The destination is a log or a stream, in a directory (`local`) or on servers (`remote`). All
+//! destinations share the loop in `transfer`. The input thread reads lines (`input`) and submits
+//! them. The main thread receives the responses, in order, and drives the network meanwhile. A
+//! third thread prints LSNs (`lsn_printer`). So records are acknowledged while the input pauses,
+//! and stored while standard output blocks.
 //!
 //! Invariants
 //!  APPENDCMD-1. An LSN is published (queued for printing) when its record and all records before
@@ -13,12 +13,13 @@
 //!               command waits for the responses to the appends in flight, and reports them.
 //!               Test: `a_failure_says_what_is_known`.
 //!  APPENDCMD-3. With `--producer`, lines that the servers already hold at the requested level are
-//!               skipped. With `--print-lsn` they are submitted again, to get their LSNs.
+//!               skipped. With `--print-lsn` they are resubmitted as duplicates, which returns
+//!               their LSNs.
 //!               Test: `a_named_input_gets_its_lsns_again` in tests/server.rs.
 //!
-//! Bounds: a buffer for the longest line, and the appends in flight, which `local` or the client
-//! limits. A stream has one batch in flight. At the limit the command stops reading, so the pipe
-//! fills up and applies backpressure to its writer.
+//! Bounds: memory holds the longest line and the appends in flight, whose number `local` or the
+//! client limits. A stream has one batch in flight. At the limit the command stops reading, so the
+//! pipe fills up and applies backpressure to its writer.
 
 mod buffer;
 mod input;
@@ -47,7 +48,8 @@ use transfer::Transfer;
 
 /// Maximum size of a batch of lines. A longer line is a batch of its own.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-/// The longest line for a stream: the log stores the stream and the producer with each record.
+/// The longest line for a stream. 64 bytes of each record are reserved for the stream and producer
+/// metadata.
 const STREAM_LINE_BYTES_MAX: usize = RECORD_BYTES_MAX - 64;
 
 pub(crate) fn run(args: &AppendArgs) -> Result<(), Failure> {
@@ -71,7 +73,7 @@ pub(crate) fn run(args: &AppendArgs) -> Result<(), Failure> {
     };
 
     // The LSNs of the stored records are printed even if a later append has failed.
-    terminal.clear();
+    terminal.clear_progress();
     let print_result = printer.map_or(Ok(()), LsnPrinter::finish);
     append_result?;
     terminal.finish();

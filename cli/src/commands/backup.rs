@@ -15,7 +15,7 @@ use cairnlog_replication::backup::{
 use serde_json::{Value, json};
 
 use super::location::{LogLocation, of_all_logs};
-use super::ownership::create_for_owner_of;
+use super::ownership::switch_to_owner_of;
 use super::{connecting, facts};
 use crate::args::{
     Backup, BackupArgs, BackupCommand, BackupListArgs, BackupPruneArgs, BackupVerifyArgs, Format,
@@ -26,7 +26,7 @@ use crate::output::print_message;
 use crate::progress::Progress;
 
 /// The maximum number of concurrent object uploads.
-const WRITES_MAX: usize = 3;
+const UPLOADS_MAX: usize = 3;
 /// A request to a bucket is retried for this long.
 const RETRY_TIME: Duration = Duration::from_secs(10);
 
@@ -48,7 +48,7 @@ fn copy_all_logs(args: &BackupArgs, location: &Location, url: &BackupUrl) -> Res
     let mut reports = Vec::new();
     let mut first_failure = None;
     for log in &logs {
-        let fields = match copy(args, log, url) {
+        let fields = match copy_log(args, log, url) {
             Ok(copied) => json!({
                 "end_lsn": copied.end_lsn.get(),
                 "last_record": local_time(copied.last_ms),
@@ -78,7 +78,8 @@ pub(super) struct LogReport {
     pub(super) fields: Value,
 }
 
-/// Returns the fields of the first report, with the other reports as a list in `logs`.
+/// Merges the reports into one object. The first log's fields are at the top level, and the other
+/// logs are listed under `logs`. `reports` must not be empty.
 pub(super) fn combine_reports(mut reports: Vec<LogReport>) -> Value {
     let mut combined = reports.remove(0).fields;
     let mut others = Vec::new();
@@ -92,10 +93,10 @@ pub(super) fn combine_reports(mut reports: Vec<LogReport>) -> Value {
     combined
 }
 
-/// Copies the records that the backup of one log does not have yet.
-fn copy(args: &BackupArgs, log: &LogLocation, url: &BackupUrl) -> Result<Copied, Failure> {
+/// Backs up one log incrementally.
+fn copy_log(args: &BackupArgs, log: &LogLocation, url: &BackupUrl) -> Result<Copied, Failure> {
     let store = Arc::new(LogStore::new(open(url)?, log.number));
-    let copier = Copier::new(store).with_writes_max(WRITES_MAX).with_packing(args.pack);
+    let copier = Copier::new(store).with_writes_max(UPLOADS_MAX).with_packing(args.pack);
     match &log.location {
         Location::Directory(directory) => copy_directory(copier, directory, url),
         Location::Servers(cluster) => connecting::run_with_network_thread(async {
@@ -135,6 +136,7 @@ fn run_copier(
     url: &BackupUrl,
 ) -> Result<Copied, Failure> {
     let mut progress = Progress::of_job("copied");
+    // `true` also copies the newest checkpoint, even if none is due.
     let result = copier.copy(source, true, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
     for note in copier.take_notes() {
@@ -208,6 +210,7 @@ fn run_verify(args: &BackupVerifyArgs) -> Result<(), Failure> {
 fn run_prune(args: &BackupPruneArgs) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
     let store = open(url)?;
+    // Without `--keep`, the newest checkpoint is still kept.
     let checkpoints = args.keep.map_or(1, |keep| usize::try_from(keep).unwrap_or(usize::MAX));
     let kept = Kept { checkpoints, time: args.keep_for.map(Duration::from_secs) };
     let mut progress = Progress::of_job("deleted");
@@ -240,14 +243,14 @@ fn first_restorable_lsn(manifest: &Manifest) -> Option<u64> {
 
 pub(super) fn open(url: &BackupUrl) -> Result<Arc<dyn Store>, Failure> {
     if let BackupUrl::Directory(path) = url {
-        // The server continues the backup as this user. On NFS, root may have fewer permissions.
-        create_for_owner_of(path);
+        // Create files as the directory's owner, so that the server can continue the backup later.
+        // Also, root may have fewer permissions on NFS.
+        switch_to_owner_of(path);
     }
     open_store(url, RETRY_TIME).map_err(|error| backup_failure(url, &error.into()))
 }
 
-/// The failure for an error of a backup. The exit code is 1 if the backup is damaged, or belongs to
-/// another log.
+/// Converts a backup error. The exit code is 1 if the backup is damaged, or belongs to another log.
 pub(super) fn backup_failure(url: &BackupUrl, error: &BackupError) -> Failure {
     let exit = match error {
         BackupError::Manifest(_)
@@ -262,7 +265,7 @@ pub(super) fn backup_failure(url: &BackupUrl, error: &BackupError) -> Failure {
     }
 }
 
-/// Formats a time in the local time zone. Returns `None` for 0, which means that there is no time.
+/// Formats a time in the local time zone. Returns `None` for 0, which stands for "no timestamp".
 pub(super) fn local_time(time_ms: u64) -> Option<String> {
     if time_ms == 0 {
         return None;

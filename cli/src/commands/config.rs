@@ -30,10 +30,10 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
 /// Fails if one of the node's own certificates is expired or not yet valid. `serve` only warns in
 /// that case, because it can load a new certificate while it runs.
 fn check_certificates(args: &ServeArgs) -> Result<(), Failure> {
-    for folder in [&args.tls_dir, &args.etcd_tls_dir].into_iter().flatten() {
-        for certificate in certificates_in(folder).map_err(|error| error.to_string())? {
+    for tls_dir_path in [&args.tls_dir, &args.etcd_tls_dir].into_iter().flatten() {
+        for certificate in certificates_in(tls_dir_path).map_err(|error| error.to_string())? {
             let Some(warning) = certificate.warning() else { continue };
-            let text = format!("{}: {warning}", folder.display());
+            let text = format!("{}: {warning}", tls_dir_path.display());
             if certificate.is_own() && !certificate.is_valid() {
                 return Err(text.into());
             }
@@ -66,7 +66,7 @@ fn toml_line(setting: &Setting) -> String {
     }
 }
 
-/// Converts the text of a flag, so that numbers, `true` and `false` are printed without quotes.
+/// Converts a flag's value to TOML, so that numbers, `true` and `false` are printed without quotes.
 fn toml_value(text: &str) -> Value {
     // A value such as `007` stays a string, because as a number it would be read back as `7`.
     if let Ok(number) = text.parse::<i64>()

@@ -20,7 +20,7 @@ use crate::output::print_message;
 
 /// Time limit for a request to a server that may be down.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time limit of a request allows for at least this many round trips.
+/// A request's deadline is at least this many round-trip times.
 const DEADLINE_ROUND_TRIPS_MIN: u32 = 10;
 
 /// Runs the future and the network I/O on this thread. A second thread would cost more in context
@@ -93,8 +93,8 @@ pub(super) async fn connect(cluster: &Cluster) -> Result<Client, Failure> {
 pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure> {
     let has_certificates = config.tls_folder.is_some();
     // A common mistake is to pass the output directory of `cert`, not its subdirectory `client`.
-    let client_folder = config.tls_folder.as_ref().map(|folder| folder.join("client"));
-    let client_folder = client_folder.filter(|folder| folder.join("ca.pem").exists());
+    let client_dir = config.tls_folder.as_ref().map(|folder| folder.join("client"));
+    let client_dir = client_dir.filter(|folder| folder.join("ca.pem").exists());
     Client::connect(config).await.map_err(|error| {
         let is_refused = matches!(error, ClientError::Unreachable { is_refused: true, .. });
         let failure = match error {
@@ -102,7 +102,7 @@ pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure
             ClientError::Final(reason) => reason.text.into(),
             error => Failure::from(error),
         };
-        if let Some(folder) = &client_folder {
+        if let Some(folder) = &client_dir {
             return failure.with_note(&format!("use --tls-dir {}", folder.display()));
         }
         if is_refused && !has_certificates {

@@ -1,7 +1,7 @@
 //! `demo`: start three servers on this machine, and kill the leader under load.
 //!
-//! The steps: start a cluster, append records at `quorum`, kill the leader, wait for the next one,
-//! start the old one again, and check that every node has every acknowledged record.
+//! The steps: start a cluster, append records at `quorum`, kill the leader, wait for a new leader,
+//! restart the old leader, and check that every node has every acknowledged record.
 //!
 //! Bounds: the load lasts a few seconds, and each step has a time limit.
 //! Crash: the demo's files remain in the system's temporary directory. The servers exit when the
@@ -39,11 +39,11 @@ pub(crate) fn run(input: Option<&Path>) -> Result<(), Failure> {
     let lines = input.map(read_lines).transpose()?.unwrap_or_default();
     // The network needs its own thread: this one blocks on processes.
     connecting::run_with_network_thread(async {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut signals = Signals::new()?;
         let mut nodes = Nodes::start()?;
         select! {
-            ended = run_steps(&mut nodes, &lines, began) => ended,
+            result = run_steps(&mut nodes, &lines, started_at) => result,
             () = signals.next() => Err("interrupted".into()),
         }
     })
@@ -54,7 +54,7 @@ fn read_lines(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
     let bytes_max = RECORD_BYTES_MAX / BATCH_RECORDS;
     let bytes = fs::read(path).context(&name)?;
     let mut lines: Vec<Vec<u8>> = bytes.split(|byte| *byte == b'\n').map(Vec::from).collect();
-    // The text after the last newline is empty, and not a line.
+    // A trailing newline produces an empty last element, which is not a line.
     lines.pop_if(|last| last.is_empty());
     if lines.is_empty() || lines.iter().any(|line| line.len() > bytes_max) {
         let text = format!("the file is empty, or a line is over the limit of {bytes_max} bytes");
@@ -72,11 +72,15 @@ fn record(lines: &[Vec<u8>], number: usize) -> Vec<u8> {
     }
 }
 
-async fn run_steps(nodes: &mut Nodes, lines: &[Vec<u8>], began: Instant) -> Result<(), Failure> {
+async fn run_steps(
+    nodes: &mut Nodes,
+    lines: &[Vec<u8>],
+    started_at: Instant,
+) -> Result<(), Failure> {
     let leader = nodes.leader().await?;
     let directory = nodes.directory().display();
     print_message(format_args!("three servers with certificates run in {directory}"));
-    print_message(format_args!("node {leader} leads after {}", format_ms(began.elapsed())));
+    print_message(format_args!("node {leader} leads after {}", format_ms(started_at.elapsed())));
 
     let client = nodes.client(None, REQUEST_TIMEOUT).await?;
     let load = Load::default();
@@ -97,8 +101,8 @@ async fn run_steps(nodes: &mut Nodes, lines: &[Vec<u8>], began: Instant) -> Resu
     ))
 }
 
-/// Kills the leader under load, waits for the next one, and restarts the old one. Then stops the
-/// load.
+/// Kills the leader under load, waits for a new leader, and restarts the killed node. Then stops
+/// the load.
 async fn replace_leader(nodes: &mut Nodes, leader: usize, load: &Load) -> Result<(), Failure> {
     sleep(LOAD_BEFORE_KILL).await;
     let records = load.records.get();
@@ -140,7 +144,7 @@ impl Load {
         let (mut submitter, mut responses) = appender.split();
         self.end_lsn.set(Lsn::FIRST);
 
-        // The responses end when this future has dropped the submitter.
+        // When this future finishes it drops the submitter, which ends the stream of responses.
         let submit = async move {
             let mut first = 0;
             while !self.is_over.get() {
@@ -176,20 +180,20 @@ async fn verify_node(
 ) -> Result<(), Failure> {
     let client = nodes.client(Some(node), REQUEST_TIMEOUT).await?;
     let mut reader = client.read(ReadOptions::default().with_min_lsn(load.end_lsn.get())).await?;
-    let mut found = 0;
+    let mut found_records = 0;
     while let Some(stored) = reader.next().await? {
-        if stored.data != record(lines, found) {
+        if stored.data != record(lines, found_records) {
             let lsn = stored.lsn;
             return Err(Failure::no(format!("node {node} has a different record at LSN {lsn}")));
         }
-        found += 1;
+        found_records += 1;
     }
     client.close().await;
 
     let records = load.records.get();
-    if found as u64 != records {
+    if found_records as u64 != records {
         return Err(Failure::no(format!(
-            "node {node} has {found} records, but {records} were acknowledged"
+            "node {node} has {found_records} records, but {records} were acknowledged"
         )));
     }
     Ok(())

@@ -8,7 +8,7 @@
 //! Invariants
 //!  DIGESTCMD-1. A line covers committed records only: see [`Subject::committed_end`].
 //!
-//! Bounds: the file, and the buffers of a reader.
+//! Bounds: memory holds the digest file and one reader's buffers.
 
 pub(super) mod compare;
 pub(super) mod file;
@@ -79,13 +79,15 @@ fn add_line(args: &DigestArgs, streams: &Streams<'_>, locked: &mut File) -> Resu
     let subject = Subject::open(streams, args.stream.as_deref())?;
     let mut content = Vec::new();
     locked.read_to_end(&mut content).context(&path)?;
-    let mut file =
-        parse_for(&content, &subject).map_err(|text| Failure::no(format!("{path}: {text}")))?;
+    let mut file = parse_and_check(&content, &subject)
+        .map_err(|text| Failure::no(format!("{path}: {text}")))?;
 
     let mut addition = if content.is_empty() { file.header().to_owned() } else { String::new() };
+    // The committed records that no line covers yet, except those that were already trimmed.
     let numbers = file.end().max(subject.numbers().start)..subject.committed_end()?;
     if !numbers.is_empty() {
         let line = new_line(&file, &subject, numbers)?;
+        // The file's last line may lack its newline, for example after manual editing.
         if content.last().is_some_and(|last| *last != b'\n') {
             addition.push('\n');
         }
@@ -96,13 +98,14 @@ fn add_line(args: &DigestArgs, streams: &Streams<'_>, locked: &mut File) -> Resu
     locked.sync_all().context(&path)?;
 
     if let Some(url) = &args.copy_to {
-        copy(&file, subject.stream_id(), url)?;
+        upload(&file, subject.stream_id(), url)?;
     }
     output::print(&file.to_text())
 }
 
-/// Parses the content of a file, which may be empty, and checks that `subject` can continue it.
-fn parse_for(content: &[u8], subject: &Subject<'_>) -> Result<DigestFile, String> {
+/// Parses the content of a file, which may be empty, and checks that the file belongs to `subject`
+/// and covers no records beyond the subject's end.
+fn parse_and_check(content: &[u8], subject: &Subject<'_>) -> Result<DigestFile, String> {
     let file = if content.is_empty() {
         DigestFile::new(subject.log_id(), subject.stream())
     } else {
@@ -122,7 +125,7 @@ fn parse_for(content: &[u8], subject: &Subject<'_>) -> Result<DigestFile, String
     Ok(file)
 }
 
-/// Reads the records with these numbers, and returns the text of their line.
+/// Hashes the records in `numbers` (sequence numbers or LSNs), and returns the new line.
 fn new_line(
     file: &DigestFile,
     subject: &Subject<'_>,
@@ -141,7 +144,7 @@ fn new_line(
 
 /// Uploads the file to a backup store, under a name derived from its content. A file without lines
 /// is not uploaded.
-fn copy(file: &DigestFile, stream_id: Lsn, url: &BackupUrl) -> Result<(), Failure> {
+fn upload(file: &DigestFile, stream_id: Lsn, url: &BackupUrl) -> Result<(), Failure> {
     let Some(last) = file.lines().last() else { return Ok(()) };
     let name = format!("digests/{stream_id}-{}-{}", last.numbers.end, &last.digest[..NAME_DIGITS]);
     backup::open(url)?
@@ -150,7 +153,7 @@ fn copy(file: &DigestFile, stream_id: Lsn, url: &BackupUrl) -> Result<(), Failur
     Ok(())
 }
 
-/// For example `3 to 7, 9 to 9`.
+/// Formats ranges with inclusive ends, for example `3 to 7, 9 to 9`.
 fn format_ranges(ranges: &[Range<u64>]) -> String {
     let texts = ranges.iter().map(|range| format!("{} to {}", range.start, range.end - 1));
     texts.collect::<Vec<_>>().join(", ")

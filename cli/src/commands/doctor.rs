@@ -1,4 +1,4 @@
-//! `doctor`: check whether a log can run here, and how well. Changes no file of a log.
+//! `doctor`: check whether a log can run here, and how well. Never modifies an existing log.
 //!
 //! Units: bytes and microseconds.
 //! Crash: nothing is left behind. The temporary file has no name, or is unlinked before the first
@@ -28,7 +28,7 @@ use crate::output;
 use durable_writes::WriteTimes;
 use file_system::{free_bytes, type_of};
 
-/// A durable write above this time gets a warning.
+/// A median durable write slower than this produces a warning.
 const SLOW_WRITE_US: f64 = 5000.0;
 /// One active segment, one preallocated segment, and two for recycling.
 const SEGMENTS_MIN: u64 = 4;
@@ -85,10 +85,10 @@ impl Report {
         let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
         self.add_value("kernel", kernel.as_str());
         self.add_finding(Rating::Ok, "kernel", kernel);
-        let Some(existing) = self.examine_directory(directory) else { return };
-        self.examine_file_system(&existing);
-        self.examine_writes(&existing);
-        self.examine_driver(&existing);
+        let Some(existing_dir) = self.examine_directory(directory) else { return };
+        self.examine_file_system(&existing_dir);
+        self.examine_writes(&existing_dir);
+        self.examine_io_backend(&existing_dir);
         self.examine_limits();
     }
 
@@ -153,6 +153,7 @@ impl Report {
             if let Err(error) = check_locks(&opened) {
                 self.add_finding(Rating::Fail, "locks", error.to_string());
             }
+            // Detects a file system that may mirror its data across several devices.
             if has_copies(&opened) {
                 let text = "btrfs on several devices: it copies the log's files on write, to know \
                             which copy is current; appends are faster on one device";
@@ -211,7 +212,7 @@ impl Report {
         self.add_finding(rating, "durable write", text);
     }
 
-    fn examine_driver(&mut self, directory: &Path) {
+    fn examine_io_backend(&mut self, directory: &Path) {
         let disk = match OsDisk::open(directory, false, BackendChoice::Auto) {
             Ok(disk) => disk,
             Err(error) => {
@@ -232,16 +233,16 @@ impl Report {
     }
 
     fn examine_limits(&mut self) {
-        let show = |limit: Option<String>| limit.unwrap_or_else(|| "unlimited".to_owned());
+        let or_unlimited = |limit: Option<String>| limit.unwrap_or_else(|| "unlimited".to_owned());
         let files = getrlimit(Resource::Nofile).current;
         self.add_value("open_files", files);
         let has_few_files = files.is_some_and(|files| files < OPEN_FILES_MIN);
         let rating = if has_few_files { Rating::Warn } else { Rating::Ok };
-        self.add_finding(rating, "open files", show(files.map(|files| files.to_string())));
+        self.add_finding(rating, "open files", or_unlimited(files.map(|files| files.to_string())));
         let locked = getrlimit(Resource::Memlock).current;
         self.add_value("memlock_bytes", locked);
         let locked = locked.map(|bytes| BinaryBytes(bytes).to_string());
-        self.add_finding(Rating::Ok, "locked memory", show(locked));
+        self.add_finding(Rating::Ok, "locked memory", or_unlimited(locked));
     }
 
     fn worst(&self) -> Rating {

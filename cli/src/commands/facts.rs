@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::args::Format;
 use crate::exit::Failure;
-use crate::output::{self, readable, without_controls};
+use crate::output::{self, escape_controls, format_bytes};
 
 /// Keys that come first, in this order.
 const LEADING_KEYS: [&str; 9] = [
@@ -25,7 +25,7 @@ const KEY_WIDTH: usize = 18;
 
 /// Prints a result in the format that the user has chosen.
 pub(super) fn print(result: &Value, format: Format) -> Result<(), Failure> {
-    output::print_as(format, &without_controls(&to_text(result)), result)
+    output::print_as(format, &escape_controls(&to_text(result)), result)
 }
 
 /// Formats a result as lines of a key and its value.
@@ -64,7 +64,7 @@ fn in_display_order(facts: &Map<String, Value>) -> impl Iterator<Item = (&String
 /// Formats the value of a key. A large byte count is also shown in binary units.
 fn format_fact(key: &str, value: &Value) -> String {
     match value.as_u64() {
-        Some(bytes) if key.ends_with("bytes") => readable(bytes),
+        Some(bytes) if key.ends_with("bytes") => format_bytes(bytes),
         _ => plain(value),
     }
 }

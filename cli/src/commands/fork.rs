@@ -13,7 +13,7 @@ use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::lineage::{self, LineageError, others_of};
 use serde_json::json;
 
-use super::ownership::create_for_owner_of;
+use super::ownership::switch_to_owner_of;
 use super::read::format::{OutputRecord, RecordWriter};
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
@@ -33,6 +33,7 @@ pub(crate) fn run(args: &ForkArgs) -> Result<(), Failure> {
     let forks = forks.map_err(|error| error.to_string())?;
     let Some(lsn) = args.lsn else { return list(directory, &forks, args.format) };
 
+    // Several forks may begin at the same LSN. Collect the epochs of those that match.
     let mut epochs = Vec::new();
     for &(fork_lsn, epoch) in &forks {
         if fork_lsn == lsn && args.epoch.is_none_or(|wanted| epoch.get() == wanted) {
@@ -43,6 +44,7 @@ pub(crate) fn run(args: &ForkArgs) -> Result<(), Failure> {
         [] => Err(Failure::no(format!(
             "no fork begins at LSN {lsn}: list all forks with `cairnlog fork` without --lsn"
         ))),
+        // Printing defaults to the newest fork, but a restore requires an unambiguous choice.
         [.., newest] if !args.restore => print(directory, lsn, *newest, args.format),
         [epoch] => restore(directory, lsn, *epoch),
         _ => {
@@ -54,6 +56,7 @@ pub(crate) fn run(args: &ForkArgs) -> Result<(), Failure> {
     }
 }
 
+/// Prints one line per fork. An unreadable fork is reported, and fails the command at the end.
 fn list(directory: &Path, forks: &[(Lsn, Epoch)], format: RecordFormat) -> Result<(), Failure> {
     let mut result = Ok(());
     for (lsn, epoch) in forks {
@@ -101,15 +104,15 @@ fn print(directory: &Path, lsn: Lsn, epoch: Epoch, format: RecordFormat) -> Resu
             writer.write(&OutputRecord::from(record.borrowed()))?;
             continue;
         }
-        // Print the records before the error.
+        // At the end of the fork or at an error, flush the records that were read so far.
         writer.flush()?;
         return next.map(drop).map_err(fork_failure);
     }
 }
 
-/// Undoes a rollback.
+/// Undoes a rollback by appending the fork's records to the log again.
 fn restore(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<(), Failure> {
-    create_for_owner_of(directory);
+    switch_to_owner_of(directory);
     let other_members = others_of(directory);
     let undone = lineage::undo(directory, lsn, epoch).map_err(|error| match error {
         LineageError::Open(error) => Failure::open(directory, &error),

@@ -29,17 +29,17 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     let directory = &args.path;
     report_uncovered_logs(directory, LeftOut::UseDirectory);
     let mut output = output::stdout()?;
-    let mut written = Ok(());
-    let inspected = cairnlog_engine::offline::inspect(directory, &mut |item| {
-        written = match args.format {
+    let mut write_result = Ok(());
+    let inspect_result = cairnlog_engine::offline::inspect(directory, &mut |item| {
+        write_result = match args.format {
             Format::Text => writeln!(output, "{}", as_text(&item)),
             Format::Json => writeln!(output, "{}", json::as_json(&item)),
         };
         // Stop at an output error, such as a closed pipe.
-        if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if write_result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
-    written.and_then(|()| output.flush()).map_err(Failure::output)?;
-    inspected.map_err(|error| Failure::open(directory, &error))
+    write_result.and_then(|()| output.flush()).map_err(Failure::output)?;
+    inspect_result.map_err(|error| Failure::open(directory, &error))
 }
 
 /// The item as a line of text.
@@ -99,7 +99,7 @@ fn as_text(item: &Inspected) -> String {
     }
 }
 
-/// `name: text`, or `name: fault` if the content cannot be decoded.
+/// Formats `name: text`, or `name: fault` if the content cannot be decoded.
 fn line<T>(
     name: impl Display,
     content: &Result<T, Fault>,
@@ -122,6 +122,7 @@ fn superblock_text(superblock: &Superblock) -> String {
         superblock.block_bytes,
         superblock.cell.len()
     );
+    // A cut is a truncation that has been recorded, and may not have been carried out yet.
     let cut = &superblock.cut;
     if cut.is_pending() {
         let segment = cut.segment;

@@ -4,8 +4,8 @@
 //! The exit code is 1 if the server rejects the request permanently, is not the leader, or loses
 //! the election.
 //!
-//! Bounds: a server that is down is reported after [`connecting::REQUEST_TIMEOUT`], the result of
-//! an election after [`PROMOTION_TIMEOUT`].
+//! Bounds: the command waits [`connecting::REQUEST_TIMEOUT`] for a connection, and
+//! [`PROMOTION_TIMEOUT`] for the result of an election.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use cairnlog_replication::lineage::{self, LineageError};
 use cairnlog_replication::{ClientError, MembershipChange, Outcome};
 use serde_json::{Value, json};
 
-use super::ownership::create_for_owner_of;
+use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::status::left_out;
 use super::{connecting, facts, status};
@@ -25,8 +25,8 @@ use crate::exit::{Context, Exit, Failure};
 use crate::health::items;
 use crate::output::print_message;
 
-/// Longer than the 15 s in which a server reports the result. A shorter limit would turn a known
-/// result into an unknown one.
+/// A server reports the result of an election within 15 s. This timeout is longer, so that the
+/// command does not give up before the result arrives.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
@@ -49,11 +49,11 @@ pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     }
 }
 
-/// Makes the directory the first node of a new cluster. With `--keep-members`, it instead keeps
-/// this cluster and abandons a rival one that continued the same log. With `--dry-run`, only
-/// reports what the directory contains.
+/// Makes the directory the first node of a new cluster. With `--keep-members`, the node keeps its
+/// current members instead, and supersedes another cluster that was also started from this log.
+/// With `--dry-run`, only reports what the directory contains.
 fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure> {
-    create_for_owner_of(directory);
+    switch_to_owner_of(directory);
     let continue_log =
         if args.keep_members { lineage::go_on_with_members } else { lineage::go_on_alone };
     let survivor = match continue_log(directory, args.node_id, args.dry_run) {
@@ -114,18 +114,19 @@ fn request_promotion(
         connect(connecting::REQUEST_TIMEOUT).await?.close().await;
         let promoted =
             connect(PROMOTION_TIMEOUT).await?.promote(server, mode == Mode::DryRun).await;
-        connecting::parse_json(&promoted.map_err(failure_of)?)
+        connecting::parse_json(&promoted.map_err(rejection_failure)?)
     })?;
     facts::print(&response, format)?;
     if response["leads"] == false {
         let reason = response["because"].as_str().unwrap_or("no reason given");
         return Err(Failure::no(format!("{server} is not the leader: {reason}")));
     }
+    // `would_lead` is the result of a dry run. A missing field counts as success.
     if response["would_lead"] != false { Ok(()) } else { Err(Exit::No.into()) }
 }
 
 /// Converts a client error. Every permanent rejection by a server gets exit code 1.
-fn failure_of(error: ClientError) -> Failure {
+fn rejection_failure(error: ClientError) -> Failure {
     let is_refused = error.reason().is_some() && error.outcome() == Outcome::Final;
     let failure = Failure::from(error);
     if is_refused { Failure { exit: Exit::No, ..failure } } else { failure }
@@ -141,12 +142,12 @@ pub(crate) fn change_members(args: &MemberArgs) -> Result<(), Failure> {
     let response = connecting::run(async {
         let client = connecting::connect_to(cluster, server, PROMOTION_TIMEOUT).await?;
         let result = client.change_member(server, change).await;
-        connecting::parse_json(&result.map_err(failure_of)?)
+        connecting::parse_json(&result.map_err(rejection_failure)?)
     })?;
     facts::print(&response, *format)
 }
 
-/// Chooses the next leader, and then works like `promote`.
+/// `handover`: chooses a follower as the next leader, and promotes it.
 pub(crate) fn hand_over(args: &HandoverArgs) -> Result<(), Failure> {
     let cluster = Cluster { log: args.log.number, ..args.servers.cluster.clone() };
     let statuses = status::query_with_leader(&cluster);
@@ -182,11 +183,11 @@ fn choose_successor(statuses: &[Value], to: Option<u64>) -> Result<Successor, St
         .ok_or("no suitable follower keeps up with the leader")?;
     let node_id = follower["node_id"].as_u64().unwrap_or_default();
 
-    // The address that the user has given is preferred to the one that the leader knows.
+    // Prefer the address at which the node was just reached to the one that the leader reports.
     let status = statuses.iter().find(|status| status["node_id"] == node_id);
-    let given_address = status.and_then(|status| status["server"].as_str());
-    let known_address = follower["address"].as_str().filter(|address| !address.is_empty());
-    let Some(address) = given_address.or(known_address) else {
+    let reached_address = status.and_then(|status| status["server"].as_str());
+    let reported_address = follower["address"].as_str().filter(|address| !address.is_empty());
+    let Some(address) = reached_address.or(reported_address) else {
         return Err(format!(
             "node {node_id} should lead, but its address is missing: name all servers with --server"
         ));

@@ -16,8 +16,8 @@ pub(super) struct LogLocation {
     pub(super) location: Location,
 }
 
-/// The locations of all logs, with log 1 first. If the user chose a log with `--log`, only that
-/// log is returned, and it is numbered 1.
+/// The locations of all logs, with log 1 first. If the user chose a log with `--log`, only that log
+/// is returned. It is then numbered 1, so that callers treat it as a standalone log.
 pub(super) fn of_all_logs(location: &Location) -> Result<Vec<LogLocation>, Failure> {
     let mut logs = Vec::new();
     match location {

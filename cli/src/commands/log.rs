@@ -15,7 +15,7 @@ use super::status::{query_cluster, table};
 use crate::args::{Format, LogCommand, LogLimitArgs, Servers};
 use crate::exit::{Exit, Failure};
 use crate::health::{ClusterHealth, Kind, Problem};
-use crate::output::{self, without_controls};
+use crate::output::{self, escape_controls};
 
 const HEADER: [&str; 7] = ["log", "leader", "folders", "streams", "bytes", "keeps", "state"];
 
@@ -33,6 +33,7 @@ pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
                 lost: *lost,
             };
             let change = request(servers, async |client| client.add_logs(&parameters).await)?;
+            // To confirm, the user repeats the number of the first new log.
             let first = change.logs.first().map_or_else(String::new, |first| format!(" {first}"));
             let mut effect_text = format!("get all new streams below {}", parameters.folder);
             if let Some(limits) = describe_limits(limits) {
@@ -106,14 +107,14 @@ fn print_change(
         let _ = writeln!(text, "  {subject:<11} {effect}");
     }
     text += &format!("nothing was changed: run the command again with --confirm{confirm_suffix}\n");
-    output::print(&without_controls(&text))
+    output::print(&escape_controls(&text))
 }
 
 /// Describes the retention limits given on the command line. A value of 0 means no limit.
 fn describe_limits(limits: &LogLimitArgs) -> Option<String> {
     let age = limits.retain_seconds.map(|age| match age {
         0 => "for ever".to_owned(),
-        age => format!("for {}", format_time(age)),
+        age => format!("for {}", format_duration(age)),
     });
     let size = limits.retain_bytes.map(|bytes| match bytes {
         0 => "of any size".to_owned(),
@@ -123,12 +124,12 @@ fn describe_limits(limits: &LogLimitArgs) -> Option<String> {
     if parts.is_empty() { None } else { Some(parts.join(", ")) }
 }
 
-/// The time in the largest unit that divides it, for example `90 minutes`.
-fn format_time(seconds: u64) -> String {
+/// Formats a duration in the largest unit that divides it evenly, for example `90 minutes`.
+fn format_duration(seconds: u64) -> String {
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute"), (1, "second")];
-    let unit = units.into_iter().find(|(length, _)| seconds.is_multiple_of(*length));
-    let (length, name) = unit.unwrap_or((1, "second"));
-    let count = seconds / length;
+    let unit = units.into_iter().find(|(unit_size, _)| seconds.is_multiple_of(*unit_size));
+    let (unit_size, name) = unit.unwrap_or((1, "second"));
+    let count = seconds / unit_size;
     format!("{count} {name}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -136,9 +137,9 @@ fn format_time(seconds: u64) -> String {
 fn format_size(bytes: u64) -> String {
     let bytes = bytes as f64;
     let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")];
-    let unit = units.into_iter().find(|(length, _)| bytes >= *length);
-    let (length, name) = unit.unwrap_or((1.0, "B"));
-    format!("{} {name}", (bytes / length * 10.0).round() / 10.0)
+    let unit = units.into_iter().find(|(unit_size, _)| bytes >= *unit_size);
+    let (unit_size, name) = unit.unwrap_or((1.0, "B"));
+    format!("{} {name}", (bytes / unit_size * 10.0).round() / 10.0)
 }
 
 /// A problem of a log, and the node that reports it.
@@ -158,8 +159,7 @@ fn problems_of<'a>(health: &ClusterHealth<'a>, log: u32) -> Vec<NodeProblem<'a>>
     found
 }
 
-/// Describes a log from its leader's status, with its problems on all nodes. Unlike the other logs,
-/// log 1 has its limits in the configuration of each server.
+/// Describes a log as JSON, using its leader's status and the problems reported by all nodes.
 fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
     let status = health.best(log).unwrap_or(&Value::Null);
     let with_node = |entry: &NodeProblem<'_>| {
@@ -184,7 +184,7 @@ fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
     })
 }
 
-/// One line for each log.
+/// Formats a table with one row per log.
 pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
     let mut rows = vec![HEADER.map(str::to_owned)];
     for log in health.logs() {
@@ -200,14 +200,15 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
             summarize_state(&problems_of(health, log)),
         ]);
     }
-    without_controls(&table(&rows))
+    escape_controls(&table(&rows))
 }
 
 fn format_retention(log: u32, status: &Value) -> String {
+    // The limits of log 1 are not replicated: each server has its own configuration.
     if log == 1 {
         return "as configured".to_owned();
     }
-    let age = status["retain_seconds"].as_u64().map(format_time);
+    let age = status["retain_seconds"].as_u64().map(format_duration);
     let bytes = status["retain_bytes"].as_u64().map(format_size);
     let limits: Vec<String> = age.into_iter().chain(bytes).collect();
     if limits.is_empty() { "all".to_owned() } else { limits.join(", ") }

@@ -6,14 +6,14 @@ use cairnlog_engine::streams::{StreamLog, StreamReader};
 use cairnlog_engine::{Config, Log, LogReader, RecoveryReport, Verdict};
 use cairnlog_replication::StreamError;
 
-use super::ownership::create_for_owner_of;
+use super::ownership::switch_to_owner_of;
 use crate::exit::Failure;
 use crate::output::print_message;
 
 /// Opens the log for writing. Prints a message if recovery changed something, or if io_uring is not
 /// available.
 pub(super) fn log(directory: &Path, config: Config) -> Result<(Log, RecoveryReport), Failure> {
-    create_for_owner_of(directory);
+    switch_to_owner_of(directory);
     let (log, report) =
         Log::open(directory, config).map_err(|error| Failure::open(directory, &error))?;
     if report.verdict != Verdict::Clean {
@@ -38,7 +38,7 @@ pub(super) fn log_reader(directory: &Path) -> Result<LogReader, Failure> {
 
 /// Opens the streams in a directory for writing.
 pub(super) fn stream_log(directory: &Path, config: Config) -> Result<StreamLog, Failure> {
-    create_for_owner_of(directory);
+    switch_to_owner_of(directory);
     StreamLog::open(directory, config).map_err(|error| to_failure(directory, error))
 }
 

@@ -9,13 +9,13 @@ use rustix::thread::{
     set_thread_res_gid, set_thread_res_uid,
 };
 
-/// If root runs the command, the files that it creates from now on belong to the owner of `path`,
-/// or of its nearest existing ancestor. Otherwise the server, which runs as that user, could not
-/// read them.
+/// When running as root, switches this thread to the user and group that own `path` (or its nearest
+/// existing ancestor), so that new files belong to them. Otherwise the server, which runs as that
+/// user, could not read those files.
 ///
 /// Root keeps its capabilities. Call this before other threads start, because they inherit the
 /// user and the group from this thread.
-pub(super) fn create_for_owner_of(path: &Path) {
+pub(super) fn switch_to_owner_of(path: &Path) {
     let path = absolute(path).unwrap_or_default();
     let Some(metadata) = path.ancestors().find_map(|path| path.metadata().ok()) else { return };
     if !geteuid().is_root() || metadata.uid() == 0 {

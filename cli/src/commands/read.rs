@@ -3,7 +3,7 @@
 //! This file reads streams, and logs on servers. `directory` reads a log in a directory, `printer`
 //! selects the records to print, and `format` formats them.
 //!
-//! Bounds: one batch, the client's buffer, and the buffer of the output.
+//! Bounds: memory holds one batch, the client's buffer and the output buffer.
 
 mod directory;
 pub(super) mod format;
@@ -46,7 +46,7 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), Failure> {
         }
         (Location::Servers(cluster), None) => {
             check_order(args.from.unwrap_or(Lsn::FIRST), args.to.unwrap_or(Lsn::MAX))?;
-            connecting::run_with_network_thread(print_log(args, cluster, &mut printer))
+            connecting::run_with_network_thread(print_log_from_servers(args, cluster, &mut printer))
         }
     };
     // Flush first, so that the records appear before any error message.
@@ -82,6 +82,7 @@ fn print_stream(
     name: &str,
     printer: &mut Printer,
 ) -> Result<(), Failure> {
+    // For a stream, `--from` and `--to` are sequence numbers, although they are parsed as LSNs.
     let mut from = args.from.map(Lsn::get);
     if let Some(consumer) = &args.consumer {
         let info = streams.info(name)?;
@@ -89,6 +90,7 @@ fn print_stream(
         warn_if_unknown_consumer(&info.consumers, consumer, "is new here");
         from = Some(info.next_of(consumer));
     }
+    // With `--count 0`, the printer is done from the start, so the range is empty.
     let end = if printer.is_done() { 0 } else { args.to.map_or(u64::MAX, Lsn::get) };
     let range = ReadRange {
         from,
@@ -109,7 +111,7 @@ fn print_stream(
     })
 }
 
-async fn print_log(
+async fn print_log_from_servers(
     args: &ReadArgs,
     cluster: &Cluster,
     printer: &mut Printer,
@@ -124,11 +126,12 @@ async fn print_log(
     options.min_lsn = args.min_lsn;
     options.log_id = args.log_id;
     options.visibility = args.visibility.unwrap_or_default();
-    let is_committed = options.visibility == Visibility::Committed;
+    let reads_committed = options.visibility == Visibility::Committed;
     if printer.since_ms() > 0 {
         let lsn = client.lsn_at_time(printer.since_ms()).await.map_err(read_failure)?;
         options.from = Some(args.from.map_or(lsn, |from| from.max(lsn)));
-        // The read may go to another server, which lags and does not have that record yet.
+        // The read may go to another server, which may lag. Make that server wait until it has
+        // caught up to `lsn`.
         options.min_lsn = Some(args.min_lsn.map_or(lsn, |min_lsn| min_lsn.max(lsn)));
         // A lagging server may have returned an LSN before `--since`. The server would count the
         // extra records toward the limit, so only the printer applies `--count`.
@@ -137,7 +140,7 @@ async fn print_log(
 
     let mut reader = client.read(options).await?;
     forward_records(async || reader.next().await, |event| printer.handle(event)).await?;
-    if printer.printed_records() == 0 && args.count != Some(0) && is_committed && !args.follow {
+    if printer.printed_records() == 0 && args.count != Some(0) && reads_committed && !args.follow {
         // The server responded a moment ago, so a short time limit is enough.
         let _ = timeout(STATUS_TIMEOUT, warn_without_leader(&client)).await;
     }

@@ -12,7 +12,7 @@ use cairnlog_engine::offline::{RepairError, RepairReport, RepairStep, repair, re
 use cairnlog_replication::lineage::others_of;
 use serde_json::{Value, json};
 
-use super::ownership::create_for_owner_of;
+use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::verify::verdict_as_json;
 use crate::args::RepairArgs;
@@ -21,15 +21,15 @@ use crate::output;
 
 pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     let directory = &args.directory.path;
-    create_for_owner_of(directory);
+    switch_to_owner_of(directory);
     report_uncovered_logs(directory, LeftOut::UseDirectory);
 
-    let mut report = run_stage(args, directory, Stage::Plan)?;
-    // The number of other replicas that may have the records which the plan would lose.
+    let mut report = run_repair(args, directory, Stage::Plan)?;
+    // If the plan would lose records, count the other replicas that may still have them.
     let other_replicas =
         if loses_records(&report) && !args.alone { others_of(directory) } else { 0 };
     if args.confirm && other_replicas == 0 {
-        report = run_stage(args, directory, Stage::CarryOut)?;
+        report = run_repair(args, directory, Stage::CarryOut)?;
     }
 
     output::print_as(args.directory.format, &as_text(&report), &as_json(&report))?;
@@ -56,7 +56,7 @@ enum Stage {
     CarryOut,
 }
 
-fn run_stage(args: &RepairArgs, directory: &Path, stage: Stage) -> Result<RepairReport, Failure> {
+fn run_repair(args: &RepairArgs, directory: &Path, stage: Stage) -> Result<RepairReport, Failure> {
     let is_confirmed = stage == Stage::CarryOut;
     let result = if args.copy {
         let has_replicas = others_of(directory) > 0;

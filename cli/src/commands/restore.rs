@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::backup::{LogReport, backup_failure, combine_reports, local_time, open};
 use super::facts;
-use super::ownership::create_for_owner_of;
+use super::ownership::switch_to_owner_of;
 use super::server_logs::{self, ServerLog};
 use super::stream::print_paused_expiry;
 use crate::args::{Cluster, Format, RestoreArgs};
@@ -28,7 +28,7 @@ use crate::output::print_message;
 use crate::progress::Progress;
 
 pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
-    create_for_owner_of(&args.directory.path);
+    switch_to_owner_of(&args.directory.path);
     let completeness = match (&args.stream, &args.new_prefix, &args.cluster) {
         (Some(name), Some(new_name), Some(cluster)) => {
             restore_streams(args, name, new_name, cluster)?
@@ -96,7 +96,7 @@ fn check_earlier_restore(args: &RestoreArgs, reader: &LogReader) -> Result<(), F
     Err(format!("{}: {reason}", directory.display()).into())
 }
 
-/// `None` if the log is empty, or its last record cannot be read.
+/// The timestamp of the last record. `None` if the log is empty, or its last record cannot be read.
 fn last_record_ms(reader: &LogReader) -> Option<u64> {
     let last_lsn = Lsn::new(reader.range().end.get() - 1);
     let mut records = reader.iter(last_lsn..).ok()?;
@@ -110,9 +110,9 @@ fn restore_log(args: &RestoreArgs) -> Result<Completeness, Failure> {
     let store = LogStore::new(&*backup, log);
     let directory = &directory_of(&args.directory.path, log);
     if log > 1 {
-        check_lost_log(args, log, &store)?;
+        check_single_log_restore(args, log, &store)?;
     }
-    let target = target_of(args, &store)?;
+    let target = choose_target(args, &store)?;
 
     // With `--salvage`, the restore replaces a damaged manifest with an older copy.
     let logs = logs_in(&store).map_err(|error| backup_failure(url, &error.into()))?;
@@ -127,7 +127,8 @@ fn restore_log(args: &RestoreArgs) -> Result<Completeness, Failure> {
     let result =
         restore(&store, directory, options, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
-    let restored = result.map_err(|error| failure_of(url, error))?;
+    let restored = result.map_err(|error| restore_failure(url, error))?;
+    // Record where the log came from, so that a later `--stream` run can reuse it.
     BackupPlace::restored_from(url)
         .note_in(directory)
         .map_err(|error| backup_failure(url, &error.into()))?;
@@ -153,6 +154,7 @@ fn restore_log(args: &RestoreArgs) -> Result<Completeness, Failure> {
     Ok(Completeness::Complete)
 }
 
+/// The first restored log, followed by the additional logs that were restored with it.
 fn all_logs(restored: &Restored) -> impl Iterator<Item = &Restored> {
     once(restored).chain(restored.logs.iter().map(|(_, other)| other))
 }
@@ -180,11 +182,11 @@ fn print_incomplete_logs(restored: &Restored) {
 
 /// Returns the point to restore to. Rejects a time before the first record, which is probably a
 /// mistake in the date or the time zone.
-fn target_of(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failure> {
+fn choose_target(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failure> {
     let Some(moment) = args.to_time else {
         return Ok(args.to_lsn.map_or(Target::End, Target::Lsn));
     };
-    // The restore itself reports a backup that cannot be read.
+    // Ignore errors here: if the backup is unreadable, the restore itself reports that.
     let first_ms = first_record_ms(store).unwrap_or_default();
     if let Some(first_ms) = first_ms
         && moment.ms() <= first_ms
@@ -201,7 +203,11 @@ fn target_of(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failure> {
 
 /// For `--log`: checks that the directory belongs to a stopped node that has lost this log, and
 /// that the backup is of the same log.
-fn check_lost_log(args: &RestoreArgs, log: u32, store: &dyn Store) -> Result<(), Failure> {
+fn check_single_log_restore(
+    args: &RestoreArgs,
+    log: u32,
+    store: &dyn Store,
+) -> Result<(), Failure> {
     let url = &args.backup.url;
     let node = args.directory.path.display();
     let logs = server_logs::all_in(&args.directory.path);
@@ -232,7 +238,7 @@ fn check_lost_log(args: &RestoreArgs, log: u32, store: &dyn Store) -> Result<(),
     }
 }
 
-fn failure_of(url: &BackupUrl, error: RestoreError) -> Failure {
+fn restore_failure(url: &BackupUrl, error: RestoreError) -> Failure {
     match error {
         RestoreError::Backup(error) => backup_failure(url, &error),
         RestoreError::Damaged { .. } => {

@@ -2,7 +2,8 @@
 //! which `cairnlog fork --restore` can append them again.
 //!
 //! This file finds the first record to remove, and reports the result with the steps that follow.
-//! `cairnlog_replication::lineage` changes the log.
+//! The truncation itself is done by `cairnlog_replication::lineage`. (A *lineage* is one history of
+//! a log, and a rollback starts a new one.)
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -15,7 +16,7 @@ use indicatif::BinaryBytes;
 use serde_json::json;
 
 use super::doctor::file_system::free_bytes;
-use super::ownership::create_for_owner_of;
+use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;
 use super::{facts, open};
@@ -25,24 +26,24 @@ use crate::output::print_message;
 
 pub(crate) fn run(args: &RollbackArgs) -> Result<(), Failure> {
     let directory = &*args.directory.path;
-    create_for_owner_of(directory);
+    switch_to_owner_of(directory);
     report_uncovered_logs(directory, LeftOut::UseDirectory);
     let reader = open::log_reader(directory)?;
     // A stream append is atomic, so the truncation point may move back to the start of that append.
-    let (lsn, fork_bytes) = reader.truncated_at(first_removed(&reader, args.target)?)?;
+    let (lsn, fork_bytes) = reader.truncated_at(first_lsn_to_remove(&reader, args.target)?)?;
     let mut report = json!({
         "done": !args.dry_run,
         "end_lsn": lsn.get(),
         "removed_since": record_time(&reader, lsn).map(|time| time.to_string()),
     });
     let removed = if args.dry_run {
-        check_end(directory, &reader, lsn)?;
+        check_rollback_is_possible(directory, &reader, lsn)?;
         report["fork_bytes"] = fork_bytes.into();
         report["free_bytes"] = free_bytes(directory).ok().into();
         lsn..reader.range().end
     } else {
         let rolled_back = lineage::roll_back(directory, lsn)
-            .map_err(|error| failure_of(directory, error, fork_bytes))?;
+            .map_err(|error| rollback_failure(directory, error, fork_bytes))?;
         report["node_id"] = rolled_back.node.map(|node| node.get()).into();
         report["next"] = next_steps(directory, &rolled_back).into();
         report["fork"] = rolled_back.fork.into();
@@ -57,8 +58,9 @@ pub(crate) fn run(args: &RollbackArgs) -> Result<(), Failure> {
     facts::print(&report, args.directory.format)
 }
 
-/// The first record to remove; the end of the log if all records stay.
-fn first_removed(reader: &LogReader, target: RollbackTarget) -> Result<Lsn, Failure> {
+/// Resolves the target to the LSN of the first record to remove. Returns the end of the log if
+/// there is nothing to remove.
+fn first_lsn_to_remove(reader: &LogReader, target: RollbackTarget) -> Result<Lsn, Failure> {
     let range = reader.range();
     let RollbackTarget { to_lsn, to_time, to_checkpoint } = target;
     if let Some(time) = to_time {
@@ -105,7 +107,11 @@ fn record_time(reader: &LogReader, lsn: Lsn) -> Option<Moment> {
 }
 
 /// For `--dry-run`: fails on a damaged log or an LSN past the end, as a real rollback would.
-fn check_end(directory: &Path, reader: &LogReader, lsn: Lsn) -> Result<(), Failure> {
+fn check_rollback_is_possible(
+    directory: &Path,
+    reader: &LogReader,
+    lsn: Lsn,
+) -> Result<(), Failure> {
     match reader.verdict() {
         verdict @ (Verdict::Damaged(_) | Verdict::LostDurable { .. }) => {
             Err(Failure::from(verdict.to_string()).with_repair_hint(directory))
@@ -119,7 +125,7 @@ fn past_end_failure(lsn: Lsn, end_lsn: Lsn) -> Failure {
     format!("LSN {lsn} is behind the end of the log, LSN {end_lsn}").into()
 }
 
-/// What the operator does next.
+/// The instructions for the operator after a rollback.
 fn next_steps(directory: &Path, rolled_back: &RolledBack) -> Vec<String> {
     let RolledBack { node, others, removed, .. } = rolled_back;
     if removed.is_empty() {
@@ -153,7 +159,7 @@ fn next_steps(directory: &Path, rolled_back: &RolledBack) -> Vec<String> {
     steps
 }
 
-fn failure_of(directory: &Path, error: LineageError, fork_bytes: u64) -> Failure {
+fn rollback_failure(directory: &Path, error: LineageError, fork_bytes: u64) -> Failure {
     let in_directory = |text: String| Failure::from(format!("{}: {text}", directory.display()));
     match error {
         LineageError::Open(error) => Failure::open(directory, &error),
@@ -180,6 +186,7 @@ fn failure_of(directory: &Path, error: LineageError, fork_bytes: u64) -> Failure
             ))
         }
         LineageError::Change(error) => Failure::from(error),
+        // The directory does not record which node it belongs to.
         error @ LineageError::Nameless => {
             in_directory(error.to_string()).with_note("roll back the directory of a member")
         }

@@ -4,8 +4,8 @@
 //! [`EventLog`], which writes diagnostic events to standard error.
 //!
 //! Invariants
-//!  SERVE-1. The process reports that it serves only after both addresses are bound and the log is
-//!           open. A new node of a cluster has no log yet: it reports that it serves while it
+//!  SERVE-1. The process announces readiness only after both addresses are bound and the log is
+//!           open. A new node of a cluster has no log yet: it announces readiness while it
 //!           waits for the other nodes.
 //!  SERVE-2. A signal stops the process after a flush, with exit code 0. A second signal, at least
 //!           0.5 s later, skips the flush.
@@ -14,7 +14,7 @@
 //!  SERVE-4. If the storage fails, the process exits with code 3 at once, without waiting for the
 //!           disk.
 //!  SERVE-5. HTTP responds before the log is opened, and until the process ends. Otherwise an
-//!           orchestrator would kill a node that recovers.
+//!           orchestrator would kill a node during recovery.
 //!           Test: `d19_probes_answer_while_the_log_opens` in tests/fuse.
 
 mod address;
@@ -39,14 +39,14 @@ use tokio::runtime::{Builder, Handle};
 use tokio::time::sleep;
 
 use super::connecting;
-use super::ownership::create_for_owner_of;
+use super::ownership::switch_to_owner_of;
 use crate::args::{ServeArgs, unknown_variables};
 use crate::exit::{Context, Failure};
 use crate::http::{Observed, Site, SiteConfig, raise_open_files};
 use crate::signals::Signals;
 use log::EventLog;
 
-/// The fewest threads that serve HTTP, including the main thread. This is also the number on two
+/// The minimum number of HTTP threads, including the main thread. This is also the number on two
 /// cores, where a third thread would cost more in context switches than it gains.
 const HTTP_THREADS_MIN: usize = 2;
 const HTTP_THREADS_MAX: usize = 8;
@@ -55,36 +55,36 @@ const THREAD_FAILED: &str = "cannot start a thread";
 
 pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Ok(directory) = args.directory() {
-        create_for_owner_of(directory);
+        switch_to_owner_of(directory);
     }
-    let log =
+    let event_log =
         EventLog::start(args.log_format, args.log_level, args.node_id).context(THREAD_FAILED)?;
     for text in unknown_variables().into_iter().chain(raise_open_files()) {
-        log.announce(warning(text));
+        event_log.announce(warning(text));
     }
 
-    let mut result = configure_and_serve(args, &log);
+    let mut result = configure_and_serve(args, &event_log);
     // Log the failure as an event, and take its message so that `main` does not print it again.
     if let Err(failure) = &mut result
         && let Some(reason) = failure.message.take()
     {
-        log.announce(Event::new(EventKind::Failed).text("reason", reason));
+        event_log.announce(Event::new(EventKind::Failed).text("reason", reason));
     }
-    log.end();
+    event_log.end();
     result
 }
 
-fn configure_and_serve(args: &ServeArgs, log: &EventLog) -> Result<(), Failure> {
+fn configure_and_serve(args: &ServeArgs, event_log: &EventLog) -> Result<(), Failure> {
     let mut config = configuration::from_args(args)?;
     if config.engine.pack && config.engine.scrub_bytes_per_second == 0 {
-        log.announce(warning("`pack` packs no segments while `scrub_bytes_per_second` is 0"));
+        event_log.announce(warning("`pack` packs no segments while `scrub_bytes_per_second` is 0"));
     }
-    config.events = Some(log.sender());
+    config.events = Some(event_log.sender());
 
     // The node has one thread: a second one would cost more in context switches than it gains.
-    let node_thread = start_thread("cairnlog-node").context(THREAD_FAILED)?;
+    let node_thread = start_runtime_thread("cairnlog-node").context(THREAD_FAILED)?;
     let http_threads = start_http_threads().context(THREAD_FAILED)?;
-    connecting::run(serve(config, args, &node_thread, http_threads, log))
+    connecting::run(serve(config, args, &node_thread, http_threads, event_log))
 }
 
 fn warning(text: impl Into<String>) -> Event {
@@ -97,11 +97,11 @@ fn start_http_threads() -> io::Result<Vec<Handle>> {
     // Leave one core for the node's thread.
     let threads = (cores - 1).clamp(HTTP_THREADS_MIN, HTTP_THREADS_MAX);
     // Start at 1, because the main thread is one of the HTTP threads.
-    (1..threads).map(|_| start_thread("cairnlog-http")).collect()
+    (1..threads).map(|_| start_runtime_thread("cairnlog-http")).collect()
 }
 
-/// Starts a thread that runs tasks until the process ends.
-fn start_thread(name: &str) -> io::Result<Handle> {
+/// Starts a thread with its own single-threaded runtime, which runs until the process exits.
+fn start_runtime_thread(name: &str) -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     let thread = std::thread::Builder::new().name(name.to_owned());
@@ -126,7 +126,7 @@ async fn serve(
     args: &ServeArgs,
     node_thread: &Handle,
     http_threads: Vec<Handle>,
-    log: &EventLog,
+    event_log: &EventLog,
 ) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
     let node = config.node;
@@ -135,25 +135,27 @@ async fn serve(
     // an address conflict immediately.
     let listener = bind_http(&args.http).await?;
     let http_address = listener.local_addr().context("--http")?;
+    // Filled once the server has started. Until then, HTTP reports that the log is opening.
     let server_slot = Arc::default();
-    let recent_events = log.recent_events();
+    let recent_events = event_log.recent_events();
     let events = move || recent_events.to_vec();
     let site =
         Site::new(status_callback(node, Arc::clone(&server_slot)), events, site_config(args)?);
-    tokio::spawn(Arc::clone(&site).serve(listener, log.sender(), http_threads));
+    tokio::spawn(Arc::clone(&site).serve(listener, event_log.sender(), http_threads));
     if let Some(folder) = args.etcd_tls_dir.clone() {
-        tokio::spawn(watch_certificates(folder, log.sender()));
+        tokio::spawn(watch_certificates(folder, event_log.sender()));
     }
 
     let Some(server) = start(config, args.listen(), node_thread, &mut signals).await? else {
-        log.announce(Event::new(EventKind::Stopped));
+        event_log.announce(Event::new(EventKind::Stopped));
         return Ok(());
     };
     server_slot.get_or_init(|| Arc::downgrade(&server));
-    let serving = Arc::clone(&server);
-    let streams = node_thread.spawn(async move { serving.streams() }).await;
+    let server_handle = Arc::clone(&server);
+    let streams = node_thread.spawn(async move { server_handle.streams() }).await;
+    // From here on, the HTTP server (the site) also serves streams.
     site.open(streams.map_err(|error| error.to_string())?);
-    announce_serving(&server, node, http_address, log);
+    announce_serving(&server, node, http_address, event_log);
 
     let server_error = tokio::select! {
         error = server.ended() => Some(error),
@@ -259,15 +261,15 @@ async fn resolve_listen_address(mut config: ServerConfig, listen: &str) -> Serve
 
 /// Reports that the server accepts clients: on standard error, which scripts may read, and to
 /// systemd.
-fn announce_serving(server: &Server, node: NodeId, http_address: SocketAddr, log: &EventLog) {
+fn announce_serving(server: &Server, node: NodeId, http_address: SocketAddr, event_log: &EventLog) {
     for text in server.warnings() {
-        log.announce(warning(text));
+        event_log.announce(warning(text));
     }
     let event = Event::new(EventKind::Serving)
         .node(node)
         .text("quic", server.local_addr().to_string())
         .text("http", http_address.to_string());
-    log.announce(event);
+    event_log.announce(event);
     systemd::notify_ready();
 }
 
@@ -277,15 +279,16 @@ async fn stop(
     node_thread: &Handle,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    // A separate task must own the server. If this function kept a reference, the log could not
-    // close. If it dropped the last reference at the second signal, it would wait for the disk.
+    // Move the last reference into a separate task. The log cannot close while this function holds
+    // a reference. And if this function dropped the last reference after a second signal, the drop
+    // would block on the disk.
     let last_reference = Server::clone(&server);
     drop(server);
     let task = node_thread.spawn(last_reference.shutdown());
 
     let joined = tokio::select! {
         joined = task => joined,
-        () = signals.next_separate() => {
+        () = signals.next_distinct() => {
             return Err("stopped by a second signal, before everything was flushed".into());
         }
     };

@@ -5,7 +5,7 @@
 //! *list of logs* records the number, id and folder of each additional log.
 //!
 //! Invariants
-//!  SERVERLOGS-1. Such a command covers all logs, or reports which ones it leaves out.
+//!  SERVERLOGS-1. A command with `--dir` covers all logs, or reports which ones it leaves out.
 //!                Test: `commands_for_one_log_name_the_others` in tests/backup/several_logs.rs.
 
 use std::collections::BTreeMap;
@@ -17,10 +17,10 @@ use cairnlog_engine::streams::StreamReader;
 use cairnlog_replication::backup::{directories, directory_of};
 
 use crate::args::{ChosenLog, Location};
-use crate::health::name_logs;
+use crate::health::format_log_numbers;
 use crate::output::print_message;
 
-/// A log that a directory has, or should have.
+/// A log that exists in a server's directory, or that the list of logs expects there.
 pub(super) struct ServerLog {
     pub(super) number: u32,
     pub(super) directory: PathBuf,
@@ -29,12 +29,12 @@ pub(super) struct ServerLog {
 }
 
 impl ServerLog {
-    /// The log in a directory, without the logs below it.
+    /// Treats `directory` as a single log, ignoring any additional logs in its subdirectories.
     pub(super) fn alone(directory: &Path) -> ServerLog {
         ServerLog { number: 1, directory: directory.to_owned(), listed_id: None }
     }
 
-    /// Whether the directory has a log with a superblock that can be read.
+    /// Whether the directory contains a log whose superblock (its metadata) is readable.
     pub(super) fn exists(&self) -> bool {
         read_log_id(&self.directory).is_some()
     }
@@ -76,7 +76,8 @@ pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
 /// Reads the id of the log in a directory from its superblock, even if the log cannot be opened.
 fn read_log_id(directory: &Path) -> Option<u128> {
     let mut log_id = None;
-    // Without a superblock that can be read, the id is unknown.
+    // Errors leave the id unknown. The superblock copies are visited first: use the first intact
+    // copy, and stop at any other item.
     let _ = inspect(directory, &mut |found| match found {
         Inspected::Superblock { content: Ok(superblock), .. } => {
             log_id = Some(superblock.log_id);
@@ -90,12 +91,16 @@ fn read_log_id(directory: &Path) -> Option<u128> {
 
 /// Narrows a directory to the log that stores `stream`, or would store it. The location is
 /// unchanged if `--log` was given, or if it refers to servers, which route requests themselves.
-pub(super) fn location_of_stream(location: &Location, chosen: ChosenLog, stream: &str) -> Location {
+pub(super) fn location_of_stream(
+    location: &Location,
+    log_flag: ChosenLog,
+    stream: &str,
+) -> Location {
     let Location::Directory(directory) = location else { return location.clone() };
-    if chosen.is_given() || directories(directory).len() == 1 {
+    if log_flag.is_given() || directories(directory).len() == 1 {
         return location.clone();
     }
-    // The command reports a log that cannot be read when it opens it.
+    // Ignore errors here: the command reports an unreadable log when it opens that log.
     let list = StreamReader::logs_in(directory).unwrap_or_default();
     let candidates = list.logs_with(stream);
     if candidates.len() == 1 {
@@ -117,10 +122,11 @@ pub(super) enum LeftOut {
 }
 
 /// Reports that the command covers only log 1, if the directory has other logs. Reads no log.
-pub(super) fn report_uncovered_logs(directory: &Path, left_out: LeftOut) {
+pub(super) fn report_uncovered_logs(directory: &Path, hint: LeftOut) {
+    // The first entry is log 1.
     let others = directories(directory).split_off(1);
     let Some((first, first_directory)) = others.first() else { return };
-    let flag = match left_out {
+    let flag = match hint {
         LeftOut::UseLogFlag => format!("--log {first}"),
         LeftOut::UseDirectory => format!("--dir {}", first_directory.display()),
     };
@@ -131,6 +137,6 @@ pub(super) fn report_uncovered_logs(directory: &Path, left_out: LeftOut) {
 /// Reports that the command does not cover these logs. `flag` selects the first of them.
 pub(super) fn print_left_out(logs: &[u32], flag: &str) {
     let Some(first) = logs.first() else { return };
-    let logs = name_logs(logs);
+    let logs = format_log_numbers(logs);
     print_message(format_args!("this covers only log 1, not {logs}. For log {first}, use {flag}"));
 }

@@ -1,8 +1,8 @@
 //! `status`: requests the state of servers. A server that does not respond does not hide the
 //! others.
 //!
-//! The table for people has one line for each log on each member of the cluster, also if only one
-//! server is given. The exit code, JSON and `--verbose` cover only the given servers.
+//! The default table has one row per log and cluster member, even if the user specified only one
+//! server. The exit code, JSON and `--verbose` cover only the given servers.
 
 pub(super) mod left_out;
 mod nodes;
@@ -24,13 +24,13 @@ use crate::exit::{Exit, Failure};
 use crate::health::{ClusterHealth, KnownAddress, NodeHealth, items};
 use crate::output::{self, print_message};
 
-/// Time limit for the response of a server that the user has not given.
+/// The timeout for servers that were discovered, not specified by the user.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The response of a server to a status request.
 struct Response {
     server: String,
-    /// Its status, or why there is none.
+    /// The server's JSON status, or the reason why the request failed.
     status: Result<Value, String>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     }
     let mut responses = query_each(&args.cluster, &args.cluster.servers, REQUEST_TIMEOUT)?;
     print_failures(&responses);
-    let is_complete = responses.iter().all(|response| response.status.is_ok());
+    let have_all_responded = responses.iter().all(|response| response.status.is_ok());
     match args.format {
         Format::Json => {
             for status in statuses(&responses) {
@@ -49,7 +49,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         }
         Format::Text if args.verbose => {
             let texts: Vec<String> = statuses(&responses).map(to_verbose_text).collect();
-            output::print(&output::without_controls(&texts.join("\n")))?;
+            output::print(&output::escape_controls(&texts.join("\n")))?;
         }
         Format::Text => {
             query_other_members(&args.cluster, &mut responses)?;
@@ -60,7 +60,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
             }
         }
     }
-    if is_complete { Ok(()) } else { Err(Exit::Failed.into()) }
+    if have_all_responded { Ok(()) } else { Err(Exit::Failed.into()) }
 }
 
 /// Formats a node's full status: first log 1, then a paragraph for each additional log.
@@ -85,8 +85,9 @@ pub(super) fn query_cluster(cluster: &Cluster) -> Result<Vec<Value>, Failure> {
     Ok(responses.into_iter().filter_map(|response| response.status.ok()).collect())
 }
 
-/// Adds the responses of the members that the user has not given. This takes two rounds: a follower
-/// reports the address of the leader, and the leader those of its followers.
+/// Queries the members that the user did not specify, and adds their responses. This takes two
+/// rounds: a follower reports the address of the leader, and the leader then reports the addresses
+/// of its followers.
 fn query_other_members(cluster: &Cluster, responses: &mut Vec<Response>) -> Result<(), Failure> {
     for _ in 0..2 {
         let others = unqueried_addresses(responses);
@@ -95,8 +96,8 @@ fn query_other_members(cluster: &Cluster, responses: &mut Vec<Response>) -> Resu
     Ok(())
 }
 
-/// The status of every server that responds, and of the leader if one of them knows its address.
-/// Prints the errors of the others.
+/// Returns the status of each specified server that responds. If none of them is the leader, also
+/// queries the leader that they report. Prints an error for each failed request.
 pub(super) fn query_with_leader(cluster: &Cluster) -> Vec<Value> {
     let query =
         |servers: &[String]| query_each(cluster, servers, REQUEST_TIMEOUT).unwrap_or_default();
@@ -113,7 +114,7 @@ pub(super) fn query_with_leader(cluster: &Cluster) -> Vec<Value> {
     responses.into_iter().filter_map(|response| response.status.ok()).collect()
 }
 
-/// Queries all servers at the same time, so that several dead ones take no longer than one.
+/// Queries all servers concurrently, so that their timeouts do not add up.
 fn query_each(
     cluster: &Cluster,
     servers: &[String],
@@ -148,9 +149,8 @@ fn print_failures(responses: &[Response]) {
 
 /// The status of the leader.
 ///
-/// # Errors
-/// None of these servers leads. The text has the reason and the next step, as one of them reports
-/// it.
+/// # Errors None of these servers is the leader. The message includes a server's reason, if there
+/// is one.
 pub(super) fn leader_of(statuses: &[Value]) -> Result<&Value, String> {
     if let Some(leader) = statuses.iter().find(|status| status["role"] == "leader") {
         return Ok(leader);
@@ -164,7 +164,7 @@ pub(super) fn leader_of(statuses: &[Value]) -> Result<&Value, String> {
     Err("none of these servers leads: name all servers with --server".to_owned())
 }
 
-/// The status of one server, with its address as `server`.
+/// Requests one server's status, and adds its address as the field `server`.
 async fn query(cluster: &Cluster, server: &str, time_limit: Duration) -> Result<Value, Failure> {
     let client = connecting::connect_to(cluster, server, time_limit).await?;
     let mut status = connecting::parse_json(&client.status_of(server).await?)?;

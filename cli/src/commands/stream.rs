@@ -19,10 +19,10 @@ use super::streams::{Access, ReadEvent, ReadRange, Streams};
 use super::{connecting, facts};
 use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
-use crate::health::name_logs;
-use crate::output::{print, print_message, without_controls};
+use crate::health::format_log_numbers;
+use crate::output::{escape_controls, print, print_message};
 
-/// The most consumers that the message about an unknown consumer lists.
+/// The maximum number of names listed in the warning about an unknown consumer.
 const LISTED_CONSUMERS_MAX: usize = 100;
 
 pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
@@ -32,6 +32,7 @@ pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
         let print = |page: &[StreamInfo]| print_each(page, target.format, list_line);
         return connecting::run_with_network_thread(list::list(cluster, prefix, print));
     }
+    // A restore pauses expiry in every log, so by default it is resumed in every log.
     if matches!(command, StreamCommand::ResumeExpiry(_)) && !target.log.is_given() {
         return run_in_all_logs(command, location);
     }
@@ -49,7 +50,7 @@ pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
     Ok(())
 }
 
-/// If the command fails in one log, it still runs in the others.
+/// Runs the command in each log of the server. A failure in one log does not stop the others.
 fn run_in_all_logs(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
     let logs = of_all_logs(location)?;
     if let [only] = &logs[..] {
@@ -66,7 +67,7 @@ fn run_in_all_logs(command: &StreamCommand, location: &Location) -> Result<(), F
     if failed.is_empty() {
         return Ok(());
     }
-    Err(format!("not done in {}: run the command again later", name_logs(&failed)).into())
+    Err(format!("not done in {}: run the command again later", format_log_numbers(&failed)).into())
 }
 
 fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
@@ -94,6 +95,7 @@ fn print_outcome(
     format: Format,
 ) -> Result<(), Failure> {
     if matches!(command, StreamCommand::Create { .. } | StreamCommand::Set { .. }) {
+        // Warn if the log's retention removes records that the stream's settings would keep.
         streams.info(name)?.overruled.iter().for_each(print_message);
     }
 
@@ -143,7 +145,7 @@ fn execute(
             streams.append(append.creating_new(settings.applied_to(StreamSettings::default())))
         }
         StreamCommand::Set { stream, settings } => {
-            set(streams, append, &streams.info(&stream.name)?, settings)
+            change_settings(streams, append, &streams.info(&stream.name)?, settings)
         }
         StreamCommand::Close(_) => streams.append(append.closing()),
         StreamCommand::Trim { before, .. } => streams.append(append.trimming(*before)),
@@ -174,7 +176,7 @@ fn execute(
 }
 
 /// Changes the settings that the user has specified, and keeps the others.
-fn set<'a>(
+fn change_settings<'a>(
     streams: &Streams<'_>,
     append: StreamAppend<'a>,
     info: &'a StreamInfo,
@@ -185,14 +187,15 @@ fn set<'a>(
     // The change is conditional. It fails if another client has changed the content type in the
     // meantime, or has appended records that were not validated as JSON.
     let old_type = before.content_type.as_deref().unwrap_or("application/octet-stream");
-    let mut set = append.of_type(old_type);
+    let mut change = append.of_type(old_type);
     if settings.is_json() && !before.is_json() {
         check_json(streams, info)?;
+        // A closed stream accepts no more records, so it needs no such condition.
         if !info.is_closed {
-            set = set.expecting(info.sequences.end);
+            change = change.expecting(info.sequences.end);
         }
     }
-    streams.append(set.setting(settings))
+    streams.append(change.setting(settings))
 }
 
 /// Checks that the records of a stream are JSON.
@@ -256,7 +259,7 @@ fn print_each<T: Serialize>(
 ) -> Result<(), Failure> {
     let line = |item: &T| match format {
         Format::Json => format!("{}\n", json!(item)),
-        Format::Text => without_controls(&text(item)) + "\n",
+        Format::Text => escape_controls(&text(item)) + "\n",
     };
     print(&items.iter().map(line).collect::<String>())
 }

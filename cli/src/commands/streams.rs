@@ -1,6 +1,6 @@
 //! One interface to the streams of a log, whether it is in a local directory or on servers.
 //!
-//! Bounds: [`PAGE_STREAMS`] streams, and the buffers of the readers.
+//! Bounds: memory holds one page of [`PAGE_STREAMS`] streams, and the readers' buffers.
 
 use std::future::ready;
 use std::ops::ControlFlow;
@@ -21,7 +21,7 @@ use super::{connecting, open};
 use crate::args::Location;
 use crate::exit::{Exit, Failure};
 
-/// The number of streams that are listed at once.
+/// The number of streams in one page of a listing.
 pub(super) const PAGE_STREAMS: usize = 1000;
 /// Time between two [`ReadEvent::Idle`] events.
 const IDLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -43,13 +43,13 @@ pub(super) enum Access {
 /// The records of a stream to read. The default is all records that the stream has now.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ReadRange {
-    /// The number of the first record. `None`: the oldest record that was appended at or after
-    /// `since_ms`.
+    /// The sequence number of the first record. If `None`, the read starts at the oldest record
+    /// appended at or after `since_ms`.
     pub(super) from: Option<u64>,
-    /// The first number that is not wanted. Servers may send later records, so the handler must
-    /// stop the read there.
+    /// The exclusive end of the range. Servers may send later records, so the handler must stop the
+    /// read there.
     pub(super) end: Option<u64>,
-    /// Milliseconds since 1970.
+    /// The earliest record time to read, in milliseconds since 1970. 0 means no limit.
     pub(super) since_ms: u64,
     /// Whether to wait for more records at the end of the stream.
     pub(super) follows: bool,
@@ -67,7 +67,7 @@ pub(super) enum ReadEvent<'a> {
 pub(super) type HandlerResult = Result<ControlFlow<()>, Failure>;
 
 impl Streams<'_> {
-    /// Connects if the location is servers, and calls `work` with the streams.
+    /// Calls `work` with the streams at `location`, after connecting if they are on servers.
     pub(super) fn with<T>(
         location: &Location,
         access: Access,
@@ -125,13 +125,15 @@ impl Streams<'_> {
         }
     }
 
-    /// Appends records or a change.
+    /// Appends records, or an operation such as a trim or a deletion.
     pub(super) fn append(&self, append: StreamAppend<'_>) -> Result<(), Failure> {
         match self {
             Streams::Directory(directory) => {
                 let mut config = Config::default();
+                // Create a missing log only for an append that could create the first stream.
                 config.create = append.stream_name().is_some() && append.may_begin_streams();
                 let log = open::stream_log(directory, config)?;
+                // Close the log even if the append fails.
                 let appended = log.append_all(&[append]);
                 log.close()?;
                 appended?;

@@ -11,7 +11,7 @@ use cairnlog_replication::events::now_ms;
 use cairnlog_replication::frontend::{Token, Tokens};
 use chrono::{DateTime, SecondsFormat};
 
-use super::ownership::create_for_owner_of;
+use super::ownership::switch_to_owner_of;
 use crate::args::{Moment, TokenArgs};
 use crate::exit::{Context, Failure};
 use crate::output;
@@ -22,7 +22,7 @@ const FILE_MODE: u32 = 0o600;
 pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
     check_arguments(args)?;
     let path = &args.file;
-    let old_text = read_file_without_token(path, &args.name)?;
+    let old_text = read_and_check_name_is_unused(path, &args.name)?;
 
     let mut token = Token::named(&args.name);
     token.expires = args.expires.and_then(to_rfc3339);
@@ -35,10 +35,11 @@ pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
     let entry = Tokens::from(vec![token]).to_toml();
     let separator = if old_text.is_empty() || old_text.ends_with("\n\n") { "" } else { "\n" };
     let text = format!("{old_text}{separator}{entry}");
+    // Validate the combined text before it replaces the file.
     Tokens::parse(&text).context(format_args!("{}: a token cannot be added", path.display()))?;
 
     // The server that reads the file may run as another user.
-    create_for_owner_of(path);
+    switch_to_owner_of(path);
     replace_file(path, &text).context(path.display())?;
     output::print(&format!("{secret}\n"))
 }
@@ -57,7 +58,7 @@ fn check_arguments(args: &TokenArgs) -> Result<(), Failure> {
 
 /// Returns the text of the token file, which is empty if the file does not exist. Fails if the
 /// file is not valid, or already has a token called `name`.
-fn read_file_without_token(path: &Path, name: &str) -> Result<String, Failure> {
+fn read_and_check_name_is_unused(path: &Path, name: &str) -> Result<String, Failure> {
     let text = match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
         result => result.context(path.display())?,

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::doctor::file_system::free_bytes;
 use super::location::of_all_logs;
-use super::ownership::create_for_owner_of;
+use super::ownership::switch_to_owner_of;
 use super::trim::segment_bytes;
 use crate::args::{Directory, Location, config_for};
 use crate::exit::Failure;
@@ -24,20 +24,21 @@ const PARITY_RATIO: u64 = 30;
 
 pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     let directory = &args.path;
-    create_for_owner_of(directory);
-    let present = directories(directory);
-    let listed = of_all_logs(&Location::Directory(directory.clone()))?;
-    let has_several_logs = listed.len() > 1;
-    for log in listed.iter().map(|log| log.number) {
-        if !present.iter().any(|(number, _)| *number == log) {
+    switch_to_owner_of(directory);
+    let present_logs = directories(directory);
+    let expected_logs = of_all_logs(&Location::Directory(directory.clone()))?;
+    let has_several_logs = expected_logs.len() > 1;
+    for log in expected_logs.iter().map(|log| log.number) {
+        if !present_logs.iter().any(|(number, _)| *number == log) {
             print_message(format_args!("log {log} is left out: its directory is missing or empty"));
         }
     }
 
     let mut logs = Vec::new();
-    for (_, path) in &present {
+    for (_, path) in &present_logs {
         logs.push(open(path)?);
     }
+    // An `Archive` holds a log's statistics on its packed segments.
     let archives: Vec<Archive> = logs.iter().map(Log::archive).collect();
     check_free_space(directory, &archives)?;
     for log in logs {
@@ -62,6 +63,7 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
 fn check_free_space(directory: &Path, archives: &[Archive]) -> Result<(), Failure> {
     let mut needed = 0;
     for archive in archives {
+        // Unpacking adds the plain segments and their parity, and frees the packed segments.
         let parity_bytes = archive.plain_bytes / PARITY_RATIO;
         needed += (archive.plain_bytes + parity_bytes).saturating_sub(archive.bytes);
     }
@@ -70,7 +72,8 @@ fn check_free_space(directory: &Path, archives: &[Archive]) -> Result<(), Failur
         needed += segment_bytes(directory).unwrap_or_default();
     }
 
-    // If the free space is unknown, a full disk stops the command, which can be run again.
+    // If the free space is unknown, go ahead. Running out of space is safe, because the command can
+    // be rerun.
     let free = free_bytes(directory).unwrap_or(u64::MAX);
     if needed > free {
         let needed = BinaryBytes(needed);

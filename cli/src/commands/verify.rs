@@ -45,8 +45,9 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     };
     let mut checked = Vec::new();
     for log in &logs {
-        checked.push(Checked { log, finding: examine(log)? });
+        checked.push(CheckedLog { log, finding: verify_log(log)? });
     }
+    // A single log that cannot be checked at all gets an error message instead of a report.
     if let [only] = &checked[..]
         && let Finding::Unusable { reason, .. } = &only.finding
     {
@@ -56,7 +57,7 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
         return Err(Failure::no(reason).with_note("`cairnlog repair` shows what can be repaired"));
     }
 
-    let is_intact = checked.iter().all(Checked::is_intact);
+    let is_intact = checked.iter().all(CheckedLog::is_intact);
     let comparison = match compare(&args.location, &logs, &files, args.since) {
         // The damage may have caused this error, and the damage report matters more.
         Err(failure) if !is_intact => {
@@ -74,8 +75,8 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     if is_intact && !comparison.has_changed { Ok(()) } else { Err(Exit::No.into()) }
 }
 
-/// A log, and what was found there.
-struct Checked<'a> {
+/// A log, with the result of verifying it.
+struct CheckedLog<'a> {
     log: &'a ServerLog,
     finding: Finding,
 }
@@ -89,9 +90,9 @@ enum Finding {
     },
 }
 
-/// Verifies one log. Problems become findings; only a log 1 that is missing or unreadable is an
-/// error.
-fn examine(log: &ServerLog) -> Result<Finding, Failure> {
+/// Verifies one log. Problems are returned as a [`Finding`]. The exception is log 1: if it is
+/// missing or unreadable, the command fails.
+fn verify_log(log: &ServerLog) -> Result<Finding, Failure> {
     let unusable = |kind, reason| Ok(Finding::Unusable { kind, reason });
     if log.is_another_log() {
         let reason = format!("this is another log than log {}: check the links", log.number);
@@ -116,7 +117,7 @@ fn examine(log: &ServerLog) -> Result<Finding, Failure> {
     }
 }
 
-impl Checked<'_> {
+impl CheckedLog<'_> {
     fn is_intact(&self) -> bool {
         matches!(&self.finding, Finding::Report(report) if report.is_whole())
     }
@@ -131,8 +132,9 @@ impl Checked<'_> {
     }
 }
 
-/// The fields of log 1, with the other logs in `logs`. `whole` and `verdict` cover all of them.
-fn all_as_json(checked: &[Checked<'_>], comparison: &Comparison) -> Value {
+/// Builds the JSON report. Log 1 is described at the top level, and the other logs under `logs`.
+/// The top-level fields `whole` and `verdict` cover all logs.
+fn all_as_json(checked: &[CheckedLog<'_>], comparison: &Comparison) -> Value {
     let mut json = checked[0].as_json();
     if let Some(damaged) = checked.iter().find(|entry| !entry.is_intact()) {
         json["whole"] = false.into();
@@ -145,20 +147,20 @@ fn all_as_json(checked: &[Checked<'_>], comparison: &Comparison) -> Value {
         json["verdict"] = json!({ "kind": "changed" });
     }
     if checked.len() > 1 {
-        let described = checked[1..].iter().map(|other| {
+        let other_logs = checked[1..].iter().map(|other| {
             let mut json = other.as_json();
             json["log"] = other.log.number.into();
             json["directory"] = other.log.directory.display().to_string().into();
             json
         });
-        json["logs"] = described.collect();
+        json["logs"] = other_logs.collect();
     }
     json
 }
 
-fn all_as_text(checked: &[Checked<'_>], comparison: &Comparison) -> String {
+fn all_as_text(checked: &[CheckedLog<'_>], comparison: &Comparison) -> String {
     let mut text = String::new();
-    let verdict = if !checked.iter().all(Checked::is_intact) {
+    let verdict = if !checked.iter().all(CheckedLog::is_intact) {
         "damaged"
     } else if comparison.has_changed {
         "changed"
@@ -217,7 +219,7 @@ fn add_report(text: &mut String, report: &VerifyReport) {
     line("records", &format_args!("{} (LSN {first} up to, not including, {end})", report.records));
     line("batches", &report.batches);
     line("segments", &report.segments);
-    line("bytes", &output::readable(report.bytes));
+    line("bytes", &output::format_bytes(report.bytes));
     for damage in &report.damage {
         line("damage", damage);
     }
@@ -244,11 +246,12 @@ fn add_report(text: &mut String, report: &VerifyReport) {
 
 fn as_json(report: &VerifyReport) -> Value {
     let end = verdict_as_json(&report.verdict);
-    let at_end = match &report.verdict {
+    let damage_at_end = match &report.verdict {
         Verdict::Damaged(corruption) => Some(corruption),
         _ => None,
     };
-    let damage: Vec<Value> = report.damage.iter().chain(at_end).map(corruption_as_json).collect();
+    let damage: Vec<Value> =
+        report.damage.iter().chain(damage_at_end).map(corruption_as_json).collect();
     // In JSON, `verdict` covers the whole log, which may end cleanly but be damaged elsewhere.
     let has_clean_end = matches!(report.verdict, Verdict::Clean | Verdict::TornTail { .. });
     let verdict = match damage.first() {
@@ -286,7 +289,7 @@ fn as_json(report: &VerifyReport) -> Value {
     })
 }
 
-/// A verdict, with its `kind`.
+/// Converts a verdict to a JSON object, whose field `kind` identifies the variant.
 pub(super) fn verdict_as_json(verdict: &Verdict) -> Value {
     match verdict {
         Verdict::Clean => json!({ "kind": "clean" }),
@@ -307,7 +310,7 @@ pub(super) fn verdict_as_json(verdict: &Verdict) -> Value {
     }
 }
 
-/// The position and kind of damage.
+/// Converts a corruption to a JSON object with its position and cause.
 pub(super) fn corruption_as_json(corruption: &Corruption) -> Value {
     json!({
         "segment": corruption.segment,

@@ -18,7 +18,7 @@ pub(crate) struct Progress {
     pub(crate) behind_ms: u64,
 }
 
-/// The address of a node, as a node reports it.
+/// A node's address, as found in the status of some node.
 #[derive(Debug)]
 pub(crate) struct KnownAddress<'a> {
     pub(crate) node_id: u64,
@@ -62,7 +62,7 @@ impl<'a> ClusterHealth<'a> {
         leaders.map(|replica| replica.status).max_by_key(|status| status["epoch"].as_u64())
     }
 
-    /// The most reliable status of a log: that of its leader, or else of the longest replica.
+    /// The most reliable status of a log: the leader's or, without a leader, the longest replica's.
     pub(crate) fn best(&self, log: u32) -> Option<&'a Value> {
         self.leader(log).or_else(|| {
             let replicas = self.replicas().filter(|replica| replica.log == log);
@@ -114,7 +114,7 @@ impl<'a> ClusterHealth<'a> {
         addresses
     }
 
-    /// The members of any log that are not among the nodes of this report.
+    /// The ids of members (of any log) that have not responded.
     pub(crate) fn missing_members(&self) -> BTreeSet<u64> {
         let members = self.replicas().flat_map(|replica| items(replica.status, "members"));
         members.filter_map(Value::as_u64).filter(|node_id| self.node(*node_id).is_none()).collect()
@@ -128,12 +128,12 @@ impl<'a> ClusterHealth<'a> {
     pub(crate) fn problems(&self, node: &Value) -> Vec<Problem> {
         // Peers also report a node's expiring certificate. Their reports are dropped if the node
         // reports the certificate itself, which old versions do not.
-        let reports_itself =
+        let reports_own_certificate =
             |node_id| self.node(node_id).is_some_and(|other| other["certificates"].is_array());
         let logs = self.logs();
         let mut problems = NodeHealth::of(node).problems;
         problems.retain(|problem| {
-            let is_reported_by_owner = problem.certificate_of.is_some_and(reports_itself);
+            let is_reported_by_owner = problem.certificate_of.is_some_and(reports_own_certificate);
             logs.contains(&problem.log) && !problem.is_duplicate && !is_reported_by_owner
         });
         let replicas = replicas_of(node);

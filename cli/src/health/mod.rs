@@ -4,8 +4,8 @@
 //! report, so a new kind of problem is added in `problems` alone. The report is derived from the
 //! JSON status, which nodes of every version send. So it also covers a cluster during an upgrade.
 //!
-//! `problems` judges one node, `cluster` compares the nodes, and `figures` adds up the logs.
-//! Nothing here does I/O.
+//! `problems` checks one node, `cluster` compares the nodes, and `figures` aggregates numbers
+//! across logs. Nothing here does I/O.
 
 mod cluster;
 mod figures;
@@ -35,7 +35,7 @@ impl Replica<'_> {
 
     /// Whether the node has opened the log. If not, it reports 0 for its LSNs.
     pub(crate) fn is_open(&self) -> bool {
-        // Old versions do not have the field.
+        // `log_id` is `null` until the log is open. Old versions omit the field, and count as open.
         self.status.get("log_id") != Some(&Value::Null)
     }
 
@@ -59,13 +59,13 @@ pub(crate) fn replicas_of(node: &Value) -> Vec<Replica<'_>> {
     replicas
 }
 
-/// The entries of a list in a status; none if the list is missing.
+/// Iterates over the JSON array `status[list]`. A missing array counts as empty.
 pub(crate) fn items<'a>(status: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
     status[list].as_array().into_iter().flatten()
 }
 
-/// For example `log 2`, or `logs 2, 3`.
-pub(crate) fn name_logs(logs: &[u32]) -> String {
+/// Formats log numbers for a message, for example `log 2`, or `logs 2, 3`.
+pub(crate) fn format_log_numbers(logs: &[u32]) -> String {
     let noun = if logs.len() == 1 { "log" } else { "logs" };
     let numbers: Vec<String> = logs.iter().map(u32::to_string).collect();
     format!("{noun} {}", numbers.join(", "))

@@ -7,21 +7,29 @@ use serde_json::{Value, json};
 
 use super::{Replica, items, replicas_of};
 
-/// What kind of problem it is. The names are labels of metrics, so they are stable.
+/// The category of a problem. The names are used as metric labels, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     NotReady,
+    /// The log rejects appends.
     Refuses,
+    /// Appends are acknowledged at a lower level than requested.
     Degraded,
     Damaged,
+    /// Segments differ between nodes.
     Mismatch,
     BackupFails,
     PackingFails,
+    /// Streams do not expire, for example after a restore.
     ExpiryPaused,
+    /// The log's retention removes records that a stream's settings would keep.
     RetentionOverrules,
     DeletionHeldBack,
+    /// A follower is disconnected, lags, or needs a snapshot.
     Follower,
+    /// The log's members differ from those of log 1.
     MembersDiffer,
+    /// `log add` was interrupted before the log got its folder.
     Unfinished,
     Certificate,
 }
@@ -109,13 +117,13 @@ impl NodeHealth {
                 // All logs of a node use the same certificates.
                 checker.check_certificates();
             } else {
-                checker.check_setup(node);
+                checker.check_interrupted_changes(node);
             }
         }
         NodeHealth { problems }
     }
 
-    /// Why logs of the node are not ready: one problem for each such log.
+    /// One problem for each log of the node that is not ready.
     pub(crate) fn not_ready(&self) -> impl Iterator<Item = &Problem> {
         self.problems.iter().filter(|problem| problem.kind == Kind::NotReady)
     }
@@ -210,6 +218,7 @@ impl Checker<'_> {
             let problem = if follower["connected"] == false {
                 "is not connected"
             } else if follower["retained"] == false {
+                // The leader no longer retains the records that this follower needs.
                 "must replace its log"
             } else if follower["in_service"] == false {
                 "does not keep up"
@@ -221,7 +230,7 @@ impl Checker<'_> {
     }
 
     /// Detects an interrupted `log add` or `member` command. `log_1` is the status of log 1.
-    fn check_setup(&mut self, log_1: &Value) {
+    fn check_interrupted_changes(&mut self, log_1: &Value) {
         let status = self.replica.status;
         if !self.replica.is_leader() {
             return;

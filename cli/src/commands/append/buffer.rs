@@ -7,15 +7,15 @@
 //! `directory` opens the log, and `damage` finds lines that corruption has destroyed.
 //!
 //! Invariants
-//!  LINEBUFFER-1. The servers store every line once, also if the command was killed: they know how
+//!  LINEBUFFER-1. The servers store every line exactly once, even after a kill: they know how
 //!                many lines of the buffer they have.
 //!                Test: `a_buffer_survives_its_command` in tests/terminal.rs.
 //!  LINEBUFFER-2. While the input is open, only a permanent error ends the command.
 //!                Test: `a_lasting_error_ends_a_command_with_a_buffer` in tests/terminal.rs.
 //!  LINEBUFFER-3. Unsent lines go to the log and the stream for which they were added.
 //!                Test: `kept_lines_stay_with_their_stream` in tests/terminal.rs.
-//!  LINEBUFFER-4. Damage costs only the lines of the damaged batches. The command reports them, and
-//!                fails at its end. Test: `damage_costs_only_the_damaged_lines` in tests/buffer.rs.
+//!  LINEBUFFER-4. Corruption loses only the lines in damaged batches. The command reports them, and
+//!                finally fails. Test: `damage_costs_only_the_damaged_lines` in tests/buffer.rs.
 //!
 //! Units: lines are counted from 0, so line N is the record with LSN N + 1.
 
@@ -56,7 +56,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum time between two periodic saves of the mark.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Stores the lines in a buffer, and sends them from there.
+/// Spools the input in the buffer at `directory`, and sends the spooled lines to the servers.
 pub(super) fn append(
     transfer: Transfer<'_>,
     cluster: &Cluster,
@@ -88,7 +88,7 @@ pub(super) fn append(
     let input_thread = InputThread::start(input, lines, gate)?;
 
     let send_result = loop {
-        let pass = Transfer {
+        let pass_transfer = Transfer {
             args,
             // `Buffer::resume` replaces the empty reader.
             input: Input::new(source.clone(), Box::new(io::empty())),
@@ -97,10 +97,10 @@ pub(super) fn append(
             publisher: None,
             buffer: Some(buffer.clone()),
         };
-        match remote::append(pass, cluster) {
+        match remote::append(pass_transfer, cluster) {
             Ok(()) => {
-                let has_skipped = buffer.continue_after_skipped_line()?;
-                if !has_skipped && (buffer.is_drained() || terminal.is_stopped()) {
+                let has_skipped_line = buffer.continue_after_skipped_line()?;
+                if !has_skipped_line && (buffer.is_drained() || terminal.is_stopped()) {
                     break Ok(());
                 }
             }
@@ -128,7 +128,7 @@ pub(super) struct Buffer {
     directory: PathBuf,
     log: Log,
     sending: Arc<Mutex<Sending>>,
-    /// The number of the line after one that the current pass has skipped; 0 if there is none.
+    /// If the current pass has skipped a line, the number of the following line. Otherwise 0.
     line_after_skipped: Arc<AtomicU64>,
     /// The longest line that the servers accept, as learned from their error messages.
     line_bytes_max: Arc<AtomicUsize>,
@@ -140,11 +140,11 @@ pub(super) struct Buffer {
 struct Sending {
     saved: Saved,
     saved_at: Instant,
-    /// Whether the servers may have lines under the producer of the mark.
+    /// Whether the mark's producer may already have appended lines to the servers.
     is_mark_used: bool,
     /// Whether the current pass has read the last line of the input.
     is_drained: Arc<AtomicBool>,
-    /// Lines that damage has destroyed before they were sent.
+    /// The number of unsent lines that were lost to corruption.
     lost_lines: u64,
 }
 
@@ -160,6 +160,7 @@ impl Buffer {
         directory::add_label(directory);
 
         let sending = Sending {
+            // The mark has an end only if an earlier run left unsent lines behind.
             is_mark_used: saved.mark.end().is_some(),
             saved,
             saved_at: Instant::now(),
@@ -174,13 +175,13 @@ impl Buffer {
             line_bytes_max: Arc::new(RECORD_BYTES_MAX.into()),
             writer_token,
         };
-        // The mark is saved before a line is added, so that the next start knows which lines came
-        // from this start.
+        // Save the mark before adding lines, so that after a restart the lines of this run can be
+        // told apart from those of earlier runs.
         buffer.save(&mut buffer.sending.lock())?;
         Ok(buffer)
     }
 
-    /// Adds to the result of the command how many lines are unsent, and how many are lost.
+    /// Saves the mark, and adds the numbers of unsent and lost lines to the command's result.
     fn finish(&self, mut result: Result<(), Failure>) -> Result<(), Failure> {
         let unsent = self.unsent_lines();
         let mut sending = self.sending.lock();
@@ -222,7 +223,7 @@ impl Buffer {
         self.line_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Lowers the limit for lines if the servers have refused a line as too long: older servers
+    /// Lowers the line size limit if the servers have rejected a line as too long: older servers
     /// reveal their limit only in that way. Returns whether the limit has changed. The next pass
     /// then skips the line.
     fn lower_limit_from_error(&self, failure: &Failure) -> bool {
@@ -310,8 +311,8 @@ impl Buffer {
         }
     }
 
-    /// Records that the line before `next_line` was skipped, when the destination is a plain log.
-    /// The pass must end, because the lines after the gap need a new producer.
+    /// Records that the line before `next_line` was skipped. Not used for streams, which allow
+    /// gaps. The pass must end, because the lines after the gap need a new producer.
     pub(super) fn record_skipped(&self, next_line: u64) {
         self.line_after_skipped.store(next_line, Ordering::Relaxed);
     }
@@ -340,20 +341,20 @@ impl Buffer {
         }
     }
 
-    /// Writes the mark to the disk, and trims the lines that were sent. The lock of `sending` keeps
-    /// an older mark from replacing a newer one.
+    /// Persists the mark, and trims the lines that were sent. The caller holds the `sending` lock,
+    /// so an older mark cannot overwrite a newer one.
     fn save(&self, sending: &mut Sending) -> Result<(), Failure> {
         sending.saved_at = Instant::now();
         self.log.set_cell(&sending.saved.encode())?;
         match self.log.trim(Lsn::FIRST.plus(sending.saved.mark.sent())) {
-            // The next save tries again.
+            // If the disk is too full to trim, the next save retries.
             Ok(_) | Err(ChangeError::Full(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 }
 
-/// The limit in a message such as `... is over the limit of 9000 bytes`.
+/// Extracts the limit from an error message such as `... is over the limit of 9000 bytes`.
 fn parse_size_limit(message: &str) -> Option<usize> {
     let (_, rest) = message.split_once(" is over the limit of ")?;
     rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()

@@ -1,9 +1,10 @@
-//! Reads the lines of the input as they arrive, and submits those that can be stored.
+//! The input loop of `append`: reads lines as they arrive, validates them, and submits them in
+//! batches.
 //!
 //! The loop waits for more input only after it has submitted all complete lines.
 //!
 //! Invariants
-//!  INPUT-1. A line that cannot be stored is skipped, and no other line. With `--producer`, which
+//!  INPUT-1. Only the lines that cannot be stored are skipped. With `--producer`, which
 //!           counts lines, such a line is an error.
 //!           Test: `a_bad_line_costs_no_other_one` in tests/streams.rs.
 
@@ -53,7 +54,7 @@ pub(super) struct Input {
     /// Set with `--producer`. An incomplete last line is then rejected: a rerun skips stored lines
     /// by count, so it would skip the completed line.
     pub(super) producer: Option<Producer>,
-    /// Reads the file of `source`, or the buffer that this file has filled.
+    /// Reads `source` directly or, with `--buffer`, the local log in which its lines are spooled.
     reader: Box<dyn Read + Send>,
     /// The number of the next line, counted from 0.
     next_line: u64,
@@ -62,7 +63,7 @@ pub(super) struct Input {
 }
 
 impl Input {
-    /// Opens the file of `--input`, or standard input.
+    /// Opens the file given by `--input`, or standard input.
     pub(super) fn open(args: &AppendArgs) -> Result<Input, Failure> {
         let source = Source::open(args)?;
         let reader = source.reader();
@@ -114,12 +115,13 @@ impl Input {
             let _ = self.submit_batch(vec![rest], &mut submit)?;
         }
         if let Some(producer) = &self.producer {
-            producer.check_end()?;
+            producer.check_input_length()?;
         }
         self.source.rejected().result()
     }
 
-    /// Submits all lines that have been read. `Break`: the destination accepts no more.
+    /// Submits all lines that have been read. Returns `Break` if the destination has stopped
+    /// accepting lines.
     fn submit_complete_lines(
         &mut self,
         lines: &mut Lines,
@@ -131,6 +133,7 @@ impl Input {
                 Ok(batch) => batch,
                 Err(TooLong) => {
                     self.reject_long_line(lines)?;
+                    // Submitting an empty batch tells the destination that a line was skipped.
                     Vec::new()
                 }
             };
@@ -140,7 +143,8 @@ impl Input {
         }
     }
 
-    /// Submits those lines of a batch that can be stored. `Break`: the destination accepts no more.
+    /// Submits those lines of a batch that can be stored. Returns `Break` if the destination has
+    /// stopped accepting lines.
     fn submit_batch(
         &mut self,
         mut batch: Vec<&[u8]>,
@@ -148,6 +152,8 @@ impl Input {
     ) -> Result<ControlFlow<()>, Failure> {
         let first_line = self.next_line;
         self.next_line += batch.len() as u64;
+        // Remove the lines that an earlier run has stored. If their LSNs are needed, they are
+        // resubmitted one by one, and the servers recognize them as duplicates.
         if let Some(producer) = &mut self.producer {
             let stored_lines = producer.skip(&batch)?;
             for line in batch.drain(..stored_lines) {

@@ -1,7 +1,7 @@
 //! Splits the bytes of an input into batches of lines.
 //!
 //! Invariants
-//!  LINES-1. A line over the limit is reported as soon as the limit is reached, not at its end.
+//!  LINES-1. An overlong line is reported as soon as it exceeds the limit, not at its newline.
 //!           `next_batch` returns no part of it. Test: `a_long_line_is_skipped`.
 //!
 //! Bounds: the buffer holds the longest line plus twice [`CHUNK_BYTES`].
@@ -12,14 +12,14 @@ use std::io::{self, BufRead, Read};
 const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum number of lines in a batch.
 const LINES_MAX: usize = 512;
-/// Bytes that the log adds to each line in a batch.
+/// The size of the length prefix that the log stores for each line in a batch.
 const PREFIX_BYTES: usize = 4;
 
-/// A line is over the limit.
+/// The error for a line that exceeds the size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TooLong;
 
-/// A piece of a line that is skipped.
+/// Part of an overlong line that is being skipped.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Piece<'a> {
     pub(super) bytes: &'a [u8],
@@ -51,8 +51,8 @@ impl Lines {
         self.line_bytes_max
     }
 
-    /// Reads once from the input. Returns false at its end. Call it only after `next_batch` has
-    /// returned an empty batch.
+    /// Reads once from the input. Returns `false` at end of file. Call this only after `next_batch`
+    /// has returned an empty batch.
     pub(super) fn fill(&mut self, input: &mut impl Read) -> io::Result<bool> {
         // The incomplete line moves to the front, to free the space after it.
         if self.start > 0 {
@@ -87,6 +87,7 @@ impl Lines {
             let Some(end) = self.find_newline() else { break };
             let line = self.start..end;
             if line.len() > self.line_bytes_max {
+                // If there are preceding lines, return them first. The next call then fails.
                 if ranges.is_empty() {
                     return Err(TooLong);
                 }
@@ -100,6 +101,7 @@ impl Lines {
             self.searched = self.start;
             ranges.push(line);
         }
+        // The incomplete line may already exceed the limit (LINES-1).
         if ranges.is_empty() && self.end - self.start > self.line_bytes_max {
             return Err(TooLong);
         }
@@ -115,7 +117,7 @@ impl Lines {
         Piece { bytes: &self.buffer[skipped], is_last: newline.is_some() }
     }
 
-    /// At the end of the input: the text after the last newline.
+    /// The text after the last newline, if any. Call this at end of file.
     pub(super) fn rest(&self) -> Option<&[u8]> {
         (self.start < self.end).then(|| &self.buffer[self.start..self.end])
     }

@@ -1,6 +1,7 @@
-//! Appends lines to a log or a stream in a directory.
+//! Appends lines to a log or a stream in a local directory. A *ticket* is a handle for waiting
+//! until a submitted batch is durable. To *publish* an LSN is to queue it for `--print-lsn`.
 //!
-//! Bounds: [`TICKETS_MAX`] batches in flight, and the log's own limit of bytes.
+//! Bounds: [`TICKETS_MAX`] batches in flight, within the log's own limit on bytes in flight.
 
 use std::path::Path;
 use std::sync::mpsc::sync_channel;
@@ -84,9 +85,9 @@ pub(super) fn append_to_stream(
     let lines = Lines::new(line_bytes_max, BATCH_BYTES_MAX.min(config.batch_bytes_max));
     let log = open::stream_log(directory, config)?;
 
-    let log_of_input_thread = log.clone();
+    let input_thread_log = log.clone();
     let append = move |append: StreamAppend<'_>| {
-        log_of_input_thread.append_all(&[append]).map_err(ClientError::Stream)?;
+        input_thread_log.append_all(&[append]).map_err(ClientError::Stream)?;
         Ok(DURABLE_ACK)
     };
     let info = || log.info(name).map_err(ClientError::Stream);

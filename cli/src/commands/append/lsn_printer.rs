@@ -1,8 +1,9 @@
 //! Prints the LSNs of acknowledged records, for `--print-lsn`.
 //!
 //! A separate thread prints, so a slow reader of standard output delays neither the input nor the
-//! log. Other threads *publish* LSNs, which queues them for printing. The queue holds ranges: a
-//! single one with `--dir`, and with `--server` a new one after each gap left by another client.
+//! log. Other threads *publish* LSNs, which queues them for printing. The queue holds LSN ranges,
+//! and adjacent ranges are merged. With `--server`, appends by other clients leave gaps between
+//! ranges.
 //!
 //! Invariants
 //!  LSNPRINTER-1. Only published LSNs are printed, each once, in order.
@@ -37,10 +38,10 @@ impl LsnPrinter {
     pub(super) fn start() -> Result<LsnPrinter, Failure> {
         let stdout = output::raw_stdout()?;
         let publisher = Arc::new(Publisher::default());
-        let publisher_of_thread = Arc::clone(&publisher);
+        let thread_publisher = Arc::clone(&publisher);
         let thread = std::thread::Builder::new()
             .name("acks".to_owned())
-            .spawn(move || print(&publisher_of_thread, stdout))
+            .spawn(move || print(&thread_publisher, stdout))
             .context("start a thread")?;
         Ok(LsnPrinter { publisher, thread })
     }
@@ -83,7 +84,7 @@ pub(super) struct Publisher {
 struct State {
     /// Acknowledged LSNs that are not printed yet, in order. Adjacent ranges are merged.
     ranges: VecDeque<Range<u64>>,
-    /// The LSN after the last published one; 0 at first.
+    /// The exclusive end of the published LSNs. 0 until the first range is published.
     published_end: u64,
     finished: bool,
 }
@@ -109,7 +110,8 @@ impl Publisher {
         self.changed.notify_one();
     }
 
-    /// Waits for LSNs to print, and returns up to [`LINES_MAX`] of them. `None` at the end.
+    /// Waits for LSNs to print, and returns up to [`LINES_MAX`] of them. Returns `None` once the
+    /// printer is finished and the queue is empty.
     fn next_range(&self) -> Option<Range<u64>> {
         let mut state = self.state.lock();
         while state.ranges.is_empty() && !state.finished {

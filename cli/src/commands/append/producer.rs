@@ -21,11 +21,11 @@ use crate::exit::Failure;
 use crate::output::print_message;
 
 /// The number of records in the first window of the backward search in [`last_record_of`].
-const SEARCHED_RECORDS_MIN: u64 = 1024;
+const FIRST_WINDOW_RECORDS: u64 = 1024;
 
-/// Fetches the last record that the log holds under the name of the input. Its argument is the
-/// line of the input with the same number. Returns `None` if the record cannot be read, for example
-/// because it was trimmed.
+/// Fetches the last record that the producer has stored. The argument is the corresponding line of
+/// the current input. Returns `None` if the record cannot be read, for example because it was
+/// trimmed.
 pub(super) type FetchLast = Box<dyn FnOnce(&[u8]) -> Option<Vec<u8>> + Send>;
 
 /// What to do with the lines that the log already holds.
@@ -43,14 +43,14 @@ struct StoredRun {
     lsns: LsnRange,
 }
 
-/// The progress of a named input. Lines are counted from 0.
+/// Tracks which lines of the input the producer has already stored. Lines are counted from 0.
 pub(super) struct Producer {
     id: u128,
     policy: StoredLines,
     next_line: u64,
     /// The number of lines that the log already holds.
     stored_lines: u64,
-    /// `None` after it was called.
+    /// Called at most once, and `None` afterwards.
     fetch_last: Option<FetchLast>,
     /// Set by [`Producer::look_up_lsns`].
     publisher: Option<Arc<Publisher>>,
@@ -65,8 +65,8 @@ impl Producer {
         policy: StoredLines,
         fetch_last: FetchLast,
     ) -> Producer {
-        // Only the last line is compared, so the user is warned: the name may belong to another
-        // input.
+        // Tell the user that lines are skipped. Only the last skipped line is compared, so reusing
+        // the name for a different input could otherwise go unnoticed.
         match stored_lines {
             0 => {}
             1 => print_message(
@@ -135,14 +135,16 @@ impl Producer {
         Ok(())
     }
 
-    /// Counts the next lines, and returns how many of them are stored already.
+    /// Advances past `lines`, and returns how many of the leading lines are already stored.
+    /// Publishes the LSNs of those lines.
     pub(super) fn skip(&mut self, lines: &[&[u8]]) -> Result<usize, Failure> {
         let left_to_skip = self.stored_lines.saturating_sub(self.next_line);
         let skipped = usize::try_from(left_to_skip).unwrap_or(usize::MAX).min(lines.len());
+        // If this batch contains the last stored line, check that it matches the log.
         if skipped > 0 && skipped as u64 == left_to_skip {
             self.check_last_stored(lines[skipped - 1])?;
         }
-        self.publish_below(self.next_line + skipped as u64);
+        self.publish_lsns_before(self.next_line + skipped as u64);
         self.next_line += lines.len() as u64;
         Ok(skipped)
     }
@@ -162,7 +164,7 @@ impl Producer {
     }
 
     /// Publishes the LSNs of the stored lines before `end_line`.
-    fn publish_below(&mut self, end_line: u64) {
+    fn publish_lsns_before(&mut self, end_line: u64) {
         let Some(publisher) = &self.publisher else { return };
         while let Some(run) = self.unpublished.front_mut()
             && run.first_line < end_line
@@ -180,7 +182,7 @@ impl Producer {
 
     /// Fails if the input had fewer lines than the log holds under its name (NAMEDINPUT-1). Call it
     /// at the end of the input.
-    pub(super) fn check_end(&self) -> Result<(), Failure> {
+    pub(super) fn check_input_length(&self) -> Result<(), Failure> {
         let lines = self.next_line;
         let stored = self.stored_lines;
         if lines >= stored {
@@ -194,28 +196,28 @@ impl Producer {
     }
 }
 
-/// The newest record of a producer, if the log has it.
+/// Returns the newest record of producer `id`, or `None` if it is missing or unreadable.
 pub(super) fn last_record_of(log: &Log, id: u128) -> Option<Vec<u8>> {
     let mut end = log.durable_lsn();
     // Search backward in windows of doubling size, so that a recent record is found quickly.
-    let mut span = SEARCHED_RECORDS_MIN;
+    let mut window_records = FIRST_WINDOW_RECORDS;
     while end > log.first_lsn() {
-        let start = Lsn::new(end.get().saturating_sub(span)).max(log.first_lsn());
+        let start = Lsn::new(end.get().saturating_sub(window_records)).max(log.first_lsn());
         let mut records = log.iter(start..).ok()?;
         let mut last = None;
         while records.next_lsn() < end
             && let Some((batch, runs)) = records.next_runs().ok()?
         {
             if let Some(run) = runs.iter().rfind(|run| run.producer_id == id) {
-                let after = u64::from(run.first_record) + u64::from(run.record_count);
-                last = Some(batch.start.plus(after.saturating_sub(1)));
+                let run_end = u64::from(run.first_record) + u64::from(run.record_count);
+                last = Some(batch.start.plus(run_end.saturating_sub(1)));
             }
         }
         if let Some(lsn) = last {
             return log.read(lsn).ok().map(|record| record.bytes().to_vec());
         }
         end = start;
-        span = span.saturating_mul(2);
+        window_records = window_records.saturating_mul(2);
     }
     None
 }

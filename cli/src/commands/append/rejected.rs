@@ -1,4 +1,4 @@
-//! Reports the lines that cannot be stored, and saves them in the file of `--rejected`.
+//! Reports the lines that cannot be stored, and saves them to the file given by `--rejected`.
 
 use std::fs::File;
 use std::io::Write;
@@ -7,10 +7,11 @@ use std::path::Path;
 use crate::exit::{Context, Exit, Failure};
 use crate::output::print_message;
 
-/// The first rejected lines are all reported. After that, one in [`REPORT_INTERVAL_LINES`] is.
+/// This many rejected lines are reported individually. After that, only one line per
+/// [`REPORT_INTERVAL_LINES`] is reported.
 const FIRST_REPORTED_LINES: u64 = 10;
 const REPORT_INTERVAL_LINES: u64 = 1000;
-/// The bytes of a line that a report shows.
+/// How many bytes of a rejected line are shown in the message.
 const PREVIEW_BYTES: usize = 60;
 
 #[derive(Debug)]
@@ -32,7 +33,7 @@ impl Rejected {
         Ok(Rejected { file, count: 0, exit: None })
     }
 
-    /// Counts and reports a line. `number` counts from 1, and `line` may be only its first bytes.
+    /// Counts and reports a line. `number` is the 1-based line number. `line` may be truncated.
     pub(super) fn report(&mut self, number: u64, line: &[u8], reason: Failure) {
         self.exit.get_or_insert(reason.exit);
         self.count += 1;

@@ -119,8 +119,8 @@ fn append_to_log(
     transfer.run(lines, submit, responses, || close(runtime, client))
 }
 
-/// Prepares the input for `--producer`. Returns `options` with the sequence of the first line that
-/// is submitted.
+/// Makes the input skip the lines that `--producer` has already stored. Returns `options` with the
+/// sequence number of the first line to submit.
 fn resume_producer(
     transfer: &mut Transfer<'_>,
     runtime: &Runtime,
@@ -133,11 +133,11 @@ fn resume_producer(
     let needs_lsns = transfer.publisher.is_some() && stored_lines > 0;
     let policy = if needs_lsns { StoredLines::Resubmit } else { StoredLines::Skip };
 
-    let last_options = options.with_sequence(id, stored_lines.saturating_sub(1));
+    let last_line_options = options.with_sequence(id, stored_lines.saturating_sub(1));
     let handle = runtime.handle().clone();
     let client = client.clone();
     let fetch_last = Box::new(move |line: &[u8]| {
-        handle.block_on(fetch_stored_record(&client, line, last_options))
+        handle.block_on(fetch_stored_record(&client, line, last_line_options))
     });
     transfer.input.producer = Some(Producer::new(id, stored_lines, policy, fetch_last));
 
@@ -161,10 +161,10 @@ async fn fetch_stored_record(
 
 fn classify_failure(error: ClientError, policy: StoredLines) -> Failed {
     let may_be_stored = error.outcome() == Outcome::Unknown;
-    let is_forgotten =
+    let are_lsns_forgotten =
         policy == StoredLines::Resubmit && error.kind() == ErrorKind::UnknownProducer;
     let mut failure = Failure::from(error);
-    if is_forgotten {
+    if are_lsns_forgotten {
         failure = failure.with_note(
             "the servers have forgotten the LSNs of some lines: try again without --print-lsn",
         );
@@ -188,9 +188,9 @@ fn append_to_stream(
 
     let options = AppendOptions::default().with_ack(transfer.args.ack.unwrap_or_default());
     let handle = runtime.handle().clone();
-    let client_of_input_thread = client.clone();
+    let input_thread_client = client.clone();
     let append = move |append: StreamAppend<'_>| {
-        Ok(handle.block_on(client_of_input_thread.append_to_streams(&[append], options))?.ack)
+        Ok(handle.block_on(input_thread_client.append_to_streams(&[append], options))?.ack)
     };
     let info = || runtime.block_on(client.stream_info(name));
     stream::append(transfer, name, lines, append, info, || close(runtime, client.clone()))

@@ -25,9 +25,10 @@ const PIPE_BYTES: usize = 1 << 20;
 #[derive(Clone)]
 pub(super) struct Source {
     file: Arc<File>,
-    /// For error messages.
+    /// The path, or "standard input", for error messages.
     name: String,
     is_pipe: bool,
+    /// Set once a read has reached end of file, or has failed.
     has_ended: Arc<AtomicBool>,
     /// The file size, if the input is a regular file.
     file_bytes: Option<u64>,
@@ -82,14 +83,14 @@ impl Source {
         self.is_pipe
     }
 
-    /// Whether a person types the lines.
-    pub(super) fn is_typed(&self) -> bool {
+    /// Whether the input is a terminal.
+    pub(super) fn is_interactive(&self) -> bool {
         self.file.is_terminal()
     }
 
     /// Whether a program or a person may still write more lines.
     pub(super) fn is_open(&self) -> bool {
-        (self.is_pipe || self.is_typed())
+        (self.is_pipe || self.is_interactive())
             && !self.has_ended.load(Ordering::Relaxed)
             && !has_event(&self.file, PollFlags::HUP)
     }

@@ -55,7 +55,8 @@ pub(super) fn append(
             Err(error @ ClientError::Stream(StreamError::NotJson { .. })) => {
                 return Ok(Submitted::NotJson(error.into()));
             }
-            // A copy of the buffer uses the producer too. The next pass finds out how to continue.
+            // A clone of this buffer, for example from a machine image, has fenced the producer.
+            // End this pass; the next one reconciles the mark with the stream.
             Err(ClientError::Stream(StreamError::Fenced { .. })) if buffer.is_some() => {
                 return Ok(Submitted::Stopped);
             }
@@ -79,8 +80,8 @@ struct BufferProducer {
     mark: Mark,
 }
 
-/// Returns the epoch that the stream has for the producer of `mark`. The probe is an empty append
-/// with epoch 0: a stream with a higher epoch refuses it, and reports that epoch.
+/// Returns the stream's current epoch for the mark's producer. The probe is an empty append with
+/// epoch 0: a stream with a higher epoch refuses it, and reports that epoch.
 fn fetch_stored_epoch(
     append: impl Fn(StreamAppend<'_>) -> Result<Ack, ClientError>,
     stream: &str,

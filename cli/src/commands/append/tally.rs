@@ -12,13 +12,13 @@ use crate::output::print_message;
 /// The outcome of one append.
 pub(super) type Response = Result<Stored, Failed>;
 
-/// Records that were stored.
+/// An append that succeeded.
 #[derive(Debug)]
 pub(super) struct Stored {
     pub(super) records: u64,
-    /// `None` for records of a stream.
+    /// The LSNs of the records. `None` for an append to a stream.
     pub(super) lsns: Option<LsnRange>,
-    /// The level that the records have reached.
+    /// The acknowledgement level that the records have reached.
     pub(super) ack: Ack,
 }
 
@@ -31,11 +31,11 @@ impl Stored {
 /// An append that has failed.
 pub(super) struct Failed {
     pub(super) failure: Failure,
-    /// Whether the outcome is unknown, so that the log may have the records nevertheless.
+    /// Whether the outcome is unknown, in which case the records may have been stored after all.
     pub(super) may_be_stored: bool,
 }
 
-/// The outcome of all lines.
+/// Running totals of the append outcomes.
 #[derive(Default)]
 pub(super) struct Tally {
     requested_ack: Ack,
@@ -45,7 +45,7 @@ pub(super) struct Tally {
     /// Records that were stored, but only at a lower level, because the servers are degraded.
     degraded: u64,
     /// Records that were stored after an append that failed.
-    after_failure: u64,
+    stored_after_failure: u64,
     first_failure: Option<Failure>,
     has_unknown_outcome: bool,
 }
@@ -59,7 +59,7 @@ impl Tally {
     pub(super) fn add_stored(&mut self, stored: &Stored) {
         let Stored { records, lsns, ack } = stored;
         if self.has_failed() {
-            self.after_failure += records;
+            self.stored_after_failure += records;
         } else if *ack < self.requested_ack {
             if self.degraded == 0 {
                 print_message(format_args!(
@@ -84,9 +84,10 @@ impl Tally {
         self.first_failure.is_some()
     }
 
-    /// The result of the command. `other_result` is that of everything but the appends.
+    /// Returns the result of the command. `other_result` is the result of reading the input and
+    /// closing the log; a failed append takes precedence over it.
     pub(super) fn result(self, other_result: Result<(), Failure>) -> Result<(), Failure> {
-        let Tally { requested_ack, acknowledged, degraded, after_failure, .. } = self;
+        let Tally { requested_ack, acknowledged, degraded, stored_after_failure, .. } = self;
         let Some(mut failure) = self.first_failure.or(other_result.err()) else {
             if degraded == 0 {
                 return Ok(());
@@ -100,8 +101,9 @@ impl Tally {
         if degraded > 0 {
             failure = failure.with_note(&format!("lines stored at a lower level: {degraded}"));
         }
-        if after_failure > 0 {
-            failure = failure.with_note(&format!("lines stored after the error: {after_failure}"));
+        if stored_after_failure > 0 {
+            failure =
+                failure.with_note(&format!("lines stored after the error: {stored_after_failure}"));
         }
         if self.has_unknown_outcome {
             failure = failure.with_note("it is unknown whether more lines were stored");

@@ -2,13 +2,14 @@
 //! a summary. Also handles signals, with or without a terminal.
 //!
 //! Invariants
-//!  TERMINAL-1. After Ctrl-C no line is submitted, and the summary counts every line that was.
+//!  TERMINAL-1. No line is submitted after Ctrl-C, and the summary counts all earlier lines.
 //!              Test: `ctrl_c_says_how_many_records_are_stored` in tests/terminal.rs.
-//!  TERMINAL-2. If the input is a pipe, a signal leaves its writer time to end: what the writer
+//!  TERMINAL-2. If the input is a pipe, its writer gets a grace period after a signal. What it
 //!              still writes is stored.
 //!              Test: `what_a_service_says_while_it_stops_is_stored` in tests/terminal.rs.
 //!
-//! Bounds: after Ctrl-C the command ends within [`RESPONSES_TIMEOUT`], or at once at a second one.
+//! Bounds: after Ctrl-C the command ends within [`RESPONSES_TIMEOUT`], or immediately after a
+//! second Ctrl-C.
 
 use std::fmt;
 use std::io::{self, IsTerminal};
@@ -29,7 +30,7 @@ use crate::output::print_message;
 use crate::progress::Progress;
 use crate::signals;
 
-/// Time for the responses to the appends in flight after Ctrl-C.
+/// How long to wait for the appends in flight after Ctrl-C.
 const RESPONSES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two checks for a second Ctrl-C.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -43,7 +44,7 @@ struct State {
     lsns: Option<LsnRange>,
     /// The first signal that was received.
     signal: Option<i32>,
-    /// A signal has stopped the input.
+    /// Whether a signal has stopped the input.
     is_stopped: bool,
 }
 
@@ -57,7 +58,7 @@ impl State {
     }
 }
 
-/// The summary.
+/// Formats the summary, for example `3 records stored, LSN 7 to 9`.
 impl fmt::Display for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let records = self.records;
@@ -76,7 +77,7 @@ impl fmt::Display for State {
     }
 }
 
-/// The terminal of a person, if there is one.
+/// Prints interactive messages and handles signals. Clones share their state.
 #[derive(Clone)]
 pub(super) struct Terminal {
     state: Arc<Mutex<State>>,
@@ -91,7 +92,7 @@ impl Terminal {
         Terminal { state: Arc::default(), is_terminal, progress: source.progress().clone() }
     }
 
-    fn print(&self, message: impl fmt::Display) {
+    fn print_if_terminal(&self, message: impl fmt::Display) {
         if self.is_terminal {
             print_message(message);
         }
@@ -99,10 +100,10 @@ impl Terminal {
 
     /// Reports that the log was created, so that the user notices a mistyped directory.
     pub(super) fn report_new_log(&self, directory: &Path) {
-        self.print(format_args!("made a new log in {}", directory.display()));
+        self.print_if_terminal(format_args!("made a new log in {}", directory.display()));
     }
 
-    /// Counts records that are stored.
+    /// Adds stored records to the summary.
     pub(super) fn add(&self, stored: &Stored) {
         self.state.lock().add(stored);
     }
@@ -118,18 +119,18 @@ impl Terminal {
         timeout: Duration,
         stop_input: impl FnOnce() + Send + 'static,
     ) -> Result<(), Failure> {
-        if source.is_typed() {
-            self.print("each line is a record; Ctrl-D ends");
+        if source.is_interactive() {
+            self.print_if_terminal("each line is a record; Ctrl-D ends");
         }
         let is_pipe = source.is_pipe();
-        let mut caught = if is_pipe { vec![SIGINT, SIGTERM] } else { vec![SIGINT] };
+        let mut handled_signals = if is_pipe { vec![SIGINT, SIGTERM] } else { vec![SIGINT] };
         // A background job of a script ignores SIGINT, and must keep doing so.
-        caught.retain(|signal| !signals::is_ignored(*signal));
-        if caught.is_empty() || !(is_pipe || self.is_terminal) {
+        handled_signals.retain(|signal| !signals::is_ignored(*signal));
+        if handled_signals.is_empty() || !(is_pipe || self.is_terminal) {
             return Ok(());
         }
 
-        let signals = Signals::new(caught).context("cannot listen for signals")?;
+        let signals = Signals::new(handled_signals).context("cannot listen for signals")?;
         let grace_period = is_pipe.then_some(2 * timeout);
         let terminal = self.clone();
         std::thread::Builder::new()
@@ -169,33 +170,33 @@ impl Terminal {
     }
 
     /// Removes the progress bar, before an error is printed.
-    pub(super) fn clear(&self) {
+    pub(super) fn clear_progress(&self) {
         self.progress.clear();
     }
 
     /// Prints the summary. After Ctrl-C this ends the process.
     pub(super) fn finish(&self) {
         let state = self.state.lock();
-        // After SIGTERM, a command that has stored everything succeeds.
+        // After SIGTERM, exit normally if the input ended within the grace period.
         if let Some(signal) = state.signal
             && (state.is_stopped || signal == SIGINT)
         {
             self.exit_with_signal(signal, &state, "");
         }
-        self.clear();
-        self.print(&*state);
+        self.clear_progress();
+        self.print_if_terminal(&*state);
     }
 
     /// Prints the summary and terminates the process with `signal`, so that a calling shell script
     /// is interrupted too.
     fn exit_with_signal(&self, signal: i32, state: &State, suffix: &str) {
-        self.clear();
+        self.clear_progress();
         if self.is_terminal {
             // The terminal has written `^C` on this line.
             eprintln!();
         }
         print_message(format_args!("interrupted: {state}{suffix}"));
-        // Returns only for a signal that has no default.
+        // For SIGINT and SIGTERM, this terminates the process and does not return.
         let _ = emulate_default_handler(signal);
     }
 }

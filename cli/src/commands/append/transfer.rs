@@ -29,7 +29,7 @@ pub(super) trait Submit:
 
 impl<F: FnMut(&[&[u8]], u64) -> Result<Submitted, Failure> + Send + 'static> Submit for F {}
 
-/// What every destination needs to store the lines of an input.
+/// The state that the append loop needs, whatever the destination.
 pub(super) struct Transfer<'a> {
     pub(super) args: &'a AppendArgs,
     pub(super) input: Input,
@@ -62,11 +62,13 @@ impl Transfer<'_> {
             // An empty batch means that the lines before `next_line` were skipped.
             match &buffer {
                 None => Ok(Submitted::Accepted),
+                // A stream allows gaps, so the skipped lines simply count as sent.
                 Some(buffer) if is_stream => {
                     buffer.record_sent(next_line);
                     Ok(Submitted::Accepted)
                 }
-                // A log accepts no gap in the numbers of a producer, so this pass ends.
+                // In a plain log, a producer's sequence numbers must have no gaps. So this pass
+                // ends, and the next one uses a new producer.
                 Some(buffer) => {
                     buffer.record_skipped(next_line);
                     Ok(Submitted::Stopped)
@@ -94,6 +96,7 @@ impl Transfer<'_> {
                 }
             }
         }
+        // Do not join the input thread after a failure: it may be blocked on the input.
         if tally.has_failed() {
             return tally.result(Ok(()));
         }
@@ -122,8 +125,8 @@ impl<S: Submit> Gate<S> {
         move || gate.close()
     }
 
-    /// Waits for a submit in progress, and drops the function. The responses then end as soon as
-    /// no append is in flight.
+    /// Waits for a submit in progress, and drops the submit function. The iterator of responses
+    /// then ends as soon as no append is in flight.
     fn close(&self) {
         drop(self.submit.lock().take());
     }

@@ -45,12 +45,14 @@ impl Latencies {
 
     /// The latency in microseconds at the quantile `per_mille / 1000`. Returns 0 without samples.
     pub(super) fn percentile_us(&self, per_mille: u64) -> f64 {
+        // The 1-based rank of the wanted sample, in ascending order.
         let rank = (self.count() * per_mille).div_ceil(1000).max(1);
         let mut cumulative = 0;
         for (bucket, count) in (0_u32..).zip(&self.counts) {
             cumulative += count;
             if cumulative >= rank {
                 let bucket_end_ns = f32::from_bits(ONE_NS_BITS + ((bucket + 1) << IGNORED_BITS));
+                // Report the bucket's upper bound, but never more than the largest sample.
                 return f64::from(bucket_end_ns).min(self.max.as_nanos() as f64) / 1000.0;
             }
         }

@@ -52,7 +52,7 @@ pub(super) fn run(args: &BenchArgs, directory: &Path) -> Result<(), Failure> {
 
     let (log, _) = open::log(directory, config)?;
     let backend = log.stats().backend;
-    let filled = if may_delete { fill(&log, fill_bytes) } else { Ok(()) };
+    let filled = if may_delete { fill_until_recycling(&log, fill_bytes) } else { Ok(()) };
     let measured = filled.and_then(|()| measure(&log, args, ack, record_bytes));
     if is_bench_log {
         // The marker contains the end LSN, so any later append by another program invalidates it.
@@ -81,13 +81,13 @@ fn holds_only_bench_records(directory: &Path, config: &Config) -> Result<bool, F
     }
     let opened = Log::open(directory, config.clone());
     let (log, _) = opened.map_err(|error| Failure::open(directory, &error))?;
-    let has_mark = log.cell() == marker_for(log.end_lsn());
+    let has_marker = log.cell() == marker_for(log.end_lsn());
     log.close()?;
-    Ok(has_mark)
+    Ok(has_marker)
 }
 
 /// Appends until segments are recycled, so that the measurement excludes the creation of new ones.
-fn fill(log: &Log, record_bytes: usize) -> Result<(), Failure> {
+fn fill_until_recycling(log: &Log, record_bytes: usize) -> Result<(), Failure> {
     let start = Instant::now();
     let record = random_bytes(record_bytes, 0);
     let mut tickets = VecDeque::new();
@@ -112,10 +112,12 @@ fn measure(
     record_bytes: usize,
 ) -> Result<Measurement, Failure> {
     let phase = &Phase::default();
+    // The conversion cannot fail, because the flag is limited to 65536.
     let in_flight = usize::try_from(args.in_flight).unwrap_or(1);
     thread::scope(|scope| {
         let mut threads = Vec::new();
         for number in 0..args.writers {
+            // Each writer has its own seed. Seed 0 is used to fill the log.
             let record = random_bytes(record_bytes, u64::from(number) + 1);
             let write = move || match ack {
                 Ack::Buffered => {
@@ -140,8 +142,8 @@ fn measure(
             }
         }
 
-        let has_ended = || threads.iter().any(ScopedJoinHandle::is_finished);
-        let elapsed = phase.drive(args.seconds, has_ended);
+        let has_writer_ended = || threads.iter().any(ScopedJoinHandle::is_finished);
+        let elapsed = phase.drive(args.seconds, has_writer_ended);
         let mut latencies = Latencies::new();
         for thread in threads {
             latencies.add(&thread.join().unwrap_or_else(|panic| resume_unwind(panic))?);
@@ -151,7 +153,7 @@ fn measure(
 }
 
 /// Appends until the measurement is over, with up to `in_flight` appends at a time. Then waits for
-/// the last ones.
+/// the appends still in flight.
 fn append_until_over<T>(
     phase: &Phase,
     in_flight: usize,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::latencies::Latencies;
 
 const WARM_UP: Duration = Duration::from_millis(500);
-/// Time between two checks whether a writer has failed.
+/// How often to check whether a writer has failed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
@@ -17,8 +17,9 @@ pub(super) struct Phase {
 }
 
 impl Phase {
-    /// Runs through all phases, and returns the duration of the measurement. Stops early if
-    /// `has_writer_ended` returns `true`, which means that a writer has failed.
+    /// Sleeps through the warm-up and the measurement, tells the writers to stop, and returns the
+    /// duration of the measurement. Stops early if `has_writer_ended` returns `true`, which means
+    /// that a writer has failed.
     pub(super) fn drive(&self, seconds: f64, has_writer_ended: impl Fn() -> bool) -> Duration {
         thread::sleep(WARM_UP);
 

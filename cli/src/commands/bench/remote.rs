@@ -25,7 +25,7 @@ const OVERHEAD_BYTES: usize = 64;
 /// Maximum number of connections that are opened in parallel.
 const CONNECTING_MAX: usize = 64;
 
-/// What each writer does.
+/// The workload of one writer.
 #[derive(Clone, Copy)]
 struct Load {
     ack: Ack,
@@ -43,6 +43,7 @@ pub(super) fn run(args: &BenchArgs, cluster: &Cluster) -> Result<(), Failure> {
     print_message("the records of this bench stay in the log of the servers");
 
     let mut config = connecting::config(cluster);
+    // Raise the client's byte limit, so that it does not throttle the requested concurrency.
     let in_flight_bytes = in_flight.saturating_mul(record_bytes + OVERHEAD_BYTES);
     config.in_flight_bytes_max = config.in_flight_bytes_max.max(in_flight_bytes);
 
@@ -70,6 +71,7 @@ async fn measure(
         tasks.push(tokio::spawn(writer.append_until_over(record, Arc::clone(&phase))));
     }
 
+    // The abort handles are used only to check from another thread whether a task has finished.
     let handles: Vec<AbortHandle> = tasks.iter().map(JoinHandle::abort_handle).collect();
     let has_writer_ended = move || handles.iter().any(AbortHandle::is_finished);
     let seconds = args.seconds;
@@ -104,21 +106,21 @@ impl Writer {
         phase: Arc<Phase>,
     ) -> Result<Latencies, Failure> {
         let mut latencies = Latencies::new();
-        let mut starts = VecDeque::with_capacity(self.load.in_flight);
+        let mut start_times = VecDeque::with_capacity(self.load.in_flight);
         loop {
-            if starts.len() < self.load.in_flight && !phase.is_over() {
-                starts.push_back(Instant::now());
+            if start_times.len() < self.load.in_flight && !phase.is_over() {
+                start_times.push_back(Instant::now());
                 self.appender.submit(&[&record]).await?;
                 continue;
             }
-            let Some(start) = starts.pop_front() else { return Ok(latencies) };
+            let Some(start) = start_times.pop_front() else { return Ok(latencies) };
             let Some(response) = self.appender.next().await else {
                 return Err("the connection closed before all appends were answered".into());
             };
-            let reached = response?.ack;
-            if reached < self.load.ack {
+            let reached_ack = response?.ack;
+            if reached_ack < self.load.ack {
                 let text = "the servers are degraded: they acknowledge records only at level";
-                return Err(Failure::no(format!("{text} {reached}")));
+                return Err(Failure::no(format!("{text} {reached_ack}")));
             }
             phase.record(&mut latencies, start);
         }

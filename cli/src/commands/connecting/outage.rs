@@ -11,7 +11,8 @@ use crate::output::print_message;
 
 /// An outage is reported only after a tenth of the request timeout, so that an ordinary leader
 /// election goes unreported.
-const QUIET_DIVISOR: u32 = 10;
+const REPORT_DELAY_DIVISOR: u32 = 10;
+/// How often an ongoing outage is reported again.
 const REMIND_INTERVAL: Duration = Duration::from_secs(600);
 
 /// How a command describes the start and the end of an outage.
@@ -42,7 +43,7 @@ impl OutageReporter {
     pub(in crate::commands) fn new(messages: OutageMessages, timeout: Duration) -> OutageReporter {
         OutageReporter {
             messages,
-            first_report_delay: timeout / QUIET_DIVISOR,
+            first_report_delay: timeout / REPORT_DELAY_DIVISOR,
             state: Arc::default(),
         }
     }

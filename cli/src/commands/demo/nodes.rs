@@ -59,7 +59,7 @@ impl Nodes {
         self.directory.path()
     }
 
-    /// Connects to all nodes, or to one.
+    /// Connects to `node`, or to all nodes if it is `None`.
     pub(super) async fn client(
         &self,
         node: Option<usize>,
@@ -79,8 +79,8 @@ impl Nodes {
     }
 
     pub(super) fn start_node(&mut self, node: usize) -> Result<(), Failure> {
-        let started = self.spawn(node).context("cannot start a server")?;
-        self.running.insert(node, started);
+        let child = self.spawn(node).context("cannot start a server")?;
+        self.running.insert(node, child);
         Ok(())
     }
 
@@ -115,18 +115,19 @@ impl Nodes {
 
     /// Waits for a leader, and returns its number.
     pub(super) async fn leader(&self) -> Result<usize, Failure> {
-        self.wait_until("there is no leader", |status| status["role"] == "leader").await
+        self.wait_for_node("there is no leader", |status| status["role"] == "leader").await
     }
 
     /// Waits until a node is a follower and ready.
     pub(super) async fn wait_for_follower(&self, node: usize) -> Result<(), Failure> {
-        let follows = |status: &Value| status["node_id"] == node && status["role"] == "follower";
-        self.wait_until("the restarted server does not follow", follows).await.map(drop)
+        let is_follower =
+            |status: &Value| status["node_id"] == node && status["role"] == "follower";
+        self.wait_for_node("the restarted server does not follow", is_follower).await.map(drop)
     }
 
-    /// Waits for a node that is ready and matches `is_wanted`. After the time limit, fails with the
-    /// text `timeout_text`.
-    async fn wait_until(
+    /// Waits for a node that is ready and matches `is_wanted`. Returns its number, or fails with
+    /// `timeout_text` after [`STEP_TIMEOUT`].
+    async fn wait_for_node(
         &self,
         timeout_text: &str,
         is_wanted: impl Fn(&Value) -> bool,
@@ -134,6 +135,7 @@ impl Nodes {
         let deadline = Instant::now() + STEP_TIMEOUT;
         while Instant::now() < deadline {
             for node in self.running.keys() {
+                // A node that does not respond yields `null`, which counts as not ready.
                 let status = self.status(*node).await.unwrap_or_default();
                 if status["ready"] == true && is_wanted(&status) {
                     return Ok(*node);
@@ -205,6 +207,7 @@ fn free_addresses() -> io::Result<Vec<Addresses>> {
 fn sealed_segments(directory: &Path) -> Result<BTreeMap<u64, Vec<u8>>, Failure> {
     let mut sealed = Vec::new();
     let mut visit = |found| {
+        // A segment is sealed (complete and immutable) if it has a valid trailer.
         if let Inspected::Segment { number, trailer: Ok(_), .. } = found {
             sealed.push(number);
         }

@@ -16,18 +16,19 @@ use crate::commands::server_logs::ServerLog;
 use crate::commands::streams::{Access, Streams};
 use crate::exit::{Exit, Failure};
 
-/// The result for all files.
+/// The combined result of comparing all digest files.
 #[derive(Default)]
 pub(in crate::commands) struct Comparison {
+    /// Whether any record differs from its digest, is missing, or could not be compared.
     pub(in crate::commands) has_changed: bool,
     /// The human-readable result, as lines of text.
     pub(in crate::commands) texts: Vec<String>,
-    /// One object for each file.
+    /// The machine-readable result: one object per digest file.
     pub(in crate::commands) json: Vec<Value>,
 }
 
-/// Compares each file with its log. `logs` are the logs of `location` if that is a directory.
-/// Servers find the log of a stream themselves.
+/// Compares each file with its log. If `location` is a directory, `logs` lists the logs in it. For
+/// servers, `logs` is empty, because servers route a stream to its log themselves.
 pub(in crate::commands) fn compare(
     location: &Location,
     logs: &[ServerLog],
@@ -124,9 +125,9 @@ impl LineState {
 
 /// The result for one file.
 struct FileCheck {
-    /// One for each line of the file.
+    /// The state of each line, in file order.
     states: Vec<LineState>,
-    /// The numbers of lost records.
+    /// The ranges of records that are lost, for example to corruption.
     lost: Vec<Range<u64>>,
 }
 
@@ -152,16 +153,17 @@ impl FileCheck {
 fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Failure> {
     let subject = Subject::open(streams, file.stream())?;
     subject.check_log_id(file).map_err(Failure::no)?;
-    let kept = subject.numbers();
+    let retained = subject.numbers();
     let lines = file.lines();
 
     let mut hashers = Vec::new();
     for (index, line) in lines.iter().enumerate() {
         hashers.push(LineHasher::new(file.text_before(index), line.fields()));
     }
-    let start = lines.first().map_or(kept.end, |line| line.numbers.start.max(kept.start));
-    let end = file.end().min(kept.end);
+    let start = lines.first().map_or(retained.end, |line| line.numbers.start.max(retained.start));
+    let end = file.end().min(retained.end);
     let lost = subject.for_each_record(start..end, |number, record| {
+        // Find the line that covers this record. There may be gaps between lines.
         let index = lines.partition_point(|line| line.numbers.end <= number);
         if lines.get(index).is_some_and(|line| line.numbers.contains(&number)) {
             hashers[index].add(number, record);
@@ -170,9 +172,9 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
 
     let mut states = Vec::new();
     for (line, hasher) in lines.iter().zip(hashers) {
-        states.push(if line.numbers.end <= kept.start {
+        states.push(if line.numbers.end <= retained.start {
             LineState::Removed
-        } else if line.numbers.start < kept.start {
+        } else if line.numbers.start < retained.start {
             LineState::PartlyRemoved
         } else if hasher.finish() == line.digest {
             LineState::Intact
@@ -183,8 +185,8 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
     Ok(FileCheck { states, lost })
 }
 
-/// What is wrong with the records of a line, as the end of a sentence. Removed records are a
-/// problem only if their line was written at or after `since`.
+/// Describes what is wrong with a line's records, completing the sentence "records A to B". Removed
+/// records are a problem only if their line was written at or after `since`.
 fn describe_problem(
     line: &Line,
     state: LineState,

@@ -13,7 +13,7 @@ use ring::digest::SHA256;
 use crate::commands::inspect::hex_digest;
 use crate::commands::read::format::OutputRecord;
 use crate::exit::{Context, Failure};
-use crate::output::without_controls;
+use crate::output::escape_controls;
 
 const HEADER_PREFIX: &str = "cairnlog-digests 1 ";
 const DIGEST_DIGITS: usize = 64;
@@ -56,6 +56,7 @@ impl DigestFile {
         let mut lines = text.strip_prefix('\u{feff}').unwrap_or(text).lines();
         let mut file = DigestFile::from_header(lines.next().unwrap_or_default())?;
 
+        // The header was line 1.
         for (number, line) in (2_u64..).zip(lines.map(str::trim_end)) {
             if !line.is_empty() && !file.push(format!("{line}\n")) {
                 return Err(format!(
@@ -83,7 +84,8 @@ impl DigestFile {
         }
     }
 
-    /// Adds a line. Returns `false` if the text is not valid, or overlaps the previous line.
+    /// Parses and adds a line. Returns `false` if it is malformed, or if its range of records
+    /// begins before the end of the previous line's range.
     pub(super) fn push(&mut self, text: String) -> bool {
         match Line::parse(text) {
             Some(line) if line.numbers.start >= self.end() => {
@@ -110,7 +112,7 @@ impl DigestFile {
         &self.lines
     }
 
-    /// The number after the last record that a line covers; 0 without lines.
+    /// The exclusive end of the records that the file covers, or 0 if the file has no lines.
     pub(super) fn end(&self) -> u64 {
         self.lines.last().map_or(0, |last| last.numbers.end)
     }
@@ -122,7 +124,7 @@ impl DigestFile {
 
     /// What the file covers, for messages.
     pub(super) fn subject_name(&self) -> String {
-        self.stream().map_or("records without a stream".to_owned(), without_controls)
+        self.stream().map_or("records without a stream".to_owned(), escape_controls)
     }
 
     pub(super) fn to_text(&self) -> String {

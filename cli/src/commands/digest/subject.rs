@@ -24,7 +24,7 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct Subject<'a> {
     streams: &'a Streams<'a>,
     stream: Option<&'a str>,
-    /// [`Lsn::NONE`] without a stream.
+    /// The LSN at which the stream was created. [`Lsn::NONE`] if the subject is not a stream.
     stream_id: Lsn,
     log_id: u128,
     numbers: Range<u64>,
@@ -83,12 +83,12 @@ impl<'a> Subject<'a> {
         self.stream_id
     }
 
-    /// The numbers of the records that the log still keeps.
+    /// The range of records that the log still retains.
     pub(super) fn numbers(&self) -> Range<u64> {
         self.numbers.clone()
     }
 
-    /// The number after the last committed record.
+    /// The exclusive end of the committed records.
     pub(super) fn committed_end(&self) -> Result<u64, Failure> {
         Ok(match (self.streams, self.stream) {
             (Streams::Directory(directory), Some(name)) => {
@@ -124,6 +124,7 @@ impl<'a> Subject<'a> {
             let missing = match self.read(numbers.clone(), &mut visit) {
                 Ok(end) if end >= numbers.end => break,
                 Ok(end) => end..numbers.end,
+                // A gap is a loss only if retention has not removed the records meanwhile.
                 Err(Failure { missing_records: Some(missing), .. })
                     if self.is_retained(missing.start) =>
                 {
@@ -143,8 +144,8 @@ impl<'a> Subject<'a> {
         self.streams.info(name).is_ok_and(|info| info.sequences.start <= number)
     }
 
-    /// Passes the records with these numbers to `visit`. Returns the number at which the read has
-    /// ended.
+    /// Passes the records with these numbers to `visit`. Returns the number of the first record
+    /// that was not read.
     fn read(
         &self,
         numbers: Range<u64>,
@@ -153,7 +154,7 @@ impl<'a> Subject<'a> {
         match (self.streams, self.stream) {
             (_, Some(name)) => self.read_stream(name, numbers, visit),
             (Streams::Directory(directory), None) => read_without_stream(directory, numbers, visit),
-            // `open` refuses this case.
+            // Unreachable: `open` rejects servers without a stream.
             (Streams::Servers { .. }, None) => Ok(numbers.end),
         }
     }

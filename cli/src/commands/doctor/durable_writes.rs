@@ -9,7 +9,7 @@ use cairnlog_engine::disk::{ALIGNMENT, Aligned, direct_block_bytes};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::{Errno, ReadWriteFlags};
 
-/// Blocks to write before the measurement, so that the measured writes change no metadata.
+/// The file is first filled with this many blocks, so that the measured writes change no metadata.
 const BLOCKS: u64 = 128;
 /// The measurement makes at least this many rounds, even if it exceeds [`TIME_LIMIT`].
 const ROUNDS_MIN: u64 = 5;
@@ -37,12 +37,13 @@ pub(super) fn measure(directory: &Path) -> io::Result<WriteTimes> {
     }
     file.sync_all()?;
 
+    // Becomes `None` if `RWF_DSYNC` turns out to be unsupported.
     let mut dsync_times = Some(Vec::new());
     let mut write_sync_times = Vec::new();
-    let begun = Instant::now();
+    let measurement_start = Instant::now();
     // Each round overwrites two blocks, one with each method.
     for round in 0..BLOCKS / 2 {
-        if round >= ROUNDS_MIN && begun.elapsed() > TIME_LIMIT {
+        if round >= ROUNDS_MIN && measurement_start.elapsed() > TIME_LIMIT {
             break;
         }
         let offset = 2 * round * block_bytes;

@@ -19,7 +19,7 @@ use crate::commands::verify::corruption_as_json;
 pub(super) fn as_json(item: &Inspected) -> Value {
     let (kind, mut value) = match item {
         Inspected::Superblock { copy, content } => {
-            ("superblock", with_field("copy", copy, or_fault(content, superblock)))
+            ("superblock", with_field("copy", copy, or_fault(content, superblock_json)))
         }
         Inspected::Watermark { block, content } => {
             ("watermark", with_field("block", block, or_fault(content, to_json)))
@@ -35,7 +35,7 @@ pub(super) fn as_json(item: &Inspected) -> Value {
             ("segment", value)
         }
         Inspected::Batch { header, body_is_whole } => {
-            ("batch", with_field("body_is_whole", body_is_whole, batch(header)))
+            ("batch", with_field("body_is_whole", body_is_whole, batch_json(header)))
         }
         Inspected::Checkpoint { name, content } => {
             ("checkpoint", with_field("name", name, or_fault(content, to_json)))
@@ -49,7 +49,7 @@ pub(super) fn as_json(item: &Inspected) -> Value {
             ("fork", with_field("name", name, without_fields(&hidden, or_fault(content, to_json))))
         }
         Inspected::Consumer { name, content } => {
-            ("consumer", with_field("name", name, or_fault(content, consumer)))
+            ("consumer", with_field("name", name, or_fault(content, consumer_json)))
         }
         Inspected::Damage(corruption) => ("damage", corruption_as_json(corruption)),
         Inspected::Other { name } => ("other", json!({ "name": name })),
@@ -76,7 +76,7 @@ fn without_fields(names: &[&str], mut value: Value) -> Value {
     value
 }
 
-fn consumer(position: &ConsumerPosition) -> Value {
+fn consumer_json(position: &ConsumerPosition) -> Value {
     json!({
         "consumer": position.name,
         "next_lsn": position.next_lsn,
@@ -85,7 +85,7 @@ fn consumer(position: &ConsumerPosition) -> Value {
     })
 }
 
-fn superblock(superblock: &Superblock) -> Value {
+fn superblock_json(superblock: &Superblock) -> Value {
     let hidden = ["age_horizon_ms", "first_epoch", "missing", "promised_to", "restore"];
     let mut value = without_fields(&hidden, to_json(superblock));
     value["restore_end_lsn"] = json!(superblock.restore.end_lsn);
@@ -95,7 +95,7 @@ fn superblock(superblock: &Superblock) -> Value {
     value
 }
 
-fn batch(header: &BatchHeader) -> Value {
+fn batch_json(header: &BatchHeader) -> Value {
     let content = match header.kind {
         Kind::Records => "records",
         Kind::EpochStart => "epoch_start",

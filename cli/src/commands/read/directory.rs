@@ -23,7 +23,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::print_message;
 use crate::progress::Progress;
 
-/// Records between two updates of the progress bar.
+/// The progress bar is updated once per this many records.
 const PROGRESS_RECORDS: u64 = 4096;
 const SALVAGE_HINT: &str = "later records may be intact: --salvage prints them";
 
@@ -62,6 +62,7 @@ pub(super) fn print(
     if let Some(skipped) = &read.skipped {
         read.printer.flush()?;
         report_skipped(skipped);
+        // Skipped records give exit code 1, even if the rest of the read succeeded.
         return result.and(Err(Exit::No.into()));
     }
     result
@@ -106,6 +107,7 @@ impl DirectoryRead<'_> {
                 continue;
             }
 
+            // At the end of the log: with `--follow`, poll until more records or damage appear.
             let mut has_more = false;
             while !has_more && !is_damage(self.reader.verdict()) {
                 if !follows || self.printer.handle(ReadEvent::Idle)?.is_break() {
@@ -154,15 +156,15 @@ impl DirectoryRead<'_> {
     fn skip_damage(&mut self, error: ReadError) -> Result<(), Failure> {
         let next = self.records.next_lsn();
         let end = self.reader.range().end;
-        let after = match &error {
+        let resume_lsn = match &error {
             ReadError::Lost { range } => range.end,
             ReadError::Corrupt(_) => self.records.damaged_to().unwrap_or(next.next()),
             // The end of the damage is unknown: try record by record.
             ReadError::Missing { .. } | ReadError::Io(_) if next < end => next.next(),
             _ => return self.resume_after_change(error),
         };
-        self.record_skipped(next..after, &error);
-        self.continue_at(after.min(end))
+        self.record_skipped(next..resume_lsn, &error);
+        self.continue_at(resume_lsn.min(end))
     }
 
     /// Adds records to the skipped range. If they start a new range, reports the previous range,
@@ -184,7 +186,8 @@ impl DirectoryRead<'_> {
     /// Otherwise returns the error with advice.
     fn resume_after_change(&mut self, error: ReadError) -> Result<(), Failure> {
         let next = self.records.next_lsn();
-        // While a writer opens the log, the newest records are not known to be durable.
+        // While a writer is opening the log, reading the newest records can fail, because they are
+        // not yet known to be durable. With `--follow`, retry.
         let waits_for_writer = matches!(error, ReadError::Io(_))
             && next >= self.reader.range().end
             && self.reader.writer_lives()
@@ -194,6 +197,8 @@ impl DirectoryRead<'_> {
             let first = self.reader.range().start;
             let is_removed = first > next || matches!(error, ReadError::Truncated { .. });
             let may_start_over = self.printer.printed_records() == 0 && self.args.from.is_none();
+            // Nothing has been printed and no start was given, so restarting skips nothing that the
+            // user asked for.
             if is_removed && may_start_over {
                 let start = self.reader.lsn_at_time(self.printer.since_ms()).unwrap_or(first);
                 return self.continue_at(start);
@@ -260,6 +265,7 @@ impl StreamNames {
     }
 }
 
+/// Whether the log ends at corruption. A torn write at the end does not count.
 fn is_damage(verdict: &Verdict) -> bool {
     matches!(verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. })
 }

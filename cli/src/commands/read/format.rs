@@ -96,6 +96,7 @@ fn write_json(output: &mut impl Write, record: &OutputRecord<'_>) -> io::Result<
         serde_json::to_writer(&mut *output, &name)?;
         output.write_all(b",")?;
     } else if record.sequence.is_none() && is_operation(record.data) {
+        // The record is stream metadata, such as a creation or a deletion, not user data.
         output.write_all(br#""operation":true,"#)?;
     }
     match std::str::from_utf8(record.data) {

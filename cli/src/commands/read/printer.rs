@@ -36,22 +36,23 @@ impl Printer {
     /// Prints a record, or flushes when idle. Returns `Break` if no more records are wanted, or if
     /// standard output was closed.
     pub(super) fn handle(&mut self, event: ReadEvent<'_>) -> HandlerResult {
-        let stops = match event {
+        let should_stop = match event {
             ReadEvent::Record(record) => {
                 self.print(record)?;
                 self.is_done()
             }
             ReadEvent::Idle => {
                 self.flush()?;
-                output::reader_is_gone()
+                output::is_stdout_closed()
             }
         };
-        Ok(if stops { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        Ok(if should_stop { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
     /// Prints the record if it is selected.
     pub(super) fn print(&mut self, record: &OutputRecord<'_>) -> Result<(), Failure> {
         if record.time_ms >= self.until_ms {
+            // The first record at or after `--until` ends the read.
             self.remaining_records = 0;
         } else if record.time_ms >= self.since_ms && !self.is_done() {
             self.writer.write(record)?;

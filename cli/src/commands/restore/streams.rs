@@ -19,13 +19,14 @@ use crate::commands::streams::PAGE_STREAMS;
 use crate::commands::{connecting, facts, open};
 use crate::exit::Failure;
 
-/// The most records, and the most bytes, in one append.
+/// The maximum number of records in one append.
 const RECORDS_MAX: usize = 4096;
+/// The maximum size of one append.
 const BYTES_MAX: usize = 1 << 20;
 /// The size of the length prefix that a batch stores for each record.
 const LENGTH_BYTES: usize = 4;
 
-/// The end of the message about a stream that was deleted.
+/// The shared ending of the error messages about a deleted stream.
 const DELETED_ADVICE: &str = "before the end of the restored log: to have it back, add --to-time \
                               with an earlier time, and use another --dir";
 
@@ -114,7 +115,7 @@ impl StreamCopier<'_> {
     }
 }
 
-/// Whether `name` is that of a deleted stream, and not a prefix with streams below it.
+/// Whether `name` refers to a deleted stream. Returns `false` if it is a prefix of live streams.
 fn was_deleted(directory: &Path, readers: &[StreamReader], name: &str) -> Result<bool, Failure> {
     use StreamError::{Deleted, Expired, LeftToBranches};
 
@@ -125,10 +126,11 @@ fn was_deleted(directory: &Path, readers: &[StreamReader], name: &str) -> Result
     if !is_prefix_empty {
         return Ok(false);
     }
-    let is_in_table = readers.iter().any(|reader| {
+    // `LeftToBranches` means that the stream was deleted, but branches still share its records.
+    let is_recently_deleted = readers.iter().any(|reader| {
         matches!(reader.info(name), Err(Deleted(_) | Expired(_) | LeftToBranches(_)))
     });
-    Ok(is_in_table || was_deleted_earlier(directory, name)?)
+    Ok(is_recently_deleted || was_deleted_earlier(directory, name)?)
 }
 
 /// Scans the restored logs for the deletion of a stream. The stream table is not enough, because it
@@ -168,11 +170,11 @@ async fn copy_one(
     // Delete the incomplete copy: it could be mistaken for the full stream, and would block a
     // rerun. The delete is conditional, in case another client has appended in the meantime.
     let delete = StreamAppend::to(name).expecting(copy.records).deleting();
-    let state = match client.append_to_streams(&[delete], AppendOptions::default()).await {
+    let cleanup_note = match client.append_to_streams(&[delete], AppendOptions::default()).await {
         Ok(_) => format!("{:?} was not copied", info.name),
         Err(_) => format!("{name:?} is incomplete: delete it before you run the command again"),
     };
-    Err(failure.with_note(&state))
+    Err(failure.with_note(&cleanup_note))
 }
 
 /// The destination stream, which receives the records of a restored stream.
@@ -210,12 +212,13 @@ impl NewStream<'_> {
     /// Appends records, in as many batches as the servers need.
     async fn append(&mut self, mut records: &[StreamRecord]) -> Result<(), Failure> {
         while !records.is_empty() {
-            let (batch, rest) = records.split_at(self.fitting_records(records));
+            let (batch, rest) = records.split_at(self.count_fitting_records(records));
             match self.client.append_to_stream(self.name, batch).await {
                 Ok(_) => {
                     self.records += batch.len() as u64;
                     records = rest;
                 }
+                // The batch may be too large for the servers. Retry with half the size.
                 Err(error) if error.kind() == ErrorKind::Invalid && batch.len() > 1 => {
                     self.batch_bytes_max = batch.iter().map(bytes_in_batch).sum::<usize>() / 2;
                 }
@@ -225,8 +228,8 @@ impl NewStream<'_> {
         Ok(())
     }
 
-    /// The number of records at the front that fit into a batch; at least 1.
-    fn fitting_records(&self, records: &[StreamRecord]) -> usize {
+    /// How many of the leading records fit into one batch. At least 1, to guarantee progress.
+    fn count_fitting_records(&self, records: &[StreamRecord]) -> usize {
         let mut bytes = 0;
         for (index, record) in records.iter().enumerate() {
             bytes += bytes_in_batch(record);

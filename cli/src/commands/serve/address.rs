@@ -1,9 +1,8 @@
 //! Chooses the address on which a node listens for other nodes and clients.
 //!
-//! An IP address is used as given. A host name is resolved by other nodes and clients themselves,
-//! so the node can start without DNS: if the name resolves to no local address, the node listens on
-//! all addresses. This happens if the DNS record appears only once the node is ready, points to a
-//! router, or is stale.
+//! An IP address is used as given. A host name may not resolve to a local address, for example if
+//! its DNS record appears only once the node is ready, points to a router, or is stale. The node
+//! then listens on all addresses. That works because peers and clients resolve the name themselves.
 //!
 //! Invariants
 //!  ADDRESS-1. A node starts, whatever its own name resolves to.
@@ -63,7 +62,7 @@ pub(super) async fn choose(address: &str) -> (SocketAddr, Option<String>) {
     }
 }
 
-/// Resolves `host:port` to an address of this machine. The error is the reason why it has none.
+/// Resolves `host:port` to an address of this machine. The error explains why there is none.
 async fn resolve_local(address: &str) -> Result<SocketAddr, String> {
     let candidates: Vec<SocketAddr> = match timeout(LOOKUP_TIMEOUT, lookup_host(address)).await {
         Ok(Ok(candidates)) => candidates.collect(),
@@ -92,7 +91,8 @@ fn wildcard_address(port: u16) -> SocketAddr {
     SocketAddr::new(ip, port)
 }
 
-/// Whether `name` is the host name of this machine, in any domain. `localhost` does not count.
+/// Whether `name` is the host name of this machine, ignoring the domain. `localhost` does not
+/// count.
 fn is_own_host_name(name: &str) -> bool {
     let uname = rustix::system::uname();
     let own_name = uname.nodename().to_string_lossy();

@@ -9,7 +9,7 @@ use cairnlog_replication::coordination::EtcdStore;
 use cairnlog_replication::{Coordination, ServerConfig};
 
 use super::address::resolve_loopback;
-use crate::args::{self, ServeArgs, Switch, name_variables};
+use crate::args::{self, ServeArgs, Switch, add_variables_note};
 #[cfg(feature = "etcd")]
 use crate::exit::Context;
 use crate::exit::Failure;
@@ -17,8 +17,8 @@ use crate::exit::Failure;
 /// Builds and validates the configuration. Changes nothing on disk. An error also lists the
 /// settings that came from environment variables.
 pub(in crate::commands) fn from_args(args: &ServeArgs) -> Result<ServerConfig, Failure> {
-    let config = build(args).map_err(|failure| name_variables(failure, args))?;
-    config.check().map_err(|error| name_variables(error.to_string().into(), args))?;
+    let config = build(args).map_err(|failure| add_variables_note(failure, args))?;
+    config.check().map_err(|error| add_variables_note(error.to_string().into(), args))?;
     Ok(config)
 }
 
@@ -33,6 +33,7 @@ fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
         config.listen = resolve_loopback(args.listen())?;
     }
     config.witness = args.witness;
+    // `--adopt`: set the local log aside, and join a cluster that continued without this node.
     config.adopts = args.adopt;
     config.coordination = match args.coordination() {
         args::Coordination::Manual => Coordination::Manual,
@@ -61,6 +62,7 @@ fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
 fn engine_config(args: &ServeArgs) -> cairnlog_engine::Config {
     let mut config = args.limits.config();
     config.undo_seconds = Some(args.undo_seconds);
+    // Packing compresses old segments.
     config.pack = args.pack.is_on();
     if !args.reuse_files.is_on() {
         config.spare_segments_max = 0;
@@ -88,6 +90,7 @@ fn etcd_coordination(args: &ServeArgs) -> Result<Coordination, Failure> {
         (None, None) => store,
         _ => return Err("--etcd-user and --etcd-password-file need each other: set both".into()),
     };
+    // A register is an external compare-and-swap value that records which node leads.
     Ok(Coordination::Register(Arc::new(store.context("--etcd")?)))
 }
 

@@ -4,8 +4,8 @@
 //! are lost, an event reports how many.
 //!
 //! Text: `TIME LEVEL NAME: WORDS: FIELD=VALUE …`. JSON: one object with `time`, `level`, `event`,
-//! `text`, and the fields. The last field is `node_id`, the node that writes the line. In many
-//! events the field `node` is another node.
+//! `text`, and the fields. The last field is `node_id`, the node that writes the line. It differs
+//! from the field `node`, which many events use for the peer that they concern.
 //!
 //! The time is in UTC: `2026-01-31T23:59:59.999Z`. It is written even though the journal of systemd
 //! adds a time of its own, so that copied lines keep their time.
@@ -14,7 +14,7 @@
 //!  EVENTLOG-1. Every line of `serve` begins with its time, and contains the id of its node.
 //!              Test: `every_line_has_a_time_and_a_node` in tests/server.rs.
 //!
-//! Bounds: [`QUEUED_EVENTS_MAX`] events wait for the thread.
+//! Bounds: at most [`QUEUED_EVENTS_MAX`] events are queued for the writer thread.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -32,7 +32,8 @@ use serde_json::json;
 
 use crate::args::Format;
 
-/// Large enough for any burst of events, because a terminal is faster than even a flapping server.
+/// Large enough for bursts, because a terminal consumes events faster than even a flapping server
+/// produces them.
 const QUEUED_EVENTS_MAX: usize = 1024;
 /// The number of events that the web UI shows.
 const RECENT_EVENTS_MAX: usize = 100;
@@ -58,13 +59,13 @@ impl EventLog {
         let (thread_alive, thread_ended) = channel();
         let recent_events = RecentEvents::default();
 
-        let recent_events_of_thread = recent_events.clone();
+        let thread_recent_events = recent_events.clone();
         std::thread::Builder::new().name("cairnlog-log".to_owned()).spawn(move || {
             let _thread_alive = thread_alive;
             while let Some(entry) = receiver.recv() {
-                recent_events_of_thread.push(&entry);
+                thread_recent_events.push(&entry);
                 let event = with_node(entry.event, node);
-                print(&line_of(&Entry { event, ..entry }, format));
+                print(&format_line(&Entry { event, ..entry }, format));
             }
         })?;
         Ok(EventLog { format, level, node, sender, recent_events, thread_ended })
@@ -78,9 +79,10 @@ impl EventLog {
         self.recent_events.clone()
     }
 
-    /// Reports an event about the command itself. In the text format such an event is written at
-    /// every `--log-level`, because scripts read the addresses from it.
+    /// Logs a lifecycle event of the process, such as its start or a failure. In the text format
+    /// such an event is written at every `--log-level`, because scripts read the addresses from it.
     pub(super) fn announce(&self, event: Event) {
+        // A higher level is less severe.
         let is_filtered_out = event.kind.level() > self.level;
         if self.format == Format::Text && is_filtered_out {
             print_directly(with_node(event, self.node));
@@ -134,7 +136,7 @@ fn with_node(event: Event, node: NodeId) -> Event {
 
 /// Writes an event as text from the calling thread, bypassing the queue.
 fn print_directly(event: Event) {
-    print(&line_of(&Entry { time_ms: now_ms(), event }, Format::Text));
+    print(&format_line(&Entry { time_ms: now_ms(), event }, Format::Text));
 }
 
 fn print(line: &str) {
@@ -142,7 +144,7 @@ fn print(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-fn line_of(entry: &Entry, format: Format) -> String {
+fn format_line(entry: &Entry, format: Format) -> String {
     let time = utc(entry.time_ms);
     let event = &entry.event;
     let level = event.kind.level().name();
@@ -163,8 +165,8 @@ fn line_of(entry: &Entry, format: Format) -> String {
     }
 }
 
-/// The event as text, without time and level. Events about the command itself are sentences, in
-/// which scripts find the addresses.
+/// The event as text, without time and level. Lifecycle events have a fixed wording, because
+/// scripts parse them for the server's addresses.
 fn describe(event: &Event) -> String {
     let name = event.kind.name();
     match event.kind {
@@ -205,7 +207,7 @@ mod tests {
 
     #[test]
     fn sentences_stay_on_one_line() {
-        let line = |event| line_of(&Entry { time_ms: 0, event }, Format::Text);
+        let line = |event| format_line(&Entry { time_ms: 0, event }, Format::Text);
         let serving = Event::new(EventKind::Serving).number("node", 2).text("quic", "a:1");
         let expected = "1970-01-01T00:00:00.000Z info serving: node 2, QUIC a:1, HTTP http://b:2";
         assert_eq!(line(serving.text("http", "b:2")), expected);
@@ -224,11 +226,11 @@ mod tests {
             Event::new(EventKind::PromotionFailed).number("epoch", 3).text("reason", "a\nb");
         let entry = Entry { time_ms: 1_735_689_600_007, event };
         assert_eq!(
-            line_of(&entry, Format::Text),
+            format_line(&entry, Format::Text),
             "2025-01-01T00:00:00.007Z warn promotion_failed: this node did not become the leader: \
              epoch=3 reason=\"a\\nb\""
         );
-        let line = line_of(&entry, Format::Json);
+        let line = format_line(&entry, Format::Json);
         assert!(!line.contains('\n'));
         let parsed: serde_json::Value = serde_json::from_str(&line).unwrap();
         let expected = json!({

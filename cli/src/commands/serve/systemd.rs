@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
-/// Time between two calls of [`extend_timeout`].
+/// How often to call [`extend_timeout`] while the server starts.
 pub(super) const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) fn notify_ready() {
@@ -20,8 +20,8 @@ pub(super) fn notify_stopping() {
     notify("STOPPING=1");
 }
 
-/// Extends the time limit for a start or a stop by a minute. Otherwise systemd kills a server that
-/// recovers a log for longer than `TimeoutStartSec`.
+/// Extends the time limit for a start or a stop by a minute. Otherwise systemd kills a server whose
+/// recovery takes longer than `TimeoutStartSec`.
 pub(super) fn extend_timeout() {
     notify("EXTEND_TIMEOUT_USEC=60000000");
 }
@@ -38,7 +38,8 @@ fn send(socket_name: &OsStr, message: &str) -> io::Result<usize> {
     socket.send_to_addr(message.as_bytes(), &address_of(socket_name)?)
 }
 
-/// The address of a path, or with a leading `@` of an abstract name (Linux only).
+/// Converts a socket name to an address. The name is a path or, on Linux, an abstract socket name
+/// with a leading `@`.
 fn address_of(socket_name: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     if let Some(abstract_name) = socket_name.as_bytes().strip_prefix(b"@") {

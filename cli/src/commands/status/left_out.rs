@@ -10,7 +10,7 @@ use crate::args::Cluster;
 use crate::commands::server_logs::print_left_out;
 use crate::health::ClusterHealth;
 
-/// Reports the logs besides log 1 in the statuses of these nodes.
+/// Prints the message if these node statuses mention any log other than log 1.
 pub(in crate::commands) fn report_from_statuses(nodes: &[Value]) {
     let mut logs = ClusterHealth::of(nodes).logs();
     logs.retain(|log| *log > 1);

@@ -1,4 +1,5 @@
-//! The table of `status`: one line for each log on each node, with its problems.
+//! Formats the table that `status` prints: one row for each log on each node, with its problems. A
+//! server runs one or more logs, numbered from 1.
 
 use indicatif::BinaryBytes;
 use serde_json::Value;
@@ -6,7 +7,7 @@ use serde_json::Value;
 use super::{Response, statuses, table};
 use crate::commands::facts::plain;
 use crate::health::{ClusterHealth, replicas_of};
-use crate::output::without_controls;
+use crate::output::escape_controls;
 
 const HEADER: [&str; 10] =
     ["node", "log", "role", "server", "version", "epoch", "durable", "behind", "ready", "problem"];
@@ -16,7 +17,7 @@ const LOG_COLUMN: usize = 1;
 #[derive(Default)]
 struct Row {
     node_id: Option<u64>,
-    /// `None`: all logs of a node that does not respond.
+    /// `None` if the node did not respond, in which case one row stands for all of its logs.
     log: Option<u32>,
     role: Option<String>,
     server: Option<String>,
@@ -69,20 +70,23 @@ pub(super) fn to_text(responses: &[Response]) -> String {
             }
         }
     }
+    // Servers with an unknown id come last.
     rows.sort_by_key(|row| row.node_id.unwrap_or(u64::MAX));
 
     let mut header = HEADER.map(str::to_owned).to_vec();
+    // Omit the heading of the last column, "problem", if there are no problems.
     if rows.iter().all(|row| row.problem.is_empty()) {
         header[HEADER.len() - 1].clear();
     }
     let mut lines = vec![header];
     lines.extend(rows.into_iter().map(Row::into_cells));
+    // With a single log, the "log" column carries no information.
     if health.logs().len() <= 1 {
         for line in &mut lines {
             line.remove(LOG_COLUMN);
         }
     }
-    without_controls(&table(&lines))
+    escape_controls(&table(&lines))
 }
 
 fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &Value) -> Vec<Row> {
@@ -91,8 +95,8 @@ fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &Value) -> Vec<R
     let problems = health.problems(node);
     let mut rows = Vec::new();
     for log in health.logs() {
-        let of_log = problems.iter().filter(|problem| problem.log == log);
-        let texts: Vec<&str> = of_log.map(|problem| problem.text.as_str()).collect();
+        let log_problems = problems.iter().filter(|problem| problem.log == log);
+        let texts: Vec<&str> = log_problems.map(|problem| problem.text.as_str()).collect();
         let mut row = Row {
             node_id,
             log: Some(log),
@@ -138,7 +142,7 @@ fn row_of_unresponsive(health: &ClusterHealth<'_>, server: &str, reason: &str) -
     }
 }
 
-/// The version with its commit, as one word.
+/// The node's version, followed by `+COMMIT` if the build commit is known.
 fn version_of(node: &Value) -> Option<String> {
     let version = node["version"].as_str()?;
     match &node["build_commit"] {

@@ -17,7 +17,7 @@ use crate::exit::{Context, Failure};
 use crate::health::NodeHealth;
 use crate::output;
 
-/// Longest response that is read. The status of 12 logs with long names takes about 1 MiB.
+/// The maximum size of a response body. The status of 12 logs with long names takes about 1 MiB.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 struct Response {
@@ -32,7 +32,7 @@ pub(crate) fn run(args: &ReadyArgs) -> Result<(), Failure> {
 fn check_readyz(http: &str) -> Result<(), Failure> {
     let response = get(http, "/readyz")?;
     if response.code == StatusCode::OK {
-        return output::print(&output::without_controls(&response.text));
+        return output::print(&output::escape_controls(&response.text));
     }
     Err(Failure::no(format!("not ready: {}", response.text.trim_end())))
 }
@@ -55,7 +55,7 @@ fn check_all_logs(http: &str) -> Result<(), Failure> {
     Err(Failure::no(format!("not ready: {}", reasons.join("; "))))
 }
 
-/// Returns a response with the code 200 or 503.
+/// Sends a GET request to the address `http`. Any status other than 200 or 503 is an error.
 fn get(http: &str, path: &str) -> Result<Response, Failure> {
     let result = connecting::run(async { Ok(timeout(REQUEST_TIMEOUT, send(http, path)).await) })?;
     let result = result.unwrap_or_else(|_elapsed| {
@@ -72,10 +72,10 @@ fn get(http: &str, path: &str) -> Result<Response, Failure> {
 
 async fn send(http: &str, path: &str) -> Result<Response, Box<dyn Error + Send + Sync>> {
     let stream = TcpStream::connect(http).await?;
-    let (mut requests, connection) = handshake(TokioIo::new(stream)).await?;
+    let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection);
     let request = Request::get(path).header(HOST, http).body(Body::empty())?;
-    let response = requests.send_request(request).await?;
+    let response = sender.send_request(request).await?;
     let code = response.status();
     let body = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await?;
     Ok(Response { code, text: String::from_utf8_lossy(&body).into_owned() })

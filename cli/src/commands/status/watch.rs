@@ -15,30 +15,32 @@ use crate::output;
 
 /// Time between two updates.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Seconds in a chart.
+/// The number of samples in a chart, at one sample per second.
 const CHART_SECONDS: usize = 60;
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// ANSI escape: moves the cursor to the top left. `LINE_END` and `PAGE_END` erase the old content.
+/// ANSI escape that moves the cursor to the top left.
 const CURSOR_HOME: &str = "\x1b[H";
+/// Erases the rest of the line, and starts a new line.
 const LINE_END: &str = "\x1b[K\n";
+/// Erases the rest of the screen.
 const PAGE_END: &str = "\x1b[J";
 
 pub(super) fn run(cluster: &Cluster) -> Result<(), Failure> {
     let is_terminal = std::io::stdout().is_terminal();
     let mut history = History::default();
     loop {
-        let begun = Instant::now();
+        let round_start = Instant::now();
         let mut responses = query_each(cluster, &cluster.servers, OTHERS_TIMEOUT)?;
         query_other_members(cluster, &mut responses)?;
-        let figures = history.advance(&ClusterHealth::of(statuses(&responses)), begun);
+        let summary = history.advance(&ClusterHealth::of(statuses(&responses)), round_start);
         let time = Local::now().format("%H:%M:%S");
-        let text = format!("{time}  {figures}\n{}", nodes::to_text(&responses));
+        let text = format!("{time}  {summary}\n{}", nodes::to_text(&responses));
         if is_terminal {
             output::print(&format!("{CURSOR_HOME}{}{PAGE_END}", text.replace('\n', LINE_END)))?;
         } else {
             output::print(&format!("{text}\n"))?;
         }
-        std::thread::sleep(INTERVAL.saturating_sub(begun.elapsed()));
+        std::thread::sleep(INTERVAL.saturating_sub(round_start.elapsed()));
     }
 }
 
@@ -87,7 +89,7 @@ impl History {
     }
 }
 
-/// Who leads each log.
+/// Describes which node leads each log.
 fn headline(health: &ClusterHealth<'_>) -> String {
     let leader_of = |log: u32| match health.leader(log) {
         Some(leader) => format!("node {} leads, epoch {}", leader["node_id"], leader["epoch"]),
@@ -135,15 +137,15 @@ mod tests {
     #[test]
     fn rates_follow_the_leader() {
         let mut history = History::default();
-        let begun = Instant::now();
-        history.advance(&ClusterHealth::of([&leader(100, 1.5)]), begun);
-        let later = begun + Duration::from_secs(2);
+        let round_start = Instant::now();
+        history.advance(&ClusterHealth::of([&leader(100, 1.5)]), round_start);
+        let later = round_start + Duration::from_secs(2);
         let text = history.advance(&ClusterHealth::of([&leader(1100, 1.5)]), later);
         assert!(text.starts_with("node 2 leads, epoch 3\n"), "{text}");
         assert!(text.contains("records/s  500 ") && text.contains("▁█"), "{text}");
         assert!(text.contains("p50 0.2, p99 1.5"), "{text}");
         assert!(text.contains("at risk    7 records"), "{text}");
-        let text = history.advance(&ClusterHealth::of([]), begun + Duration::from_secs(3));
+        let text = history.advance(&ClusterHealth::of([]), round_start + Duration::from_secs(3));
         assert!(text.starts_with("no leader answers\n"));
     }
 
@@ -157,9 +159,10 @@ mod tests {
             node
         };
         let mut history = History::default();
-        let begun = Instant::now();
-        history.advance(&ClusterHealth::of([&node(10)]), begun);
-        let text = history.advance(&ClusterHealth::of([&node(30)]), begun + Duration::from_secs(1));
+        let round_start = Instant::now();
+        history.advance(&ClusterHealth::of([&node(10)]), round_start);
+        let text =
+            history.advance(&ClusterHealth::of([&node(30)]), round_start + Duration::from_secs(1));
         assert!(text.contains("log 2: node 2 leads, epoch 3; log 3: no leader answers"), "{text}");
         assert!(text.contains("records/s  220 ") && text.contains("p99 9.0"), "{text}");
         assert!(text.contains("at risk    14 records"), "{text}");

@@ -1,9 +1,9 @@
 //! `stream list` on servers: the streams of all logs, merged by name.
 //!
-//! A log that is down does not hide the streams of the others. The command lists those, reports
-//! the log with its reason, and fails.
+//! A log that is down does not hide the streams of the others. The command lists the available
+//! streams, reports the error of that log, and then fails.
 //!
-//! Bounds: [`PAGE_STREAMS`] streams of each log.
+//! Bounds: memory holds one page of [`PAGE_STREAMS`] streams per log.
 
 use cairnlog_replication::{Client, StreamInfo};
 use futures_util::future::join_all;
@@ -13,7 +13,7 @@ use crate::args::Cluster;
 use crate::commands::connecting::{self, REQUEST_TIMEOUT};
 use crate::commands::streams::PAGE_STREAMS;
 use crate::exit::Failure;
-use crate::health::{name_logs, replicas_of};
+use crate::health::{format_log_numbers, replicas_of};
 use crate::output::print_message;
 
 /// Passes all streams whose names begin with `prefix` to `print`, in pages, ordered by name.
@@ -27,17 +27,17 @@ pub(super) async fn list(
         Some(log) => vec![log],
         None => find_logs(&client, prefix).await?,
     };
-    let has_several = logs.len() > 1;
-    if has_several {
+    let has_several_logs = logs.len() > 1;
+    if has_several_logs {
         // Use a short deadline, so that one unavailable log does not delay the others for 30 s.
         let mut config = connecting::config(cluster);
         config.deadline = connecting::deadline_for(&config, REQUEST_TIMEOUT);
         client = connecting::connect_with(config).await?;
     }
-    let mut failed = Vec::new();
-    let mut last: Option<String> = None;
+    let mut failed_logs = Vec::new();
+    let mut last_name: Option<String> = None;
     loop {
-        let after = last.as_deref();
+        let after = last_name.as_deref();
         let requests =
             logs.iter().map(|log| client.list_streams_in_log(*log, prefix, after, PAGE_STREAMS));
         let responses = join_all(requests).await;
@@ -45,24 +45,25 @@ pub(super) async fn list(
         for (log, response) in logs.iter().zip(responses) {
             match response {
                 Ok(streams) => page.extend(streams),
-                Err(error) if has_several => {
+                Err(error) if has_several_logs => {
                     print_message(format_args!("log {log}: {error}"));
-                    failed.push(*log);
+                    failed_logs.push(*log);
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        logs.retain(|log| !failed.contains(log));
+        logs.retain(|log| !failed_logs.contains(log));
         // If two logs have a stream with the same name, keep the one in the higher-numbered log.
         page.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
         page.dedup_by(|next, first| next.name == first.name);
+        // The streams that are cut off here are fetched again for the next page.
         page.truncate(PAGE_STREAMS);
         print(&page)?;
         match page.pop() {
-            Some(stream) => last = Some(stream.name),
-            None if failed.is_empty() => return Ok(()),
+            Some(stream) => last_name = Some(stream.name),
+            None if failed_logs.is_empty() => return Ok(()),
             None => {
-                let logs = name_logs(&failed);
+                let logs = format_log_numbers(&failed_logs);
                 let text = format!("the list lacks streams of {logs}: see `cairnlog status`");
                 return Err(text.into());
             }
@@ -76,7 +77,8 @@ async fn find_logs(client: &Client, prefix: &str) -> Result<Vec<u32>, Failure> {
         return Ok(logs?);
     }
 
-    // The list of logs is in log 1, which has no leader. The status of any node is used instead.
+    // The request timed out: log 1, which stores the list of logs, probably has no leader. Fall
+    // back to the logs in the status of any node.
     let status = connecting::parse_json(&client.status().await?)?;
     let logs: Vec<u32> = replicas_of(&status).iter().map(|replica| replica.log).collect();
     if logs.len() == 1 {

@@ -20,7 +20,7 @@ use crate::exit::{Context, Failure};
 
 const CONTEXT: &str = "the input of the command";
 
-/// What a pipe of an unprivileged process can hold on Linux.
+/// The maximum pipe capacity for an unprivileged process on Linux.
 const PIPE_BYTES_MAX: usize = 1 << 20;
 /// An upper bound on the size of the JSON fields that surround a record's data.
 const JSON_FIELDS_BYTES: usize = 256;
@@ -33,37 +33,37 @@ enum Source {
 pub(super) struct Input {
     source: Source,
     /// The offset at which each record begins.
-    starts: Vec<u64>,
+    record_offsets: Vec<u64>,
 }
 
 impl Input {
     pub(super) fn new(records: &[StreamRecord], format: RecordFormat) -> Result<Input, Failure> {
-        let mut file = unnamed_file().context(CONTEXT)?;
+        let mut file = create_anonymous_file().context(CONTEXT)?;
         let mut writer =
             RecordWriter::new(BufWriter::new(file.try_clone().context(CONTEXT)?), format);
-        let mut starts = Vec::with_capacity(records.len());
+        let mut record_offsets = Vec::with_capacity(records.len());
         for record in records {
-            starts.push(file.stream_position().context(CONTEXT)?);
+            record_offsets.push(file.stream_position().context(CONTEXT)?);
             let written = writer.write(&OutputRecord::from(record)).and_then(|()| writer.flush());
             written.map_err(|failure| failure.with_note(&format!("this is {CONTEXT}")))?;
         }
         let bytes = file.stream_position().context(CONTEXT)?;
-        if let Ok(reader) = filled_pipe(&file, bytes) {
-            return Ok(Input { source: Source::Pipe { reader, bytes }, starts });
+        if let Ok(reader) = copy_into_pipe(&file, bytes) {
+            return Ok(Input { source: Source::Pipe { reader, bytes }, record_offsets });
         }
         file.rewind().context(CONTEXT)?;
         // Reset the access time, so that `bytes_read` can detect that the file was never read. If
         // this fails, all records count as read.
         let _ = file.set_times(FileTimes::new().set_accessed(UNIX_EPOCH));
-        Ok(Input { source: Source::File(file), starts })
+        Ok(Input { source: Source::File(file), record_offsets })
     }
 
     /// The number of records that the command has read, fully or partly. Returns the total number
     /// if this is unknown. A record that was read may have been buffered but never processed.
     pub(super) fn records_read(&self) -> usize {
         match self.source.bytes_read() {
-            Some(bytes) => self.starts.partition_point(|start| *start < bytes),
-            None => self.starts.len(),
+            Some(bytes) => self.record_offsets.partition_point(|start| *start < bytes),
+            None => self.record_offsets.len(),
         }
     }
 }
@@ -72,12 +72,14 @@ impl Source {
     fn bytes_read(&self) -> Option<u64> {
         match self {
             Source::Pipe { reader, bytes } => {
+                // `FIONREAD` returns the number of unread bytes in the pipe.
                 bytes.checked_sub(rustix::io::ioctl_fionread(reader).ok()?)
             }
             Source::File(file) => {
                 let offset = (&*file).stream_position().ok()?;
-                // A command that opens `/dev/stdin` has an offset of its own. So offset 0 only
-                // counts if the access time shows that nothing was read.
+                // A command that reopens `/dev/stdin` reads at its own offset, and leaves this one
+                // at 0. So offset 0 is trusted only if the access time confirms that nothing was
+                // read.
                 let accessed = file.metadata().and_then(|metadata| metadata.accessed()).ok()?;
                 (offset > 0 || accessed == UNIX_EPOCH).then_some(offset)
             }
@@ -96,7 +98,7 @@ impl AsFd for Input {
 
 /// Returns a pipe that contains the first `bytes` bytes of `file`, with its write end closed. Fails
 /// if the bytes do not fit into a pipe.
-fn filled_pipe(file: &File, bytes: u64) -> io::Result<PipeReader> {
+fn copy_into_pipe(file: &File, bytes: u64) -> io::Result<PipeReader> {
     let mut content = match usize::try_from(bytes) {
         Ok(bytes) if bytes <= PIPE_BYTES_MAX => vec![0; bytes],
         _ => return Err(io::ErrorKind::FileTooLarge.into()),
@@ -113,13 +115,13 @@ fn filled_pipe(file: &File, bytes: u64) -> io::Result<PipeReader> {
 
 /// Creates an anonymous file in memory, so that the worker needs no writable directory.
 #[cfg(target_os = "linux")]
-fn unnamed_file() -> io::Result<File> {
+fn create_anonymous_file() -> io::Result<File> {
     use rustix::fs::{MemfdFlags, memfd_create};
     Ok(memfd_create("records", MemfdFlags::CLOEXEC)?.into())
 }
 
 #[cfg(not(target_os = "linux"))]
-fn unnamed_file() -> io::Result<File> {
+fn create_anonymous_file() -> io::Result<File> {
     tempfile::tempfile()
 }
 
@@ -131,7 +133,10 @@ pub(super) fn has_several_lines(record: &StreamRecord, format: RecordFormat) -> 
 /// Returns the leading records that go into the next run: as many as fit into a pipe, and at least
 /// one. A multi-line record runs alone, because the command could not distinguish its lines from
 /// other records.
-pub(super) fn first_run(records: &[StreamRecord], format: RecordFormat) -> &[StreamRecord] {
+pub(super) fn records_for_next_run(
+    records: &[StreamRecord],
+    format: RecordFormat,
+) -> &[StreamRecord] {
     let mut bytes = 0;
     for (index, record) in records.iter().enumerate() {
         let length = record.record.data.len();

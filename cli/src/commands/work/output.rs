@@ -1,6 +1,6 @@
 //! Collects the standard output of the user's command, whose lines `--results` stores as records.
 //!
-//! Bounds: [`BYTES_MAX`] bytes and [`RECORDS_MAX`] lines, which is the most that one append stores.
+//! Bounds: [`BYTES_MAX`] bytes and [`RECORDS_MAX`] lines, which are the limits of a single append.
 
 use std::future::pending;
 use std::io;
@@ -40,7 +40,8 @@ impl Output {
         Ok((Output::default(), io::stdout().as_fd().try_clone_to_owned()?))
     }
 
-    /// Collects output while the command runs. Returns only if that fails, with the reason.
+    /// Collects output while the command runs. Completes only on failure, such as too much output,
+    /// and returns the reason. At end of file it stays pending.
     pub(super) async fn collect(&mut self) -> String {
         match self.read_to_end().await {
             Ok(()) => pending().await,
@@ -103,7 +104,8 @@ impl Output {
         while let Some(pipe) = &self.pipe {
             let read = pipe.readable().await.and_then(|()| pipe.try_read(&mut buffer));
             self.handle_read(read, &buffer)?;
-            // A command that prints without a pause must not hold up signals and time limits.
+            // Yield, so that a command that prints continuously cannot starve signal handling and
+            // timeouts.
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -120,6 +122,7 @@ impl Output {
                 return Err(format!("its output cannot be read: {error}"));
             }
         };
+        // A read of 0 bytes means end of file.
         if bytes.is_empty() {
             self.pipe = None;
         }
@@ -136,7 +139,7 @@ impl Output {
     }
 }
 
-/// The lines of an output, without their newlines.
+/// Splits the collected output into lines, without their newlines.
 pub(super) fn lines(printed: &[u8]) -> Vec<&[u8]> {
     let lines = printed.split_inclusive(|byte| *byte == b'\n');
     lines.map(|line| line.strip_suffix(b"\n").unwrap_or(line)).collect()

@@ -2,7 +2,7 @@
 //!
 //! A *claim* is a lease on a range of records in a stream; it is renewed in the background. A *run*
 //! is one execution of the command. A claim usually needs one run. If its records do not fit into
-//! one input (see [`first_run`]), it is split into *parts*, each with its own run and commit. A
+//! one input (see [`records_for_next_run`]), it is split into *parts*, each with its own run and commit. A
 //! record that keeps failing goes to the dead-letter stream, `--failed`.
 
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::input::{first_run, has_several_lines};
+use super::input::{has_several_lines, records_for_next_run};
 use super::output::lines;
 use super::results::{self, DeadLetter};
 use super::run::{Run, Verdict};
@@ -23,7 +23,7 @@ use crate::output::print_message;
 
 /// The duration of the lease. The records of a dead worker are redelivered after this time.
 pub(super) const CLAIM_SECONDS: u64 = 30;
-/// Longest pause before failed records are tried again.
+/// The maximum backoff before failed records are retried.
 const PAUSE_SECONDS_MAX: u64 = 60;
 /// Attempt 1 may batch several records, and attempt 2 runs one record alone. So from attempt 3 on,
 /// the record is known to have failed in a run with no other records.
@@ -67,7 +67,7 @@ impl Worker<'_> {
         let mut part = claim.clone();
         let mut rest = records;
         while !rest.is_empty() {
-            let records = first_run(rest, self.args.format);
+            let records = records_for_next_run(rest, self.args.format);
             rest = &rest[records.len()..];
             part.to = part.first + records.len() as u64;
             if let Err(halt) = self.process_part(&part, records, &renewal).await {
@@ -94,6 +94,7 @@ impl Worker<'_> {
         // Older servers do not report whether a record has failed alone.
         let has_failed_alone =
             part.has_failed_alone || part.attempt >= FIRST_ATTEMPT_AFTER_FAILING_ALONE;
+        // Only a run with a single record can produce a dead letter.
         let dead_letter = match (&self.args.failed, records) {
             (Some(failed), [record]) => {
                 Some(DeadLetter { claim: part, record, failed, reason: None })
@@ -191,6 +192,7 @@ impl Worker<'_> {
         };
         match appended {
             Ok(()) => Ok(()),
+            // The claim is no longer valid, or the consumer's position has moved.
             Err(ClientError::Stream(
                 error @ (StreamError::Position { .. } | StreamError::Claim { .. }),
             )) => {

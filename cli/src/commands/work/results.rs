@@ -16,10 +16,10 @@ use serde_json::json;
 use crate::args::WorkArgs;
 use crate::output::print_message;
 
-/// The stream of origins is named by this prefix followed by the name of `--failed`. With a suffix
-/// instead, programs that read dead letters by prefix would also receive the origins.
+/// The origins are stored in a stream whose name is this prefix followed by the `--failed` name.
+/// With a suffix instead, programs that read dead letters by prefix would also receive the origins.
 const ORIGINS_PREFIX: &str = "origins/";
-/// How often a dead letter is retried when it loses the race against another worker's append.
+/// The maximum number of retries when another worker appends to the dead-letter stream first.
 const CONFLICT_RETRIES_MAX: usize = 100;
 
 /// Whether the worker would claim the records of this stream.
@@ -38,8 +38,8 @@ pub(super) async fn check_same_log(
     results: &str,
 ) -> Result<(), ClientError> {
     let probe = [StreamAppend::to(&claim.stream), StreamAppend::to(results)];
-    // The probe is not idempotent. The server consumes no sequence number for an empty append, so
-    // if the client did, the following commit would appear to leave a gap.
+    // Send the probe without a producer sequence number. The server does not consume a number for
+    // an empty append, so if the client used one, the next commit would appear to leave a gap.
     match client.append_to_streams(&probe, AppendOptions::default().without_idempotence()).await {
         Err(error @ ClientError::Stream(StreamError::SeveralLogs(_))) => Err(error),
         _ => Ok(()),
@@ -65,9 +65,9 @@ pub(super) struct DeadLetter<'a> {
     /// The part of the claim that covers only this record.
     pub(super) claim: &'a Claim,
     pub(super) record: &'a StreamRecord,
-    /// The stream of `--failed`.
+    /// The name of the dead-letter stream (`--failed`).
     pub(super) failed: &'a str,
-    /// Why the last attempt failed. `None` if this worker did not just run that attempt.
+    /// Why the last attempt failed. `None` if that attempt was made under an earlier claim.
     pub(super) reason: Option<&'a str>,
 }
 
@@ -155,6 +155,7 @@ async fn append_with_origin(
         Err(ClientError::Stream(StreamError::SeveralLogs(_))) => {}
         appended => return appended,
     }
+    // Fall back to two appends: first the commit with the dead letter, then the origin.
     let (letter, origin) = appends.split_at(2);
     append(client, letter).await?;
     if let Err(error) = append(client, origin).await {

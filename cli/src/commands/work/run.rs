@@ -26,7 +26,8 @@ pub(super) enum Verdict {
     Succeeded(Vec<u8>),
     /// The run is a failed attempt, for this reason.
     Failed(String),
-    /// The run was cut short because the worker is stopping. The records are not to blame.
+    /// The run was cut short because the worker is stopping. This does not count as a failure of
+    /// the records.
     Interrupted,
     /// Another worker has claimed the records.
     ClaimLost,

@@ -32,7 +32,7 @@ impl StopListener {
         tokio::spawn(async move {
             signals.next().await;
             sender.send_replace(StopLevel::Graceful);
-            signals.next_separate().await;
+            signals.next_distinct().await;
             sender.send_replace(StopLevel::Immediate);
         });
         Ok(StopListener(receiver))

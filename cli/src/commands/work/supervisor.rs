@@ -1,10 +1,11 @@
 //! The supervisor: a helper process between the worker (`cairnlog work`) and the user's command. It
 //! is this same executable, started with [`ARGUMENT`].
 //!
-//! The supervisor starts the command in a process group of its own, and joins that group. So it
-//! receives every signal to the group, which an exit code does not show. Its standard input is a
-//! socket to the worker. When the worker dies, in whatever way, the socket closes, and the
-//! supervisor kills the group and its other descendants. It adopts orphans, so that none escapes.
+//! The supervisor starts the command in a new process group, and joins that group. It therefore
+//! sees every signal sent to the group, which the command's exit code would not reveal. The
+//! supervisor's standard input is a socket to the worker. When the worker dies, in whatever way,
+//! the socket closes, and the supervisor kills the group and its other descendants. It adopts
+//! orphans, so that none escapes.
 //!
 //! The worker sends one byte, with the standard input and output for the command attached. The
 //! supervisor sends one [`Report`] per line, as JSON. The worker kills the supervisor when it is
@@ -43,14 +44,14 @@ const TERMINAL_SIGNALS: [i32; 2] = [SIGTTIN, SIGTTOU];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Report {
-    /// The command runs. Its process id is also that of its group.
+    /// The command has started. `pid` is also the id of its process group.
     Started {
         pid: i32,
     },
     NotStarted {
         error: String,
     },
-    /// The command is stopped, because it has used the terminal.
+    /// The command was suspended, because it tried to use the terminal from the background.
     NeedsTerminal,
     Ended(Ended),
 }
@@ -58,10 +59,11 @@ pub(super) enum Report {
 /// How the command exited, and which signals its process group received before that.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Ended {
-    /// `None` if a signal has killed it.
+    /// The exit code. `None` if a signal killed the command.
     pub(super) code: Option<i32>,
+    /// The signal that killed the command.
     pub(super) killed_by: Option<i32>,
-    /// A signal that another process has sent to the group.
+    /// A signal that a process outside of the group sent to the group.
     pub(super) signal_from_outside: Option<i32>,
     /// A signal that a member of the group sent, as scripts do with `kill 0` to end background
     /// jobs.
@@ -90,7 +92,7 @@ fn supervise(command: &[OsString]) -> io::Result<()> {
         Ok(group) => group,
         Err(error) => return send(&worker, &Report::NotStarted { error: error.to_string() }),
     };
-    // This fails only if the group is gone.
+    // Join the command's group. This fails only if the group is already gone.
     let _ = setpgid(None, Some(group));
     let result = watch(&worker, group, &mut signals);
     // Reached only after an error. Normally the worker kills this process, or the worker dies and
@@ -105,6 +107,7 @@ fn kill_command(group: Pid) {
     let _ = kill_process_group(group, Signal::KILL);
 }
 
+/// Receives the command's standard input and output from the worker.
 fn receive_files(worker: &UnixStream) -> io::Result<[OwnedFd; 2]> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
     let mut attached = RecvAncillaryBuffer::new(&mut space);
@@ -132,10 +135,10 @@ fn start(command: &[OsString], input: OwnedFd, output: OwnedFd) -> io::Result<Pi
 
 /// Reports on the command, and kills its group if the worker dies.
 fn watch(worker: &UnixStream, group: Pid, signals: &mut SignalsInfo<WithOrigin>) -> io::Result<()> {
-    let mut lifeline = worker.try_clone()?;
-    let guard = thread::Builder::new().spawn(move || {
+    let mut worker_socket = worker.try_clone()?;
+    let watchdog = thread::Builder::new().spawn(move || {
         // The worker sends nothing more, so this returns when its end of the socket closes.
-        let _ = lifeline.read_exact(&mut [0]);
+        let _ = worker_socket.read_exact(&mut [0]);
         kill_command(group);
     })?;
     send(worker, &Report::Started { pid: group.as_raw_pid() })?;
@@ -143,11 +146,12 @@ fn watch(worker: &UnixStream, group: Pid, signals: &mut SignalsInfo<WithOrigin>)
     // Leave the command's group, so that the group exists only while leftover processes remain.
     setpgid(None, None)?;
     send(worker, &Report::Ended(ended))?;
-    // An adopted process that is not reaped would keep the group alive.
+    // Reap adopted orphans until none is left, because a zombie would keep the group alive.
     while matches!(wait(WaitOptions::empty()), Ok(_) | Err(Errno::INTR)) {}
-    guard.join().map_err(|_| io::Error::other("a thread has panicked"))
+    watchdog.join().map_err(|_| io::Error::other("a thread has panicked"))
 }
 
+/// Waits until the command exits, and records the signals that its group receives meanwhile.
 fn wait_for_end(
     worker: &UnixStream,
     group: Pid,
@@ -158,11 +162,11 @@ fn wait_for_end(
     loop {
         let status = match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
             Err(Errno::INTR) => continue,
+            // The status is that of an adopted orphan, not of the command.
             Ok(Some((adopted, _))) if adopted != group => continue,
             waited => waited?.map(|(_, status)| status),
         };
-        // Signals are collected after the wait, so that they include one that has ended the
-        // command.
+        // Collect signals after the `wait`, so that a signal that killed the command is included.
         received.extend(signals.pending());
         let stopped_by = status.and_then(|status| status.stopping_signal());
         let mut needs_terminal =

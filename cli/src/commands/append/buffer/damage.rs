@@ -4,15 +4,15 @@
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::{Log, Lsn};
 
-/// What a read of one line finds.
+/// The result of trying to read one line.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Probe {
     /// The line is readable, or lies at the end of the buffer.
     NoDamage,
     /// The lines before this LSN are unreadable.
     DamageUpTo(Lsn),
-    /// Nothing can be read in the rest of the segment with this number.
-    DamagedRest(u64),
+    /// The rest of this segment is unreadable. The LSN at which the segment ends is unknown.
+    DamageToSegmentEnd(u64),
 }
 
 fn probe(log: &Log, line: Lsn) -> Result<Probe, ReadError> {
@@ -20,11 +20,11 @@ fn probe(log: &Log, line: Lsn) -> Result<Probe, ReadError> {
     match records.next() {
         None | Some(Ok(_)) => Ok(Probe::NoDamage),
         Some(Err(ReadError::Lost { range })) => Ok(Probe::DamageUpTo(range.end)),
-        Some(Err(ReadError::Corrupt(damage))) => {
-            Ok(records.damaged_to().map_or(Probe::DamagedRest(damage.segment), Probe::DamageUpTo))
-        }
-        Some(Err(ReadError::Missing { segment, .. })) => Ok(Probe::DamagedRest(segment)),
-        // A disk that fails to read may recover, so its lines are not discarded.
+        Some(Err(ReadError::Corrupt(damage))) => Ok(records
+            .damaged_to()
+            .map_or(Probe::DamageToSegmentEnd(damage.segment), Probe::DamageUpTo)),
+        Some(Err(ReadError::Missing { segment, .. })) => Ok(Probe::DamageToSegmentEnd(segment)),
+        // An I/O error may be transient, so it is not treated as damage.
         Some(Err(error)) => Err(error),
     }
 }
@@ -35,7 +35,7 @@ pub(super) fn end_of_damage(log: &Log, line: Lsn) -> Result<Option<Lsn>, ReadErr
     match first_probe {
         Probe::NoDamage => return Ok(None),
         Probe::DamageUpTo(end) => return Ok(Some(end)),
-        Probe::DamagedRest(_) => {}
+        Probe::DamageToSegmentEnd(_) => {}
     }
     // Find the end of the segment by binary search, because each probe may read the whole segment.
     let mut damaged = line;

@@ -27,17 +27,17 @@ const SEGMENT_BYTES: u64 = 17 << 20;
 const SEGMENT_BYTES_MIN: u64 = 512 << 10;
 /// Space for the other files of a log, and for the file system's own needs.
 const OTHER_BYTES: u64 = 1 << 20;
-/// A smaller disk gets segments of at most a quarter of its space.
+/// On a disk that is too small for [`SEGMENT_BYTES`], at least this many segments must fit.
 const SEGMENTS_ON_SMALL_DISK: u64 = 4;
 const SPACE_BYTES_MIN: u64 = SEGMENTS_ON_SMALL_DISK * SEGMENT_BYTES_MIN;
 
-/// The space that a buffer has on its disk.
+/// The disk space available to a buffer: the free space plus its own segment files.
 #[derive(Clone, Copy, Debug, Default)]
 struct Space {
     free_bytes: u64,
     /// The total size of the buffer's existing segment files.
     own_bytes: u64,
-    /// The length of the longest of these files.
+    /// The size of the largest segment file.
     longest_bytes: u64,
 }
 
@@ -45,6 +45,7 @@ impl Space {
     /// `None` if the file system does not report its size.
     fn of(directory: &Path) -> Option<Space> {
         let path = absolute(directory).ok()?;
+        // The directory may not exist yet, so use its nearest existing ancestor.
         let disk = path.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
         if disk.f_blocks == 0 {
             return None;
@@ -81,16 +82,18 @@ impl Space {
             return None;
         }
 
-        // Two new segments must fit next to the longest old one, which may still hold lines.
-        let beside_longest = (self.bytes() - self.longest_bytes) / 2;
+        // Two new segments must fit next to the largest existing segment, which may still hold
+        // lines.
+        let half_of_remaining = (self.bytes() - self.longest_bytes) / 2;
         let bytes_max =
-            beside_longest.min(self.bytes() / SEGMENTS_ON_SMALL_DISK).max(SEGMENT_BYTES_MIN);
-        // A power of two rarely changes between starts, so that the files are reused.
+            half_of_remaining.min(self.bytes() / SEGMENTS_ON_SMALL_DISK).max(SEGMENT_BYTES_MIN);
+        // Round down to a power of two. The size then rarely changes between runs, so existing
+        // segment files can be recycled.
         Some(1 << bytes_max.ilog2())
     }
 }
 
-/// The settings of the log in this directory.
+/// The engine configuration for a buffer in `directory`.
 pub(super) fn config(directory: &Path) -> Result<Config, Failure> {
     let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
     if let Some(space) = Space::of(directory) {
@@ -115,7 +118,7 @@ pub(super) fn config(directory: &Path) -> Result<Config, Failure> {
     // Spend no disk space on error-correction data, or on saving records that a replica truncates.
     config.parity = false;
     config.fork_reserve_bytes = 0;
-    // Most starts need little space, and should not wait for a whole segment.
+    // Most runs need little space, and should not wait until a whole segment is preallocated.
     config.prewrites_segments = false;
     Ok(config)
 }
@@ -141,10 +144,10 @@ pub(super) fn open(directory: &Path, config: &Config) -> Result<Log, Failure> {
     Ok(log)
 }
 
-/// Whether damage keeps the log from opening.
+/// Whether corruption prevents the log from opening. Decided by a dry run of the repair.
 fn is_damaged(directory: &Path) -> bool {
     let Ok(plan) = repair(directory, false) else { return false };
-    // A log without a superblock has no verdict.
+    // There is no verdict if the superblock, which holds the log's metadata, is lost.
     matches!(plan.verdict, None | Some(Verdict::Damaged(_) | Verdict::LostDurable { .. }))
 }
 
@@ -167,16 +170,18 @@ pub(super) fn add_label(directory: &Path) {
 
 /// Whether a log that fails to open is a buffer: it has saved buffer state, or a label.
 fn is_buffer(directory: &Path) -> bool {
-    let mut has_mark = false;
+    let mut has_saved_state = false;
     // A directory that cannot be read does not count as a buffer.
     let _ = inspect(directory, &mut |found| {
+        // The superblocks are visited first, and nothing else is needed.
         let Inspected::Superblock { content, .. } = found else {
             return ControlFlow::Break(());
         };
-        has_mark |= content.is_ok_and(|superblock| Saved::decode(&superblock.cell).is_some());
+        has_saved_state |=
+            content.is_ok_and(|superblock| Saved::decode(&superblock.cell).is_some());
         ControlFlow::Continue(())
     });
-    has_mark || has_label(directory)
+    has_saved_state || has_label(directory)
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 //! producer that sends the lines, and how many lines the servers have stored.
 //!
 //! The servers deduplicate by number, not by content. In a plain log that number is the producer's
-//! sequence; in a stream it is the producer's epoch, used as a line counter. A buffer may be an
-//! undetectable copy, for example from a machine image. So each start of the command numbers its
-//! new lines in a way that no other start does:
+//! sequence; in a stream it is the producer's epoch, used as a line counter. A buffer may have been
+//! cloned, for example with a machine image, and a clone cannot be told from the original. So each
+//! run of the command gives its new lines numbers that no other run uses:
 //!
 //! | found at startup | new lines get |
 //! | --- | --- |
@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 /// The largest random jump of the epoch at a restart.
 const EPOCH_JUMP_MAX: u64 = 1 << 48;
-/// Beyond this epoch, which takes about 32,000 starts, a stream gets a new producer.
+/// A new producer is used once the epoch exceeds this limit, which takes about 32,000 restarts.
 const FIRST_EPOCH_MAX: u64 = 1 << 62;
 /// If the servers are at most this many lines past the end of a mark, assume that the buffer from
 /// which this one was copied kept sending. A random epoch jump lands in this range with a
@@ -36,22 +36,23 @@ const CONTINUED_LINES_MAX: u64 = 1 << 24;
 /// The sending position of a buffer. Lines are numbered from 0, from the buffer's first line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::commands::append) struct Mark {
-    /// The producer under which the servers know the lines from `base` on.
+    /// The id of the producer that sends the lines starting at `base`.
     id: u128,
-    /// The first line of this producer.
+    /// The number of the first line that this producer sends.
     base: u64,
     /// The servers have all lines before this one.
     sent: u64,
-    /// Overrides `id` when sending to a stream. Older versions ignore this field and use `id`,
-    /// which is new to the stream, so they never mistake an earlier epoch for a line count.
+    /// Overrides `id` when sending to a stream. Older versions of the command ignore this field and
+    /// use `id`. The stream has never seen `id`, so they cannot mistake an earlier epoch for a line
+    /// count.
     #[serde(default)]
     continued: Option<Continued>,
-    /// The lines from this one on came from a later start, and need another producer.
+    /// The first line that was added by a later run, and so needs another producer.
     #[serde(default)]
     end: Option<u64>,
 }
 
-/// The producer of an earlier start, which a stream knows already.
+/// A producer that is reused from an earlier run, and that the stream already knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Continued {
     id: u128,
@@ -59,6 +60,7 @@ struct Continued {
     epoch: u64,
 }
 
+/// A random number. Each `RandomState` has different keys, so even the hash of `()` varies.
 fn random() -> u64 {
     RandomState::new().hash_one(())
 }
@@ -69,7 +71,7 @@ impl Mark {
         Mark { id: random().into(), base: sent, sent, continued: None, end: None }
     }
 
-    /// The id of the producer in a log.
+    /// The producer id to use when appending to a plain log.
     pub(in crate::commands::append) fn id(&self) -> u128 {
         self.id
     }
@@ -88,7 +90,7 @@ impl Mark {
         self.end
     }
 
-    /// The name of the producer in a stream.
+    /// The producer name to use when appending to a stream.
     pub(in crate::commands::append) fn producer(&self) -> String {
         format!("append-{:x}", self.id_in_stream())
     }
@@ -97,7 +99,7 @@ impl Mark {
         self.continued.map_or(self.id, |continued| continued.id)
     }
 
-    /// The number of the line `base` at the servers. Always 0 in a log.
+    /// The producer's epoch at line `base` in a stream. Always 0 in a plain log.
     fn first_number(&self) -> u64 {
         self.continued.map_or(0, |continued| continued.epoch)
     }
@@ -111,9 +113,11 @@ impl Mark {
     /// Returns the mark to use after a restart. `end` is the number of the line after the last
     /// buffered one, and `stream` is the destination of new lines.
     pub(super) fn restarted(self, end: u64, stream: Option<&str>) -> Mark {
+        // Unsent lines keep their producer, but it must not send lines that are added later.
         if self.sent < end {
             return Mark { end: Some(self.end.unwrap_or(end).min(end)), ..self };
         }
+        // All lines were sent. Jump ahead at random, so that clones choose different epochs.
         let epoch = self.number_at(self.sent).saturating_add(1 + random() % EPOCH_JUMP_MAX);
         if stream.is_none() || self.end.is_some() || epoch > FIRST_EPOCH_MAX {
             return Mark::new(end);
@@ -129,10 +133,10 @@ impl Mark {
             return Mark { sent: stored, ..self };
         }
         match self.end {
-            // The original of this buffer has sent all lines that this copy shares with it.
+            // This buffer is a clone, and the original has already sent all lines that they share.
             Some(end) if stored > end && stored - end <= CONTINUED_LINES_MAX => Mark::new(end),
-            // The servers have forgotten the producer, their log was rolled back, or a copy of
-            // this buffer has taken the producer.
+            // The servers have forgotten the producer, their log was rolled back, or a clone of
+            // this buffer has taken over the producer.
             _ => Mark::new(self.sent),
         }
     }

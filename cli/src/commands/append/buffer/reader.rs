@@ -1,6 +1,7 @@
 //! Reads the lines that `append --buffer` has spooled in its local log, for one pass.
 //!
-//! A *pass* sends lines as one idempotent producer, and ends before a line that needs another.
+//! A *pass* sends lines as one idempotent producer, and ends at the first line that needs a
+//! different producer.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -22,9 +23,9 @@ pub(super) struct PassReader {
     lsns: LsnRange,
     /// Bytes that were read from the log, and not returned yet.
     text: VecDeque<u8>,
-    /// Alive until the last line of the input is in the log.
+    /// Dangles once the input thread has written its last line to the log.
     writer_token: Weak<()>,
-    /// Set when the last line of the input was read.
+    /// Set by this reader once it has returned the last line of the input.
     is_drained: Arc<AtomicBool>,
 }
 
@@ -44,7 +45,8 @@ impl Read for PassReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut wait = POLL_INTERVAL;
         while self.text.len() < buffer.len() && self.tail.next_lsn() < self.lsns.end {
-            // The token is checked before the read, so that no line is missed in between.
+            // Check before reading. In the opposite order, the writer could add a last line and
+            // exit in between, and that line would be missed.
             let has_writer_ended = self.writer_token.strong_count() == 0;
             match self.tail.next_timeout(wait) {
                 Ok(Some(line)) => {
@@ -60,7 +62,8 @@ impl Read for PassReader {
                     return Ok(0);
                 }
                 Ok(None) => {}
-                // The next pass reports the error, after the lines before it are sent.
+                // End this pass here, so that the earlier lines get sent. The next pass starts at
+                // the unreadable line and handles it.
                 Err(_) if self.tail.next_lsn() > self.lsns.start => {
                     self.lsns.end = self.tail.next_lsn()
                 }

@@ -13,7 +13,7 @@ use super::mark::Mark;
 use crate::exit::Failure;
 use crate::output::print_message;
 
-/// Longer names of streams are saved as a hash.
+/// A longer stream name is saved as a hash, to keep the cell small.
 const NAME_BYTES_MAX: usize = 400;
 
 /// The log and the stream for which the lines were added.
@@ -57,7 +57,8 @@ pub(super) struct Saved {
 }
 
 impl Saved {
-    /// The state of a start that appends to `stream`, from what the previous start has saved.
+    /// Loads the state that the previous run saved, and adapts it for a run that appends to
+    /// `stream`.
     pub(super) fn at_start(log: &Log, path: &Path, stream: Option<&str>) -> Result<Saved, Failure> {
         let first_line = log.first_lsn().since(Lsn::FIRST);
         let end_line = log.durable_lsn().since(Lsn::FIRST);
@@ -75,6 +76,7 @@ impl Saved {
                 Ok(Saved { mark: mark.restarted(end_line, stream), destination: requested })
             }
             None if end_line == 0 => Ok(Saved { mark: Mark::new(0), destination: requested }),
+            // The cell is lost, but a marker file shows that this log is a buffer.
             None if directory::has_label(path) => {
                 print_message(format_args!(
                     "the buffer has lost its note of what was sent: it sends all its {} lines, and \

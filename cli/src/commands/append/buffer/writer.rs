@@ -1,7 +1,8 @@
 //! Adds input lines to the buffer, the local log in which `append --buffer` spools them. Blocks
 //! while the buffer is full.
 //!
-//! Bounds: [`BYTES_MAX`] on the disk. Then the command stops reading, and the pipe fills.
+//! Bounds: [`BYTES_MAX`] on the disk. At that limit the command stops reading, which applies
+//! backpressure to the program that writes the input.
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use crate::commands::append::source::Source;
 use crate::exit::Failure;
 use crate::output::print_message;
 
-/// In unit tests, the first segment fills the buffer.
+/// The maximum size of the buffer. It is tiny in unit tests, so that one segment fills it.
 const BYTES_MAX: u64 = if cfg!(test) { 1 } else { 1 << 30 };
 /// A shorter wait is not reported: a small buffer is full whenever the input is faster than the
 /// servers.
@@ -25,7 +26,7 @@ pub(super) struct BufferWriter {
     pub(super) source: Source,
     /// How long to wait for free space after the input has ended.
     pub(super) timeout: Duration,
-    /// Alive while the main thread sends lines.
+    /// Dangles once the main thread has stopped sending lines to the servers.
     pub(super) sender_token: Weak<()>,
 }
 
@@ -51,7 +52,8 @@ impl Wait {
 }
 
 impl BufferWriter {
-    /// Adds lines to the buffer. While the buffer is full, waits as long as lines are being sent.
+    /// Adds lines to the buffer. If the buffer is full, blocks until there is space or the sender
+    /// has stopped.
     pub(super) fn add(&self, lines: &[&[u8]]) -> Result<Submitted, Failure> {
         let mut wait = Wait::new(WaitFor::Servers);
         while let Some(reason) = self.try_add(lines)? {
@@ -62,6 +64,7 @@ impl BufferWriter {
                 print_message("the buffer is full: the rest of the input is not kept");
                 return Ok(Submitted::Stopped);
             }
+            // While the input is open, there is no time limit.
             let has_timed_out = wait.since.elapsed() > self.timeout && !self.source.is_open();
             if reason == WaitFor::FreeSpace && has_timed_out {
                 let text = "the disk is full, and the rest of the input is not stored";
@@ -73,7 +76,8 @@ impl BufferWriter {
                 self.report_wait(reason);
             }
 
-            // Saving trims the lines that were sent. If it fails, there is no free space yet.
+            // Saving the sending position also trims the lines that were sent, which frees space.
+            // An error is ignored: the next iteration retries.
             let _ = self.buffer.save(&mut self.buffer.sending.lock());
             std::thread::sleep(POLL_INTERVAL);
         }
