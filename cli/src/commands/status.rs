@@ -149,8 +149,8 @@ fn print_failures(responses: &[Response]) {
 
 /// The status of the leader.
 ///
-/// # Errors None of these servers is the leader. The message includes a server's reason, if there
-/// is one.
+/// # Errors
+/// None of these servers is the leader. The message includes a server's reason, if there is one.
 pub(super) fn leader_of(statuses: &[Value]) -> Result<&Value, String> {
     if let Some(leader) = statuses.iter().find(|status| status["role"] == "leader") {
         return Ok(leader);

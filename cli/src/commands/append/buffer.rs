@@ -15,7 +15,7 @@
 //!  LINEBUFFER-3. Unsent lines go to the log and the stream for which they were added.
 //!                Test: `kept_lines_stay_with_their_stream` in tests/terminal.rs.
 //!  LINEBUFFER-4. Corruption loses only the lines in damaged batches. The command reports them, and
-//!                finally fails. Test: `damage_costs_only_the_damaged_lines` in tests/buffer.rs.
+//!                fails on exit. Test: `damage_costs_only_the_damaged_lines` in tests/buffer.rs.
 //!
 //! Units: lines are counted from 0, so line N is the record with LSN N + 1.
 

@@ -2,8 +2,8 @@
 //!
 //! A *claim* is a lease on a range of records in a stream; it is renewed in the background. A *run*
 //! is one execution of the command. A claim usually needs one run. If its records do not fit into
-//! one input (see [`records_for_next_run`]), it is split into *parts*, each with its own run and commit. A
-//! record that keeps failing goes to the dead-letter stream, `--failed`.
+//! one input (see [`records_for_next_run`]), it is split into *parts*, each with its own run and
+//! commit. A record that keeps failing goes to the dead-letter stream, `--failed`.
 
 use std::time::Duration;
 
