@@ -338,7 +338,7 @@ impl Log {
     /// [`ChangeError::OutOfRange`] if `lsn` is past `durable_lsn`, `ChangeError::Poisoned` if the
     /// log has failed.
     pub fn trim(&self, lsn: Lsn) -> Result<Lsn, ChangeError> {
-        self.shared.trim_for(lsn, DropReason::Trim)
+        self.shared.trim_with_reason(lsn, DropReason::Trim)
     }
 
     /// Changes [`Config::retain_bytes`] and [`Config::retain_seconds`] until the log is closed.

@@ -385,7 +385,7 @@ impl Replica {
             self.shared().run_maintenance();
         }
         let state = self.shared().lock_state();
-        state.writer.has_prepared() && !state.writer.is_blocked_by_full_disk()
+        state.writer.has_prepared_segment() && !state.writer.is_blocked_by_full_disk()
     }
 
     /// Checks that the log has not failed.

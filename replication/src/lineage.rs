@@ -36,7 +36,7 @@ use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
 
 pub(crate) use adoption::{Adoption, Choice};
-pub(crate) use directories::{restore_logs, set_aside};
+pub(crate) use directories::{move_logs_back, set_aside};
 pub use rollback::{RolledBack, roll_back, undo};
 
 /// Why a lineage operation failed. The directory may have been partly changed.

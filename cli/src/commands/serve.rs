@@ -42,7 +42,7 @@ use super::connecting;
 use super::ownership::switch_to_owner_of;
 use crate::args::{ServeArgs, unknown_variables};
 use crate::exit::{Context, Failure};
-use crate::http::{Observed, Site, SiteConfig, raise_open_files};
+use crate::http::{NodeSnapshot, Site, SiteConfig, raise_open_files};
 use crate::signals::Signals;
 use log::EventLog;
 
@@ -202,7 +202,7 @@ async fn watch_certificates(folder: PathBuf, events: EventSender) {
 fn status_callback(
     node: NodeId,
     server_slot: Arc<OnceLock<Weak<Server>>>,
-) -> impl Fn() -> Observed + Send + Sync + 'static {
+) -> impl Fn() -> NodeSnapshot + Send + Sync + 'static {
     let start_time = Instant::now();
     move || {
         let Some(server) = server_slot.get() else {
@@ -210,11 +210,11 @@ fn status_callback(
                 "the log is being opened, for {} s so far: after a crash, its end is checked first",
                 start_time.elapsed().as_secs()
             );
-            return Observed::without_log(node.get(), &reason);
+            return NodeSnapshot::without_log(node.get(), &reason);
         };
         match server.upgrade() {
-            Some(server) => Observed::of(&server),
-            None => Observed::without_log(node.get(), "the server is stopping"),
+            Some(server) => NodeSnapshot::of(&server),
+            None => NodeSnapshot::without_log(node.get(), "the server is stopping"),
         }
     }
 }

@@ -26,5 +26,5 @@ mod s2;
 mod site;
 
 pub(crate) use connections::raise_open_files;
-pub(crate) use monitoring::Observed;
+pub(crate) use monitoring::NodeSnapshot;
 pub(crate) use site::{Site, SiteConfig};

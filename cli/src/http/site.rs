@@ -41,7 +41,7 @@ use super::common::{Context, HttpError, Reply};
 use super::connections::{Connections, Handler, Limits};
 use super::durable::{self, ProducerRequest};
 use super::monitoring::probes::{self, Report};
-use super::monitoring::{Monitor, Observed, hide_stream_names};
+use super::monitoring::{Monitor, NodeSnapshot, hide_stream_names};
 use super::{cors, page, s2};
 
 /// When the server stops, it waits this long for the responses in flight.
@@ -112,7 +112,7 @@ impl Site {
     /// Creates a site, which serves no streams until [`Site::open`] is called. `observe` takes a
     /// snapshot of the node, and `recent_events` returns the node's newest events for the web UI.
     pub(crate) fn new(
-        observe: impl Fn() -> Observed + Send + Sync + 'static,
+        observe: impl Fn() -> NodeSnapshot + Send + Sync + 'static,
         recent_events: impl Fn() -> Vec<Value> + Send + Sync + 'static,
         config: SiteConfig,
     ) -> Arc<Site> {
@@ -190,7 +190,7 @@ impl Site {
 
     /// Takes a snapshot of the node, and hides the names of streams unless the client may read all
     /// streams (the empty prefix).
-    fn observe_for_caller(&self, caller: Caller, head: &Parts) -> Observed {
+    fn observe_for_caller(&self, caller: Caller, head: &Parts) -> NodeSnapshot {
         let mut observed = self.monitor.observe();
         let permissions = authorize(&self.config.access, caller, &head.uri, &head.headers);
         if !permissions.is_ok_and(|permissions| permissions.allows(Permission::Read, "")) {
@@ -289,7 +289,7 @@ fn router() -> Router {
 
 /// Builds the route for a probe. Some load balancers probe with `HEAD` or `OPTIONS`, so these
 /// methods get the same response as `GET`. axum adds `HEAD` by itself.
-fn probe_route(report: fn(&Observed) -> Report) -> MethodRouter {
+fn probe_route(report: fn(&NodeSnapshot) -> Report) -> MethodRouter {
     let methods = MethodFilter::GET.or(MethodFilter::OPTIONS);
     on(methods, async move |Extension(state): Extension<RouteState>, head: Parts| {
         report(&state.site.observe_for_caller(state.caller, &head))

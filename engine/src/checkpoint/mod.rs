@@ -41,8 +41,8 @@ use crate::{EpochEntry, Lsn};
 pub use reader::CheckpointReader;
 pub(crate) use reader::{content, newest};
 pub use schedule::CheckpointSchedule;
-pub(crate) use transfer::{install, is_there, remove_transfers};
-pub(crate) use writer::{PieceWriter, Strict, write};
+pub(crate) use transfer::{install, remove_transfers, transfer_exists};
+pub(crate) use writer::{ErrorLatchingWriter, PieceWriter, write};
 
 /// The LSNs of all checkpoints of a kind, newest first, valid or not.
 pub(crate) fn list(disk: &dyn Disk, kind: Kind) -> io::Result<Vec<Lsn>> {

@@ -24,7 +24,7 @@ pub(crate) fn remove_transfers(disk: &dyn Disk) -> io::Result<()> {
 }
 
 /// Whether a transfer file exists for this LSN, valid or not.
-pub(crate) fn is_there(disk: &dyn Disk, lsn: Lsn) -> io::Result<bool> {
+pub(crate) fn transfer_exists(disk: &dyn Disk, lsn: Lsn) -> io::Result<bool> {
     Ok(disk.list()?.iter().any(|entry| entry.name == transfer_name(lsn)))
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn install(disk: &dyn Disk, lsn: Lsn) -> Result<(), IoFailure> {
     }
     let name = transfer_name(lsn);
     let install = || -> io::Result<()> {
-        if is_there(disk, lsn)? {
+        if transfer_exists(disk, lsn)? {
             disk.rename(&name, &file_name(Kind::State, lsn))?;
         }
         // Sync even if nothing was renamed: an earlier process may have crashed between its rename

@@ -30,7 +30,7 @@ pub(crate) fn write(
     let name = file_name(header.kind, header.lsn);
     let file = NewFile::create(disk, &name, to_u64(HEADER_BYTES))?;
     let mut writer = PieceWriter::new(Arc::clone(&file), &header);
-    let mut out = Strict::new(&mut writer);
+    let mut out = ErrorLatchingWriter::new(&mut writer);
     let saved = save(&mut out);
     out.end(saved)?;
     writer.finish(&mut header)?;
@@ -41,14 +41,14 @@ pub(crate) fn write(
 
 /// A writer that remembers a failed write, because its caller may miss the error: a buffered writer
 /// that is dropped without a flush discards the error of its last write.
-pub(crate) struct Strict<W> {
+pub(crate) struct ErrorLatchingWriter<W> {
     out: W,
     failed: Option<io::Error>,
 }
 
-impl<W: Write> Strict<W> {
-    pub(crate) fn new(out: W) -> Strict<W> {
-        Strict { out, failed: None }
+impl<W: Write> ErrorLatchingWriter<W> {
+    pub(crate) fn new(out: W) -> ErrorLatchingWriter<W> {
+        ErrorLatchingWriter { out, failed: None }
     }
 
     /// Returns the error of the first failed write. If no write failed, returns `saved`, the result
@@ -61,7 +61,7 @@ impl<W: Write> Strict<W> {
     }
 }
 
-impl<W: Write> Write for Strict<W> {
+impl<W: Write> Write for ErrorLatchingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(error) = &self.failed {
             return Err(copy_error(error));

@@ -129,7 +129,7 @@ fn state_in_memory(log: &LogShared, known_truncations: u64) -> LogState {
         let since_open = log.progress.finished_truncations();
         let state = LogState {
             truncations: (log.truncations_at_open + since_open).max(known_truncations),
-            cut_lsn: log.progress.truncated_below(known_since_open),
+            cut_lsn: log.progress.lowest_truncation_since(known_since_open),
             first_lsn: log.front().lsn,
             durable_lsn: Some(log.progress.durable_lsn()),
         };

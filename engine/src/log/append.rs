@@ -80,7 +80,7 @@ impl LogShared {
         let needs_wake = should_wake_commit_thread(&state);
         self.unlock_and_notify_replication(state);
         if needs_wake {
-            self.commit_waker.wake_sleeper();
+            self.commit_waker.wake_if_sleeping();
         }
         Ok((first_lsn, commit))
     }
@@ -103,13 +103,13 @@ impl LogShared {
         let needs_wake = !defers_writes && should_wake_commit_thread(&state);
         self.unlock_and_notify_replication(state);
         if needs_wake {
-            self.commit_waker.wake_sleeper();
+            self.commit_waker.wake_if_sleeping();
         }
         Ok(Some((first_lsn, commit)))
     }
 
-    /// Like `try_submit`, for a thread that calls [`LogShared::end_append`] next. That call writes
-    /// the records if no other thread does.
+    /// Like `try_submit`, for a thread that calls [`LogShared::wait_for_append`] next. That call
+    /// writes the records if no other thread does.
     pub(crate) fn try_append<R: AsRef<[u8]>>(
         &self,
         records: &[R],
@@ -125,7 +125,7 @@ impl LogShared {
     }
 
     /// Waits until the records of [`LogShared::try_append`] are durable.
-    pub(crate) fn end_append(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
+    pub(crate) fn wait_for_append(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
         let _guard = self.poison_on_panic();
         let _turn = self.take_turn();
         match commit.try_result() {
@@ -172,7 +172,7 @@ impl LogShared {
             state.driver != Driver::Appender && state.writer.pending_bytes() >= PIPELINE_BYTES;
         self.unlock_and_notify_replication(state);
         if needs_wake {
-            self.commit_waker.wake_sleeper();
+            self.commit_waker.wake_if_sleeping();
         }
     }
 
@@ -331,7 +331,7 @@ impl LogShared {
         // No thread is writing, so let the commit thread start on the batch just closed.
         if !state.has_driver() && self.has_threads {
             drop(state);
-            self.commit_waker.wake_sleeper();
+            self.commit_waker.wake_if_sleeping();
             state = self.lock_state();
         }
         Ok(state)

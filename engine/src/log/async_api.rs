@@ -37,7 +37,7 @@ impl Log {
         let ticket = self.submit_in_order_of_polls(records).await?;
         let lsns = ticket.lsns_if_durable();
         ticket.await?;
-        self.shared.yield_sometimes().await;
+        self.shared.yield_periodically().await;
         Ok(lsns)
     }
 
@@ -62,7 +62,7 @@ impl Log {
         &self,
         records: &[R],
     ) -> Result<Ticket, AppendError> {
-        self.shared.yield_sometimes().await;
+        self.shared.yield_periodically().await;
         self.submit_in_order_of_polls(records).await
     }
 
@@ -102,7 +102,7 @@ impl Log {
     /// # Errors
     /// As for [`Log::wait_for_room`].
     pub async fn wait_for_room_async(&self) -> Result<(), AppendError> {
-        self.shared.yield_sometimes().await;
+        self.shared.yield_periodically().await;
         self.shared.wait_for_capacity_in_task().await
     }
 }

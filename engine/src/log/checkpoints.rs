@@ -263,7 +263,7 @@ impl LogShared {
     /// Lets maintenance recreate the reserve, which a failed checkpoint may have deleted.
     fn end_reserve_loan(&self, maintenance: &mut Maintenance) {
         maintenance.reserve_pending = self.config.fork_reserve_bytes > 0;
-        let _ = self.scrub.reserve_taken_until_ms.fetch_update(
+        let _ = self.scrub.reserve_in_use_until_ms.fetch_update(
             Ordering::SeqCst,
             Ordering::SeqCst,
             // `u64::MAX` means that a segment is being compressed in that space. Leave that value
@@ -324,7 +324,7 @@ impl LogShared {
             // Segments cannot be dropped until a checkpoint succeeds. To make space for the next
             // attempt, delete the reserve, and the checkpoints that are kept only for a rollback.
             let until_ms = self.disk.elapsed_ms() + RESERVE_LOAN_MS;
-            self.scrub.reserve_taken_until_ms.fetch_max(until_ms, Ordering::SeqCst);
+            self.scrub.reserve_in_use_until_ms.fetch_max(until_ms, Ordering::SeqCst);
             let _ = remove_if_exists(&*self.disk, RESERVE_FILE_NAME);
             let mut maintenance = self.lock_maintenance();
             let needed_lsn = self.first_lsn_for_restore(&maintenance);

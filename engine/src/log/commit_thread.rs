@@ -44,7 +44,7 @@ impl CommitWaker {
 
     /// Wakes the thread if it sleeps. The plain load comes first because an unconditional swap
     /// would make appending threads contend for the cache line.
-    pub(crate) fn wake_sleeper(&self) {
+    pub(crate) fn wake_if_sleeping(&self) {
         if self.is_sleeping.load(Ordering::SeqCst) && self.is_sleeping.swap(false, Ordering::SeqCst)
         {
             self.wake();

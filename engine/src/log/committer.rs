@@ -334,7 +334,7 @@ impl LogShared {
         // Start the next write first: waking many threads takes time.
         match next_commit {
             Some(next_commit) => next_commit.request_write(),
-            None if has_pending => self.commit_waker.wake_sleeper(),
+            None if has_pending => self.commit_waker.wake_if_sleeping(),
             None => {}
         }
 

@@ -118,7 +118,7 @@ impl OrderedAppender {
         &self,
         records: &[R],
     ) -> Result<Ticket, AppendError> {
-        self.shared.yield_sometimes().await;
+        self.shared.yield_periodically().await;
         self.check_no_error()?;
         let submitted = self.shared.submit_in_task(records, &[], Some(self.known_refusals)).await;
         Ok(Ticket::new(&self.shared, self.remember_first_error(submitted)?, records.len()))

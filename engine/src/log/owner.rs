@@ -160,7 +160,7 @@ impl LogShared {
         requested_ms: u64,
         should_detach: impl Fn() -> bool,
     ) -> Result<(), IoFailure> {
-        while self.stall_interval().is_some() && !has_ended(&thread) {
+        while self.stall_check_interval().is_some() && !has_ended(&thread) {
             if should_detach() {
                 return Ok(());
             }

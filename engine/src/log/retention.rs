@@ -163,7 +163,11 @@ impl LogShared {
 
     /// Drops whole segments that end at or before `lsn`. Returns the new first LSN. With
     /// [`DropReason::Dead`], the caller has already checked what followers need.
-    pub(crate) fn trim_for(&self, lsn: Lsn, reason: DropReason) -> Result<Lsn, ChangeError> {
+    pub(crate) fn trim_with_reason(
+        &self,
+        lsn: Lsn,
+        reason: DropReason,
+    ) -> Result<Lsn, ChangeError> {
         let mut maintenance =
             self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
         let durable_lsn = self.progress.durable_lsn();

@@ -34,7 +34,7 @@ pub(crate) struct Scrub {
     pub(crate) waiting: AtomicU64,
     /// Until this time, on the clock of `Disk::elapsed_ms`, the space of the reserve is in use for
     /// packing or for a checkpoint. That space must not be used for a new segment.
-    pub(crate) reserve_taken_until_ms: AtomicU64,
+    pub(crate) reserve_in_use_until_ms: AtomicU64,
     /// The latest estimate of what packing saves, made by compressing samples of a segment:
     /// (segment number, saving).
     pub(crate) estimate: Mutex<Option<(u64, u64)>>,

@@ -206,7 +206,7 @@ impl LogShared {
         last_response_ms: &AtomicU64,
         is_done: impl Fn() -> bool,
     ) -> Result<Option<MutexGuard<'a, T>>, IoFailure> {
-        if self.stall_interval().is_none() {
+        if self.stall_check_interval().is_none() {
             return Ok(Some(lock.lock()));
         }
 

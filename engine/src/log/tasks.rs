@@ -161,7 +161,7 @@ impl LogShared {
 
     /// Yields once every [`READY_IN_A_ROW_MAX`] calls. Async methods that may complete immediately
     /// call this, so that a loop over them lets other tasks and timers run.
-    pub(crate) async fn yield_sometimes(&self) {
+    pub(crate) async fn yield_periodically(&self) {
         let calls = self.tasks.calls.fetch_add(1, Ordering::Relaxed);
         let mut must_yield = calls % READY_IN_A_ROW_MAX == READY_IN_A_ROW_MAX - 1;
         poll_fn(|context| {

@@ -72,7 +72,7 @@ impl LogShared {
     /// Like [`LogShared::sync`], for a task. The commit thread writes what is pending.
     pub(super) async fn sync_in_task(&self) -> Result<Lsn, AppendError> {
         self.check_process().map_err(AppendError::Poisoned)?;
-        self.yield_sometimes().await;
+        self.yield_periodically().await;
         if !self.has_threads {
             return self.sync(None);
         }
@@ -80,7 +80,7 @@ impl LogShared {
         let SyncTarget { end_lsn, commit } = SyncTarget::from_state(&self.lock_state())?;
         let synced = match commit {
             Some(commit) => {
-                self.commit_waker.wake_sleeper();
+                self.commit_waker.wake_if_sleeping();
                 poll_fn(|context| commit.poll(context)).await
             }
             None => Ok(()),
@@ -130,13 +130,13 @@ impl LogShared {
 
     /// Waits for a commit without writing: a request to write is passed on to the commit thread.
     fn wait_for_commit_thread(&self, commit: &Commit) -> Result<(), AppendError> {
-        self.commit_waker.wake_sleeper();
+        self.commit_waker.wake_if_sleeping();
         loop {
             match commit.wait() {
                 Wake::Ended(result) => return result,
                 Wake::BecomeWriter => {
                     if commit.claim_write_request() {
-                        self.commit_waker.wake_sleeper();
+                        self.commit_waker.wake_if_sleeping();
                     }
                 }
             }
@@ -175,7 +175,7 @@ impl LogShared {
         record: &[u8],
         known_refusals: Option<u64>,
     ) -> Result<Lsn, AppendError> {
-        self.yield_sometimes().await;
+        self.yield_periodically().await;
         loop {
             if let Some(lsn) = self.try_buffer(record, known_refusals)? {
                 return Ok(lsn);
@@ -233,7 +233,7 @@ impl LogShared {
         let oldest = if needs_thread { None } else { state.writer.first_commit().map(Arc::clone) };
         drop(state);
 
-        self.commit_waker.wake_sleeper();
+        self.commit_waker.wake_if_sleeping();
         Ok(oldest)
     }
 

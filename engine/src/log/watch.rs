@@ -70,7 +70,7 @@ impl LogShared {
 
     /// How often blocked threads check the stall deadline; `None` if the log has no deadline or no
     /// threads.
-    pub(crate) fn stall_interval(&self) -> Option<Duration> {
+    pub(crate) fn stall_check_interval(&self) -> Option<Duration> {
         let deadline = Duration::from_millis(self.config.stall_deadline_ms.into());
         (self.has_threads && !deadline.is_zero()).then(|| deadline / 4)
     }
@@ -78,7 +78,7 @@ impl LogShared {
     /// How often the watching thread checks, or `None` without a deadline. The interval is capped
     /// because `Disk::running_ms` treats a long gap between two readings as a suspension.
     pub(crate) fn watch_interval(&self) -> Option<Duration> {
-        self.stall_interval().map(|interval| interval.min(WATCH_INTERVAL_MAX))
+        self.stall_check_interval().map(|interval| interval.min(WATCH_INTERVAL_MAX))
     }
 
     /// Poisons the log if a thread has waited for the disk past the deadline.

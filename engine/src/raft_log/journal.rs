@@ -130,7 +130,7 @@ impl Journal {
         let Some(first_index) = entries.first().map(|entry| entry.index) else {
             return Ok(None);
         };
-        self.log.shared().yield_sometimes().await;
+        self.log.shared().yield_periodically().await;
         // An earlier purge may have become durable by now, so its records can be trimmed.
         self.trim().await?;
 
@@ -246,7 +246,7 @@ impl Journal {
     /// Trims records that the durable state does not need.
     async fn trim(&self) -> Result<(), RaftLogError> {
         if let Some(lsn) = self.take_due_trim() {
-            self.run_in_worker(move |log| log.trim_for(lsn, DropReason::Trim)).await?;
+            self.run_in_worker(move |log| log.trim_with_reason(lsn, DropReason::Trim)).await?;
         }
         Ok(())
     }
@@ -277,7 +277,7 @@ impl Journal {
     /// Reads entries of a range, starting with the first that exists. One call returns about
     /// [`READ_BYTES_MAX`], and a limited number of entries from the disk.
     pub(super) async fn read(&self, range: Range<u64>) -> Result<Vec<Vec<u8>>, RaftLogError> {
-        self.log.shared().yield_sometimes().await;
+        self.log.shared().yield_periodically().await;
         loop {
             let Lookup { lsns_on_disk: lsns, entries_in_memory } =
                 self.memory.lock().look_up(range.clone());

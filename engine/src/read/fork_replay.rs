@@ -24,7 +24,7 @@ impl ForkReader {
             }
             if header.base_lsn > log.end_lsn() {
                 // Records before this batch are missing, so appending it would leave a gap.
-                return Err(self.refuse(header.length, Fault::Misplaced));
+                return Err(self.last_batch_error(header.length, Fault::Misplaced));
             }
             log.shared().reappend_batch(&header, &bytes, header.end_lsn())?;
         }

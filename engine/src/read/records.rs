@@ -257,7 +257,7 @@ impl Records {
         if truncations == self.truncations {
             return Ok(());
         }
-        let cut_lsn = self.view.truncated_below(self.truncations);
+        let cut_lsn = self.view.lowest_truncation_since(self.truncations);
         if self.next > cut_lsn {
             self.end = self.next;
             return Err(ReadError::Truncated { lsn: cut_lsn, next: self.next });

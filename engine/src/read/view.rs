@@ -104,10 +104,10 @@ impl View {
     /// The lowest cut among the truncations that the caller has not seen. `known_count` is the
     /// number that it has seen. Returns [`Lsn::FIRST`], the worst case, if the cut is unknown: a
     /// superblock stores only the last cut.
-    pub(super) fn truncated_below(&self, known_count: u64) -> Lsn {
+    pub(super) fn lowest_truncation_since(&self, known_count: u64) -> Lsn {
         match self {
             View::Live(shared) => {
-                shared.progress.truncated_below(known_count).unwrap_or(Lsn::FIRST)
+                shared.progress.lowest_truncation_since(known_count).unwrap_or(Lsn::FIRST)
             }
             View::Snapshot(snapshot)
                 if snapshot.superblock.truncations.count == known_count + 1 =>

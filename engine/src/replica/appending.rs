@@ -104,7 +104,7 @@ impl Replica {
                 let lsn = state.writer.end_lsn();
                 drop(state);
                 shared.replication_buffer.announce();
-                shared.commit_waker.wake_sleeper();
+                shared.commit_waker.wake_if_sleeping();
                 return Ok(Ticket::new(shared, (lsn, commit), 0));
             }
             // The writer needs a new segment first.
@@ -167,7 +167,7 @@ impl Replica {
     /// deferred, records that are submitted after the last call may never become durable.
     pub fn start_write(&self) {
         if should_wake_commit_thread(&self.shared().lock_state()) {
-            self.shared().commit_waker.wake_sleeper();
+            self.shared().commit_waker.wake_if_sleeping();
         }
     }
 
@@ -199,7 +199,7 @@ impl Replica {
         let is_idle = !state.has_driver();
         drop(state);
         if is_idle {
-            shared.commit_waker.wake_sleeper();
+            shared.commit_waker.wake_if_sleeping();
         }
         Ok(ticket)
     }
@@ -254,13 +254,13 @@ impl Replica {
                 RawPush::Refused(fault) => {
                     // The earlier pieces were accepted, so the commit thread must still write them.
                     drop(state);
-                    shared.commit_waker.wake_sleeper();
+                    shared.commit_waker.wake_if_sleeping();
                     return Err(RawError::Refused(fault));
                 }
                 RawPush::NeedSegment(bytes) => {
                     drop(state);
-                    shared.commit_waker.wake_sleeper();
-                    shared.prepare_segment_of(bytes).map_err(no_segment_error)?;
+                    shared.commit_waker.wake_if_sleeping();
+                    shared.prepare_segment_with_length(bytes).map_err(no_segment_error)?;
                 }
                 RawPush::Backlogged => shared.wait_for_oldest_write(state)?,
             }

@@ -50,7 +50,7 @@ use crate::segment::parity::rebuilt;
 use crate::segment::rewriter::{Rewriter, Sealing};
 use crate::segment::{Segment, check_header_and_footer, footer, open_segment};
 use crate::sync::Arc;
-use crate::wal::raw::{RawPiece, copy_alone, parse};
+use crate::wal::raw::{RawPiece, copy_unpooled, parse};
 use crate::wal::scan::LogPosition;
 
 /// After a read error, the file is read again in pieces of this size.
@@ -202,7 +202,7 @@ impl SegmentRepair {
     }
 
     fn accept(&mut self, bytes: &[u8]) -> Result<(), SegmentRepairError> {
-        let pieces = parse(bytes, self.rewriter.chain.block_bytes, usize::MAX, copy_alone);
+        let pieces = parse(bytes, self.rewriter.chain.block_bytes, usize::MAX, copy_unpooled);
         let pieces = pieces.map_err(SegmentRepairError::Refused)?;
         for piece in pieces {
             match piece {

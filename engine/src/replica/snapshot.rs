@@ -215,9 +215,14 @@ impl Replica {
         }
 
         if state_lsn > Lsn::NONE {
-            let has_transfer = checkpoint::is_there(&*shared.disk, state_lsn).map_err(|error| {
-                ChangeError::NotTruncated(IoFailure::new("find", &transfer_name(state_lsn), error))
-            })?;
+            let has_transfer =
+                checkpoint::transfer_exists(&*shared.disk, state_lsn).map_err(|error| {
+                    ChangeError::NotTruncated(IoFailure::new(
+                        "find",
+                        &transfer_name(state_lsn),
+                        error,
+                    ))
+                })?;
             if !has_transfer {
                 return Err(no_such_position);
             }

@@ -221,10 +221,10 @@ impl LogShared {
             // recreates the reserve from the space that the old file frees.
             Err(error) if is_full(&error) && self.config.fork_reserve_bytes > 0 => {
                 // Keep maintenance from taking the freed space during the second attempt.
-                self.scrub.reserve_taken_until_ms.store(u64::MAX, Ordering::SeqCst);
+                self.scrub.reserve_in_use_until_ms.store(u64::MAX, Ordering::SeqCst);
                 let replaced =
                     remove_if_exists(&*self.disk, RESERVE_FILE_NAME).and_then(|()| replace());
-                self.scrub.reserve_taken_until_ms.store(0, Ordering::SeqCst);
+                self.scrub.reserve_in_use_until_ms.store(0, Ordering::SeqCst);
                 let maintenance = self.lock_maintenance_with_timeout();
                 maintenance.map_err(io::Error::other)?.reserve_pending = true;
                 replaced

@@ -18,7 +18,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::{CheckpointPolicy, StateError, StateMachine, StateReport};
-use crate::checkpoint::{CheckpointSchedule, Strict};
+use crate::checkpoint::{CheckpointSchedule, ErrorLatchingWriter};
 use crate::error::ChangeError;
 use crate::log::signals::Signal;
 use crate::log::tasks::{READY_IN_A_ROW_MAX, yield_now};
@@ -147,7 +147,7 @@ impl<S> Shared<S> {
         if closing_since_ms == NOT_CLOSING {
             return false;
         }
-        let Some(wait_max) = self.log.shared().stall_interval() else {
+        let Some(wait_max) = self.log.shared().stall_check_interval() else {
             return false;
         };
         Duration::from_millis(self.elapsed_ms().saturating_sub(closing_since_ms)) > wait_max
@@ -402,7 +402,7 @@ impl<S: StateMachine> Shared<S> {
     fn save_state(&self, state: &S, out: &mut dyn Write) -> io::Result<()> {
         self.is_in_save.store(true, Ordering::SeqCst);
         let result = panic::catch_unwind(AssertUnwindSafe(|| {
-            let mut out = Strict::new(CheckpointWriter { shared: self, out });
+            let mut out = ErrorLatchingWriter::new(CheckpointWriter { shared: self, out });
             let saved = state.save(&mut out);
             out.end(saved)
         }));

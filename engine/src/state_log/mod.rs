@@ -246,7 +246,7 @@ impl<S: StateMachine + 'static> StateLog<S> {
     pub async fn append_async(&self, record: impl AsRef<[u8]>) -> Result<Lsn, StateError> {
         let ticket = self.shared.log.submit_in_order_of_polls(&[record]).await?;
         let lsn = StateTicket::new(Arc::clone(&self.shared), ticket).await?;
-        self.shared.log.shared().yield_sometimes().await;
+        self.shared.log.shared().yield_periodically().await;
         Ok(lsn)
     }
 

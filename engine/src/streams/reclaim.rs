@@ -187,7 +187,7 @@ impl ReplicaStreams {
         let dead_segments = segments.iter().take_while(|segment| {
             segment.is_sealed()
                 && segment.extent().end_lsn <= needed_lsn
-                && (pass.is_disk_full || !shared.retention.keeps_dead(segment))
+                && (pass.is_disk_full || !shared.retention.keeps_dead_segment(segment))
         });
         let Some(last_dead) = dead_segments.last() else {
             return Ok(());
@@ -198,7 +198,7 @@ impl ReplicaStreams {
             return Ok(());
         }
         let dead_lsn = state.scanned_lsn.min(last_dead.extent().end_lsn);
-        shared.trim_for(dead_lsn, DropReason::Dead)?;
+        shared.trim_with_reason(dead_lsn, DropReason::Dead)?;
         if let Some(remaining) = shared.segments.first()
             && remaining.extent().end_lsn <= dead_lsn
         {
@@ -234,7 +234,7 @@ impl ReplicaStreams {
             state.irreversible_lsn = state.irreversible_lsn.max(checkpoint_lsn);
         }
         let window_start_lsn =
-            view.lsn_at_time(shared.trusted_ms().saturating_sub(pass.undo_ms))?;
+            view.lsn_at_time(shared.trusted_time_ms().saturating_sub(pass.undo_ms))?;
         let undo_lsn = window_start_lsn.max(state.irreversible_lsn);
         shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
 

@@ -431,7 +431,7 @@ impl StreamLog {
 
     /// Waits until the commit of an append is durable.
     fn wait_for_commit(&self, commit: &Arc<Commit>) -> Result<(), StreamError> {
-        self.log().shared().end_append(commit)?;
+        self.log().shared().wait_for_append(commit)?;
         self.background.run_inline_if_threadless();
         Ok(())
     }

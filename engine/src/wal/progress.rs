@@ -1,7 +1,8 @@
 //! Publishes how far the log is durable, and lets readers wait for more.
 //!
 //! `durable_lsn` advances when a write completes. The only other changes come from truncating the
-//! log or installing a snapshot, and readers detect both with [`Progress::truncated_below`].
+//! log or installing a snapshot, and readers detect both with
+//! [`Progress::lowest_truncation_since`].
 //!
 //! A *tail reader* follows the end of the log, and waits when it has read all durable records.
 //!
@@ -162,7 +163,7 @@ impl Progress {
 
     /// The lowest LSN to which the log was truncated since the truncation count was `known_count`.
     /// `None` if there was no truncation since then.
-    pub(crate) fn truncated_below(&self, known_count: u64) -> Option<Lsn> {
+    pub(crate) fn lowest_truncation_since(&self, known_count: u64) -> Option<Lsn> {
         let recent = self.recent_truncations.lock();
         // The entries are sorted by LSN, so the first match has the lowest one.
         let first_unknown = recent.iter().find(|truncation| truncation.number > known_count)?;
@@ -270,7 +271,8 @@ mod tests {
         }
         assert_eq!(progress.recent_truncations.lock().len(), RECENT_TRUNCATIONS_MAX);
         for known_count in 0..truncations {
-            let lowest = progress.truncated_below(known_count).expect("there was one since").get();
+            let lowest =
+                progress.lowest_truncation_since(known_count).expect("there was one since").get();
             // Never above what it is, and exact for those that are not among the oldest.
             assert!(lowest <= 100 + known_count, "{known_count}: {lowest}");
             assert!(
@@ -279,9 +281,9 @@ mod tests {
                 "{known_count}"
             );
         }
-        assert_eq!(progress.truncated_below(truncations), None);
+        assert_eq!(progress.lowest_truncation_since(truncations), None);
         progress.truncate(Lsn::new(50), Lsn::new(50));
-        assert_eq!(progress.truncated_below(truncations), Some(Lsn::new(50)));
-        assert_eq!(progress.truncated_below(0), Some(Lsn::new(50)));
+        assert_eq!(progress.lowest_truncation_since(truncations), Some(Lsn::new(50)));
+        assert_eq!(progress.lowest_truncation_since(0), Some(Lsn::new(50)));
     }
 }

@@ -91,7 +91,7 @@ impl ReceiveBuffer {
     /// Copies `bytes`, whose length must be a multiple of the block size.
     pub(crate) fn copy(&self, bytes: &[u8]) -> Shared {
         if bytes.len() > SHARED_BYTES_MAX {
-            return copy_alone(bytes);
+            return copy_unpooled(bytes);
         }
 
         let mut current = self.current.lock();
@@ -105,7 +105,7 @@ impl ReceiveBuffer {
 }
 
 /// Copies bytes into a new allocation, outside any pool.
-pub(crate) fn copy_alone(bytes: &[u8]) -> Shared {
+pub(crate) fn copy_unpooled(bytes: &[u8]) -> Shared {
     let mut buffer = Appendable::alone(bytes.len());
     buffer.push(bytes);
     buffer.freeze()

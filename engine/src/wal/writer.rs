@@ -256,7 +256,7 @@ impl Writer {
     }
 
     /// Whether the next segment is prepared, with any length.
-    pub(crate) fn has_prepared(&self) -> bool {
+    pub(crate) fn has_prepared_segment(&self) -> bool {
         self.next_segment.is_some()
     }
 
@@ -325,7 +325,7 @@ impl Writer {
     /// Accepts the file of the next segment.
     pub(crate) fn handle_prepared(&mut self, segment: PreparedSegment) {
         assert_eq!(segment.number, self.next_segment_number(), "segments are dense");
-        assert!(!self.has_prepared(), "one segment is prepared ahead");
+        assert!(!self.has_prepared_segment(), "one segment is prepared ahead");
         self.next_segment = Some(segment);
     }
 

@@ -77,7 +77,7 @@ pub(super) const HANDING: &[Mutation] = &[
         what: "a writer that stops does not wake the commit thread",
         edits: &[(
             "log/committer.rs",
-            "None if has_pending => self.commit_waker.wake_sleeper(),",
+            "None if has_pending => self.commit_waker.wake_if_sleeping(),",
             "None if has_pending => {}",
         )],
         test: INTERLEAVINGS,

@@ -35,12 +35,12 @@ pub use logs::{LogStore, directories, directory_of, logs_in};
 pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
 pub use plan::Restorable;
 pub use prune::{Kept, Pruned, prune};
-pub(crate) use remote::{RemoteSource, part_of};
+pub(crate) use remote::{RemoteSource, serve_copy_request};
 pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};
+pub(crate) use source::{CachedRawReader, server_source_state};
 pub use source::{
     DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,
 };
-pub(crate) use source::{Reading, state_of};
 pub use store::{BackupUrl, Replaced, Store, StoreError, Version, open_store};
 pub use verify::{DamagedObject, Verified, verify};
 

@@ -1,5 +1,6 @@
-//! Both sides of a backup over the network: [`part_of`] serves requests, and [`RemoteSource`] sends
-//! them. Any replica can serve any request, because all replicas hold the same bytes.
+//! Both sides of a backup over the network: [`serve_copy_request`] serves requests, and
+//! [`RemoteSource`] sends them. Any replica can serve any request, because all replicas hold the
+//! same bytes.
 //!
 //! The log is transferred as *pieces*: raw batches and segment headers.
 
@@ -13,7 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::manifest::{StoredStart, hex, parse_hex};
 use super::source::{
-    Reading, Source, SourceCheckpoint, SourceError, SourceStart, SourceState, state_of,
+    CachedRawReader, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,
+    server_source_state,
 };
 use crate::driver::storage::{SentCheckpoint, Storage};
 use crate::wire::request::CopyPart;
@@ -83,20 +85,19 @@ impl StoredState {
 
 /// Serves a request for a part of this server's log. Returns `None` if the log does not contain
 /// that part. `now_ms` comes from the clock that timestamps records.
-pub(crate) fn part_of(
+pub(crate) fn serve_copy_request(
     storage: &Storage,
     part: CopyPart,
     now_ms: u64,
 ) -> Result<Option<Vec<u8>>, SourceError> {
     match part {
         CopyPart::State => {
-            let state = StoredState::of(&state_of(storage, now_ms));
+            let state = StoredState::of(&server_source_state(storage, now_ms));
             let json = serde_json::to_vec(&state);
             json.map(Some).map_err(|error| SourceError::Server(error.to_string()))
         }
-        CopyPart::Pieces(from) => {
-            Reading::default().read(from, RESPONSE_BYTES, || storage.replica().read_raw(from))
-        }
+        CopyPart::Pieces(from) => CachedRawReader::default()
+            .read(from, RESPONSE_BYTES, || storage.replica().read_raw(from)),
         CopyPart::Checkpoint => read_checkpoint_part(storage, Lsn::NONE, 0, u64::MAX),
         CopyPart::CheckpointPart { lsn, from } => {
             read_checkpoint_part(storage, lsn, from, RESPONSE_BYTES as u64)

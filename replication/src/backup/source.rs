@@ -118,11 +118,11 @@ pub trait Source {
 
 /// Caches a reader between calls, because a read usually continues where the previous one ended.
 #[derive(Debug, Default)]
-pub(crate) struct Reading {
+pub(crate) struct CachedRawReader {
     reader: Option<RawReader>,
 }
 
-impl Reading {
+impl CachedRawReader {
     /// Implements [`Source::read`]. If the cached reader cannot continue at `from`, calls `open` to
     /// create a reader there.
     pub(crate) fn read(
@@ -161,7 +161,7 @@ fn embedder_cell(cell: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns the state of a log that this server has open. `now_ms` comes from the clock that
 /// timestamps records.
-pub(crate) fn state_of(storage: &Storage, now_ms: u64) -> SourceState {
+pub(crate) fn server_source_state(storage: &Storage, now_ms: u64) -> SourceState {
     let replica = storage.replica();
     let log = replica.log();
     let Identity { log_id, lineage_id, .. } = storage.identity();
@@ -191,7 +191,7 @@ pub struct DirectorySource {
     /// Whether the log belongs to a cluster with other voters. If not, every record counts as
     /// committed.
     has_other_members: bool,
-    cached_reader: Reading,
+    cached_reader: CachedRawReader,
     /// The end of the batches that were read last.
     end: LogPosition,
 }
@@ -205,7 +205,7 @@ impl DirectorySource {
         let has_other_members = crate::lineage::others_of(directory) > 0;
         let reader = DirectoryReader::open(directory)?;
         let directory = directory.to_owned();
-        let cached_reader = Reading::default();
+        let cached_reader = CachedRawReader::default();
         Ok(DirectorySource {
             directory,
             reader,
@@ -250,7 +250,7 @@ impl Source for DirectorySource {
     fn state(&mut self) -> Result<SourceState, SourceError> {
         let now_ms = now_ms();
         self.reader.refresh()?;
-        self.cached_reader = Reading::default();
+        self.cached_reader = CachedRawReader::default();
         let reader = &self.reader;
         let range = self.reader.records().range();
         let verdict = reader.records().verdict();

@@ -2,7 +2,7 @@
 //! the log, begun by a forced promotion or a rollback). The server's additional logs live inside
 //! that directory and must stay in use, so they are moved out first and back afterwards.
 //!
-//! Crash: the additional logs may be left outside. [`restore_logs`] moves them back.
+//! Crash: the additional logs may be left outside. [`move_logs_back`] moves them back.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ fn parked_logs_path(directory: &Path) -> PathBuf {
 
 /// Moves the additional logs from their temporary location back into `directory`. Does nothing if
 /// no move is pending.
-pub(crate) fn restore_logs(directory: &Path) -> io::Result<()> {
+pub(crate) fn move_logs_back(directory: &Path) -> io::Result<()> {
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
     let parked = parked_logs_path(&directory);
     let logs = directory.join(LOGS_DIRECTORY);
@@ -67,7 +67,7 @@ pub(crate) fn set_aside(directory: &Path, identity: &Identity) -> io::Result<Pat
 
     std::fs::create_dir(&directory)?;
     std::fs::set_permissions(&directory, permissions)?;
-    restore_logs(&directory)?;
+    move_logs_back(&directory)?;
     Ok(aside_path)
 }
 
@@ -102,7 +102,7 @@ mod tests {
         assert!(disk.join("log/logs/2").is_dir(), "only log 1 was replaced");
         // A crash came before the other logs were back.
         std::fs::rename(disk.join("log/logs"), disk.join("log.cairnlog-logs")).unwrap();
-        restore_logs(&link).unwrap();
+        move_logs_back(&link).unwrap();
         assert!(disk.join("log/logs/2").is_dir());
         assert_eq!(std::fs::read_dir(&link).unwrap().count(), 1, "nothing but them");
     }

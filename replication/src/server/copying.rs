@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::memory::Client;
 use super::session::send_last_response;
-use crate::backup::part_of;
+use crate::backup::serve_copy_request;
 use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::request::{CopyPart, Outcome, Reason, Response};
@@ -26,12 +26,13 @@ pub(super) async fn serve(
 ) -> Result<(), TransportError> {
     let budget = client.long_response_budget(RESPONSE_BYTES).await;
     let now_ms = log.site.peers.clocks.now_ms();
-    let response = match log.run_blocking(move |log| part_of(log.storage(), part, now_ms)).await {
-        Ok(Ok(part)) => Response::Copied(part.map(Bytes::from)),
-        Ok(Err(error)) => {
-            Response::Failed(failure(Outcome::Retryable, Reason::Storage, error.to_string()))
-        }
-        Err(failure) => Response::Failed(failure),
-    };
+    let response =
+        match log.run_blocking(move |log| serve_copy_request(log.storage(), part, now_ms)).await {
+            Ok(Ok(part)) => Response::Copied(part.map(Bytes::from)),
+            Ok(Err(error)) => {
+                Response::Failed(failure(Outcome::Retryable, Reason::Storage, error.to_string()))
+            }
+            Err(failure) => Response::Failed(failure),
+        };
     client.transfer_or_evict(budget.holds, send_last_response(sender, &response)).await
 }

@@ -53,7 +53,7 @@ impl Server {
         let endpoint = bind(&config)?;
         // Opening the log may take long; no connections are accepted meanwhile.
         endpoint.let_in(false);
-        lineage::restore_logs(&config.directory)?;
+        lineage::move_logs_back(&config.directory)?;
         let storage = if config.is_witness() {
             None
         } else {

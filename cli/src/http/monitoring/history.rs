@@ -10,7 +10,7 @@ use cairnlog_replication::events::now_ms;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::Observed;
+use super::NodeSnapshot;
 use crate::health::{Growth, highest, replicas_of};
 
 /// The time between two samples.
@@ -43,7 +43,7 @@ struct Sample {
 
 impl History {
     /// Adds a sample for the time since the previous call.
-    pub(super) fn add_sample(&self, observed: &Observed) {
+    pub(super) fn add_sample(&self, observed: &NodeSnapshot) {
         let replicas = replicas_of(&observed.status);
         let mut commit_lsns = BTreeMap::new();
         for replica in replicas.iter().filter(|replica| replica.is_open()) {
@@ -85,7 +85,7 @@ impl History {
 
 /// Returns the total number of bytes that each log has written, by log number.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a count")]
-fn written_bytes(observed: &Observed) -> BTreeMap<u32, u64> {
+fn written_bytes(observed: &NodeSnapshot) -> BTreeMap<u32, u64> {
     let mut bytes_by_log = BTreeMap::new();
     for counts in &observed.counts {
         let counter = counts.counters.iter().find(|counter| counter.name == "batch_bytes_total");

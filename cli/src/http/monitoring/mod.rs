@@ -13,19 +13,19 @@ use tokio::time::sleep;
 use self::history::History;
 #[cfg(test)]
 pub(super) use self::metrics::tests::leader;
-pub(crate) use self::observed::Observed;
+pub(crate) use self::observed::NodeSnapshot;
 pub(super) use self::observed::hide_stream_names;
 
 /// Provides snapshots of the node's state, even while its log is not open.
 pub(super) struct Monitor {
-    observe: Box<dyn Fn() -> Observed + Send + Sync>,
+    observe: Box<dyn Fn() -> NodeSnapshot + Send + Sync>,
     recent_events: Box<dyn Fn() -> Vec<Value> + Send + Sync>,
     history: History,
 }
 
 impl Monitor {
     pub(super) fn new(
-        observe: impl Fn() -> Observed + Send + Sync + 'static,
+        observe: impl Fn() -> NodeSnapshot + Send + Sync + 'static,
         recent_events: impl Fn() -> Vec<Value> + Send + Sync + 'static,
     ) -> Monitor {
         Monitor {
@@ -37,7 +37,7 @@ impl Monitor {
 
     /// Takes a snapshot of the node. It includes the names of streams, which not every client may
     /// see.
-    pub(super) fn observe(&self) -> Observed {
+    pub(super) fn observe(&self) -> NodeSnapshot {
         (self.observe)()
     }
 

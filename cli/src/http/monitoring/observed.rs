@@ -12,7 +12,7 @@ const REDACTED_OVERRULED: &str = "a limit of the log removes records that a stre
 const REDACTED_HELD_BACK: &str = "an old record keeps removed records on the disk";
 
 /// A snapshot of a node's state.
-pub(crate) struct Observed {
+pub(crate) struct NodeSnapshot {
     /// The node's status as JSON. While the log is being opened or closed, most fields are missing.
     pub(in crate::http) status: Value,
     /// Whether the log is open, in which case `status` is complete.
@@ -54,28 +54,28 @@ impl LogCounts {
     }
 }
 
-impl From<Status> for Observed {
-    fn from(status: Status) -> Observed {
+impl From<Status> for NodeSnapshot {
+    fn from(status: Status) -> NodeSnapshot {
         // The top level of a node's status describes log 1. Any further logs are nested in it.
         let mut counts = vec![LogCounts::of(1, &status)];
         for LogStatus { entry, status, .. } in &status.logs {
             counts.push(LogCounts::of(entry.number, status));
         }
-        Observed { status: status.to_json(), is_open: true, counts, server: Weak::new() }
+        NodeSnapshot { status: status.to_json(), is_open: true, counts, server: Weak::new() }
     }
 }
 
-impl Observed {
+impl NodeSnapshot {
     /// Takes a snapshot of a running server.
-    pub(crate) fn of(server: &Arc<Server>) -> Observed {
-        Observed { server: Arc::downgrade(server), ..server.status().into() }
+    pub(crate) fn of(server: &Arc<Server>) -> NodeSnapshot {
+        NodeSnapshot { server: Arc::downgrade(server), ..server.status().into() }
     }
 
     /// Builds the snapshot for a node whose log is being opened or closed.
-    pub(crate) fn without_log(node_id: u64, reason: &str) -> Observed {
+    pub(crate) fn without_log(node_id: u64, reason: &str) -> NodeSnapshot {
         let status =
             json!({"node_id": node_id, "live": true, "ready": false, "not_ready_because": reason});
-        Observed { status, is_open: false, counts: Vec::new(), server: Weak::new() }
+        NodeSnapshot { status, is_open: false, counts: Vec::new(), server: Weak::new() }
     }
 }
 

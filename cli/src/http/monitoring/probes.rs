@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 
-use super::{Observed, metrics};
+use super::{NodeSnapshot, metrics};
 use crate::health::NodeHealth;
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -37,7 +37,7 @@ impl IntoResponse for Report {
     }
 }
 
-pub(in crate::http) fn livez(node: &Observed) -> Report {
+pub(in crate::http) fn livez(node: &NodeSnapshot) -> Report {
     if node.status["live"] == false {
         let reason = "the storage or a thread of this node failed";
         return Report::line(StatusCode::SERVICE_UNAVAILABLE, reason);
@@ -45,7 +45,7 @@ pub(in crate::http) fn livez(node: &Observed) -> Report {
     Report::line(StatusCode::OK, "live")
 }
 
-pub(in crate::http) fn readyz(node: &Observed) -> Report {
+pub(in crate::http) fn readyz(node: &NodeSnapshot) -> Report {
     if node.status["ready"] == true {
         return Report::line(StatusCode::OK, "ready");
     }
@@ -55,13 +55,13 @@ pub(in crate::http) fn readyz(node: &Observed) -> Report {
 
 /// Returns the node's status as JSON, with its health problems added. While the log is not open,
 /// most fields are missing, and the status code is 503.
-pub(in crate::http) fn status(node: &Observed) -> Report {
+pub(in crate::http) fn status(node: &NodeSnapshot) -> Report {
     let code = if node.is_open { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Report { code, content_type: JSON, body: format!("{}\n", NodeHealth::added_to(&node.status)) }
 }
 
 /// Always responds with 200, because a scraper treats a failed scrape as a dead node.
-pub(in crate::http) fn metrics(node: &Observed) -> Report {
+pub(in crate::http) fn metrics(node: &NodeSnapshot) -> Report {
     Report { code: StatusCode::OK, content_type: PROMETHEUS_TEXT, body: metrics::to_text(node) }
 }
 
@@ -92,7 +92,7 @@ mod tests {
     /// PROBES-1.
     #[test]
     fn an_opening_log_is_live_and_not_ready() {
-        let node = Observed::without_log(3, "it opens");
+        let node = NodeSnapshot::without_log(3, "it opens");
         assert_eq!(livez(&node).code, 200);
         let report = readyz(&node);
         assert_eq!(report.code, 503);

@@ -81,7 +81,7 @@ fn a_prepared_segment_of_another_length_is_kept() {
     let (log, _) = Log::open_on(disk, Config::with_segment_bytes(1 << 20)).expect("an empty disk");
     log.append(b"one").expect("nothing fails");
     for bytes in [1 << 21, 1 << 20, 1 << 21] {
-        log.shared.prepare_segment_of(bytes).expect("nothing fails");
+        log.shared.prepare_segment_with_length(bytes).expect("nothing fails");
         log.shared.run_maintenance();
         assert!(log.shared.lock_state().writer.has_next_segment(bytes));
     }

@@ -41,12 +41,12 @@ impl LogShared {
     /// Prepares the next segment if there is none.
     /// After an error nothing is lost: a half-written segment is a temporary file.
     pub(crate) fn prepare_segment(&self) -> Result<(), IoFailure> {
-        self.prepare_segment_of(self.config.segment_bytes)
+        self.prepare_segment_with_length(self.config.segment_bytes)
     }
 
     /// Like `prepare_segment`, with a given length. A follower uses the length of its leader's
     /// segment.
-    pub(crate) fn prepare_segment_of(&self, bytes: u64) -> Result<(), IoFailure> {
+    pub(crate) fn prepare_segment_with_length(&self, bytes: u64) -> Result<(), IoFailure> {
         let is_prepared = || {
             // While the writing thread waits here, only maintenance uses the disk. Count the
             // progress of maintenance as progress of the append path, so that the wait is not
@@ -78,7 +78,7 @@ impl LogShared {
     /// append that needs the segment retries, and reports the error. A prepared segment of another
     /// length is kept: it is meant for the data of another replica.
     pub(in crate::log) fn prepare_segment_if_missing(&self, maintenance: &mut Maintenance) {
-        if !self.lock_state().writer.has_prepared() {
+        if !self.lock_state().writer.has_prepared_segment() {
             let _ = self.prepare(maintenance, self.config.segment_bytes);
         }
     }
@@ -106,7 +106,7 @@ impl LogShared {
         let file = made?;
 
         let mut state = self.lock_state();
-        if state.writer.next_segment_number() == number && !state.writer.has_prepared() {
+        if state.writer.next_segment_number() == number && !state.writer.has_prepared_segment() {
             state.writer.handle_prepared(PreparedSegment { number, file, bytes });
         } else {
             // While the lock was released, a full disk made the writer roll back, so it does not
@@ -119,7 +119,7 @@ impl LogShared {
     /// Whether the reserve was released to make space for packing a segment or writing a
     /// checkpoint. It must not be recreated meanwhile.
     pub(super) fn is_reserve_in_use(&self) -> bool {
-        self.disk.elapsed_ms() < self.scrub.reserve_taken_until_ms.load(Ordering::SeqCst)
+        self.disk.elapsed_ms() < self.scrub.reserve_in_use_until_ms.load(Ordering::SeqCst)
     }
 
     /// Opens, recycles or creates the file of a segment.

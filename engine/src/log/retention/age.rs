@@ -92,7 +92,7 @@ impl FutureDatedSegments {
 
 impl LogShared {
     /// The current wall-clock time, capped by the age horizon and by the leader's estimated time.
-    pub(crate) fn trusted_ms(&self) -> u64 {
+    pub(crate) fn trusted_time_ms(&self) -> u64 {
         let mut maintenance = self.lock_maintenance();
         self.age_horizon_ms(&maintenance).min(self.estimate_leader_time_ms(&mut maintenance))
     }

@@ -53,7 +53,7 @@ impl FollowerRetention {
 
     /// Whether a segment of dead records must be retained for other replicas. `bytes_max` does not
     /// apply.
-    pub(crate) fn keeps_dead(&self, segment: &Segment) -> bool {
+    pub(crate) fn keeps_dead_segment(&self, segment: &Segment) -> bool {
         segment.number() >= self.segment.load(Ordering::Acquire)
             || segment.extent().end_lsn.get() > self.dead_lsn.load(Ordering::Acquire)
     }

@@ -125,7 +125,7 @@ impl ForkReader {
                     Ok(None) => self.batch = None,
                     Err(corruption) => {
                         let length = batch.header.length;
-                        let error = self.refuse(length, corruption.fault);
+                        let error = self.last_batch_error(length, corruption.fault);
                         self.batch = None;
                         self.offset = self.end_offset();
                         return Err(error);
@@ -139,7 +139,7 @@ impl ForkReader {
     }
 
     /// Builds the error for a fault in the most recently read batch, which is `length` bytes long.
-    pub(crate) fn refuse(&self, length: u32, fault: Fault) -> ForkError {
+    pub(crate) fn last_batch_error(&self, length: u32, fault: Fault) -> ForkError {
         damaged(&self.name, self.offset - u64::from(length), fault)
     }
 

@@ -28,8 +28,8 @@ use cairnlog_engine::LogPosition;
 use rustix::process::setpriority_process;
 
 use crate::backup::{
-    BackupError, BackupPlace, BackupUrl, Copied, Copier, LogStore, Reading, Source,
-    SourceCheckpoint, SourceError, SourceState, has_log, open_store, state_of,
+    BackupError, BackupPlace, BackupUrl, CachedRawReader, Copied, Copier, LogStore, Source,
+    SourceCheckpoint, SourceError, SourceState, has_log, open_store, server_source_state,
 };
 use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind, now_ms};
@@ -237,12 +237,12 @@ impl Log {
 /// The log of this server, as the source of a backup. It does not keep the log open.
 struct ServerSource {
     log: Weak<Log>,
-    reading: Reading,
+    reading: CachedRawReader,
 }
 
 impl ServerSource {
     fn new(log: Weak<Log>) -> ServerSource {
-        ServerSource { log, reading: Reading::default() }
+        ServerSource { log, reading: CachedRawReader::default() }
     }
 
     /// The source of log 1 of the same server. Its reads fail if that log is not open.
@@ -272,7 +272,7 @@ impl ServerSource {
 impl Source for ServerSource {
     fn state(&mut self) -> Result<SourceState, SourceError> {
         let now_ms = self.log.upgrade().map_or(0, |log| log.site.peers.clocks.now_ms());
-        Ok(state_of(&*self.storage()?, now_ms))
+        Ok(server_source_state(&*self.storage()?, now_ms))
     }
 
     fn read(

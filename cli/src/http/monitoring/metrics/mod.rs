@@ -16,14 +16,14 @@ use serde_json::Value;
 
 use self::fields::{CERTIFICATE_METRICS, CONSUMER_METRICS, FOLLOWER_METRICS, LOG_METRICS, Metric};
 use super::exposition::{Exposition, Label};
-use super::observed::{Counter, EventCount, LogCounts, Observed};
+use super::observed::{Counter, EventCount, LogCounts, NodeSnapshot};
 use crate::health::{Kind, NodeHealth, replicas_of};
 
 const ROLES: [Role; 5] =
     [Role::Leader, Role::Follower, Role::Learner, Role::Candidate, Role::Witness];
 
 /// Renders all metrics. While a log is not open, its metrics are omitted rather than reported as 0.
-pub(super) fn to_text(observed: &Observed) -> String {
+pub(super) fn to_text(observed: &NodeSnapshot) -> String {
     let mut exposition = Exposition::default();
     let version = Label::new("version", env!("CARGO_PKG_VERSION"));
     exposition.add("build_info", "Version of the server, as a label.", &[version], 1);
