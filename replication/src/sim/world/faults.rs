@@ -84,7 +84,7 @@ const FAULTS: [(Fault, u64); 13] = [
     (Fault::Pause, 3),
     (Fault::LoseHeartbeats, 2),
     (Fault::SlowDisk, 1),
-    (Fault::FullDisk, 1),
+    (Fault::FullDisk, 2),
     (Fault::LoseDirectory, 1),
     (Fault::DamageSegment, 3),
     (Fault::DamageTail, 1),
