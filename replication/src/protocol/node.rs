@@ -289,12 +289,8 @@ impl Node {
                 self.handle_vote_request(now_ms, from, promise, own_summary)
             }
             Message::Vote { promised, summary, leader_lease } => {
-                self.handle_vote(
-                    now_ms,
-                    from,
-                    Vote { promised, summary, leader_lease },
-                    own_summary,
-                );
+                let vote = Vote { promised, summary, leader_lease };
+                self.handle_vote(now_ms, from, vote, own_summary);
             }
             Message::Fetch { promised, from: at } => self.handle_fetch(from, promised, at),
             Message::StartFlow { flow, promised, at } => {

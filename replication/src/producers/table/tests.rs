@@ -211,8 +211,8 @@ fn a_table_can_be_cut_back() {
             // Apply single records, because the cut may be anywhere.
             for _ in 0..=random.below(4) {
                 whole.apply(run(id, next[producer], lsn, lsn + 1));
-                next[producer] = next[producer] + 1;
-                lsn = lsn + 1;
+                next[producer] += 1;
+                lsn += 1;
                 tables.push(whole.clone());
             }
         }

@@ -95,7 +95,7 @@ fn rejoining_does_not_need_the_newest_commits() {
     let both = [(node_id(1), LEADERS), (node_id(2), 12)].into();
     let mut goes_on = |node: &mut Node, now_ms| {
         end.lsn = end.lsn.next();
-        end.offset = end.offset + 512;
+        end.offset += 512;
         node.handle_durable(end, &mine);
         node.handle_timeout(now_ms);
         actions(node);
