@@ -91,8 +91,8 @@ impl Permissions {
         let mut prefixes = match &self.0 {
             Grant::Everything => vec![String::new()],
             Grant::Token(token) => match token.upgrade() {
-                Some(token) => token.read.clone(),
-                None => Vec::new(),
+                Some(token) if !token.has_expired() => token.read.clone(),
+                _ => Vec::new(),
             },
         };
         prefixes.sort_unstable();
@@ -154,6 +154,7 @@ mod tests {
         let expires = Some("2020-01-01".to_owned());
         let expired = Arc::new(Token { expires, ..Token::clone(&token) });
         assert!(!Permissions::of_token(&expired).allows(Permission::Read, "a"));
+        assert!(Permissions::of_token(&expired).readable_prefixes().is_empty());
 
         drop(token);
         assert!(!permissions.allows(Permission::Read, "a"));
