@@ -8,7 +8,8 @@
 //!      Tests: `an_unknown_append_is_not_repeated`, `a_sequence_makes_a_repeat_safe`.
 //!  CLIENT-APPEND-2. A producer that the client owns has one append in flight at a time, and is
 //!      discarded after an append in doubt. Test: `single_appends_share_few_producers`.
-//!  CLIENT-APPEND-3. Sequence numbers advance only with accepted appends. Test: `numbers_count_on`.
+//!  CLIENT-APPEND-3. Sequence numbers advance only with appends that add records. Tests:
+//!      `numbers_count_on`, `an_append_without_effect_keeps_its_producer`.
 //!  CLIENT-APPEND-4. The first append of a producer is retried only if the servers have not
 //!      forgotten the producer. Test: `a_first_append_in_doubt_is_not_stored_twice`.
 //!
@@ -48,6 +49,25 @@ pub struct Appended {
 pub(super) struct Acknowledged<T> {
     pub(super) appended: T,
     pub(super) epoch: Epoch,
+    /// False for an append to streams that has changed nothing.
+    pub(super) has_records: bool,
+}
+
+/// The result of a successful append, and what it means for the producer.
+pub(crate) struct Completed<T> {
+    pub(crate) appended: T,
+    pub(crate) sequence_use: SequenceUse,
+}
+
+/// Whether a successful append has used its sequence numbers up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SequenceUse {
+    Used,
+    /// The append has added no record, so the leader expects the same numbers again.
+    Unused,
+    /// The append has added no record, but an earlier attempt is still in doubt. If that one
+    /// arrives late and is stored, a new append with the same numbers would count as its duplicate.
+    InDoubt,
 }
 
 /// Converts the response to an append into the result for the caller.
@@ -58,7 +78,7 @@ pub(super) fn decode_appended(response: Response) -> Result<Acknowledged<Appende
         return Err(ClientError::unknown("the answer is none to an append"));
     };
     let appended = Appended { lsns, epoch, ack: ack.into(), replicas };
-    Ok(Acknowledged { appended, epoch })
+    Ok(Acknowledged { appended, epoch, has_records: true })
 }
 
 /// The fields of an append request, other than its records.
@@ -140,14 +160,14 @@ pub(super) async fn append_at_leader<T>(
             with_own_producer(&cluster.producers, sequence_count, |sequence| send(Some(sequence)))
                 .await
         }
-        Numbering::From(sequence) => send(Some(sequence)).await,
-        Numbering::Nobody => send(None).await,
+        Numbering::From(sequence) => Ok(send(Some(sequence)).await?.appended),
+        Numbering::Nobody => Ok(send(None).await?.appended),
     }
 }
 
 /// Calls `send` with a producer that no other call uses. The append uses `sequence_count` of the
 /// producer's sequence numbers.
-pub(super) async fn with_own_producer<T, F: Future<Output = Result<T, ClientError>>>(
+pub(super) async fn with_own_producer<T, F: Future<Output = Result<Completed<T>, ClientError>>>(
     producers: &Producers,
     sequence_count: usize,
     send: impl Fn(Sequence) -> F,
@@ -156,7 +176,12 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<T, ClientErro
     loop {
         let result = send(sequence).await;
         match &result {
-            Ok(_) => producers.put_back(advance(sequence, sequence_count)),
+            Ok(completed) => match completed.sequence_use {
+                SequenceUse::Used => producers.put_back(advance(sequence, sequence_count)),
+                SequenceUse::Unused => producers.put_back(sequence),
+                // The producer is dropped.
+                SequenceUse::InDoubt => {}
+            },
             // The servers have forgotten the producer, or have lost its earlier records. This
             // append was refused and never stored, so it can be sent under a new producer. A
             // producer at sequence number 0 is already new, so replacing it would not help.
@@ -171,7 +196,7 @@ pub(super) async fn with_own_producer<T, F: Future<Output = Result<T, ClientErro
             // The sequence numbers may have been used, so this producer is dropped.
             Err(_) => {}
         }
-        return result;
+        return result.map(|completed| completed.appended);
     }
 }
 
@@ -181,7 +206,7 @@ pub(super) async fn send_to_leader<T>(
     attempt: AppendAttempt,
     encode: impl Fn(Option<Sequence>) -> Result<Vec<u8>, ClientError>,
     decode: DecodeAppended<T>,
-) -> Result<T, ClientError> {
+) -> Result<Completed<T>, ClientError> {
     let AppendAttempt { sequence, mut is_in_doubt } = attempt;
     let idempotence = Idempotence::of_append(sequence);
 
@@ -213,9 +238,16 @@ pub(super) async fn send_to_leader<T>(
         };
 
         let error = match response.and_then(decode) {
-            Ok(Acknowledged { appended, epoch }) => {
+            Ok(Acknowledged { appended, epoch, has_records }) => {
                 cluster.record_leader(&target, epoch);
-                return Ok(appended);
+                let sequence_use = if has_records {
+                    SequenceUse::Used
+                } else if is_in_doubt {
+                    SequenceUse::InDoubt
+                } else {
+                    SequenceUse::Unused
+                };
+                return Ok(Completed { appended, sequence_use });
             }
             Err(error) => error,
         };

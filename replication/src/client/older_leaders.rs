@@ -8,27 +8,31 @@ use super::handle::Client;
 use super::streams::AppendedToStreams;
 use crate::wire::request::Outcome;
 
+/// In the response to a retry, an older leader has no positions for the parts without records. This
+/// fills in what the parts themselves prove.
+pub(super) fn fill_missing_positions(
+    appends: &[StreamAppend<'_>],
+    appended: &mut AppendedToStreams,
+) {
+    for (append, position) in appends.iter().zip(&mut appended.places) {
+        if append.record_bytes().is_empty() && *position == StreamPlace::default() {
+            *position = append.proven_place();
+        }
+    }
+}
+
 impl Client {
-    /// The result of an append to this log, as a newer leader would report it.
-    pub(super) async fn correct_older_leader(
+    /// Replaces a refusal that an older leader gives for the wrong reason.
+    pub(super) async fn correct_refusal(
         &self,
         appends: &[StreamAppend<'_>],
-        result: Result<AppendedToStreams, ClientError>,
-    ) -> Result<AppendedToStreams, ClientError> {
-        match result {
-            Ok(mut appended) => {
-                // The response to a retry has no positions for the parts without records.
-                for (append, position) in appends.iter().zip(&mut appended.places) {
-                    if append.record_bytes().is_empty() && *position == StreamPlace::default() {
-                        *position = append.proven_place();
-                    }
-                }
-                Ok(appended)
+        error: ClientError,
+    ) -> ClientError {
+        match error {
+            ClientError::Stream(StreamError::Number { expected: 0, .. }) => {
+                Box::pin(self.verify_unknown_producer(appends, error)).await
             }
-            Err(refusal @ ClientError::Stream(StreamError::Number { expected: 0, .. })) => {
-                Err(Box::pin(self.verify_unknown_producer(appends, refusal)).await)
-            }
-            Err(error) => Err(error),
+            error => error,
         }
     }
 

@@ -14,11 +14,12 @@ use cairnlog_engine::streams::{
 };
 
 use super::append::{
-    Acknowledged, AppendAttempt, append_at_leader, send_to_leader, with_own_producer,
+    Acknowledged, AppendAttempt, Completed, append_at_leader, send_to_leader, with_own_producer,
 };
 use super::cluster::{check_response, decode_and_check};
 use super::error::ClientError;
 use super::handle::Client;
+use super::older_leaders::fill_missing_positions;
 use super::options::{Ack, AppendOptions, Numbering};
 use super::retry::Idempotence;
 pub use super::stream_reader::{StreamReadOptions, StreamReader, StreamRecord};
@@ -178,11 +179,20 @@ impl Client {
             decode_appended,
         )
         .await;
-        self.correct_older_leader(appends, result).await
+        match result {
+            Ok(mut appended) => {
+                fill_missing_positions(appends, &mut appended);
+                Ok(appended)
+            }
+            Err(error) => Err(self.correct_refusal(appends, error).await),
+        }
     }
 
     /// Calls `append` with a sequence number that no other call uses.
-    pub(crate) async fn with_own_sequence<T, F: Future<Output = Result<T, ClientError>>>(
+    pub(crate) async fn with_own_sequence<
+        T,
+        F: Future<Output = Result<Completed<T>, ClientError>>,
+    >(
         &self,
         append: impl Fn(Sequence) -> F,
     ) -> Result<T, ClientError> {
@@ -195,14 +205,19 @@ impl Client {
         appends: &[StreamAppend<'_>],
         ack: Ack,
         attempt: AppendAttempt,
-    ) -> Result<AppendedToStreams, ClientError> {
+    ) -> Result<Completed<AppendedToStreams>, ClientError> {
         let encode = |sequence| {
             let mut frame = encode_appends(ack, sequence, appends)?;
             convert_to_timed(&mut frame);
             Ok(frame)
         };
-        let result = send_to_leader(&self.cluster, attempt, encode, decode_timed_appended).await;
-        self.correct_older_leader(appends, result).await
+        match send_to_leader(&self.cluster, attempt, encode, decode_timed_appended).await {
+            Ok(mut completed) => {
+                fill_missing_positions(appends, &mut completed.appended);
+                Ok(completed)
+            }
+            Err(error) => Err(self.correct_refusal(appends, error).await),
+        }
     }
 
     /// Calls `on_commit` for each commit that the leader reports. Returns when the reports end.
@@ -374,9 +389,10 @@ fn decode_appended(response: Response) -> Result<Acknowledged<AppendedToStreams>
     let Response::AppendedToStreams { lsns, epoch, ack, replicas, places } = response else {
         return Err(ClientError::unknown("the answer is none to an append to streams"));
     };
+    let has_records = !lsns.is_empty();
     let appended =
         AppendedToStreams { places, lsns, epoch, ack: ack.into(), replicas, log: 0, time_ms: None };
-    Ok(Acknowledged { appended, epoch })
+    Ok(Acknowledged { appended, epoch, has_records })
 }
 
 /// Converts the response to a timed append. A leader that is older, or that does not know the time,

@@ -29,7 +29,7 @@ use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
 use super::route::{LocalRetry, Need, OPERATION_TIMEOUT, Route, route};
 use crate::admission::{Append, Content};
-use crate::client::append::AppendAttempt;
+use crate::client::append::{AppendAttempt, Completed, SequenceUse};
 use crate::client::error::ClientError;
 use crate::client::options::Ack;
 use crate::client::streams::{AppendedToStreams, appended_from_response};
@@ -140,7 +140,7 @@ impl LogHandle {
             if is_single_node {
                 // No sequence number is needed: only a retry on another leader could store the
                 // append twice, and there is no other node.
-                return self.append_with_sequence(&node, appends, ack, None).await;
+                return Ok(self.append_with_sequence(&node, appends, ack, None).await?.appended);
             }
             let append = |sequence| self.append_with_sequence(&node, appends, ack, Some(sequence));
             self.client.with_own_sequence(append).await
@@ -160,7 +160,7 @@ impl LogHandle {
         appends: &[StreamAppend<'_>],
         ack: Ack,
         sequence: Option<Sequence>,
-    ) -> Result<AppendedToStreams, ClientError> {
+    ) -> Result<Completed<AppendedToStreams>, ClientError> {
         let append = Append {
             ack: ack.into(),
             sequence,
@@ -188,7 +188,11 @@ impl LogHandle {
                 break node.client();
             }
             if let Some(result) = retry.finish_or_back_off(log, attempt).await {
-                return result;
+                let appended = result?;
+                // No attempt is in doubt here: that would have ended the loop above.
+                let sequence_use =
+                    if appended.lsns.is_empty() { SequenceUse::Unused } else { SequenceUse::Used };
+                return Ok(Completed { appended, sequence_use });
             }
         };
 

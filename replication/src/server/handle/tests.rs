@@ -108,6 +108,27 @@ async fn the_newest_list_of_logs_includes_one_in_flight() {
     server.shutdown().await.expect("the disk works");
 }
 
+/// CLIENT-APPEND-3. If the client advanced its sequence number, the next append would be refused
+/// for a gap, and take a new producer. Many of those would make the log forget other producers.
+#[tokio::test]
+async fn an_append_without_effect_keeps_its_producer() {
+    let server = start_on(&SimDisk::new(5));
+    let client = Client::connect(ClientConfig::new([server.local_addr()])).await.expect("it runs");
+    client.create_stream("orders", StreamSettings::default()).await.expect("it leads");
+    for number in 0..5 {
+        let order = [StreamAppend::to("orders").record("a pear").by_producer("shop", 0, number)];
+        let first = client.append_to_streams(&order, AppendOptions::default()).await;
+        assert!(!first.expect("it leads").lsns.is_empty());
+        let duplicate = client.append_to_streams(&order, AppendOptions::default()).await;
+        assert!(duplicate.expect("it leads").lsns.is_empty());
+    }
+
+    let replica = log(&server).replica();
+    let table = crate::producers::replayed_table(replica, replica.log().durable_lsn());
+    assert_eq!(table.expect("the log can be read").expect("nothing is trimmed").len(), 1);
+    server.shutdown().await.expect("the disk works");
+}
+
 /// A client can be faster than the founding of the cluster.
 #[tokio::test]
 async fn a_node_without_members_says_so() {
