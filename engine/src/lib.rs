@@ -10,7 +10,7 @@
 //!   cut away.
 //! - Sealed (complete) segments are protected by parity data: damaged blocks are rebuilt while they
 //!   are read, and repaired in the background. Reading records that cannot be rebuilt is an error,
-//!   until you [`repair`](offline::repair) the log.
+//!   until you repair the log with [`offline::repair()`].
 //! - After a failed write or sync nothing more is acknowledged. Reads continue.
 //! - Memory is bounded by [`Config`], at most 64 MiB by default.
 //! - No content of the disk causes a panic.
@@ -156,9 +156,9 @@ pub mod answers {
 /// | item | used for |
 /// | --- | --- |
 /// | [`ReplicaStreams`](internals::ReplicaStreams) and its types | the streams of a replica |
-/// | [`CheckpointSchedule`](internals::CheckpointSchedule) | when a checkpoint is due |
+/// | [`CheckpointSchedule`] | when a checkpoint is due |
 /// | [`has_deletion`](internals::has_deletion) | finding a deleted stream in a log |
-/// | [`leaves_directory_empty`](internals::leaves_directory_empty) | files that a log ignores |
+/// | [`leaves_directory_empty`] | files that a log ignores |
 ///
 /// The same holds for what this documentation hides: some methods of public types, the macros
 /// `layout!` and `setters!`, and the submodules of [`mod@format`].
