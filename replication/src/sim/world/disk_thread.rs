@@ -145,7 +145,11 @@ impl World {
 
         // After a write of appends, the log itself wakes the loop.
         if is_operation {
-            let time_ms = result_ms + self.random.below(RESULT_DELAY_MS_MAX);
+            // Results arrive in the order of their operations, as over the channel of a server.
+            let delayed_ms = result_ms + self.random.below(RESULT_DELAY_MS_MAX);
+            let process = self.running_mut(id);
+            let time_ms = delayed_ms.max(process.last_result_ms);
+            process.last_result_ms = time_ms;
             self.schedule_work(
                 id,
                 time_ms,

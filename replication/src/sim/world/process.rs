@@ -54,6 +54,8 @@ pub(super) struct Process {
     pub(super) disk_queue: VecDeque<DiskJob>,
     /// When the disk can start the next job.
     pub(super) disk_free_ms: u64,
+    /// When the event loop receives the result of the last operation.
+    pub(super) last_result_ms: u64,
     /// Until this time, every job of the disk may take seconds.
     pub(super) disk_slow_until_ms: u64,
     pub(super) lookups: VecDeque<Lookup>,
@@ -135,6 +137,7 @@ impl World {
             paused_until_ms: 0,
             disk_queue: VecDeque::new(),
             disk_free_ms: 0,
+            last_result_ms: 0,
             disk_slow_until_ms: 0,
             lookups: VecDeque::new(),
             snapshots: SnapshotSender::default(),
