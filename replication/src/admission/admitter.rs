@@ -417,3 +417,6 @@ fn appended(
         basis: Basis::Write(Write { ticket, admitted, bytes: append.bytes }),
     })
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,5 +1,5 @@
 //! Mutations of admission, acknowledgement and duplicate detection. The simulated clusters must
-//! find each of them.
+//! find all but one, whose situation they reach too rarely.
 //!
 //! A mutation of an ack level also removes the assertions that would stop the node. So the checks
 //! of the simulator have to notice the wrong response.
@@ -74,7 +74,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
             "Rejection::UnknownProducer(gap_text(next))",
             "Rejection::SequenceGap(next)",
         )],
-        test: CLUSTERS,
+        test: "unit::a_degraded_leader_reports_no_gap",
     },
     Mutation {
         what: "admission: an append is acknowledged although its write has failed",
