@@ -4,6 +4,8 @@
 //! and nodes, and [`request_codec`] encodes them. Decoding never panics, and checks each declared
 //! length against the input before it allocates.
 
+#![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only a node encodes responses"))]
+
 pub(crate) mod claims;
 pub mod frame;
 pub(crate) mod prefix;
