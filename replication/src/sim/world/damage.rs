@@ -259,7 +259,11 @@ impl World {
     /// what its parity can.
     pub(super) fn scrub(&mut self, id: NodeId) {
         let log = self.running(id).storage.replica().log();
-        let is_intact = log.scrub().is_ok() && log.damage().is_empty();
+        let failures_before = log.stats().scrub_failures;
+        let has_scrubbed = log.scrub().is_ok();
+        // On a full disk, a repair from parity fails, and leaves the damage for the next scrub.
+        let has_failed = log.stats().scrub_failures > failures_before;
+        let is_intact = has_scrubbed && !has_failed && log.damage().is_empty();
         self.trace(id, || format!("has scrubbed: {:?}", log.damage()));
         if is_intact && self.damaged_segments.remove(&id).is_some() {
             self.last_repair_ms = Some(self.now_ms);
