@@ -309,6 +309,26 @@ impl Replica {
         }
         Ok(Some(position))
     }
+
+    /// Moves a position that directly follows a segment header back to the end of the preceding
+    /// batch. Returns any other position unchanged, and also one whose preceding batch cannot be
+    /// read. May read from the disk.
+    ///
+    /// The checksum in a position covers the batches before it, but not a header after them. So two
+    /// logs can both contain the position after a header, although different leaders wrote their
+    /// headers. A replica that continues from the returned position receives the header again.
+    #[must_use]
+    pub fn before_segment_header(&self, mut position: LogPosition) -> LogPosition {
+        // A segment may have no batch, so several headers can follow each other.
+        while let Some(segment) = self.shared().segments.get(position.segment)
+            && position.offset == u64::from(segment.header.block_bytes)
+            && let Ok(Some(previous_end)) =
+                self.place_at((position.segment - 1, segment.header.prev_end_offset))
+        {
+            position = previous_end;
+        }
+        position
+    }
 }
 
 /// Opens a segment at an offset, and returns the position there. `None` if no batch or header ends

@@ -55,7 +55,10 @@ impl Lookup {
                 }
             }
             Lookup::Position { peer, number, at } => match storage.replica().place_at(at.into()) {
-                Ok(position) => Some(Event::PositionFound { peer, number, position }),
+                Ok(found) => {
+                    let position = found.map(|at| storage.replica().before_segment_header(at));
+                    Some(Event::PositionFound { peer, number, position })
+                }
                 Err(_) => self.failed(),
             },
         }

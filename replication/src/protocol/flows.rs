@@ -44,6 +44,12 @@ pub(super) struct PendingLookup {
     lookup: FlowLookup,
 }
 
+/// Whether a flow may start at `found` if the logs diverge at `divergence`. If the segment header
+/// before `divergence` is sent again, the flow starts in an earlier segment.
+fn starts_flow_for(found: &LogPosition, divergence: SegmentOffset) -> bool {
+    SegmentOffset::of(found) == divergence || found.segment < divergence.segment
+}
+
 impl Node {
     /// Prepares a flow to a peer: looks up the position where both logs diverge. If the peer has
     /// records that are not durable here yet, the flow waits for them.
@@ -165,11 +171,12 @@ impl Node {
     }
 
     /// Result of [`Lookup::Position`]: the position for a peer's flow, or `None` if the log does
-    /// not contain it.
+    /// not contain it. If the logs diverge directly after a segment header, the position is the one
+    /// before that header, because the peer's header may be another leader's.
     pub fn handle_position(&mut self, peer: NodeId, number: u64, found: Option<LogPosition>) {
         let Some(lookup) = self.take_lookup(peer, number) else { return };
         let at = match found {
-            Some(at) if SegmentOffset::of(&at) == lookup.at => at,
+            Some(at) if starts_flow_for(&at, lookup.at) => at,
             _ => {
                 // The position may have been trimmed, in which case the peer needs a checkpoint.
                 self.look_up_checkpoint(peer, lookup);

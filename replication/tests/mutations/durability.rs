@@ -98,7 +98,16 @@ pub(super) const DURABILITY: &[Mutation] = &[
             "if state_lsn < beginning.at.lsn || state_bytes > STATE_BYTES_MAX {",
             "let state_lsn = beginning.at.lsn; if false {",
         )],
-        test: CLUSTERS,
+        test: "unit::a_checkpoint_before_the_start_of_the_log_is_not_offered",
+    },
+    Mutation {
+        what: "a replica keeps the segment header of another leader",
+        edits: &[(
+            "driver/lookup.rs",
+            "found.map(|at| storage.replica().before_segment_header(at))",
+            "found",
+        )],
+        test: "unit::a_flow_starts_before_a_segment_header",
     },
     Mutation {
         what: "a written record counts as durable before it is synced",
@@ -116,7 +125,7 @@ pub(super) const DURABILITY: &[Mutation] = &[
             "        let end = self.replica.durable_place();\n",
             "        let end = self.replica.end_place();\n",
         )],
-        test: CLUSTERS,
+        test: "unit::a_summary_ends_with_the_durable_records",
     },
     Mutation {
         what: "a vote is sent before the promise is durable",

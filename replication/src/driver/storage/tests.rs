@@ -8,7 +8,9 @@ use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::replica::{LeaderId, LogPosition, Promise, Replica};
 
 use super::{Done, Storage};
-use crate::protocol::action::{Operation, Outcome};
+use crate::driver::event::Event;
+use crate::driver::snapshot_sender::SnapshotSender;
+use crate::protocol::action::{Lookup, Operation, Outcome};
 use crate::protocol::node_id::NodeId;
 
 #[test]
@@ -140,4 +142,94 @@ fn a_log_without_threads_finds_new_space() {
     assert!(!replica.has_room());
     disk.set_free_bytes(None);
     assert!(replica.has_room());
+}
+
+/// The storage of a new replica that leads in epoch 1.
+fn leading_storage(disk: &SimDisk, config: Config) -> Storage {
+    let (replica, _) = Replica::open_on(Arc::new(disk.clone()), config).expect("a new log");
+    let identity = replica.identity();
+    let leader = LeaderId { node: 1, incarnation: identity.incarnation, nonce: identity.nonce };
+    replica.promise(Promise { epoch: Epoch::new(1), leader }).expect("nothing fails");
+    replica.lead().expect("it is promised").wait().expect("nothing fails");
+    Storage::new(replica)
+}
+
+/// Appends records until the log ends in `segment`. Returns the end of the segment before it.
+fn fill_until_segment(storage: &Storage, segment: u64) -> LogPosition {
+    loop {
+        let end = storage.replica().durable_place();
+        storage.replica().log().append(&[7; 1000]).expect("it leads");
+        if storage.replica().durable_place().segment == segment {
+            return end;
+        }
+    }
+}
+
+/// The peer may have a header that another leader wrote, and no batch after it.
+#[test]
+fn a_flow_starts_before_a_segment_header() {
+    let config = Config::with_segment_bytes(64 << 10);
+    let header_bytes = u64::from(config.block_bytes);
+    let storage = leading_storage(&SimDisk::new(1), config);
+    let first_segment_end = fill_until_segment(&storage, 2);
+    let start_of_flow = |at: (u64, u64)| {
+        let lookup = Lookup::Position { peer: NodeId::FIRST, number: 1, at: at.into() };
+        match lookup.run(&storage, &mut SnapshotSender::default(), 0) {
+            Some(Event::PositionFound { position, .. }) => position,
+            _ => panic!("the lookup fails"),
+        }
+    };
+
+    assert_eq!(start_of_flow((2, header_bytes)), Some(first_segment_end));
+    assert_eq!(start_of_flow((1, header_bytes)), Some(LogPosition::START));
+    let end = storage.replica().durable_place();
+    assert_eq!(start_of_flow((end.segment, end.offset)), Some(end));
+}
+
+/// Otherwise a node could win an election with records that a power cut then removes.
+#[test]
+fn a_summary_ends_with_the_durable_records() {
+    let storage = leading_storage(&SimDisk::new(1), Config::with_segment_bytes(64 << 10));
+    let durable = storage.replica().durable_place();
+    let mut tickets = Vec::new();
+    while storage.replica().end_place() == durable {
+        tickets.push(storage.replica().log().submit(&[7; 1000]).expect("it leads"));
+    }
+
+    assert_eq!(storage.replica().durable_place(), durable, "no thread writes");
+    assert_eq!(storage.summary().end, durable);
+}
+
+/// A power cut can bring back a checkpoint that a trim had removed. A peer that installed it would
+/// lack the records between the checkpoint and the start of the log.
+#[test]
+fn a_checkpoint_before_the_start_of_the_log_is_not_offered() {
+    let config = Config::with_segment_bytes(64 << 10);
+    let disk = SimDisk::new(1);
+    let storage = leading_storage(&disk, config.clone());
+    let log = storage.replica().log();
+    let checkpoint_files = || disk.files().into_iter().filter(|name| name.ends_with(".checkpoint"));
+    let take_checkpoint_in = |segment| {
+        fill_until_segment(&storage, segment);
+        storage.replica().set_commit_lsn(log.durable_lsn());
+        log.checkpoint(log.durable_lsn(), |out| out.write_all(b"state")).expect("nothing fails");
+    };
+    take_checkpoint_in(2);
+    let old_name = checkpoint_files().next().expect("a checkpoint was taken");
+    let old_content = disk.read_file(&old_name);
+    for segment in 3..=6 {
+        take_checkpoint_in(segment);
+    }
+    log.trim(log.durable_lsn()).expect("nothing fails");
+    assert!(storage.replica().first_segment() > 2);
+    let (offer, _) = storage.beginning().expect("readable").expect("a checkpoint");
+    assert_eq!(offer.state_lsn, log.durable_lsn());
+    storage.close().expect("nothing fails");
+
+    for name in checkpoint_files() {
+        disk.remove_file(&name);
+    }
+    disk.write_file(&old_name, &old_content);
+    let (replica, _) = Replica::open_on(Arc::new(disk), config).expect("the log opens");
+    assert!(Storage::new(replica).beginning().expect("readable").is_none());
 }
