@@ -8,7 +8,7 @@
 use cairnlog_engine::streams::StreamError;
 
 use crate::protocol::node_id::NodeId;
-use crate::wire::request::{Failure, Outcome, Reason};
+use crate::wire::request::{Failure, Outcome, Reason, UPGRADE_ADVICE};
 use crate::wire::streams::StreamRefusal;
 use crate::{Lsn, LsnRange};
 
@@ -115,6 +115,13 @@ impl ClientError {
             ClientError::Stream(_) => ErrorKind::Stream,
             _ => self.reason().map_or(ErrorKind::Other, ErrorKind::from),
         }
+    }
+
+    /// Whether the call failed because a node runs a version that is too old for it. The outcome is
+    /// final, but the same call can succeed after a rolling upgrade.
+    #[must_use]
+    pub fn needs_upgrade(&self) -> bool {
+        matches!(self, ClientError::Final(why) if why.text.ends_with(UPGRADE_ADVICE))
     }
 
     /// What the server reported. Prefer [`ClientError::kind`], whose type may gain variants.

@@ -198,17 +198,15 @@ impl From<StreamError> for HttpError {
 impl From<ClientError> for HttpError {
     fn from(error: ClientError) -> HttpError {
         let kind = error.kind();
+        let needs_upgrade = error.needs_upgrade();
         match error {
             ClientError::Stream(error) => error.into(),
             ClientError::Retryable(reason) if reason.text == NODE_LAGS => {
                 HttpError::node_is_behind()
             }
             // Other nodes still run an older version, so the error is temporary: it stops once they
-            // are upgraded. Only the text identifies this case, because the wire protocol has no
-            // error code for it that older nodes would accept.
-            ClientError::Final(reason) if reason.text.ends_with(": upgrade it") => {
-                HttpError::retry_later(reason.text)
-            }
+            // are upgraded.
+            ClientError::Final(reason) if needs_upgrade => HttpError::retry_later(reason.text),
             ClientError::Final(reason) if kind == ErrorKind::Invalid => {
                 HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, reason.text)
             }

@@ -14,7 +14,7 @@ use crate::client::options::Ack;
 use crate::client::retry::{Idempotence, Route};
 use crate::transport::STREAMS_VERSION;
 use crate::wire::frame::LENGTH_BYTES;
-use crate::wire::request::{Outcome, Request, Response};
+use crate::wire::request::{Outcome, Request, Response, UPGRADE_ADVICE};
 use crate::wire::request_codec::{decode_response, encode_request, required_feature};
 use crate::wire::streams::StreamRefusal;
 use crate::wire::timed::{TIMED_VERSION, convert_to_plain, is_timed};
@@ -210,7 +210,7 @@ pub(super) fn explain_old_version(address: &str, error: ClientError) -> ClientEr
 }
 
 fn too_old_error(address: &str, limitation: &str) -> ClientError {
-    ClientError::permanent(format!("the version of {address} {limitation}: upgrade it"))
+    ClientError::permanent(format!("the version of {address} {limitation}{UPGRADE_ADVICE}"))
 }
 
 /// Returns the response, or its error if it is a failure or a refusal.

@@ -30,7 +30,7 @@ use super::error::RequestError;
 use super::{Log, failure};
 use crate::transport::LOGS_VERSION;
 use crate::wire::claims::CLAIMS_VERSION;
-use crate::wire::request::{Outcome, Reason};
+use crate::wire::request::{Outcome, Reason, UPGRADE_ADVICE};
 use crate::wire::streams::{Claim, ClaimOptions};
 use claims::{Claims, SearchPage};
 
@@ -174,7 +174,7 @@ impl Log {
     ) -> Result<Option<Grant>, RequestError> {
         wanted.check_lengths().map_err(RequestError::Refused)?;
         if let Some(node) = self.site.peers.replica_older_than(LOGS_VERSION) {
-            let text = format!("the version of node {node} would forget positions: upgrade it");
+            let text = format!("the version of node {node} would forget positions{UPGRADE_ADVICE}");
             return Err(failure(Outcome::Final, Reason::Busy, text).into());
         }
 
