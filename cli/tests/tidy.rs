@@ -33,6 +33,13 @@ const HTTP: &[&[&str]] = &[
     &["site"],
 ];
 
+/// What `cli/src/http` may import from `cairnlog_replication` besides `frontend`: the plain data
+/// that this API accepts and returns, and the types of its fields. None of it gives access to a
+/// node.
+const FRONT_END_DATA: &str = "Ack AppendedToStreams BranchInfo Claim ClaimOptions ClientError
+    ErrorKind EventKind Level LogStatus Lsn Role Status StreamAppend StreamError StreamInfo
+    StreamSettings";
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
@@ -226,26 +233,22 @@ fn http_imports_point_downward() {
     assert!(edges > 40, "the imports of http were found");
 }
 
-/// What HTTP does with streams, any other front end can do with the documented API.
+/// What HTTP does with a node, any other front end can do with the documented API.
 #[test]
 fn http_uses_only_the_api_for_front_ends() {
     let read = |path: &str| fs::read_to_string(root().join(path)).expect(path);
-    let library = read("replication/src/lib.rs");
-    let visible_items =
-        library.split_inclusive(';').filter(|item| !item.contains("#[doc(hidden)]"));
-    let documented = exports(&visible_items.collect::<String>());
+    let is_data = |name: &str| FRONT_END_DATA.split_whitespace().any(|data| data == name);
 
     for (path, names) in names_in_http(|_| "cairnlog_replication::".to_owned()) {
         for name in names {
-            let is_allowed = match name.as_str() {
-                "frontend" | "events" => true,
-                // These reach streams around the API. The status of the cluster needs the server.
-                "Client" => false,
-                "Server" => path.starts_with("monitoring/"),
-                // HTTPS uses the certificate of the node.
-                _ => documented.contains_key(&name),
-            };
+            // The next loop checks what is imported from `events`.
+            let is_allowed = name == "frontend" || name == "events" || is_data(&name);
             assert!(is_allowed, "http/{path} uses cairnlog_replication::{name}");
+        }
+    }
+    for (path, names) in names_in_http(|_| "cairnlog_replication::events::".to_owned()) {
+        for name in names {
+            assert!(is_data(&name), "http/{path} uses cairnlog_replication::events::{name}");
         }
     }
     for (path, names) in names_in_http(|_| "cairnlog_engine::".to_owned()) {

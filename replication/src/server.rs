@@ -50,7 +50,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> Status {
         let mut status = self.node.status();
         if self.node.log().is_some() {
             status.counters.extend(self.memory.counters());

@@ -141,7 +141,9 @@ async fn serve(
     let events = move || recent_events.to_vec();
     let site =
         Site::new(status_callback(node, Arc::clone(&server_slot)), events, site_config(args)?);
-    tokio::spawn(Arc::clone(&site).serve(listener, event_log.sender(), http_threads));
+    let event_sender = event_log.sender();
+    let warn = move |text: String| event_sender.send(warning(text));
+    tokio::spawn(Arc::clone(&site).serve(listener, warn, http_threads));
     if let Some(folder) = args.etcd_tls_dir.clone() {
         tokio::spawn(watch_certificates(folder, event_log.sender()));
     }
@@ -212,10 +214,12 @@ fn status_callback(
             );
             return NodeSnapshot::without_log(node.get(), &reason);
         };
-        match server.upgrade() {
-            Some(server) => NodeSnapshot::of(&server),
-            None => NodeSnapshot::without_log(node.get(), "the server is stopping"),
+        if let Some(server) = server.upgrade()
+            && let Some(snapshot) = NodeSnapshot::of(server.monitor())
+        {
+            return snapshot;
         }
+        NodeSnapshot::without_log(node.get(), "the server is stopping")
     }
 }
 

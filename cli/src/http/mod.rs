@@ -1,8 +1,8 @@
 //! The HTTP side of a server: two protocols for streams, probes and metrics, and the web UI.
 //!
 //! The table lists the modules from the top layer down. A module imports only from lower layers,
-//! and accesses streams only through `cairnlog_replication::frontend`. `tests/tidy.rs` checks both
-//! rules.
+//! and accesses the node only through `cairnlog_replication::frontend` and the data types of that
+//! API. `tests/tidy.rs` checks both rules.
 //!
 //! | module | purpose |
 //! | --- | --- |

@@ -18,11 +18,9 @@ use axum::http::header::HOST;
 use axum::http::request::Parts;
 use axum::http::{Method, Request, Response, StatusCode, Version};
 use axum::routing::{MethodFilter, MethodRouter, on};
-use cairnlog_replication::events::EventSender;
 use cairnlog_replication::frontend::{
-    AccessPolicy, Caller, NodeStreams, Permission, Resources, TokenFileError, https_settings,
+    AccessPolicy, Caller, NodeStreams, Permissions, Resources, TokenFileError, https_settings,
 };
-use cairnlog_replication::{Event, EventKind};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
@@ -41,7 +39,7 @@ use super::common::{Context, HttpError, Reply};
 use super::connections::{Connections, Handler, Limits};
 use super::durable::{self, ProducerRequest};
 use super::monitoring::probes::{self, Report};
-use super::monitoring::{Monitor, NodeSnapshot, hide_stream_names};
+use super::monitoring::{Monitor, NodeSnapshot};
 use super::{cors, page, s2};
 
 /// When the server stops, it waits this long for the responses in flight.
@@ -128,14 +126,15 @@ impl Site {
         Arc::new(site)
     }
 
-    /// Serves until the process ends, on the current runtime and on `extra_runtimes`.
+    /// Serves until the process ends, on the current runtime and on `extra_runtimes`. `warn`
+    /// logs a warning for the operator.
     pub(crate) async fn serve(
         self: Arc<Site>,
         listener: TcpListener,
-        events: EventSender,
+        warn: impl Fn(String) + Send + 'static,
         extra_runtimes: Vec<Handle>,
     ) {
-        tokio::spawn(Arc::clone(&self).reload_credentials_periodically(events));
+        tokio::spawn(Arc::clone(&self).reload_credentials_periodically(warn));
         let site = Arc::clone(&self);
         tokio::spawn(async move { site.monitor.record_history().await });
         Arc::clone(&self.connections).serve(listener, self, extra_runtimes).await;
@@ -152,7 +151,7 @@ impl Site {
     }
 
     /// Reloads the certificate and the tokens regularly. Warns once about each new error.
-    async fn reload_credentials_periodically(self: Arc<Site>, events: EventSender) {
+    async fn reload_credentials_periodically(self: Arc<Site>, warn: impl Fn(String)) {
         let mut last_error = None;
         loop {
             sleep(AccessPolicy::RELOAD_INTERVAL).await;
@@ -166,8 +165,7 @@ impl Site {
             if let Some(reason) = &error
                 && error != last_error
             {
-                let text = format!("the tokens stay as they were: {reason}");
-                events.send(Event::new(EventKind::Warning).text("reason", text));
+                warn(format!("the tokens stay as they were: {reason}"));
             }
             last_error = error;
         }
@@ -192,10 +190,9 @@ impl Site {
     /// streams (the empty prefix).
     fn observe_for_caller(&self, caller: Caller, head: &Parts) -> NodeSnapshot {
         let mut observed = self.monitor.observe();
-        let permissions = authorize(&self.config.access, caller, &head.uri, &head.headers);
-        if !permissions.is_ok_and(|permissions| permissions.allows(Permission::Read, "")) {
-            hide_stream_names(&mut observed.status);
-        }
+        let permissions = authorize(&self.config.access, caller, &head.uri, &head.headers)
+            .unwrap_or_else(|_| Permissions::none());
+        permissions.redact_status(&mut observed.status);
         observed
     }
 
@@ -324,8 +321,6 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpStream;
 
-    use cairnlog_replication::events::Level;
-
     use super::*;
     use crate::http::monitoring::leader;
 
@@ -337,8 +332,7 @@ mod tests {
         let access = Arc::new(AccessPolicy::local_only());
         let config = SiteConfig { access, resources: Resources::default(), tls_dir: None };
         let site = Site::new(|| leader().into(), Vec::new, config);
-        let (events, _) = cairnlog_replication::events::queue::queue(1, Level::Error);
-        runtime.spawn(site.serve(listener, events, Vec::new()));
+        runtime.spawn(site.serve(listener, drop, Vec::new()));
         let send = |method: &str, path: &str| {
             let mut stream = TcpStream::connect(address).unwrap();
             let request =

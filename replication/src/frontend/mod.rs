@@ -35,6 +35,9 @@
 //! | read all streams of a prefix | [`open_prefix`] | [`PrefixReader`] |
 //! | share records among workers | [`claim_with_records`], [`keep_claim`] | [`ClaimedRecords`] |
 //!
+//! For health checks and metrics, [`Server::monitor`](crate::Server::monitor) returns a
+//! [`NodeMonitor`].
+//!
 //! A front end for clients that it does not trust also needs the following. All front ends of a
 //! process share one [`AccessPolicy`] and one [`Resources`].
 //!
@@ -100,6 +103,7 @@ mod describe;
 mod horizon;
 mod log_handle;
 mod memory;
+mod monitor;
 mod node_streams;
 mod permissions;
 mod prefix;
@@ -112,6 +116,8 @@ mod tokens;
 
 pub use cairnlog_engine::streams::StreamUse;
 
+#[doc(inline)]
+pub use crate::events::now_ms;
 pub use crate::node::read::watch::StreamWatch;
 pub use crate::node::work::OwnedRecord;
 #[doc(inline)]
@@ -122,6 +128,7 @@ pub use chunks::{
 };
 pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
+pub use monitor::NodeMonitor;
 pub use node_streams::NodeStreams;
 pub use permissions::{Permission, PermissionDenied, Permissions};
 pub use prefix::{PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord};

@@ -54,6 +54,12 @@ impl Permissions {
         Permissions(Grant::Everything)
     }
 
+    /// No permission for any stream: for a client that is served although it is not authorized.
+    #[must_use]
+    pub fn none() -> Permissions {
+        Permissions(Grant::Token(Weak::new()))
+    }
+
     pub(super) fn of_token(token: &Arc<Token>) -> Permissions {
         Permissions(Grant::Token(Arc::downgrade(token)))
     }

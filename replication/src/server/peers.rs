@@ -10,21 +10,20 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::handle::Server;
+use super::Process;
 use crate::node::LocalNode;
 use crate::protocol::node_id::NodeId;
 
-impl Server {
+impl Process {
     /// The status of each other node as JSON, or the reason why it could not be fetched within
     /// `time_limit`.
-    #[doc(hidden)]
-    pub async fn peer_statuses(
+    pub(crate) async fn peer_statuses(
         &self,
         time_limit: Duration,
     ) -> BTreeMap<NodeId, Result<Value, String>> {
         let mut requests = JoinSet::new();
-        for peer in self.process.node.known_peers() {
-            let node = Arc::clone(&self.process.node);
+        for peer in self.node.known_peers() {
+            let node = Arc::clone(&self.node);
             requests.spawn(async move { (peer, status_of(&node, peer, time_limit).await) });
         }
         requests.join_all().await.into_iter().collect()

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use cairnlog_replication::events::now_ms;
+use cairnlog_replication::frontend::now_ms;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

@@ -14,7 +14,6 @@ use self::history::History;
 #[cfg(test)]
 pub(super) use self::metrics::tests::leader;
 pub(crate) use self::observed::NodeSnapshot;
-pub(super) use self::observed::hide_stream_names;
 
 /// Provides snapshots of the node's state, even while its log is not open.
 pub(super) struct Monitor {

@@ -5,12 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairnlog_replication::events::now_ms;
-use cairnlog_replication::frontend::{Permission, Permissions};
+use cairnlog_replication::frontend::{Permissions, now_ms};
 use serde_json::{Value, json};
 
 use crate::health::{ClusterHealth, replicas_of};
-use crate::http::monitoring::{Monitor, hide_stream_names};
+use crate::http::monitoring::Monitor;
 
 /// The timeout for fetching another node's status.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,8 +32,8 @@ type Unreachable = BTreeMap<u64, String>;
 /// Collects the status of every node, and combines the results into one JSON report.
 pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Value {
     let observed = monitor.observe();
-    let peers = match observed.server.upgrade() {
-        Some(server) => server.peer_statuses(PEER_TIMEOUT).await,
+    let peers = match &observed.node {
+        Some(node) => node.peer_statuses(PEER_TIMEOUT).await,
         None => BTreeMap::new(),
     };
 
@@ -49,9 +48,8 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
             }
         }
     }
-    // The empty prefix stands for all streams.
-    if !permissions.allows(Permission::Read, "") {
-        statuses.iter_mut().for_each(hide_stream_names);
+    for status in &mut statuses {
+        permissions.redact_status(status);
     }
 
     let health = ClusterHealth::of(&statuses);

@@ -13,9 +13,9 @@ use axum::http::{Request, Response, StatusCode};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use cairnlog_replication::events::now_ms;
 use cairnlog_replication::frontend::{
     MemoryBudget, Permission, Permissions, PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord,
+    now_ms,
 };
 use futures_util::stream;
 use serde_json::json;

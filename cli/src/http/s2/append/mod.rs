@@ -12,8 +12,7 @@ use std::mem;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use cairnlog_replication::events::now_ms;
-use cairnlog_replication::frontend::{Permission, Permissions, Receipt};
+use cairnlog_replication::frontend::{Permission, Permissions, Receipt, now_ms};
 use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError, StreamSettings};
 use serde_json::{Value, json};
 

@@ -19,10 +19,9 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::events::now_ms;
 use cairnlog_replication::frontend::{
     Chunk, ChunkReader, ChunkRequest, Cutoff, Encoder, Permission, Permissions, RecordView,
-    StreamUse,
+    StreamUse, now_ms,
 };
 use futures_util::stream;
 use serde_json::json;

@@ -3,8 +3,7 @@
 
 use axum::http::Uri;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::events::now_ms;
-use cairnlog_replication::frontend::NodeStreams;
+use cairnlog_replication::frontend::{NodeStreams, now_ms};
 
 use super::tail;
 use crate::http::common::HttpError;

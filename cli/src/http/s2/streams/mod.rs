@@ -13,8 +13,7 @@ use std::ops::Range;
 use axum::body::Body;
 use axum::http::header::CONTENT_LENGTH;
 use axum::http::{HeaderValue, Request, Response, StatusCode, Uri};
-use cairnlog_replication::events::now_ms;
-use cairnlog_replication::frontend::{NodeStreams, Permission, StreamUse};
+use cairnlog_replication::frontend::{NodeStreams, Permission, StreamUse, now_ms};
 use cairnlog_replication::{
     Ack, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };

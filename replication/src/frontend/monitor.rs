@@ -1,0 +1,95 @@
+//! [`NodeMonitor`], from which a front end gets the status of its node and of the other nodes.
+//!
+//! Terms
+//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
+//!   server.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::{Permission, Permissions};
+use crate::protocol::node_id::NodeId;
+use crate::server::Process;
+use crate::server::handle::Server;
+use crate::status::report::Status;
+
+/// Replaces each entry of the status field `streams.overruled`. The entries are warnings that
+/// contain stream names.
+const REDACTED_OVERRULED: &str = "a limit of the log removes records that a stream would keep";
+/// Replaces the status field `streams.held_back_because`, a warning that contains a stream name.
+const REDACTED_HELD_BACK: &str = "an old record keeps removed records on the disk";
+
+/// Reports the state of a node and of its cluster, for health checks and metrics.
+/// [`Server::monitor`] returns it.
+///
+/// A status contains the names of streams. Pass its JSON to [`Permissions::redact_status`] before a
+/// client sees it.
+///
+/// Clones are cheap. They do not keep the server running.
+#[derive(Clone, Debug)]
+pub struct NodeMonitor {
+    process: Weak<Process>,
+}
+
+impl Server {
+    /// The state of this node and of its cluster, for a [front end](crate::frontend) in this
+    /// process.
+    #[must_use]
+    pub fn monitor(&self) -> NodeMonitor {
+        NodeMonitor { process: Arc::downgrade(&self.process) }
+    }
+}
+
+impl NodeMonitor {
+    /// The status of this node. `None` if the server no longer exists.
+    #[must_use]
+    pub fn status(&self) -> Option<Status> {
+        Some(self.process.upgrade()?.status())
+    }
+
+    /// The status of each other node, in the format of [`Status::to_json`], or the reason why it
+    /// could not be fetched within `time_limit`. Empty if the server no longer exists.
+    ///
+    /// This sends one request to each connected node.
+    pub async fn peer_statuses(
+        &self,
+        time_limit: Duration,
+    ) -> BTreeMap<NodeId, Result<Value, String>> {
+        match self.process.upgrade() {
+            Some(process) => process.peer_statuses(time_limit).await,
+            None => BTreeMap::new(),
+        }
+    }
+}
+
+impl Permissions {
+    /// Removes the names of streams from a node's status, unless the client may read all streams.
+    /// `status` has the format of [`Status::to_json`].
+    pub fn redact_status(&self, status: &mut Value) {
+        // The empty prefix stands for all streams.
+        if !self.allows(Permission::Read, "") {
+            hide_stream_names(status);
+        }
+    }
+}
+
+fn hide_stream_names(status: &mut Value) {
+    if let Some(Value::Array(logs)) = status.get_mut("logs") {
+        for log in logs {
+            hide_stream_names(log);
+        }
+    }
+
+    let Some(Value::Object(streams)) = status.get_mut("streams") else { return };
+    streams.insert("oldest".to_owned(), Value::Null);
+    streams.insert("slowest_consumers".to_owned(), Value::Array(Vec::new()));
+    if let Some(Value::Array(overruled)) = streams.get_mut("overruled") {
+        overruled.fill(REDACTED_OVERRULED.into());
+    }
+    if let Some(Value::String(reason)) = streams.get_mut("held_back_because") {
+        REDACTED_HELD_BACK.clone_into(reason);
+    }
+}
