@@ -20,12 +20,12 @@ use std::sync::Arc;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{StreamError, StreamInfo, StreamUse};
 
-use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
 use super::route::{
     LocalRetry, Need, Route, local_log, missing_as_deleted, route, with_time_limit,
 };
+use super::{NodeStreams, Permissions};
 use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
 use crate::node::error::RequestError;
@@ -108,6 +108,40 @@ impl NodeStreams {
             streams.truncate(max);
         }
         Ok(streams)
+    }
+
+    /// Like [`list`](Self::list), but omits the streams that `permissions` do not allow to read.
+    ///
+    /// # Errors
+    /// A log that may have such a stream is closed, or has no leader before the deadline.
+    pub async fn list_readable(
+        &self,
+        permissions: &Permissions,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<StreamInfo>, ClientError> {
+        let mut streams = Vec::new();
+        for readable_prefix in permissions.readable_prefixes() {
+            let Some(prefix) = intersect_prefixes(prefix, &readable_prefix) else { continue };
+            streams.extend(self.list(prefix, after, max - streams.len()).await?);
+            if streams.len() >= max {
+                break;
+            }
+        }
+        Ok(streams)
+    }
+}
+
+/// Returns the prefix that matches exactly the names that begin with both `first` and `second`.
+/// `None` if no name can begin with both.
+fn intersect_prefixes<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
+    if first.starts_with(second) {
+        Some(first)
+    } else if second.starts_with(first) {
+        Some(second)
+    } else {
+        None
     }
 }
 

@@ -34,9 +34,22 @@ impl Permission {
 
 /// The permissions of one client, from [`AccessPolicy::authorize`](super::AccessPolicy::authorize).
 ///
-/// [`NodeStreams`](super::NodeStreams) checks no permissions. A front end calls
+/// [`NodeStreams`](super::NodeStreams) does not know the client. A front end calls
 /// [`check`](Self::check) before each operation, and again after each wait for records, because the
-/// token may have been revoked in the meantime.
+/// token may have been revoked in the meantime. The methods that have a `Permissions` parameter
+/// apply the permissions themselves.
+///
+/// | operation | requires |
+/// | --- | --- |
+/// | describe or read a stream | `Read` |
+/// | append records, or close a stream | `Append` |
+/// | create, configure or delete a stream | `Manage` |
+/// | create a stream with records, or closed | `Manage` and `Append` |
+/// | fork a stream | `Manage`, and `Read` for the source |
+/// | commit the position of a consumer | `Append` and `Read` |
+/// | claim records | [`check_claim`](Self::check_claim) |
+/// | list streams | [`list_readable`](super::NodeStreams::list_readable) |
+/// | see stream names in a status | [`redact_status`](Self::redact_status) |
 #[derive(Clone, Debug)]
 pub struct Permissions(Grant);
 
@@ -88,6 +101,16 @@ impl Permissions {
             return Ok(());
         }
         Err(PermissionDenied { permission, stream: stream.to_owned() })
+    }
+
+    /// Requires the permissions to obtain, renew or release a claim on a stream, or on all streams
+    /// with that prefix. A worker reads records, and appends to commit its consumer's position.
+    ///
+    /// # Errors
+    /// The client lacks one of the two permissions, or its token is no longer valid.
+    pub fn check_claim(&self, stream: &str) -> Result<(), PermissionDenied> {
+        self.check(Permission::Read, stream)?;
+        self.check(Permission::Append, stream)
     }
 
     /// The prefixes that the client may read, sorted, for listing its streams. No prefix in the

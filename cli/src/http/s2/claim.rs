@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use cairnlog_replication::frontend::{ClaimedRecords, Permission};
+use cairnlog_replication::frontend::ClaimedRecords;
 use cairnlog_replication::{Claim, ClaimOptions};
 use serde::Deserialize;
 use serde_json::json;
@@ -52,15 +52,15 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
 
     let options = match (&request.stream, &request.prefix, &request.renew) {
         (Some(stream), None, None) => {
-            check_permissions(context, stream)?;
+            context.permissions.check_claim(stream)?;
             ClaimOptions::of_stream(&request.consumer, stream)
         }
         (None, Some(prefix), None) => {
-            check_permissions(context, prefix)?;
+            context.permissions.check_claim(prefix)?;
             ClaimOptions::of_folder(&request.consumer, prefix)
         }
         (None, None, Some(claim)) => {
-            check_permissions(context, &claim.stream)?;
+            context.permissions.check_claim(&claim.stream)?;
             return renew(context, claim, request.seconds).await;
         }
         _ => {
@@ -75,14 +75,6 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
         Some(claimed) => respond_with_claim(context, claimed, format).await,
         None => Ok(response::json(StatusCode::OK, NO_RECORDS)),
     }
-}
-
-/// A worker needs both permissions: it reads records, and it appends to commit its consumer's
-/// position.
-fn check_permissions(context: &Context<'_>, stream_or_prefix: &str) -> Result<(), HttpError> {
-    context.permissions.check(Permission::Read, stream_or_prefix)?;
-    context.permissions.check(Permission::Append, stream_or_prefix)?;
-    Ok(())
 }
 
 impl ClaimRequest {

@@ -109,15 +109,9 @@ pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Rep
     fields.finish()?;
 
     // Fetch one stream more than the limit, to find out whether there are more.
-    let mut streams = Vec::new();
-    for readable_prefix in context.permissions.readable_prefixes() {
-        let Some(prefix) = intersect_prefixes(&prefix, &readable_prefix) else { continue };
-        let remaining = limit + 1 - streams.len();
-        streams.extend(context.streams.list(prefix, start_after.as_deref(), remaining).await?);
-        if streams.len() > limit {
-            break;
-        }
-    }
+    let after = start_after.as_deref();
+    let mut streams =
+        context.streams.list_readable(context.permissions, &prefix, after, limit + 1).await?;
     let has_more = streams.len() > limit;
     streams.truncate(limit);
 
@@ -125,18 +119,6 @@ pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Rep
         streams.into_iter().map(|info| Description::of(info).to_json(basin)).collect();
     let json = json!({"streams": listed, "has_more": has_more});
     Ok(response::json(StatusCode::OK, json.to_string()))
-}
-
-/// Returns the prefix that matches exactly the names that begin with both `first` and `second`.
-/// `None` if no name can begin with both.
-fn intersect_prefixes<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
-    if first.starts_with(second) {
-        Some(first)
-    } else if second.starts_with(first) {
-        Some(second)
-    } else {
-        None
-    }
 }
 
 /// Creates a stream that must not exist yet.
