@@ -31,7 +31,7 @@
 //! | append, create, delete | [`append_with_receipt`], [`append`] | [`Receipt`] |
 //! | describe streams | [`look`], [`look_again`], [`list`] | [`StreamUse`] |
 //! | read a stream | [`read_records`] | [`ReadCursor`], [`RecordView`] |
-//! | wait for records | [`watch`] | [`StreamWatch`] |
+//! | wait for records | [`wait_for_records`], [`watch`] | [`StreamWatch`] |
 //! | read all streams of a prefix | [`open_prefix`] | [`PrefixReader`] |
 //! | share records among workers | [`claim_with_records`], [`keep_claim`] | [`ClaimedRecords`] |
 //!
@@ -46,6 +46,8 @@
 //! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`Tokens`] |
 //! | limit the memory of all connections | [`Resources`], [`MemoryBudget`] |
 //! | read within that limit, once for many live readers | [`ChunkReader`], [`Encoder`] |
+//! | serve a long poll | [`ChunkReader::long_poll`], [`PollOutcome`] |
+//! | serve a streaming read with limits and heartbeats | [`ReadSession`], [`SessionStep`] |
 //!
 //! # Example
 //!
@@ -93,6 +95,7 @@
 //! [`look_again`]: NodeStreams::look_again
 //! [`open_prefix`]: NodeStreams::open_prefix
 //! [`read_records`]: NodeStreams::read_records
+//! [`wait_for_records`]: NodeStreams::wait_for_records
 //! [`watch`]: NodeStreams::watch
 
 mod access;
@@ -101,6 +104,7 @@ mod chunks;
 mod claims;
 mod describe;
 mod horizon;
+mod live;
 mod log_handle;
 mod memory;
 mod monitor;
@@ -112,6 +116,7 @@ mod receipt;
 pub(crate) mod released;
 mod resources;
 mod route;
+mod session;
 mod tokens;
 
 pub use cairnlog_engine::streams::StreamUse;
@@ -127,6 +132,7 @@ pub use chunks::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,
 };
 pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
+pub use live::PollOutcome;
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
 pub use monitor::NodeMonitor;
 pub use node_streams::NodeStreams;
@@ -135,4 +141,5 @@ pub use prefix::{PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord};
 pub use read::{ReadCursor, ReadProgress, RecordView};
 pub use receipt::{PartReceipt, Receipt, Tail};
 pub use resources::Resources;
+pub use session::{Delivered, ReadSession, SessionLimits, SessionStep};
 pub use tokens::{InvalidTokens, RandomUnavailable, Token, TokenFileError, Tokens};

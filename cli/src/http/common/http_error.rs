@@ -242,6 +242,7 @@ impl From<ChunkError> for HttpError {
         match error {
             ChunkError::Read(error) => error.into(),
             ChunkError::Memory(error) => error.into(),
+            ChunkError::Denied(error) => error.into(),
         }
     }
 }

@@ -7,8 +7,6 @@ mod http_error;
 pub(super) mod request;
 pub(super) mod response;
 
-use std::time::Duration;
-
 use axum::body::Body;
 use axum::http::Response;
 use cairnlog_replication::StreamInfo;
@@ -21,8 +19,6 @@ pub(super) use self::http_error::HttpError;
 /// The maximum number of attempts for a request that races with concurrent changes to its stream. A
 /// request is retried only if it has stored nothing.
 pub(super) const ATTEMPTS_MAX: usize = 8;
-/// The upper bound of [`renewal_interval`].
-const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
 /// The result of a request handler. Each API turns the error into a response in its own format.
 pub(super) type Reply = Result<Response<Body>, HttpError>;
@@ -45,15 +41,5 @@ impl Context<'_> {
         encoder: E,
     ) -> ChunkReader<E> {
         ChunkReader::new(self.streams, self.resources, info, from, encoder)
-    }
-}
-
-/// The interval at which a waiting reader must access its stream, so that a stream with an idle
-/// timeout does not expire. Server-sent events send a keep-alive at the same interval, which
-/// detects a client that has disconnected.
-pub(super) fn renewal_interval(info: &StreamInfo) -> Duration {
-    match info.settings.expire_idle_seconds {
-        Some(idle_seconds) => (Duration::from_secs(idle_seconds) / 2).min(RENEWAL_INTERVAL_MAX),
-        None => RENEWAL_INTERVAL_MAX,
     }
 }

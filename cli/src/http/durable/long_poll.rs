@@ -13,7 +13,7 @@ use axum::body::Body;
 use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderMap, HeaderValue, Response, StatusCode};
 use cairnlog_replication::frontend::{
-    Chunk, ChunkReader, ChunkRequest, MemoryBudget, Permission, StreamUse,
+    Chunk, ChunkReader, ChunkRequest, MemoryBudget, PollOutcome, StreamUse,
 };
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use super::catch_up::{BodyFormat, CatchUp};
 use super::cursor;
 use super::headers::{CURSOR, Continuation, TRUE, UP_TO_DATE};
 use crate::http::common::response::header_value;
-use crate::http::common::{Context, HttpError, Reply, renewal_interval};
+use crate::http::common::{Context, Reply};
 
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// The shorter wait for a client's first poll, which has no cursor yet. Some clients wait only 1 s
@@ -30,15 +30,6 @@ const FIRST_WAIT_MAX: Duration = Duration::from_millis(800);
 /// The longest record that the waiting reader returns directly. A longer record is left to a
 /// catch-up read, which streams it in chunks.
 const RECORD_BYTES_MAX: usize = 64 << 10;
-
-/// Why a poll stopped waiting.
-enum Wakeup {
-    /// New records have arrived. If the chunk does not reach the end of the stream, the chunk may
-    /// contain only some of the new records, or be empty.
-    Records(Arc<Chunk>),
-    /// The poll timed out, or the stream was closed.
-    NoRecords { is_closed: bool },
-}
 
 /// Waits for records, and responds with them. `client_cursor` is the cursor in the request.
 pub(super) async fn respond(
@@ -54,47 +45,21 @@ pub(super) async fn respond(
     reader.set_caught_up(from >= read.info.sequences.end);
     reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
 
-    match wait_for_records(context, &mut reader, deadline).await? {
-        Wakeup::Records(chunk) => {
-            let response = respond_with_records(context, read, &reader, chunk).await?;
-            Ok(with_poll_headers(response, client_cursor, "private, no-cache"))
-        }
-        Wakeup::NoRecords { is_closed } => {
-            let continuation = Continuation { offset: read.start, is_closed };
-            let mut response = continuation.into_response(StatusCode::NO_CONTENT);
-            response.headers_mut().insert(UP_TO_DATE, TRUE);
-            Ok(with_poll_headers(response, client_cursor, "no-store"))
-        }
-    }
-}
-
-async fn wait_for_records(
-    context: &Context<'_>,
-    reader: &mut ChunkReader<BodyFormat>,
-    deadline: Instant,
-) -> Result<Wakeup, HttpError> {
     let request = ChunkRequest::new(MemoryBudget::UNCOUNTED_BYTES_MAX)
         .with_header(reader.encoder().opening());
-    loop {
-        let renew_at = Instant::now() + renewal_interval(reader.info());
-        let chunk = reader.follow(request, deadline.min(renew_at)).await?;
-        // The token may have been revoked during the wait.
-        context.permissions.check(Permission::Read, &reader.info().name)?;
+    let is_closed = match reader.long_poll(context.permissions, request, deadline).await? {
+        PollOutcome::Records(chunk) => {
+            let response = respond_with_records(context, read, &reader, chunk).await?;
+            return Ok(with_poll_headers(response, client_cursor, "private, no-cache"));
+        }
+        PollOutcome::Closed => true,
+        PollOutcome::TimedOut => false,
+    };
 
-        if let Some(chunk) = chunk {
-            if chunk.records > 0 || !chunk.is_at_end {
-                return Ok(Wakeup::Records(chunk));
-            }
-            if chunk.is_closed {
-                return Ok(Wakeup::NoRecords { is_closed: true });
-            }
-        }
-        if Instant::now() >= deadline {
-            return Ok(Wakeup::NoRecords { is_closed: false });
-        }
-        // A waiting reader counts as use of the stream: the lookup postpones its idle expiry.
-        context.streams.look_again(reader.info(), StreamUse::Read).await?;
-    }
+    let continuation = Continuation { offset: read.start, is_closed };
+    let mut response = continuation.into_response(StatusCode::NO_CONTENT);
+    response.headers_mut().insert(UP_TO_DATE, TRUE);
+    Ok(with_poll_headers(response, client_cursor, "no-store"))
 }
 
 /// Sends the chunk if it contains all new records. Otherwise falls back to an ordinary catch-up

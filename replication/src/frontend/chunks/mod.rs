@@ -23,7 +23,7 @@ use thiserror::Error;
 pub use self::reader::ChunkReader;
 pub(super) use self::shared::SharedReads;
 use super::memory::{MemoryExhausted, Reservation};
-use super::{ReadProgress, RecordView};
+use super::{PermissionDenied, ReadProgress, RecordView};
 use crate::client::error::ClientError;
 
 /// Writes records in the format of a protocol.
@@ -184,4 +184,8 @@ pub enum ChunkError {
     /// The response budget is exhausted. The client may retry.
     #[error(transparent)]
     Memory(#[from] MemoryExhausted),
+    /// The client may no longer read the stream. Only a read that was given the client's
+    /// permissions fails in this way.
+    #[error(transparent)]
+    Denied(#[from] PermissionDenied),
 }

@@ -39,8 +39,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// for new records, and all readers that wait for the same chunk share one read of the log and one
 /// encoding. Both stay within the response budget of the [`Resources`].
 ///
-/// The reader checks no permissions: [check](crate::frontend::Permissions::check) them before the
-/// first read, and after each wait.
+/// These two methods check no permissions: [check](crate::frontend::Permissions::check) them before
+/// the first read. [`follow_for_client`](Self::follow_for_client) and
+/// [`long_poll`](Self::long_poll) check them again after each wait.
 #[derive(Debug)]
 pub struct ChunkReader<E> {
     streams: NodeStreams,

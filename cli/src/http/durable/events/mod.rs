@@ -23,7 +23,7 @@ use axum::http::{HeaderValue, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{
-    Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Permission, Permissions, StreamUse,
+    Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Permission, Permissions,
 };
 use futures_util::stream;
 use serde_json::json;
@@ -34,7 +34,7 @@ use super::cursor;
 use super::headers::Continuation;
 use super::offset::Offset;
 use crate::http::common::response::{self, Resumable};
-use crate::http::common::{Context, Reply, renewal_interval};
+use crate::http::common::{Context, Reply};
 
 const DURATION_MAX: Duration = Duration::from_secs(60);
 /// A response ends up to this much earlier, so that not all clients reconnect at once.
@@ -75,10 +75,10 @@ pub(super) async fn respond(
 
     // A response header announces the encoding, so the first chunk is read beforehand to find out
     // whether base64 is needed.
-    let mut first_chunk = events.next_chunk().await?;
+    let mut first_chunk = events.read_first_chunk().await?;
     if first_chunk.as_deref().is_some_and(is_unencodable) {
         events.reader = context.reader(info, from, Encoding::Base64);
-        first_chunk = events.next_chunk().await?;
+        first_chunk = events.read_first_chunk().await?;
     }
 
     let is_at_closed_end =
@@ -126,11 +126,21 @@ struct EventStream {
 }
 
 impl EventStream {
-    /// Waits for the next chunk. Returns `None` if no record arrives before a keep-alive is due or
+    /// Reads the first chunk. This does not wait for records, because the reader is new.
+    async fn read_first_chunk(&mut self) -> Result<Option<Arc<Chunk>>, ChunkError> {
+        self.reader.follow(ChunkRequest::new(EVENT_BYTES), self.deadline).await
+    }
+
+    /// Returns the chunk to send next. `None` if no record arrives before a keep-alive is due or
     /// the response ends.
     async fn next_chunk(&mut self) -> Result<Option<Arc<Chunk>>, ChunkError> {
-        let renew_at = Instant::now() + renewal_interval(self.reader.info());
-        self.reader.follow(ChunkRequest::new(EVENT_BYTES), renew_at.min(self.deadline)).await
+        if let Some(chunk) = self.first_chunk.take() {
+            // The token may have been revoked since the request was authorized.
+            self.permissions.check(Permission::Read, &self.reader.info().name)?;
+            return Ok(Some(chunk));
+        }
+        let request = ChunkRequest::new(EVENT_BYTES);
+        self.reader.follow_for_client(&self.permissions, request, self.deadline).await
     }
 
     /// Returns a data event with its control event, or a keep-alive. `None` ends the response.
@@ -141,17 +151,10 @@ impl EventStream {
         if self.has_ended {
             return None;
         }
-        let chunk = match self.first_chunk.take() {
-            Some(chunk) => Some(chunk),
-            None => self.next_chunk().await.ok()?,
-        };
+        let chunk = self.next_chunk().await.ok()?;
         // The encoding cannot change within a response, so end the response. The client reconnects,
         // and since these records are then in the first chunk, the new response uses base64.
         if chunk.as_deref().is_some_and(is_unencodable) {
-            return None;
-        }
-        // The token may have been revoked since the response began.
-        if !self.permissions.allows(Permission::Read, &self.reader.info().name) {
             return None;
         }
 
@@ -168,7 +171,7 @@ impl EventStream {
         if Instant::now() >= self.deadline {
             return None;
         }
-        self.reader.streams().look_again(self.reader.info(), StreamUse::Read).await.ok()?;
+        self.reader.keep_alive().await.ok()?;
         Some(Bytes::from_static(KEEP_ALIVE))
     }
 

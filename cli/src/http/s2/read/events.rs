@@ -20,17 +20,16 @@ use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{
-    Chunk, ChunkReader, ChunkRequest, Cutoff, Encoder, Permission, Permissions, RecordView,
-    StreamUse, now_ms,
+    Chunk, ChunkRequest, Delivered, Encoder, ReadSession, RecordView, SessionLimits, SessionStep,
+    now_ms,
 };
 use futures_util::stream;
 use serde_json::json;
-use tokio::time::Instant;
 
 use super::query::{Query, Start};
-use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, check_record_fits, tail};
+use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long, tail};
 use crate::http::common::request::header;
-use crate::http::common::{Context, HttpError, Reply, renewal_interval, response};
+use crate::http::common::{Context, HttpError, Reply, response};
 use crate::http::s2::errors::{error_event, error_json};
 use crate::http::s2::records::{Format, position};
 use crate::http::s2::{BATCH_RECORDS_MAX, PING_INTERVAL};
@@ -57,27 +56,30 @@ pub(super) async fn respond(
     let mut reader = context.reader(info, from, BatchEncoder(format));
     reader.limits_mut().until_ms = query.until_ms;
     reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
-    let events = EventStream {
-        permissions: context.permissions.clone(),
-        reader,
-        idle_timeout: idle_timeout(&query),
-        query,
-        delivered: last_event.map(|id| id.delivered).unwrap_or_default(),
-        idle_since: Instant::now(),
-        last_time_ms: None,
-        has_ended: false,
-    };
+    let delivered = last_event.map(|id| id.delivered).unwrap_or_default();
+    let session =
+        ReadSession::new(reader, context.permissions.clone(), session_limits(&query), delivered);
 
     let is_at_closed_end = info.is_closed && from == info.sequences.end;
-    if last_event.is_some() && (events.has_reached_query_limits() || is_at_closed_end) {
+    if last_event.is_some() && (session.has_reached_limits() || is_at_closed_end) {
         // The read is already complete. Respond with 204, because a browser reconnects whenever a
         // 200 response ends.
         return Ok(response::empty(StatusCode::NO_CONTENT));
     }
+
+    let events = EventStream { session, last_time_ms: None, has_ended: false };
     Ok(response::events(stream::unfold(events, |mut events| async {
         let event = events.next_event().await?;
         Some((event, events))
     })))
+}
+
+fn session_limits(query: &Query) -> SessionLimits {
+    let mut limits = SessionLimits::default();
+    limits.records = query.records_max;
+    limits.metered_bytes = query.metered_bytes_max;
+    limits.idle_timeout = idle_timeout(query);
+    limits
 }
 
 /// How long the response stays open while no record arrives. `None` means forever.
@@ -88,14 +90,6 @@ fn idle_timeout(query: &Query) -> Option<Duration> {
         None if query.is_bounded() => Some(Duration::ZERO),
         None => None,
     }
-}
-
-/// What a client has received so far, including on earlier connections. These totals count against
-/// the limits in the query.
-#[derive(Clone, Copy, Debug, Default)]
-struct Delivered {
-    records: u64,
-    metered_bytes: u64,
 }
 
 /// The id of an event. It contains everything that the server needs to resume after that event.
@@ -177,14 +171,7 @@ impl Encoder for BatchEncoder {
 
 /// Produces the events of one response.
 struct EventStream {
-    permissions: Permissions,
-    reader: ChunkReader<BatchEncoder>,
-    query: Query,
-    delivered: Delivered,
-    /// The response ends if no record arrives for this long.
-    idle_timeout: Option<Duration>,
-    /// When the last batch was read. Initially, when the response began.
-    idle_since: Instant,
+    session: ReadSession<BatchEncoder>,
     /// The timestamp of the record just before the reader's position, if known.
     last_time_ms: Option<u64>,
     has_ended: bool,
@@ -203,75 +190,42 @@ impl EventStream {
     }
 
     async fn try_next_event(&mut self) -> Result<Bytes, HttpError> {
-        if self.has_reached_query_limits() {
-            return Ok(self.end_with_done());
-        }
-        let chunk = self.next_chunk().await?;
-        // The token may have been revoked during the wait.
-        self.permissions.check(Permission::Read, &self.reader.info().name)?;
-
-        if let Some(chunk) = chunk {
-            if chunk.records > 0 {
-                return self.batch_event(chunk).await;
+        let request = self.batch_request();
+        match self.session.next_step(request, PING_INTERVAL).await? {
+            SessionStep::Records(chunk) => self.batch_event(chunk).await,
+            SessionStep::Heartbeat(info) => self.ping(&info).await,
+            SessionStep::RecordTooLong { sequence, bytes } => {
+                Err(record_too_long(&self.session.reader().info().name, sequence, bytes))
             }
-            check_record_fits(&chunk, &self.reader.info().name)?;
-            if chunk.cutoff == Some(Cutoff::Limit) || chunk.is_closed {
-                return Ok(self.end_with_done());
-            }
+            SessionStep::Complete => Ok(self.end_with_done()),
         }
-        if self.is_idle_too_long() {
-            return Ok(self.end_with_done());
-        }
-        self.ping().await
     }
 
-    /// The next batch. `None` if no record arrives before a ping is due or the read times out.
-    async fn next_chunk(&mut self) -> Result<Option<Arc<Chunk>>, HttpError> {
-        self.reader.limits_mut().metered_bytes = self.remaining_bytes();
-        let count = self.remaining_records().min(BATCH_RECORDS_MAX as u64);
-        let prefers_small_batch = self.reader.is_caught_up() || self.reader.memory().is_scarce();
+    fn batch_request(&self) -> ChunkRequest {
+        let reader = self.session.reader();
+        let prefers_small_batch = reader.is_caught_up() || reader.memory().is_scarce();
         let bytes = if prefers_small_batch { SMALL_BATCH_BYTES } else { FULL_BATCH_BYTES };
-        let request = ChunkRequest::new(bytes)
+        ChunkRequest::new(bytes)
             .with_header(BATCH_OPENING)
-            .with_end_sequence(self.reader.next_sequence().saturating_add(count));
-
-        let mut deadline = Instant::now() + PING_INTERVAL.min(renewal_interval(self.reader.info()));
-        if let Some(idle_timeout) = self.idle_timeout {
-            deadline = deadline.min(self.idle_since + idle_timeout);
-        }
-
-        let chunk = self.reader.follow(request, deadline).await?;
-        if chunk.is_some() || !self.is_idle_too_long() {
-            return Ok(chunk);
-        }
-        // The deadline may have passed while the client received the last event. Read once more
-        // without waiting, so that the events do not end before records that arrived meanwhile.
-        self.reader.set_caught_up(false);
-        Ok(self.reader.follow(request, deadline).await?)
+            .with_end_sequence(reader.next_sequence().saturating_add(BATCH_RECORDS_MAX as u64))
     }
 
-    /// Builds the event for a non-empty chunk, and counts its records as delivered.
+    /// Builds the event for a non-empty chunk.
     async fn batch_event(&mut self, chunk: Arc<Chunk>) -> Result<Bytes, HttpError> {
-        self.idle_since = Instant::now();
         self.last_time_ms = chunk.last_record.map(|last| last.time_ms);
-        self.delivered.records += chunk.records as u64;
-        self.delivered.metered_bytes += chunk.metered_bytes;
-
         let trailer = format!("id: {}\n\n", self.resume_id(chunk.next_sequence));
-        Ok(self.reader.with_trailer(chunk, trailer.as_bytes()).await?)
+        Ok(self.session.reader().with_trailer(chunk, trailer.as_bytes()).await?)
     }
 
-    /// Builds a ping event. Looking up the stream also postpones the stream's idle expiry.
-    async fn ping(&mut self) -> Result<Bytes, HttpError> {
-        let streams = self.reader.streams();
-        let info = streams.look_again(self.reader.info(), StreamUse::Read).await?;
-
+    /// Builds a ping event. `info` is the current description of the stream.
+    async fn ping(&mut self, info: &StreamInfo) -> Result<Bytes, HttpError> {
+        let reader = self.session.reader();
         // A client may resume from the tail that a ping reports. The ping therefore reports the
         // reader's position, even if the stream has grown since the last read, so that no record is
         // skipped.
-        let next_sequence = self.reader.next_sequence();
+        let next_sequence = reader.next_sequence();
         if self.last_time_ms.is_none() && info.sequences.end == next_sequence {
-            self.last_time_ms = tail::last_time_ms(streams, &info).await?;
+            self.last_time_ms = tail::last_time_ms(reader.streams(), info).await?;
         }
         let tail = position(next_sequence, self.last_time_ms.unwrap_or(0));
         let ping = json!({"timestamp": now_ms(), "tail": tail});
@@ -298,28 +252,8 @@ impl EventStream {
     fn resume_id(&self, next_sequence: u64) -> EventId {
         EventId {
             last_sequence: next_sequence.saturating_sub(1),
-            delivered: self.delivered,
-            stream_id: self.reader.info().id.get(),
+            delivered: self.session.delivered(),
+            stream_id: self.session.reader().info().id.get(),
         }
-    }
-
-    /// The number of records that the query still allows. `u64::MAX` if the query sets no limit.
-    fn remaining_records(&self) -> u64 {
-        let Some(limit) = self.query.records_max else { return u64::MAX };
-        limit.saturating_sub(self.delivered.records)
-    }
-
-    /// The metered bytes that the query still allows. `None` if the query sets no limit.
-    fn remaining_bytes(&self) -> Option<u64> {
-        let limit = self.query.metered_bytes_max?;
-        Some(limit.saturating_sub(self.delivered.metered_bytes))
-    }
-
-    fn has_reached_query_limits(&self) -> bool {
-        self.remaining_records() == 0 || self.remaining_bytes() == Some(0)
-    }
-
-    fn is_idle_too_long(&self) -> bool {
-        self.idle_timeout.is_some_and(|idle_timeout| self.idle_since.elapsed() >= idle_timeout)
     }
 }

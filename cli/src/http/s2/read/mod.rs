@@ -15,7 +15,7 @@ mod tail;
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use cairnlog_replication::frontend::{Chunk, Cutoff, MemoryBudget, Permission, StreamUse};
+use cairnlog_replication::frontend::{MemoryBudget, Permission, StreamUse};
 use serde_json::json;
 
 use self::query::Query;
@@ -55,15 +55,13 @@ pub(super) async fn get_tail(context: &Context<'_>, name: &str) -> Reply {
     Ok(response::json(StatusCode::OK, json.to_string()))
 }
 
-/// Rejects a read if the next record in `stream` does not fit into a batch (S2READ-1).
-fn check_record_fits(chunk: &Chunk, stream: &str) -> Result<(), HttpError> {
-    let Some(Cutoff::RecordTooLong { bytes }) = chunk.cutoff else { return Ok(()) };
-    let sequence = chunk.next_sequence;
+/// The error for a read whose next record, of length `bytes`, does not fit into a batch (S2READ-1).
+fn record_too_long(stream: &str, sequence: u64, bytes: usize) -> HttpError {
     let next_sequence = sequence + 1;
     let message = format!(
         "record {sequence} has {bytes} bytes, and this route returns at most {RECORD_BYTES_MAX}: \
          read it at /v1/stream/{stream}, and go on here with seq_num={next_sequence}"
     );
     let json = json!({"code": "invalid", "message": message, "next_seq_num": next_sequence});
-    Err(HttpError::invalid(message).with_json(json))
+    HttpError::invalid(message).with_json(json)
 }

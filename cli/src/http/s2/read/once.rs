@@ -10,14 +10,12 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{
-    Chunk, ChunkRequest, Cutoff, NodeStreams, Permission, StreamUse,
-};
-use tokio::time::{Instant, timeout_at};
+use cairnlog_replication::frontend::{Chunk, ChunkRequest, Cutoff, Permission, StreamUse};
+use tokio::time::Instant;
 
 use super::query::{Query, Start};
-use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, check_record_fits, tail};
-use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, renewal_interval, response};
+use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long, tail};
+use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
 use crate::http::s2::records::{Format, RECORDS_OPENING, position};
 use crate::http::s2::{BATCH_RECORDS_MAX, WAIT_SECONDS_MAX};
 
@@ -36,7 +34,7 @@ pub(super) async fn respond(
         // instead.
         let has_missed_records = matches!(query.start, Start::Sequence(start) if start < from);
         if !wait.is_zero() {
-            info = wait_for_records(streams, info, from, wait).await?;
+            info = streams.wait_for_records(&info, from, Instant::now() + wait).await?;
         } else if !has_missed_records {
             return Err(tail::out_of_range_error(streams, &info).await);
         }
@@ -57,32 +55,6 @@ pub(super) async fn respond(
             }
             Err(http_error) => return Err(http_error),
         }
-    }
-}
-
-/// Waits until the stream contains a record at or after `from`, is closed, or `wait` has elapsed.
-/// Returns the state of the stream at that time.
-async fn wait_for_records(
-    streams: &NodeStreams,
-    mut info: StreamInfo,
-    from: u64,
-    wait: Duration,
-) -> Result<StreamInfo, HttpError> {
-    let deadline = Instant::now() + wait;
-    let watch = streams.watch(&info);
-    loop {
-        // Subscribe before the lookup, so that no record arrives unnoticed in between.
-        let changed = watch.changed();
-        info = streams.look_again(&info, StreamUse::Read).await?;
-
-        let has_records = info.sequences.end > from.max(info.sequences.start);
-        let now = Instant::now();
-        if has_records || info.is_closed || now >= deadline {
-            return Ok(info);
-        }
-        // A change and a timeout both lead to another lookup, which also restarts the stream's idle
-        // timeout.
-        let _ = timeout_at(deadline.min(now + renewal_interval(&info)), changed).await;
     }
 }
 
@@ -141,7 +113,9 @@ impl BatchRead<'_> {
         let request =
             ChunkRequest::new(bytes).with_header(RECORDS_OPENING).with_end_sequence(from + count);
         let chunk = reader.read(request).await?;
-        check_record_fits(&chunk, &info.name)?;
+        if let Some(Cutoff::RecordTooLong { bytes }) = chunk.cutoff {
+            return Err(record_too_long(&info.name, chunk.next_sequence, bytes));
+        }
         // Records exist, and no limit of the query excluded them, so this node has not received
         // them yet.
         if chunk.records == 0 && chunk.cutoff != Some(Cutoff::Limit) {
