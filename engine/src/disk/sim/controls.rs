@@ -60,6 +60,12 @@ impl SimDisk {
         self.shared.state().operations
     }
 
+    /// The bytes that all reads so far have returned. A restart does not reset the count.
+    #[must_use]
+    pub fn bytes_read(&self) -> u64 {
+        self.shared.state().bytes_read
+    }
+
     /// Cuts the power during the operation with this number (the next one is `operations() + 1`),
     /// or during the next operation if that number has passed. That operation may take effect
     /// completely, in part or not at all. It and all later ones return

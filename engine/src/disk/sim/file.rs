@@ -229,12 +229,14 @@ impl DiskFile for SimFile {
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        let (state, step) = self.begin(OperationKind::Read)?;
+        let (mut state, step) = self.begin(OperationKind::Read)?;
         step.result()?;
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
         let image = self.inode.image();
         check_readable(&image, offset..offset.saturating_add(bytes.len()), state.elapsed_ms)?;
-        Ok(image.read(bytes, offset, View::Cache))
+        let count = image.read(bytes, offset, View::Cache);
+        state.bytes_read += count as u64;
+        Ok(count)
     }
 
     fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize> {
@@ -247,7 +249,9 @@ impl DiskFile for SimFile {
         // now.
         image.resolve_unknown(range.clone(), &mut Outcome::seeded(state.random.next()));
         let view = if state.direct_reads { View::Medium } else { View::Cache };
-        Ok(image.read(bytes, range.start, view))
+        let count = image.read(bytes, range.start, view);
+        state.bytes_read += count as u64;
+        Ok(count)
     }
 
     fn reads_medium(&self) -> bool {

@@ -143,6 +143,8 @@ pub(super) struct State {
     pub(super) capacity_bytes: Option<u64>,
     /// Number of operations so far, except reads.
     pub(super) operations: u64,
+    /// The bytes that all reads so far have returned.
+    pub(super) bytes_read: u64,
     /// The thread of each operation that hung.
     pub(super) hung: Vec<ThreadId>,
     /// The number of the operation during which the power is cut.
@@ -178,6 +180,7 @@ impl State {
             lock: None,
             capacity_bytes: None,
             operations: 0,
+            bytes_read: 0,
             hung: Vec::new(),
             cut_at: None,
             kill_at: None,
