@@ -23,6 +23,7 @@
 //! files grows with the logarithm of the length of the log.
 
 mod file;
+mod search;
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 
 pub(super) use self::file::merge;
 use self::file::{Coverage, IndexFile};
+pub(super) use self::search::{BatchAddress, Batches, WantedStream};
 use crate::directory::file_names::{Name, classify};
 use crate::disk::Disk;
 use crate::format::batch::{BatchHeader, ProducerRun, RECORD_PREFIX_BYTES};

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use super::batch::for_each_record;
 use super::error::StreamError;
-use super::index::{Entry, Key, Query};
+use super::index::{BatchAddress, Entry, Key, Query};
 use super::reading::StreamRecord;
 use super::shared::Streams;
 use super::table::Stream;
@@ -161,7 +161,7 @@ impl Streams {
         stream_id: Lsn,
         entry: &Entry,
     ) -> Result<BatchRecords, ReadError> {
-        let (header, batch) = self.read_batch(entry)?;
+        let (header, batch) = self.read_batch(entry.into())?;
         let mut records = VecDeque::new();
         for_each_record(
             &header,
@@ -189,9 +189,12 @@ impl Streams {
     }
 
     /// Reads a batch from the cache of the newest batches, or else from its segment.
-    fn read_batch(&self, entry: &Entry) -> Result<(BatchHeader, BatchBytes), ReadError> {
+    pub(super) fn read_batch(
+        &self,
+        address: BatchAddress,
+    ) -> Result<(BatchHeader, BatchBytes), ReadError> {
         let view = self.view();
-        let lsn = Lsn::new(entry.lsn);
+        let BatchAddress { lsn, offset } = address;
         if let View::Live(shared) = &view
             && let Some(cached) = shared.tail_cache.find(lsn)
         {
@@ -204,7 +207,7 @@ impl Streams {
             return Err(ReadError::OutOfRange { lsn, range: view.range() });
         };
         let load_index = || segments.index(&segment, view.disk()).ok().flatten();
-        read_batch(view.disk(), &segment, view.read_mode(), load_index, lsn, entry.offset)
+        read_batch(view.disk(), &segment, view.read_mode(), load_index, lsn, offset)
     }
 }
 

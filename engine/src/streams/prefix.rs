@@ -8,28 +8,20 @@
 //! - The *id* of a stream is the LSN of the record that created the stream.
 //! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
 //!   the name is reused or the log is restored.
-//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
+
+mod read;
 
 use std::sync::Arc;
 
-use super::batch::for_each_record;
+use self::read::{Page, PrefixRead};
 use super::error::StreamError;
 use super::reading::StreamRecord;
 use super::replica_streams::ReplicaStreams;
 use super::table::StreamTable;
 use crate::Lsn;
 use crate::epoch::Epoch;
-use crate::error::ReadError;
-use crate::format::batch::BatchHeader;
 use crate::format::consumer::is_name;
-use crate::read::Records;
 use crate::record::{BatchBytes, Record};
-
-/// One read stops after scanning this many bytes of batches.
-const SCAN_BYTES_MAX: usize = 64 << 20;
-/// The overhead that is added to the length of each record when the byte limit of a read is
-/// checked.
-const RECORD_OVERHEAD_BYTES: usize = 8;
 
 /// The name of a stream, and a record of that stream.
 pub type FolderRecord = (Arc<str>, StreamRecord);
@@ -107,7 +99,7 @@ impl ReplicaStreams {
     /// Reads the committed records of all streams whose names begin with `prefix`, from `from_lsn`
     /// on. `limits` is the maximum number of records, and of bytes. The first record is returned
     /// even if it exceeds the byte limit. Also returns the LSN for the next call, which may be
-    /// before the end of the log.
+    /// before the end of the log. The index of streams lets the call skip unrelated batches.
     ///
     /// # Errors
     /// The log cannot be read.
@@ -129,78 +121,10 @@ impl ReplicaStreams {
         }
 
         let (records_max, bytes_max) = limits;
-        let mut page =
-            Page { from_lsn, records_max, bytes_max, records: Vec::new(), bytes: 0, full_at: None };
-        let mut reader = Records::new(view.clone(), from_lsn..end_lsn)?;
-        let mut scanned_bytes = 0;
-        while scanned_bytes < SCAN_BYTES_MAX {
-            let (header, batch) = match reader.next_batch() {
-                Ok(Some(batch)) => batch,
-                Ok(None) => break,
-                Err(ReadError::Lost { range }) => {
-                    // Skip the records that a repair has discarded.
-                    reader = Records::new(view.clone(), range.end.min(end_lsn)..end_lsn)?;
-                    continue;
-                }
-                Err(error) => return Err(error.into()),
-            };
-            scanned_bytes += batch.len();
-
-            self.add_batch_to_page(&mut page, prefix, &header, &batch)?;
-            if let Some(next_lsn) = page.full_at {
-                return Ok((page.records, next_lsn));
-            }
-        }
-        Ok((page.records, reader.next_lsn()))
-    }
-
-    fn add_batch_to_page(
-        &self,
-        page: &mut Page,
-        prefix: &str,
-        header: &BatchHeader,
-        batch: &BatchBytes,
-    ) -> Result<(), ReadError> {
-        let select = |stream_id| {
-            let live = self.streams.lock();
-            let stream = live.table.find_by_id(stream_id)?;
-            if !stream.name.starts_with(prefix) || stream.is_left_to_branches() {
-                return None;
-            }
-            Some((Arc::clone(&stream.name), stream.first_sequence))
-        };
-        for_each_record(header, batch, select, |(name, first_sequence), record| {
-            // The batch may have records that were trimmed from the stream.
-            if record.sequence >= first_sequence {
-                page.push(name, record);
-            }
-        })
+        let page = Page::new(from_lsn, records_max, bytes_max);
+        Ok(PrefixRead::new(&self.streams, prefix, page, end_lsn).finish()?)
     }
 }
 
-/// Collects the records for one call of [`ReplicaStreams::read_folder`].
-struct Page {
-    /// Records before this LSN are skipped. The first batch may start before it.
-    from_lsn: Lsn,
-    records_max: usize,
-    bytes_max: usize,
-    records: Vec<FolderRecord>,
-    bytes: usize,
-    /// The LSN of the first record that did not fit.
-    full_at: Option<Lsn>,
-}
-
-impl Page {
-    fn push(&mut self, name: Arc<str>, record: StreamRecord) {
-        if record.record.lsn < self.from_lsn || self.full_at.is_some() {
-            return;
-        }
-        self.bytes += record.len() + RECORD_OVERHEAD_BYTES;
-        let exceeds_bytes = !self.records.is_empty() && self.bytes > self.bytes_max;
-        if self.records.len() == self.records_max || exceeds_bytes {
-            self.full_at = Some(record.record.lsn);
-        } else {
-            self.records.push((name, record));
-        }
-    }
-}
+#[cfg(test)]
+mod tests;

@@ -158,6 +158,11 @@ impl StreamLog {
         &self.streams.log
     }
 
+    #[cfg(test)]
+    pub(super) fn replica_streams(&self) -> &ReplicaStreams {
+        &self.streams
+    }
+
     /// Creates a stream. It exists durably when this returns.
     ///
     /// The first stream of a log makes it unreadable for versions that do not support streams.

@@ -312,6 +312,14 @@ impl StreamTable {
             .take(max)
     }
 
+    /// Whether more than `count` names begin with `prefix`, including those of streams that are
+    /// left to their branches. This is much cheaper than listing them: it visits no stream.
+    pub(super) fn has_more_names_than(&self, prefix: &str, count: usize) -> bool {
+        let mut names =
+            self.sorted_slots.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        names.nth(count).is_some_and(|(name, _)| name.starts_with(prefix))
+    }
+
     /// Validates an operation against the current state.
     pub(super) fn check(&self, operation: &Operation) -> Result<(), StreamError> {
         match operation {

@@ -19,10 +19,10 @@ use crate::format::version::{MAGIC_INDEX, VERSION};
 use crate::wal::scan::LogPosition;
 use crate::{Lsn, layout};
 
-const BLOCK_BYTES: usize = 4096;
+pub(super) const BLOCK_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 32;
 /// Entries per block. The last entry-sized slot is reserved for the block's number and checksum.
-const BLOCK_ENTRIES: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
+pub(super) const BLOCK_ENTRIES: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
 const CHECKSUM_OFFSET: usize = BLOCK_BYTES - 4;
 const NUMBER_OFFSET: usize = BLOCK_BYTES - 12;
 /// The number of blocks in one write call.
@@ -111,10 +111,14 @@ impl IndexFile {
         Ok(IndexFile { name, file, start_lsn, end, level, bytes, entries })
     }
 
+    /// The number of blocks with entries.
+    pub(super) fn block_count(&self) -> u64 {
+        self.entries.div_ceil(to_u64(BLOCK_ENTRIES))
+    }
+
     /// All entries, in order. A block that cannot be read yields one error.
     pub(super) fn iter(&self) -> impl Iterator<Item = io::Result<Entry>> + use<'_> {
-        let blocks = self.entries.div_ceil(to_u64(BLOCK_ENTRIES));
-        (0..blocks).flat_map(move |number| match self.block(number) {
+        (0..self.block_count()).flat_map(move |number| match self.block(number) {
             Ok(entries) => entries.into_iter().map(Ok).collect(),
             Err(error) => vec![Err(error)],
         })
@@ -141,7 +145,7 @@ impl IndexFile {
     /// Returns the last entry of a stream at or before the record `key`, if there is one, and the
     /// following entries of the stream. Returns at most `max` entries.
     pub(super) fn find(&self, stream_id: u64, key: Key, max: usize) -> io::Result<Vec<Entry>> {
-        let blocks = self.entries.div_ceil(to_u64(BLOCK_ENTRIES));
+        let blocks = self.block_count();
         // Whether an entry sorts after the record that is searched for.
         let is_after = |entry: &Entry| {
             entry.stream_id > stream_id || (entry.stream_id == stream_id && key.is_before(entry))
