@@ -110,10 +110,15 @@ impl Streams {
         let mut table = stored.load(&view)?;
         replay(&view, &mut table, committed_lsn(&view), Finality::Committed)?;
 
+        // The sequence numbers of lost records may be assigned again. Entries for both the lost and
+        // the new records would break the order in an index file, so the index is rebuilt from the
+        // loss on.
+        let lost_lsn = table.first_lost_lsn().unwrap_or(Lsn::MAX);
         // The closure detects stale index files: a raw reader can start only at a position that the
         // log still contains.
         let index = Index::open(view.disk(), log_id, view.first_lsn(), |position| {
-            matches!(RawReader::over(view.clone(), position), Ok(Some(_)))
+            position.lsn <= lost_lsn
+                && matches!(RawReader::over(view.clone(), position), Ok(Some(_)))
         })
         .map_err(|error| IoFailure::new("read", "the index of streams", error))?;
 

@@ -271,6 +271,11 @@ impl StreamTable {
         }
     }
 
+    /// The first record that a repair has discarded, until an operator accepts that loss.
+    pub(super) fn first_lost_lsn(&self) -> Option<Lsn> {
+        self.metadata.lost.map(|lost| lost.start)
+    }
+
     /// The newest list of logs, which may not be committed. `None` if there is only log 1.
     pub(super) fn logs(&self) -> Option<&KnownLogs> {
         self.metadata.logs.as_ref()

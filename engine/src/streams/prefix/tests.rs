@@ -8,6 +8,7 @@ use crate::directory::file_names::{Name, classify};
 use crate::disk::sim::SimDisk;
 use crate::error::ReadError;
 use crate::format::file_name;
+use crate::offline::repair_on;
 use crate::read::LogItem;
 use crate::record::BatchBytes;
 use crate::streams::batch::for_each_record;
@@ -362,4 +363,41 @@ fn removed_and_damaged_records_are_errors() {
         let result = replica.read_folder(prefix, Lsn::FIRST, NO_LIMITS);
         assert!(matches!(result, Err(StreamError::Read(ReadError::OutOfRange { .. }))));
     }
+}
+
+/// The sequence numbers of lost records are assigned again, so their entries must not stay.
+#[test]
+fn the_index_forgets_the_records_that_a_repair_has_discarded() {
+    let disk = SimDisk::new(1);
+    let mut config = config(64 << 10);
+    config.parity = false;
+    let log = open(&disk, &config);
+    append(&log, "a", b"intact");
+    for _ in 0..5 {
+        append(&log, "a", b"damaged");
+    }
+    for _ in 0..20 {
+        append(&log, "busy", &[7; 16_000]);
+    }
+    log.close().unwrap();
+
+    let segment = disk.read_file(&file_name(1));
+    for offset in (0..segment.len()).filter(|&at| segment[at..].starts_with(b"damaged")) {
+        disk.flip_bit(&file_name(1), 8 * offset as u64);
+    }
+    for name in disk.files().iter().filter(|name| matches!(classify(name), Name::Checkpoint(..))) {
+        disk.remove_file(name);
+    }
+    repair_on(&disk, true).unwrap();
+
+    let log = open(&disk, &config);
+    log.accept_loss().unwrap();
+    assert_eq!(log.append("a", &["new"; 10]).unwrap(), 1..11);
+    // Eight files are merged into one.
+    for _ in 0..8 {
+        append(&log, "busy", b"x");
+        write_index(&log);
+    }
+    assert_eq!(log.read("a", 3).unwrap().map(Result::unwrap).count(), 8);
+    assert_eq!(read(log.replica_streams(), "a", Lsn::NONE, (2, usize::MAX)).len(), 11);
 }
