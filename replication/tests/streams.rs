@@ -5,8 +5,8 @@ use std::path::Path;
 use cairnlog_replication::wire::request::{Ack, Request, Response, Sequence};
 use cairnlog_replication::wire::streams::StreamPart;
 use cairnlog_replication::{
-    AppendOptions, AppendedToStreams, Client, ClientConfig, ClientError, Server, ServerConfig,
-    StreamAppend, StreamError, StreamReadOptions, StreamSettings,
+    AppendOptions, AppendedToStreams, Client, ClientConfig, ClientError, Outcome, Server,
+    ServerConfig, StreamAppend, StreamError, StreamReadOptions, StreamSettings,
 };
 
 use crate::common::clocked::clocked_tests;
@@ -18,6 +18,9 @@ clocked_tests!(
     every_node_must_know_streams,
     a_reader_survives_failover,
     a_new_node_gets_the_streams,
+    a_stream_appender_survives_failover,
+    an_invalid_append_fails_no_earlier_one,
+    a_stream_appender_keeps_the_numbers_of_a_program,
 );
 
 async fn client(folder: &Path, configs: &[ServerConfig]) -> Client {
@@ -224,6 +227,97 @@ async fn a_reader_survives_failover() {
     }
     client.close().await;
     shut_down(servers).await;
+}
+
+/// GROUPER-1. The leader stops while appends are in flight.
+async fn a_stream_appender_survives_failover() {
+    const APPENDS: u64 = 3000;
+    let folder = tempfile::tempdir().unwrap();
+    let configs = configs(folder.path(), 3);
+    let mut servers = start_all(&configs).await;
+    some_leader(&servers).await;
+    let client = client(folder.path(), &configs).await;
+    let options = AppendOptions::default();
+    let missing = client.stream_appender("a", options).await;
+    assert_eq!(refusal(missing), StreamError::Unknown("a".to_owned()));
+    client.create_stream("a", StreamSettings::default()).await.unwrap();
+
+    let (mut submitter, mut results) = client.stream_appender("a", options).await.unwrap().split();
+    let submitting = tokio::spawn(async move {
+        for n in 0..APPENDS {
+            submitter.submit(&[(2 * n).to_string(), (2 * n + 1).to_string()]).await.unwrap();
+        }
+    });
+    let mut stored = 0;
+    while let Some(appended) = results.next().await {
+        let appended = appended.unwrap();
+        assert_eq!(appended.sequences, Some(2 * stored..2 * stored + 2));
+        assert_eq!(appended.lsns.end, appended.lsns.start.plus(2));
+        stored += 1;
+        if stored == 10 {
+            let gone = some_leader(&servers).await;
+            servers.remove(gone).shutdown().await.unwrap();
+        }
+    }
+    submitting.await.unwrap();
+    assert_eq!(stored, APPENDS);
+
+    let expected: Vec<String> = (0..2 * APPENDS).map(|n| n.to_string()).collect();
+    assert_eq!(follow(client.clone(), "a".to_owned(), expected.len()).await, expected);
+    assert_eq!(client.stream_info("a").await.unwrap().sequences, 0..2 * APPENDS);
+    client.close().await;
+    shut_down(servers).await;
+}
+
+/// GROUPER-2.
+async fn an_invalid_append_fails_no_earlier_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut configs = configs(folder.path(), 1);
+    configs[0].engine.record_bytes_max = 1000;
+    let server = start_again(&configs[0]).await;
+    let client = client(folder.path(), &configs).await;
+
+    let too_long = "1".repeat(2000);
+    for (stream, invalid) in [("a", "no JSON"), ("b", &too_long)] {
+        let settings = StreamSettings::default().content_type("application/json");
+        client.create_stream(stream, settings).await.unwrap();
+        let mut appender = client.stream_appender(stream, AppendOptions::default()).await.unwrap();
+        for record in ["0", "1", invalid] {
+            appender.submit(&[record]).await.unwrap();
+        }
+        // The appender may have ended already.
+        let _ = appender.submit(&["3"]).await;
+
+        assert_eq!(appender.next().await.unwrap().unwrap().sequences, Some(0..1));
+        assert_eq!(appender.next().await.unwrap().unwrap().sequences, Some(1..2));
+        assert_eq!(appender.next().await.unwrap().unwrap_err().outcome(), Outcome::Final);
+        assert!(appender.next().await.is_none_or(|result| result.is_err()));
+        assert_eq!(texts(&client, stream).await, ["0", "1"]);
+    }
+    server.shutdown().await.unwrap();
+}
+
+/// GROUPER-3. A restarted program submits its appends again, and one more.
+async fn a_stream_appender_keeps_the_numbers_of_a_program() {
+    let folder = tempfile::tempdir().unwrap();
+    let configs = configs(folder.path(), 1);
+    let server = start_again(&configs[0]).await;
+    let client = client(folder.path(), &configs).await;
+    client.create_stream("a", StreamSettings::default()).await.unwrap();
+
+    let options = AppendOptions::default().with_sequence(7, 0);
+    for appends in [3, 4] {
+        let mut appender = client.stream_appender("a", options).await.unwrap();
+        for n in 0..appends {
+            appender.submit(&[n.to_string()]).await.unwrap();
+        }
+        for n in 0..appends {
+            assert_eq!(appender.next().await.unwrap().unwrap().sequences, Some(n..n + 1));
+        }
+        assert_eq!(client.next_sequence(7, options.ack).await.unwrap(), appends);
+    }
+    assert_eq!(texts(&client, "a").await, ["0", "1", "2", "3"]);
+    server.shutdown().await.unwrap();
 }
 
 async fn shut_down(servers: Vec<Server>) {

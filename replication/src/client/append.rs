@@ -15,6 +15,7 @@
 //!
 //! Bounds: an append must fit into one frame, and ends by the call's deadline.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use cairnlog_engine::streams::StreamError;
@@ -36,6 +37,9 @@ use crate::{Epoch, Lsn, LsnRange};
 pub struct Appended {
     /// The LSNs of the records.
     pub lsns: LsnRange,
+    /// The sequence numbers of the records in their stream, for an append through
+    /// [`Client::stream_appender`](crate::Client::stream_appender). `None` for other appends.
+    pub sequences: Option<Range<u64>>,
     /// The epoch of the leader that stored them.
     pub epoch: Epoch,
     /// The level that was reached. Lower than [`AppendOptions::ack`](crate::AppendOptions::ack) if
@@ -77,7 +81,7 @@ pub(super) fn decode_appended(response: Response) -> Result<Acknowledged<Appende
     let Response::Appended { lsns, epoch, ack, replicas } = response else {
         return Err(ClientError::unknown("the answer is none to an append"));
     };
-    let appended = Appended { lsns, epoch, ack: ack.into(), replicas };
+    let appended = Appended { lsns, sequences: None, epoch, ack: ack.into(), replicas };
     Ok(Acknowledged { appended, epoch, has_records: true })
 }
 
@@ -104,19 +108,7 @@ impl AppendHeader {
     /// # Errors
     /// The append is over a limit or has no records.
     pub(super) fn encode<R: AsRef<[u8]>>(self, records: &[R]) -> Result<Vec<u8>, ClientError> {
-        let count = records.len();
-        if count == 0 {
-            return Err(ClientError::invalid("an append has at least one record"));
-        }
-        if count > RECORDS_MAX {
-            let text = format!("{count} records are more than {RECORDS_MAX}");
-            return Err(ClientError::invalid(text));
-        }
-        let bytes = append_frame_bytes(records) - LENGTH_BYTES;
-        if bytes > FRAME_BYTES_MAX {
-            let text = format!("an append of {bytes} bytes is over {FRAME_BYTES_MAX}");
-            return Err(ClientError::invalid(text));
-        }
+        check_limits(records.len(), append_frame_bytes(records))?;
         Ok(encode_append(self.ack.into(), self.expected_lsn, self.sequence, records))
     }
 
@@ -126,6 +118,24 @@ impl AppendHeader {
         let no_records: [&[u8]; 0] = [];
         encode_append(self.ack.into(), self.expected_lsn, None, &no_records).len() - COUNT_BYTES
     }
+}
+
+/// Checks that an append has records, and fits into a frame. `frame_bytes` includes the length
+/// prefix.
+pub(super) fn check_limits(record_count: usize, frame_bytes: usize) -> Result<(), ClientError> {
+    if record_count == 0 {
+        return Err(ClientError::invalid("an append has at least one record"));
+    }
+    if record_count > RECORDS_MAX {
+        let text = format!("{record_count} records are more than {RECORDS_MAX}");
+        return Err(ClientError::invalid(text));
+    }
+    let bytes = frame_bytes - LENGTH_BYTES;
+    if bytes > FRAME_BYTES_MAX {
+        let text = format!("an append of {bytes} bytes is over {FRAME_BYTES_MAX}");
+        return Err(ClientError::invalid(text));
+    }
+    Ok(())
 }
 
 fn advance(sequence: Sequence, count: usize) -> Sequence {

@@ -2,29 +2,33 @@
 //!
 //! This file has the two halves that a program holds: one submits appends, and the other receives
 //! their results. A background task, in `task`, sends the frames to the leader and returns the
-//! results.
+//! results. If the appends go to a stream, `grouper` combines those that wait at the same time.
 //!
 //! Bounds: frames of `in_flight_bytes_max` bytes, or one longer frame; [`APPENDS_IN_FLIGHT_MAX`]
 //! idempotent appends. Results that the caller has not collected stay in memory, about 100 bytes
 //! each.
 
+mod grouper;
 mod task;
 
 use std::sync::Arc;
 
+use cairnlog_engine::streams::StreamAppend;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
+use self::grouper::Grouper;
 use self::task::AppenderTask;
-use super::append::{AppendHeader, Appended};
+use super::append::{AppendHeader, Appended, check_limits};
 use super::cluster::Cluster;
 use super::error::ClientError;
 use super::options::{AppendOptions, Numbering};
 use super::producers::{AppenderProducer, Producers};
 use super::window::{AppendResult, earlier_append_failed};
 use crate::wire::request::APPENDS_IN_FLIGHT_MAX;
+use crate::wire::request_codec::StreamFrames;
 
-/// A pipeline of appends: many in flight, stored in order.
+/// A pipeline of appends to a log or a stream: many in flight, stored in order.
 ///
 /// If the leader changes, the appender resends unacknowledged appends to the new leader, unless
 /// they have no sequence numbers. It fails when no append was acknowledged for
@@ -45,7 +49,7 @@ pub struct Appender {
 pub struct AppendSubmitter {
     cluster: Arc<Cluster>,
     budget: InFlightBudget,
-    next_header: AppendHeader,
+    destination: Destination,
     submissions: mpsc::UnboundedSender<Submission>,
 }
 
@@ -53,10 +57,21 @@ pub struct AppendSubmitter {
 #[derive(Debug)]
 pub struct AppendAnswers(mpsc::UnboundedReceiver<AppendResult>);
 
+/// Where the appends go, with the state that encoding them needs.
+#[derive(Debug)]
+enum Destination {
+    Log {
+        next_header: AppendHeader,
+    },
+    /// The [`Grouper`] of the task finishes the frames, and assigns their sequence numbers.
+    Stream(StreamFrames),
+}
+
 /// An append that the submitter passes to the task.
 #[derive(Debug)]
 struct Submission {
     frame: Vec<u8>,
+    record_count: usize,
     deadline: Instant,
     permits: Permits,
 }
@@ -109,12 +124,14 @@ impl InFlightBudget {
 }
 
 impl Appender {
-    /// Starts an appender. Its task ends when both halves are dropped.
+    /// Starts an appender to `stream`, or to the log if that is `None`. Its task ends when both
+    /// halves are dropped.
     ///
     /// # Errors
     /// [`ClientError::Final`] if the system's random number generator fails.
     pub(super) fn start(
         cluster: Arc<Cluster>,
+        stream: Option<&str>,
         options: AppendOptions,
     ) -> Result<Appender, ClientError> {
         let AppendOptions { ack, expected_lsn, numbering } = options;
@@ -123,8 +140,21 @@ impl Appender {
             Numbering::From(sequence) => Some(sequence),
             Numbering::Nobody => None,
         };
-        let header = AppendHeader { ack, expected_lsn, sequence };
-        let producer = sequence.map(|_| AppenderProducer::new(header, numbering));
+        let mut grouper = None;
+        let destination = match stream {
+            None => Destination::Log { next_header: AppendHeader { ack, expected_lsn, sequence } },
+            Some(stream) => {
+                let description = StreamAppend::to(stream).description();
+                let frames = StreamFrames::new(ack.into(), sequence, description);
+                grouper = Some(Grouper::new(frames.clone(), sequence, numbering));
+                Destination::Stream(frames)
+            }
+        };
+        let sequence_offset = match &destination {
+            Destination::Log { next_header } => next_header.sequence_offset(),
+            Destination::Stream(frames) => frames.sequence_offset(),
+        };
+        let producer = sequence.map(|_| AppenderProducer::new(sequence_offset, numbering));
 
         // The leader remembers a limited number of appends of one producer.
         let appends_max =
@@ -137,12 +167,13 @@ impl Appender {
             Arc::clone(&cluster),
             budget.clone(),
             producer,
+            grouper,
             submission_receiver,
             result_sender,
         );
         tokio::spawn(task.run());
 
-        let submitter = AppendSubmitter { cluster, budget, next_header: header, submissions };
+        let submitter = AppendSubmitter { cluster, budget, destination, submissions };
         Ok(Appender { submitter, answers: AppendAnswers(results), in_flight: 0 })
     }
 
@@ -191,12 +222,22 @@ impl AppendSubmitter {
     /// # Errors
     /// Those of [`Appender::submit`].
     pub async fn submit<R: AsRef<[u8]>>(&mut self, records: &[R]) -> Result<(), ClientError> {
-        let frame = self.next_header.encode(records)?;
+        let record_count = records.len();
+        let frame = match &self.destination {
+            Destination::Log { next_header } => next_header.encode(records)?,
+            Destination::Stream(frames) => {
+                check_limits(record_count, frames.frame_bytes(records))?;
+                frames.encode(records)
+            }
+        };
         let permits = self.budget.acquire(frame.len()).await?;
 
-        let submission = Submission { frame, deadline: self.cluster.deadline(), permits };
+        let submission =
+            Submission { frame, record_count, deadline: self.cluster.deadline(), permits };
         self.submissions.send(submission).map_err(|_| earlier_append_failed())?;
-        self.next_header = self.next_header.after(records.len());
+        if let Destination::Log { next_header } = &mut self.destination {
+            *next_header = next_header.after(record_count);
+        }
         Ok(())
     }
 }

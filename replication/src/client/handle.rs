@@ -126,7 +126,8 @@ impl Client {
         self.append(&[record], AppendOptions::default()).await
     }
 
-    /// Starts a pipeline of appends: many in flight, stored in order.
+    /// Starts a pipeline of appends: many in flight, stored in order. For a stream, use
+    /// [`stream_appender`](Self::stream_appender).
     ///
     /// # Errors
     /// [`ClientError::Unreachable`] if no server responded before the deadline;
@@ -135,7 +136,7 @@ impl Client {
         let (mut route, _) = self.cluster.route_to_leader();
         self.cluster.connect_to_any(&mut route, self.cluster.deadline()).await?;
         self.cluster.watch_leaders();
-        Appender::start(Arc::clone(&self.cluster), options)
+        Appender::start(Arc::clone(&self.cluster), None, options)
     }
 
     /// The next sequence number of a producer: 0 if the log has no records of it. Waits until its

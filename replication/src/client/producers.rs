@@ -13,7 +13,6 @@
 
 use parking_lot::Mutex;
 
-use super::append::AppendHeader;
 use super::error::ClientError;
 use super::options::{Ack, Numbering};
 use crate::wire::request::Sequence;
@@ -76,10 +75,10 @@ pub(super) struct AppenderProducer {
 }
 
 impl AppenderProducer {
-    /// The producer of frames with this header.
-    pub(super) fn new(header: AppendHeader, numbering: Numbering) -> AppenderProducer {
+    /// The producer of frames that have their sequence at this offset.
+    pub(super) fn new(sequence_offset: usize, numbering: Numbering) -> AppenderProducer {
         AppenderProducer {
-            sequence_offset: header.sequence_offset(),
+            sequence_offset,
             replacement: None,
             is_chosen_by_client: numbering == Numbering::Client,
             is_last_append_committed: false,
@@ -106,10 +105,8 @@ impl AppenderProducer {
     /// Writes the current producer into a frame.
     pub(super) fn write_into(&self, frame: &mut [u8]) {
         if self.replacement.is_some() {
-            let Sequence { producer_id, first } = self.sequence(frame);
-            let (id, number) = frame[self.sequence_offset..].split_at_mut(ID_BYTES);
-            id.copy_from_slice(&producer_id.to_le_bytes());
-            number[..SEQUENCE_NUMBER_BYTES].copy_from_slice(&first.to_le_bytes());
+            let sequence = self.sequence(frame);
+            write_sequence(&mut frame[self.sequence_offset..], sequence);
         }
     }
 
@@ -138,10 +135,18 @@ impl AppenderProducer {
     }
 }
 
+/// Overwrites the encoded sequence at the start of `bytes`.
+pub(super) fn write_sequence(bytes: &mut [u8], sequence: Sequence) {
+    let (id, number) = bytes.split_at_mut(ID_BYTES);
+    id.copy_from_slice(&sequence.producer_id.to_le_bytes());
+    number[..SEQUENCE_NUMBER_BYTES].copy_from_slice(&sequence.first.to_le_bytes());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Lsn;
+    use crate::client::append::AppendHeader;
 
     #[test]
     fn a_frame_gets_another_name() {
@@ -152,7 +157,7 @@ mod tests {
             };
             let records = [b"x".to_vec(), b"yz".to_vec()];
             let made = |first| front(7, first).encode(&records).expect("it is short");
-            let mut names = AppenderProducer::new(front(7, 0), Numbering::Client);
+            let mut names = AppenderProducer::new(front(7, 0).sequence_offset(), Numbering::Client);
             let mut frame = made(5);
             names.write_into(&mut frame);
             assert_eq!(frame, made(5), "the new producer continues");

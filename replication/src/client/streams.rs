@@ -8,14 +8,17 @@
 
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 
 use cairnlog_engine::streams::{
     ConsumerInfo, StreamAppend, StreamInfo, StreamPlace, StreamSettings, StreamUse,
 };
 
 use super::append::{
-    Acknowledged, AppendAttempt, Completed, append_at_leader, send_to_leader, with_own_producer,
+    Acknowledged, AppendAttempt, Appended, Completed, append_at_leader, send_to_leader,
+    with_own_producer,
 };
+use super::appender::Appender;
 use super::cluster::{check_response, decode_and_check};
 use super::error::ClientError;
 use super::handle::Client;
@@ -105,7 +108,8 @@ impl Client {
     }
 
     /// Appends records to a stream atomically, and waits until a majority of the replicas has
-    /// them on disk. Returns their sequence numbers.
+    /// them on disk. Returns their sequence numbers. To keep many appends in flight, in order, use
+    /// [`stream_appender`](Self::stream_appender).
     ///
     /// ```no_run
     /// # use cairnlog_replication::{Client, ClientError};
@@ -147,9 +151,7 @@ impl Client {
         appends: &[StreamAppend<'_>],
         options: AppendOptions,
     ) -> Result<AppendedToStreams, ClientError> {
-        if options.expected_lsn.is_some() {
-            return Err(ClientError::invalid("a stream expects a sequence number, not an LSN"));
-        }
+        reject_expected_lsn(options)?;
 
         // Sequence numbers of producers and positions in the log are valid in one log only. A
         // program that specifies one of them has also chosen the log.
@@ -164,6 +166,53 @@ impl Client {
             client.append_in_this_log(appends, options).await
         })
         .await
+    }
+
+    /// Starts a pipeline of appends to a stream: many in flight, stored in order and exactly once.
+    /// [`Appended::sequences`] has the sequence numbers of the records.
+    ///
+    /// ```no_run
+    /// # use cairnlog_replication::{AppendOptions, Client, ClientError};
+    /// # async fn example(client: Client) -> Result<(), ClientError> {
+    /// let mut appender = client.stream_appender("orders/eu", AppendOptions::default()).await?;
+    /// for order in ["two apples", "a pear"] {
+    ///     appender.submit(&[order]).await?;
+    /// }
+    /// while let Some(appended) = appender.next().await {
+    ///     println!("stored as {:?}", appended?.sequences);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Appends that wait at the same time are sent and stored together, which is much faster. With
+    /// [`AppendOptions::with_sequence`] or [`AppendOptions::without_idempotence`], each append is
+    /// sent alone. With the former, each append uses one sequence number of the producer, and the
+    /// stream must be in the log of this client.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if the stream does not exist. Other errors: no leader was found
+    /// before the deadline, or `options` has an expected LSN.
+    pub async fn stream_appender(
+        &self,
+        stream: &str,
+        options: AppendOptions,
+    ) -> Result<Appender, ClientError> {
+        reject_expected_lsn(options)?;
+
+        // An append without records finds the log and the leader of the stream. Unlike a request
+        // to describe the stream, it needs no more replicas than the ack level does.
+        let probe = |client: Client| async move {
+            let probe_options = AppendOptions::default().with_ack(options.ack);
+            client.append_in_this_log(&[StreamAppend::to(stream)], probe_options).await?;
+            Ok::<Client, ClientError>(client)
+        };
+        let client = match options.numbering {
+            // The sequence numbers of a producer are valid in one log only.
+            Numbering::From(_) => probe(self.clone()).await?,
+            Numbering::Client | Numbering::Nobody => self.in_log_of_stream(stream, probe).await?,
+        };
+        Appender::start(Arc::clone(&client.cluster), Some(stream), options)
     }
 
     async fn append_in_this_log(
@@ -339,6 +388,13 @@ impl Client {
     }
 }
 
+fn reject_expected_lsn(options: AppendOptions) -> Result<(), ClientError> {
+    if options.expected_lsn.is_some() {
+        return Err(ClientError::invalid("a stream expects a sequence number, not an LSN"));
+    }
+    Ok(())
+}
+
 pub(super) fn decode_json<T: for<'a> serde::Deserialize<'a>>(
     response: Response,
 ) -> Result<T, ClientError> {
@@ -392,6 +448,19 @@ fn decode_appended(response: Response) -> Result<Acknowledged<AppendedToStreams>
     let has_records = !lsns.is_empty();
     let appended =
         AppendedToStreams { places, lsns, epoch, ack: ack.into(), replicas, log: 0, time_ms: None };
+    Ok(Acknowledged { appended, epoch, has_records })
+}
+
+/// Converts the response to an append of an [`Appender`], which has one part.
+pub(super) fn decode_appended_to_stream(
+    response: Response,
+) -> Result<Acknowledged<Appended>, ClientError> {
+    let Acknowledged { appended, epoch, has_records } = decode_appended(response)?;
+    let AppendedToStreams { mut places, lsns, ack, replicas, .. } = appended;
+    let Some(position) = places.pop() else {
+        return Err(ClientError::unknown("the response has no position in the stream"));
+    };
+    let appended = Appended { lsns, sequences: Some(position.sequences), epoch, ack, replicas };
     Ok(Acknowledged { appended, epoch, has_records })
 }
 

@@ -21,6 +21,8 @@
 //!      be the leader. Test: `only_the_first_moves`.
 //!  WINDOW-6. An append is resent under a new producer only if it was never accepted under the old
 //!      one. Test: `nothing_in_doubt_changes_its_name`.
+//!  WINDOW-7. Appends are withdrawn only if none is in doubt. Test:
+//!      `nothing_in_doubt_is_withdrawn`.
 //!
 //! Bounds: the appender's budget, whose permits (`G`) an append holds until it has its result.
 
@@ -158,6 +160,20 @@ impl<G> Window<G> {
             pending.is_in_doubt = false;
         }
         self.pending[0].frame.as_deref()
+    }
+
+    /// Handles a final refusal of the first append by removing all appends, without results. The
+    /// server accepts nothing on a lane after a refusal, so none of them is stored. Returns their
+    /// frames. Returns `None` and changes nothing if an earlier attempt may have been stored, or if
+    /// the appends cannot be sent again.
+    pub(super) fn withdraw_all(&mut self) -> Option<Vec<Vec<u8>>> {
+        let is_any_in_doubt = self.pending.iter().any(|pending| pending.is_in_doubt);
+        if self.has_failed || self.sent == 0 || is_any_in_doubt || !self.is_idempotent() {
+            return None;
+        }
+        self.reset_lane();
+        let frames = self.pending.drain(..).map(|pending| pending.frame);
+        Some(frames.map(|frame| frame.expect("an idempotent append keeps its frame")).collect())
     }
 
     /// Handles a broken lane. Appends on it that cannot be resent get an unknown outcome.

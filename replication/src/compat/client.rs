@@ -75,6 +75,13 @@ old_struct! {
         ack: Ack,
         replicas: Vec<NodeId>,
     }
+    rest crate::Appended {
+        lsns: Lsn::NONE..Lsn::NONE,
+        sequences: None,
+        epoch: Epoch::new(0),
+        ack: crate::Ack::Buffered,
+        replicas: Vec::new(),
+    }
 }
 
 #[deprecated = "use `cairnlog_replication::Client`"]

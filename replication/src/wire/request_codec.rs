@@ -21,6 +21,7 @@ use cairnlog_engine::answers::Epoch;
 
 use super::frame::{Fault, LENGTH_BYTES, begin, finish};
 use super::request::{Ack, RECORDS_MAX, Request, Response, Sequence};
+use super::streams::StreamPart;
 use crate::layout::{Checked, Decoder, put, put_count};
 
 /// The size of the message kind, which follows the length prefix.
@@ -92,6 +93,72 @@ pub fn encode_append<R: AsRef<[u8]>>(
         Checked::put_slice(record.as_ref(), &mut frame);
     }
     finish(frame)
+}
+
+/// Builds the frames of appends to one stream. They all have the same header, which the encoded
+/// records follow. So the records of several frames can be joined without decoding them.
+#[derive(Clone, Debug)]
+pub(crate) struct StreamFrames {
+    /// A [`Request::AppendToStreams`] with one part and no records. It ends with the record count.
+    header: Vec<u8>,
+    sequence_offset: usize,
+}
+
+impl StreamFrames {
+    /// `description` is that of the only [`StreamPart`].
+    pub(crate) fn new(ack: Ack, sequence: Option<Sequence>, description: String) -> StreamFrames {
+        // A request without a sequence and without parts ends with the count of its parts, at the
+        // offset that a sequence would have.
+        let bare = begin(&Request::AppendToStreams { ack, sequence: None, parts: Vec::new() }, 0);
+        let parts = vec![StreamPart { description, records: Vec::new() }];
+        StreamFrames {
+            header: begin(&Request::AppendToStreams { ack, sequence, parts }, 0),
+            sequence_offset: bare.len() - COUNT_BYTES,
+        }
+    }
+
+    /// The offset of the sequence in a frame that has one.
+    pub(crate) fn sequence_offset(&self) -> usize {
+        self.sequence_offset
+    }
+
+    /// The length of the frame for these records, with the length prefix.
+    pub(crate) fn frame_bytes<R: AsRef<[u8]>>(&self, records: &[R]) -> usize {
+        records
+            .iter()
+            .map(|record| RECORD_HEADER_BYTES + record.as_ref().len())
+            .fold(self.header.len(), usize::saturating_add)
+    }
+
+    /// Starts a frame, with capacity for `bytes` of encoded records.
+    pub(crate) fn begin(&self, bytes: usize) -> Vec<u8> {
+        let mut frame = Vec::with_capacity(self.header.len() + bytes);
+        frame.extend_from_slice(&self.header);
+        frame
+    }
+
+    /// Starts a frame with these records. It needs [`StreamFrames::finish`] before it is sent.
+    pub(crate) fn encode<R: AsRef<[u8]>>(&self, records: &[R]) -> Vec<u8> {
+        let mut frame = self.begin(self.frame_bytes(records) - self.header.len());
+        for record in records {
+            Checked::put_slice(record.as_ref(), &mut frame);
+        }
+        frame
+    }
+
+    /// The encoded records of a frame.
+    pub(crate) fn records_of<'a>(&self, frame: &'a [u8]) -> &'a [u8] {
+        &frame[self.header.len()..]
+    }
+
+    /// Fills in the record count and the length prefix of a frame.
+    pub(crate) fn finish(&self, mut frame: Vec<u8>, record_count: usize) -> Vec<u8> {
+        // Saturate: `u32::MAX` exceeds the record limit, so the receiver rejects the frame.
+        let count = u32::try_from(record_count).unwrap_or(u32::MAX);
+        let count_offset = self.header.len() - COUNT_BYTES;
+        frame[count_offset..][..COUNT_BYTES].copy_from_slice(&count.to_le_bytes());
+        finish(frame)
+    }
 }
 
 /// Decodes a request. `frame` excludes the length prefix.

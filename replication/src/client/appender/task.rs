@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use super::grouper::{Group, Grouper};
 use super::{InFlightBudget, Permits, Submission};
 use crate::Epoch;
 use crate::client::append::decode_appended;
@@ -20,6 +21,7 @@ use crate::client::net::{BoxFuture, Lane};
 use crate::client::options::Ack;
 use crate::client::producers::{AppenderProducer, Producers};
 use crate::client::retry::{Idempotence, Route};
+use crate::client::streams::decode_appended_to_stream;
 use crate::client::window::{AppendResult, Window};
 use crate::transport::await_optional;
 use crate::wire::request::{Outcome, Reason};
@@ -28,7 +30,10 @@ pub(super) struct AppenderTask {
     cluster: Arc<Cluster>,
     route: Route,
     budget: InFlightBudget,
-    window: Window<Permits>,
+    /// Holds the permits of appends to the log. Those of appends to a stream are in `grouper`.
+    window: Window<Option<Permits>>,
+    /// Set if the appends go to a stream. The window then has one entry for each group.
+    grouper: Option<Grouper>,
     /// `None` if the appends are not idempotent.
     producer: Option<AppenderProducer>,
     /// `None` after the submitter was dropped.
@@ -63,6 +68,7 @@ impl AppenderTask {
         cluster: Arc<Cluster>,
         budget: InFlightBudget,
         producer: Option<AppenderProducer>,
+        grouper: Option<Grouper>,
         submissions: mpsc::UnboundedReceiver<Submission>,
         results: mpsc::UnboundedSender<AppendResult>,
     ) -> AppenderTask {
@@ -74,6 +80,7 @@ impl AppenderTask {
             route,
             budget,
             window: Window::new(idempotence),
+            grouper,
             producer,
             submissions: Some(submissions),
             results,
@@ -94,9 +101,7 @@ impl AppenderTask {
             }
 
             match self.next_event().await {
-                Event::Submitted(Submission { frame, deadline, permits }) => {
-                    self.window.submit(frame, deadline, permits);
-                }
+                Event::Submitted(submission) => self.handle_submission(submission),
                 Event::SubmitterDropped => self.submissions = None,
                 Event::LaneOpened(Ok(lane)) => {
                     self.lane = Some(lane);
@@ -125,11 +130,40 @@ impl AppenderTask {
         }
     }
 
+    fn handle_submission(&mut self, submission: Submission) {
+        let Some(grouper) = &mut self.grouper else {
+            let Submission { frame, deadline, permits, .. } = submission;
+            self.window.submit(frame, deadline, Some(permits));
+            return;
+        };
+        grouper.add(submission);
+        while let Some(submissions) = &mut self.submissions
+            && let Ok(submission) = submissions.try_recv()
+        {
+            grouper.add(submission);
+        }
+        self.submit_groups();
+    }
+
+    /// Moves the appends that wait in the grouper to the window.
+    fn submit_groups(&mut self) {
+        let Some(grouper) = &mut self.grouper else { return };
+        while let Some(Group { frame, deadline }) = grouper.next_group() {
+            self.window.submit(frame, deadline, None);
+        }
+    }
+
     /// Passes results to the caller. After a failed append, refuses further submissions.
     fn deliver_results(&mut self) {
         while let Some(result) = self.window.next_result() {
-            // Fails only if the caller dropped the receiver.
-            let _ = self.results.send(result);
+            // Sending fails only if the caller dropped the receiver.
+            if let Some(grouper) = &mut self.grouper {
+                for result in grouper.split_result(&result) {
+                    let _ = self.results.send(result);
+                }
+            } else {
+                let _ = self.results.send(result);
+            }
         }
         if self.window.has_failed() {
             self.budget.close();
@@ -218,7 +252,9 @@ impl AppenderTask {
     }
 
     fn handle_response(&mut self, frame: Vec<u8>) {
-        match decode_and_check(frame).and_then(decode_appended) {
+        let decode =
+            if self.grouper.is_some() { decode_appended_to_stream } else { decode_appended };
+        match decode_and_check(frame).and_then(decode) {
             Ok(acknowledged) => {
                 let ack = acknowledged.appended.ack;
                 let is_lane_usable = self.window.handle_response(Ok(acknowledged.appended));
@@ -232,6 +268,9 @@ impl AppenderTask {
             Err(error) => {
                 let is_forgotten = error.reason() == Some(&Reason::UnknownProducer);
                 if is_forgotten && self.try_replace_producer() {
+                    return;
+                }
+                if self.try_dissolve_groups(&error) {
                     return;
                 }
                 // If the lane is still usable, the error was final: the appender has ended, but the
@@ -266,6 +305,22 @@ impl AppenderTask {
         let Some(first_frame) = self.window.restart_for_new_producer() else { return false };
 
         producer.replace(replacement, first_frame);
+        // After a refusal the lane accepts no more appends.
+        self.lane = None;
+        true
+    }
+
+    /// Sends the appends of all groups again one by one, after the oldest group was refused with
+    /// `error`. Returns false and changes nothing if that cannot help, or is not safe.
+    fn try_dissolve_groups(&mut self, error: &ClientError) -> bool {
+        let Some(grouper) = &mut self.grouper else { return false };
+        if !grouper.may_succeed_in_part(error) {
+            return false;
+        }
+        let Some(frames) = self.window.withdraw_all() else { return false };
+
+        grouper.dissolve(frames, self.cluster.deadline());
+        self.submit_groups();
         // After a refusal the lane accepts no more appends.
         self.lane = None;
         true

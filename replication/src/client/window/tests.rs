@@ -1,4 +1,4 @@
-//! Tests of the window: WINDOW-1 to WINDOW-6.
+//! Tests of the window: WINDOW-1 to WINDOW-7.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn window(idempotence: Idempotence, appends: u8) -> Window<()> {
 
 fn appended(number: u64) -> Appended {
     let lsns = Lsn::new(number)..Lsn::new(number + 1);
-    Appended { lsns, epoch: Epoch::new(1), ack: Ack::Local, replicas: Vec::new() }
+    Appended { lsns, sequences: None, epoch: Epoch::new(1), ack: Ack::Local, replicas: Vec::new() }
 }
 
 fn sent(window: &mut Window<()>) -> Vec<u8> {
@@ -48,6 +48,21 @@ fn only_the_first_moves() {
     assert!(window.handle_response(Ok(appended(2))));
     assert_eq!(outcomes(&mut window), [None], "it is told as it is");
     assert!(window.is_empty());
+}
+
+/// WINDOW-7.
+#[test]
+fn nothing_in_doubt_is_withdrawn() {
+    let mut certain = window(Idempotent, 2);
+    assert_eq!(sent(&mut certain), [0]);
+    assert_eq!(certain.withdraw_all(), Some(vec![vec![0], vec![1]]));
+    assert!(certain.is_empty() && outcomes(&mut certain).is_empty());
+
+    let mut in_doubt = window(Idempotent, 2);
+    assert_eq!(sent(&mut in_doubt), [0]);
+    in_doubt.handle_broken_lane("reset");
+    assert_eq!(sent(&mut in_doubt), [0]);
+    assert_eq!(in_doubt.withdraw_all(), None);
 }
 
 #[test]

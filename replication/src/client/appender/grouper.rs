@@ -1,0 +1,225 @@
+//! Combines the waiting appends of an appender to a stream into *groups*, and splits their results.
+//!
+//! The leader joins consecutive appends to the plain log, but cannot do that for a stream: there,
+//! each append has one sequence number of its producer and its own marks on disk. So the client
+//! sends the appends that are waiting as one append, like a Kafka producer. It never waits for more
+//! appends. No I/O and no clock.
+//!
+//! Invariants
+//!  GROUPER-1. A group keeps its records and its sequence number in every retry, so the leader
+//!      recognizes it. Test: `a_stream_appender_survives_failover` in `tests/streams.rs`.
+//!  GROUPER-2. One invalid append must not fail those before it. If the leader refuses the records
+//!      of a group, its appends are sent again one by one. Test:
+//!      `an_invalid_append_fails_no_earlier_one` in `tests/streams.rs`.
+//!  GROUPER-3. Appends whose sequence numbers the program has chosen are never combined. Test:
+//!      `a_stream_appender_keeps_the_numbers_of_a_program` in `tests/streams.rs`.
+//!
+//! Bounds: a group has up to [`GROUP_BYTES_MAX`], or one longer append.
+
+use std::collections::VecDeque;
+
+use cairnlog_engine::streams::StreamError;
+use tokio::time::Instant;
+
+use super::{Permits, Submission};
+use crate::client::append::Appended;
+use crate::client::error::ClientError;
+use crate::client::options::Numbering;
+use crate::client::producers::write_sequence;
+use crate::client::window::AppendResult;
+use crate::wire::request::{Reason, Sequence};
+use crate::wire::request_codec::StreamFrames;
+
+/// Maximum size of the encoded records of a group. It fits in a segment of the minimum size.
+const GROUP_BYTES_MAX: usize = 32 << 10;
+
+pub(super) struct Grouper {
+    frames: StreamFrames,
+    /// The sequence number of the next group. `None` if the appends are not idempotent.
+    next_sequence: Option<Sequence>,
+    /// If false, each append is a group of its own.
+    may_combine: bool,
+    /// The appends that are in no group yet, oldest first.
+    waiting: VecDeque<Submission>,
+    /// The appends of each group that has no result yet, oldest first.
+    groups: VecDeque<Vec<Member>>,
+}
+
+/// One append of a group.
+struct Member {
+    record_count: usize,
+    /// The size of the encoded records.
+    bytes: usize,
+    permits: Permits,
+}
+
+/// A group that is ready to be sent.
+pub(super) struct Group {
+    pub(super) frame: Vec<u8>,
+    pub(super) deadline: Instant,
+}
+
+impl Grouper {
+    pub(super) fn new(
+        frames: StreamFrames,
+        first_sequence: Option<Sequence>,
+        numbering: Numbering,
+    ) -> Grouper {
+        Grouper {
+            frames,
+            next_sequence: first_sequence,
+            // GROUPER-3. Appends without sequence numbers stay alone too, because they cannot be
+            // sent again as GROUPER-2 requires.
+            may_combine: numbering == Numbering::Client,
+            waiting: VecDeque::new(),
+            groups: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn add(&mut self, submission: Submission) {
+        self.waiting.push_back(submission);
+    }
+
+    /// Takes the oldest waiting appends, and assigns the next sequence number to them.
+    pub(super) fn next_group(&mut self) -> Option<Group> {
+        let Submission { mut frame, record_count, deadline, permits } = self.waiting.pop_front()?;
+        let mut group_bytes = self.frames.records_of(&frame).len();
+        let mut members = vec![Member { record_count, bytes: group_bytes, permits }];
+
+        while self.may_combine
+            && let Some(next) = self.waiting.pop_front()
+        {
+            let records = self.frames.records_of(&next.frame);
+            let bytes = records.len();
+            if group_bytes + bytes > GROUP_BYTES_MAX {
+                self.waiting.push_front(next);
+                break;
+            }
+            frame.extend_from_slice(records);
+            group_bytes += bytes;
+            members.push(Member { record_count: next.record_count, bytes, permits: next.permits });
+        }
+
+        let mut frame = self.frames.finish(frame, total_records(&members));
+        if let Some(sequence) = &mut self.next_sequence {
+            write_sequence(&mut frame[self.frames.sequence_offset()..], *sequence);
+            sequence.first = sequence.first.saturating_add(1);
+        }
+        self.groups.push_back(members);
+        Some(Group { frame, deadline })
+    }
+
+    /// Turns the result of the oldest group into one result for each of its appends.
+    pub(super) fn split_result(&mut self, result: &AppendResult) -> Vec<AppendResult> {
+        let members = self.groups.pop_front().expect("each result belongs to a group");
+        let appended = match result {
+            Ok(appended) => appended,
+            Err(error) => return vec![Err(error.clone()); members.len()],
+        };
+
+        let mut lsn = appended.lsns.start;
+        let mut sequence = appended.sequences.as_ref().map_or(0, |sequences| sequences.start);
+        let mut results = Vec::with_capacity(members.len());
+        for member in members {
+            let count = member.record_count as u64;
+            let lsns = lsn..lsn.plus(count);
+            let sequences = sequence..sequence.saturating_add(count);
+            lsn = lsns.end;
+            sequence = sequences.end;
+            results.push(Ok(Appended { lsns, sequences: Some(sequences), ..appended.clone() }));
+        }
+        results
+    }
+
+    /// Whether the oldest group has several appends, of which some might succeed alone although the
+    /// group was refused with `error`.
+    pub(super) fn may_succeed_in_part(&self, error: &ClientError) -> bool {
+        let is_caused_by_records = match error {
+            ClientError::Stream(refusal) => matches!(refusal, StreamError::NotJson { .. }),
+            // A record or the whole group exceeds a limit of the server.
+            ClientError::Final(why) => why.reason == Some(Reason::Invalid),
+            _ => false,
+        };
+        is_caused_by_records && self.groups.front().is_some_and(|members| members.len() > 1)
+    }
+
+    /// Dissolves all groups, and stops combining appends (GROUPER-2). `group_frames` has the frame
+    /// of each group. None of them may have been stored, because their sequence numbers are reused.
+    pub(super) fn dissolve(&mut self, group_frames: Vec<Vec<u8>>, deadline: Instant) {
+        assert!(self.waiting.is_empty(), "all appends are in groups");
+        assert_eq!(group_frames.len(), self.groups.len(), "each group has a frame");
+        self.may_combine = false;
+        if let Some(sequence) = &mut self.next_sequence {
+            sequence.first -= group_frames.len() as u64;
+        }
+
+        for (group_frame, members) in group_frames.into_iter().zip(self.groups.drain(..)) {
+            let mut remaining_records = self.frames.records_of(&group_frame);
+            for Member { record_count, bytes, permits } in members {
+                let (records, rest) = remaining_records.split_at(bytes);
+                remaining_records = rest;
+                let mut frame = self.frames.begin(bytes);
+                frame.extend_from_slice(records);
+                self.waiting.push_back(Submission { frame, record_count, deadline, permits });
+            }
+        }
+    }
+}
+
+fn total_records(members: &[Member]) -> usize {
+    members.iter().map(|member| member.record_count).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::streams::StreamAppend;
+
+    use super::*;
+    use crate::client::appender::InFlightBudget;
+    use crate::wire::request::{Ack, Request};
+    use crate::wire::request_codec::encode_request;
+    use crate::wire::streams::StreamPart;
+
+    fn description() -> String {
+        StreamAppend::to("orders").description()
+    }
+
+    fn sequence(first: u64) -> Option<Sequence> {
+        Some(Sequence { producer_id: 7, first })
+    }
+
+    /// The frame of an append with this sequence number.
+    fn frame(first: u64, records: &[Vec<u8>]) -> Vec<u8> {
+        let parts = vec![StreamPart { description: description(), records: records.to_vec() }];
+        let sequence = sequence(first);
+        encode_request(&Request::AppendToStreams { ack: Ack::Quorum, sequence, parts })
+    }
+
+    fn take_frames(grouper: &mut Grouper) -> Vec<Vec<u8>> {
+        std::iter::from_fn(|| grouper.next_group()).map(|group| group.frame).collect()
+    }
+
+    #[tokio::test]
+    async fn waiting_appends_share_a_frame_until_it_is_refused() {
+        let records = [vec![1], vec![], vec![2; 100], vec![3; GROUP_BYTES_MAX], vec![4]];
+        let appends = [&records[..2], &records[2..3], &records[3..4], &records[4..]];
+
+        let frames = StreamFrames::new(Ack::Quorum, sequence(0), description());
+        let mut grouper = Grouper::new(frames.clone(), sequence(0), Numbering::Client);
+        let budget = InFlightBudget::new(1 << 20, appends.len());
+        let deadline = Instant::now();
+        for append in appends {
+            let frame = frames.encode(append);
+            let permits = budget.acquire(frame.len()).await.unwrap();
+            grouper.add(Submission { frame, record_count: append.len(), deadline, permits });
+        }
+
+        let groups = take_frames(&mut grouper);
+        assert_eq!(groups, [frame(0, &records[..3]), frame(1, appends[2]), frame(2, appends[3])]);
+
+        grouper.dissolve(groups, deadline);
+        let alone: Vec<_> =
+            (0..).zip(appends).map(|(first, append)| frame(first, append)).collect();
+        assert_eq!(take_frames(&mut grouper), alone);
+    }
+}
