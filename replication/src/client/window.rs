@@ -9,8 +9,8 @@
 //! drives it.
 //!
 //! Invariants
-//!  WINDOW-1. Every accepted append gets exactly one result, in order. Test:
-//!      `every_append_is_answered_once`.
+//!  WINDOW-1. Every accepted append gets exactly one result, in order. Tests:
+//!      `every_append_is_answered_once`, `a_late_submission_does_not_overtake`.
 //!  WINDOW-2. Without a sequence number, an append is retried only if it was refused while alone on
 //!      its lane. So nothing is stored twice or after a gap. Tests: `only_the_first_moves`,
 //!      `a_break_ends_it_without_a_sequence`.
@@ -67,6 +67,9 @@ pub(super) struct Window<G> {
     idempotence: Idempotence,
     has_failed: bool,
     results: VecDeque<AppendResult>,
+    /// The failures of the appends that follow those on the lane. They are held back until the
+    /// appends on the lane have their results (WINDOW-1).
+    later_failures: VecDeque<AppendResult>,
 }
 
 impl<G> Window<G> {
@@ -78,6 +81,7 @@ impl<G> Window<G> {
             idempotence,
             has_failed: false,
             results: VecDeque::new(),
+            later_failures: VecDeque::new(),
         }
     }
 
@@ -88,7 +92,7 @@ impl<G> Window<G> {
     /// Adds an append. `guard` is dropped when the append has its result.
     pub(super) fn submit(&mut self, frame: Vec<u8>, deadline: Instant, guard: G) {
         if self.has_failed {
-            self.results.push_back(Err(earlier_append_failed()));
+            self.later_failures.push_back(Err(earlier_append_failed()));
             return;
         }
         let frame = Some(frame);
@@ -240,6 +244,9 @@ impl<G> Window<G> {
 
     /// The next result for the caller.
     pub(super) fn next_result(&mut self) -> Option<AppendResult> {
+        if self.pending.is_empty() {
+            self.results.append(&mut self.later_failures);
+        }
         self.results.pop_front()
     }
 
@@ -256,8 +263,8 @@ impl<G> Window<G> {
     /// append.
     fn fail_unsent(&mut self) {
         self.has_failed = true;
-        for pending in self.pending.drain(self.sent..) {
-            self.results.push_back(pending.failure(earlier_append_failed()));
+        for pending in self.pending.drain(self.sent..).rev() {
+            self.later_failures.push_front(pending.failure(earlier_append_failed()));
         }
     }
 }

@@ -50,6 +50,20 @@ fn only_the_first_moves() {
     assert!(window.is_empty());
 }
 
+/// WINDOW-1. Otherwise the append on the lane would get the result of the one that was never sent.
+#[test]
+fn a_late_submission_does_not_overtake() {
+    let mut window = window(Idempotent, 3);
+    assert_eq!(sent(&mut window), [0]);
+    assert!(window.handle_response(Ok(appended(1))));
+    assert_eq!(sent(&mut window), [1, 2]);
+    assert!(window.handle_response(Err(ClientError::permanent("too long"))));
+    window.submit(vec![3], Instant::now(), ());
+    assert_eq!(outcomes(&mut window), [None, FINAL]);
+    window.handle_broken_lane("reset");
+    assert_eq!(outcomes(&mut window), [UNKNOWN, FINAL]);
+}
+
 /// WINDOW-7.
 #[test]
 fn nothing_in_doubt_is_withdrawn() {
