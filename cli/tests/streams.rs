@@ -195,6 +195,35 @@ fn a_bad_line_costs_no_other_one(place: &[&str]) {
     answer(&mut stream("delete", "app", place));
 }
 
+/// PIPELINE-1. Many batches are in flight when the stream refuses a line.
+#[test]
+fn a_late_bad_line_keeps_the_order() {
+    let scratch = Scratch::new();
+    let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS).args(SEGMENT));
+    node.wait_until_ready();
+    let place = ["--server", &node.quic];
+    answer(stream("create", "app", &place).args(["--content-type", "application/json"]));
+
+    let too_long = "1".repeat(17 << 20);
+    let input = format!(
+        "{}bad\n{}{too_long}\n{}worse\n",
+        lines_of(0..20_000),
+        lines_of(20_000..30_000),
+        lines_of(30_000..40_000)
+    );
+    let rejected = scratch.path().join("rejected");
+    let mut append = on("append", &place);
+    append.args(["--stream", "app", "--rejected"]).arg(&rejected);
+    let output = feed(&mut append, input.as_bytes());
+    assert_code(&output, 1);
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("line 20001 is skipped") && said.contains("line 40003 is"), "{said}");
+    assert!(said.ends_with("3 lines were skipped; lines stored: 40000\n"), "{said}");
+    assert!(std::fs::read_to_string(&rejected).unwrap() == format!("bad\n{too_long}\nworse\n"));
+    let stored = answer(on("read", &place).args(["--stream", "app"]));
+    assert!(stored == lines_of(0..40_000).as_bytes());
+}
+
 #[test]
 fn a_directory_has_streams() {
     let scratch = Scratch::new();

@@ -31,7 +31,7 @@ pub(crate) struct AppendArgs {
     #[command(flatten)]
     pub(crate) location: Location,
     /// Append to this stream. It must exist, unless --create is given. Each batch of lines is stored whole or not at
-    /// all, and is acknowledged before the next one is read.
+    /// all, and no batch is stored after one that has failed.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["producer", "print_lsn"])]
     pub(crate) stream: Option<String>,
     /// Create the stream if there is none.

@@ -54,6 +54,9 @@ pub(super) struct Input {
     /// Set with `--producer`. An incomplete last line is then rejected: a rerun skips stored lines
     /// by count, so it would skip the completed line.
     pub(super) producer: Option<Producer>,
+    /// Set if the destination may reject lines after it has accepted their batch. Blocks until all
+    /// submitted batches have their responses.
+    pub(super) wait_for_responses: Option<Box<dyn Fn() + Send>>,
     /// Reads `source` directly or, with `--buffer`, the local log in which its lines are spooled.
     reader: Box<dyn Read + Send>,
     /// The number of the next line, counted from 0.
@@ -71,7 +74,14 @@ impl Input {
     }
 
     pub(super) fn new(source: Source, reader: Box<dyn Read + Send>) -> Input {
-        Input { source, producer: None, reader, next_line: 0, requires_json: false }
+        Input {
+            source,
+            producer: None,
+            wait_for_responses: None,
+            reader,
+            next_line: 0,
+            requires_json: false,
+        }
     }
 
     /// Replaces the reader with one whose first line has the number `next_line`.
@@ -117,6 +127,7 @@ impl Input {
         if let Some(producer) = &self.producer {
             producer.check_input_length()?;
         }
+        self.wait_for_earlier_lines();
         self.source.rejected().result()
     }
 
@@ -166,7 +177,7 @@ impl Input {
         // The loop runs a second time only when the stream turns out to require JSON.
         loop {
             if self.requires_json {
-                self.reject_invalid_json(first_line, &mut batch);
+                reject_invalid_json(&self.source, first_line, &mut batch);
             }
             if batch.is_empty() && self.producer.is_some() {
                 return Ok(ControlFlow::Continue(()));
@@ -180,23 +191,11 @@ impl Input {
         }
     }
 
-    /// Removes the lines that are not valid JSON from a batch that begins with `first_line`.
-    fn reject_invalid_json(&mut self, first_line: u64, batch: &mut Vec<&[u8]>) {
-        let mut number = first_line;
-        let mut rejected = self.source.rejected();
-        batch.retain_mut(|line| {
-            number += 1;
-            // Concatenated files can each begin with a byte order mark.
-            *line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
-            let Err(error) = serde_json::from_slice::<IgnoredAny>(line) else { return true };
-
-            // Strip the position from the error: it always says line 1, which would mislead.
-            let error = error.to_string();
-            let reason = error.split(" at line ").next().unwrap_or_default();
-            rejected.report(number, line, Failure::no(format!("it is no JSON ({reason})")));
-            rejected.save(&[*line, b"\n"].concat());
-            false
-        });
+    /// Waits until no earlier line can be rejected any more.
+    fn wait_for_earlier_lines(&self) {
+        if let Some(wait) = &self.wait_for_responses {
+            wait();
+        }
     }
 
     /// Skips the next line, which is too long, and consumes the input up to the end of that line.
@@ -208,6 +207,8 @@ impl Input {
             return Err(format!("{}: line {number}: {reason}", self.source.name()).into());
         }
 
+        // Rejected lines are reported and saved in the order of the input.
+        self.wait_for_earlier_lines();
         let mut piece = lines.skip_line();
         let mut rejected = self.source.rejected();
         rejected.report(number, piece.bytes, reason.into());
@@ -221,4 +222,23 @@ impl Input {
         rejected.save(b"\n");
         Ok(())
     }
+}
+
+/// Removes the lines that are not valid JSON from a batch that begins with `first_line`.
+pub(super) fn reject_invalid_json(source: &Source, first_line: u64, batch: &mut Vec<&[u8]>) {
+    let mut number = first_line;
+    let mut rejected = source.rejected();
+    batch.retain_mut(|line| {
+        number += 1;
+        // Concatenated files can each begin with a byte order mark.
+        *line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
+        let Err(error) = serde_json::from_slice::<IgnoredAny>(line) else { return true };
+
+        // Strip the position from the error: it always says line 1, which would mislead.
+        let error = error.to_string();
+        let reason = error.split(" at line ").next().unwrap_or_default();
+        rejected.report(number, line, Failure::no(format!("it is no JSON ({reason})")));
+        rejected.save(&[*line, b"\n"].concat());
+        false
+    });
 }

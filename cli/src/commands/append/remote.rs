@@ -15,7 +15,7 @@ use super::lines::Lines;
 use super::producer::{Producer, StoredLines};
 use super::tally::{Failed, Stored};
 use super::transfer::Transfer;
-use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, stream};
+use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, pipeline, stream};
 use crate::args::Cluster;
 use crate::commands::connecting;
 use crate::exit::Failure;
@@ -27,10 +27,11 @@ const STREAM_OVERHEAD_BYTES: usize = 512;
 
 pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Failure> {
     let config = client_config(&transfer, cluster);
-    let mut builder = match transfer.args.stream {
-        // For a stream the main thread blocks on a channel, so it cannot drive the network.
-        Some(_) => Builder::new_multi_thread(),
-        None => Builder::new_current_thread(),
+    let mut builder = if transfer.args.stream.is_some() && transfer.buffer.is_some() {
+        // The main thread blocks on a channel, so it cannot drive the network.
+        Builder::new_multi_thread()
+    } else {
+        Builder::new_current_thread()
     };
     connecting::run_with(builder.worker_threads(1), |runtime| {
         // Connect before reading, so that a failure to connect consumes no input.
@@ -187,13 +188,22 @@ fn append_to_stream(
     let lines = Lines::new(line_bytes_max, BATCH_BYTES_MAX.min(line_bytes_max));
 
     let options = AppendOptions::default().with_ack(transfer.args.ack.unwrap_or_default());
+    let info = || runtime.block_on(client.stream_info(name));
+    let close = || close(runtime, client.clone());
+    if transfer.buffer.is_none() {
+        let create = |append: StreamAppend<'_>| {
+            Ok(runtime.block_on(client.append_to_streams(&[append], options))?.ack)
+        };
+        stream::create_or_check(transfer.args, name, create, info)?;
+        return pipeline::append(transfer, runtime, client.clone(), name, lines, close);
+    }
+
     let handle = runtime.handle().clone();
     let input_thread_client = client.clone();
     let append = move |append: StreamAppend<'_>| {
         Ok(handle.block_on(input_thread_client.append_to_streams(&[append], options))?.ack)
     };
-    let info = || runtime.block_on(client.stream_info(name));
-    stream::append(transfer, name, lines, append, info, || close(runtime, client.clone()))
+    stream::append(transfer, name, lines, append, info, close)
 }
 
 fn close(runtime: &Runtime, client: Client) -> Result<(), Failure> {

@@ -1,4 +1,5 @@
-//! Appends lines to a stream, one batch at a time, in a directory or on servers.
+//! Appends lines to a stream, one batch at a time: in a directory, or from a buffer to servers.
+//! Other appends to a stream on servers use `pipeline`.
 //!
 //! With `--buffer`, the lines come from a local log that spools them. Its *mark* records the
 //! idempotent producer and how many lines were stored; a *pass* is one attempt to send the rest.
@@ -14,6 +15,7 @@ use super::input::Submitted;
 use super::lines::Lines;
 use super::tally::Stored;
 use super::transfer::Transfer;
+use crate::args::AppendArgs;
 use crate::exit::Failure;
 
 /// Appends the lines to the stream `name`. `append`, `info` and `close` abstract over a local or
@@ -26,12 +28,7 @@ pub(super) fn append(
     info: impl FnOnce() -> Result<StreamInfo, ClientError>,
     close: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    // Check the stream before reading, so that a missing or closed stream consumes no input.
-    if transfer.args.create {
-        append(StreamAppend::to(name).creating(StreamSettings::default()))?;
-    } else if let StreamInfo { name, sequences, is_closed: true, .. } = info()? {
-        return Err(StreamError::Closed { name, next_sequence: sequences.end }.into());
-    }
+    create_or_check(transfer.args, name, &append, info)?;
 
     let buffer = transfer.buffer.clone();
     let mut producer = None;
@@ -72,6 +69,22 @@ pub(super) fn append(
         Ok(Submitted::Accepted)
     };
     transfer.run(lines, submit, responses.into_iter(), close)
+}
+
+/// Creates the stream with `--create`, and else checks that it is open. Call this before reading,
+/// so that a missing or closed stream consumes no input.
+pub(super) fn create_or_check(
+    args: &AppendArgs,
+    name: &str,
+    append: impl FnOnce(StreamAppend<'_>) -> Result<Ack, ClientError>,
+    info: impl FnOnce() -> Result<StreamInfo, ClientError>,
+) -> Result<(), Failure> {
+    if args.create {
+        append(StreamAppend::to(name).creating(StreamSettings::default()))?;
+    } else if let StreamInfo { name, sequences, is_closed: true, .. } = info()? {
+        return Err(StreamError::Closed { name, next_sequence: sequences.end }.into());
+    }
+    Ok(())
 }
 
 /// The producer that makes the appends from a buffer idempotent. Its epoch counts the lines.
