@@ -225,6 +225,20 @@ fn a_late_bad_line_keeps_the_order() {
 }
 
 #[test]
+fn bench_appends_to_a_stream() {
+    let scratch = Scratch::new();
+    let flags = ["--stream", "load", "--in-flight", "8", "--record-bytes", "9", "--seconds", "0.1"];
+    assert!(refused(cairnlog("bench", &scratch.log()).args(flags), 2).contains("--server"));
+
+    let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS).args(SEGMENT));
+    node.wait_until_ready();
+    let place = ["--server", &node.quic];
+    assert_code(&on("bench", &place).args(flags).output().unwrap(), 0);
+    let first = answer(on("read", &place).args(["--stream", "load", "--count", "1"]));
+    assert_eq!(first.len(), "123456789\n".len());
+}
+
+#[test]
 fn a_directory_has_streams() {
     let scratch = Scratch::new();
     answer(&mut cairnlog("append", &scratch.log()));

@@ -273,6 +273,9 @@ pub(crate) struct WorkArgs {
 pub(crate) struct BenchArgs {
     #[command(flatten)]
     pub(crate) target: Target,
+    /// Append to this stream, which is created if it is missing. Only with --server.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) stream: Option<String>,
     /// Number of threads that append, 1 to 4096. With --server, number of connections.
     #[arg(long, value_name = "THREADS", default_value_t = 1,
           value_parser = value_parser!(u32).range(1..=4096))]

@@ -7,7 +7,8 @@ use std::time::Instant;
 
 use cairnlog_engine::RECORD_BYTES_MAX;
 use cairnlog_replication::{
-    APPENDS_IN_FLIGHT_MAX, Ack, AppendOptions, Appender, Client, ClientConfig,
+    APPENDS_IN_FLIGHT_MAX, Ack, AppendOptions, Appender, Client, ClientConfig, StreamAppend,
+    StreamSettings,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::task::{AbortHandle, JoinHandle, spawn_blocking};
@@ -21,7 +22,7 @@ use crate::exit::Failure;
 use crate::output::print_message;
 
 /// The allowance for per-record overhead in the client's limit on bytes in flight.
-const OVERHEAD_BYTES: usize = 64;
+const OVERHEAD_BYTES: usize = 128;
 /// Maximum number of connections that are opened in parallel.
 const CONNECTING_MAX: usize = 64;
 
@@ -44,7 +45,8 @@ pub(super) fn run(args: &BenchArgs, cluster: &Cluster) -> Result<(), Failure> {
 
     let mut config = connecting::config(cluster);
     // Raise the client's byte limit, so that it does not throttle the requested concurrency.
-    let in_flight_bytes = in_flight.saturating_mul(record_bytes + OVERHEAD_BYTES);
+    let name_bytes = args.stream.as_ref().map_or(0, String::len);
+    let in_flight_bytes = in_flight.saturating_mul(record_bytes + name_bytes + OVERHEAD_BYTES);
     config.in_flight_bytes_max = config.in_flight_bytes_max.max(in_flight_bytes);
 
     let load = Load { ack: args.ack.unwrap_or_default(), record_bytes, in_flight };
@@ -59,7 +61,7 @@ async fn measure(
 ) -> Result<Measurement, Failure> {
     // All writers connect before the first one appends.
     let writers: Vec<Writer> = stream::iter(0..args.writers)
-        .map(|_| Writer::connect(config.clone(), load))
+        .map(|_| Writer::connect(config.clone(), args.stream.as_deref(), load))
         .buffer_unordered(CONNECTING_MAX)
         .try_collect()
         .await?;
@@ -93,9 +95,21 @@ struct Writer {
 }
 
 impl Writer {
-    async fn connect(config: ClientConfig, load: Load) -> Result<Writer, Failure> {
+    async fn connect(
+        config: ClientConfig,
+        stream: Option<&str>,
+        load: Load,
+    ) -> Result<Writer, Failure> {
         let client = connecting::connect_with(config).await?;
-        let appender = client.appender(AppendOptions::default().with_ack(load.ack)).await?;
+        let options = AppendOptions::default().with_ack(load.ack);
+        let appender = match stream {
+            None => client.appender(options).await?,
+            Some(stream) => {
+                let create = StreamAppend::to(stream).creating(StreamSettings::default());
+                client.append_to_streams(&[create], options).await?;
+                client.stream_appender(stream, options).await?
+            }
+        };
         Ok(Writer { appender, _client: client, load })
     }
 
