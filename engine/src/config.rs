@@ -29,6 +29,10 @@ pub struct Config {
     /// Length of a segment file: 64 KiB to 4 GiB, in whole blocks, at least 8 of them. It may
     /// change between opens; existing segments keep their length. Default: 64 MiB.
     pub segment_bytes: u64,
+    /// Start the log with a segment of as little as 1/64 of `segment_bytes`, and double the length
+    /// with each segment. The fork reserve grows with the log too. A record that needs a longer
+    /// segment gets one. Default: `None`, which means true unless `segment_bytes` was changed.
+    pub starts_small: Option<bool>,
     /// Alignment of batches: a power of two from 512 to 65536, at least the atomic write unit of
     /// the device. Set when the log is created, ignored later. Default: 4096.
     pub block_bytes: u32,
@@ -98,10 +102,12 @@ pub struct Config {
     /// truncation brings them back. A trim, the settings `retain_*` and a full disk do not wait for
     /// this period. Default: `None`, drop none for this reason.
     pub undo_seconds: Option<u64>,
-    /// Write zeros to a new segment before it is used, so that a durable append changes no metadata
-    /// of the file system. Turn it off to fill a log with existing data in half the time. Default:
-    /// true.
+    /// Write zeros ahead of the end of the log while its writes are small, so that a durable append
+    /// changes no metadata of the file system. This about halves the time of a lone append. Large
+    /// writes gain nothing from zeros, and get none. Default: true.
     pub prewrites_segments: bool,
+    /// How far ahead of the end of the log these zeros are written. Default: 8 MiB.
+    pub prewrite_bytes: u64,
     /// Pack old segments: their files are replaced by compressed ones. This is transparent to
     /// readers and other replicas, but versions that do not support packing refuse to open the log
     /// until [`Log::unpack`](crate::Log::unpack). Default: false.
@@ -140,6 +146,8 @@ pub struct Config {
     pub durable_write: Option<DurableWrite>,
 }
 
+pub(crate) const DEFAULT_SEGMENT_BYTES: u64 = 64 << 20;
+
 /// If the newest checkpoint is damaged, there must be another one.
 pub(crate) const CHECKPOINTS_KEPT_MIN: usize = 2;
 
@@ -161,7 +169,8 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             create: true,
-            segment_bytes: 64 << 20,
+            segment_bytes: DEFAULT_SEGMENT_BYTES,
+            starts_small: None,
             block_bytes: 4096,
             record_bytes_max: RECORD_BYTES_MAX,
             batch_bytes_max: 1 << 20,
@@ -182,6 +191,7 @@ impl Default for Config {
             retain_seconds: None,
             undo_seconds: None,
             prewrites_segments: true,
+            prewrite_bytes: 8 << 20,
             pack: false,
             spare_segments_max: 2,
             log_id: None,
@@ -213,11 +223,11 @@ impl ConfigError {
 }
 
 impl Config {
-    /// A configuration for small segments. The limits for records and batches, and
-    /// `fork_reserve_bytes`, are lowered to what fits.
+    /// A configuration in which all segments have this length, from the first one on. The limits
+    /// for records and batches, and `fork_reserve_bytes`, are lowered to what fits.
     #[must_use]
     pub fn with_segment_bytes(segment_bytes: u64) -> Config {
-        let mut config = Config { segment_bytes, ..Config::default() };
+        let mut config = Config { segment_bytes, starts_small: Some(false), ..Config::default() };
         config.fork_reserve_bytes = config.fork_reserve_bytes.min(segment_bytes / 4);
         let record_capacity = config.payload_bytes_in_segment().saturating_sub(RECORD_PREFIX_BYTES);
         config.record_bytes_max = config.record_bytes_max.min(record_capacity);

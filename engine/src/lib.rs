@@ -108,6 +108,7 @@ mod record;
 mod recovery;
 mod scrub;
 mod segment;
+mod segment_lengths;
 mod setters;
 mod state_log;
 mod stats;
@@ -157,6 +158,7 @@ pub mod answers {
 /// | --- | --- |
 /// | [`ReplicaStreams`](internals::ReplicaStreams) and its types | the streams of a replica |
 /// | [`CheckpointSchedule`] | when a checkpoint is due |
+/// | [`SegmentLengths`](internals::SegmentLengths) | the distance between two positions |
 /// | [`has_deletion`](internals::has_deletion) | finding a deleted stream in a log |
 /// | [`leaves_directory_empty`] | files that a log ignores |
 ///
@@ -165,6 +167,7 @@ pub mod answers {
 pub mod internals {
     pub use crate::checkpoint::CheckpointSchedule;
     pub use crate::directory::file_names::leaves_directory_empty;
+    pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
         DueOperation, FolderRecord, ReplicaStreams, SavedStreams, StreamChange, StreamSubmission,
         StreamUse, has_deletion, skip_streams,

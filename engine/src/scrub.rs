@@ -247,8 +247,7 @@ impl LogShared {
     /// recycled.
     ///
     /// The scrub is slow, and the log may drop the segment meanwhile. If the scrub blocked
-    /// recycling, the log would need a new file, which is written twice: first with zeros, then
-    /// with batches.
+    /// recycling, the log would need a new file, whose first writes are slower.
     fn open_for_scrub(&self, segment: &Segment) -> io::Result<Arc<dyn DiskFile>> {
         open_segment(&*self.disk, segment.number(), Access::Read)
     }

@@ -15,6 +15,7 @@ mod explorer;
 mod forged;
 mod fork;
 mod golden;
+mod growth;
 mod io_faults;
 mod lies;
 mod model;

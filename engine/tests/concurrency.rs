@@ -28,10 +28,10 @@ const LOAD: Duration = Duration::from_millis(1000);
 const SILENCE: Duration = Duration::from_secs(20);
 
 /// A temporary directory, removed at the end.
-struct Scratch(PathBuf);
+pub(crate) struct Scratch(pub(crate) PathBuf);
 
 impl Scratch {
-    fn new(name: &str) -> Scratch {
+    pub(crate) fn new(name: &str) -> Scratch {
         let name = format!("concurrency-{name}-{}", std::process::id());
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
         let _ = std::fs::remove_dir_all(&path);

@@ -137,9 +137,21 @@ fn open_and_close(disk: &SimDisk) {
 }
 
 /// All operations of a log, with order and settings chosen by the seed.
-struct AllOperations;
+struct AllOperations {
+    config: fn(u64) -> Config,
+}
 
 impl AllOperations {
+    /// Segments of 64, 128 and 256 KiB, with zeros that are written in many steps.
+    fn growing_config(seed: u64) -> Config {
+        let mut config = config_of(256 << 10);
+        config.starts_small = Some(true);
+        config.prewrite_bytes = 32 << 10;
+        config.fork_reserve_bytes = 128 << 10;
+        config.block_bytes = if seed.is_multiple_of(2) { 4096 } else { config.block_bytes };
+        config
+    }
+
     fn config(seed: u64) -> Config {
         let mut config = config_of(if seed % 4 == 1 { 128 << 10 } else { 64 << 10 });
         match seed % 4 {
@@ -218,7 +230,7 @@ impl Scenario for AllOperations {
     fn run(&self, disk: &SimDisk, seed: u64) -> Written {
         let mut model = Model::default();
         let mut random = Random(seed);
-        let config = AllOperations::config(seed);
+        let config = (self.config)(seed);
         model.retains = config.retain_bytes.is_some();
         // The same for all processes, because it is a property of the file system.
         disk.set_direct_reads(random.below(4) > 0);
@@ -248,7 +260,19 @@ fn all_operations_with_a_cut_at_each() {
     let explorer = explorer.second_cuts(2).states_wanted(states_wanted());
     // A short test spreads its cuts over several seeds.
     let spread = if states_wanted() < 50_000 { 7 } else { 1 };
-    let report = explore(&explorer.cut_every(spread), &AllOperations);
+    let scenario = AllOperations { config: AllOperations::config };
+    let report = explore(&explorer.cut_every(spread), &scenario);
+    assert!(report.distinct_states >= states_wanted() || is_replay());
+}
+
+/// PREWRITE-1.
+#[test]
+fn a_growing_log_with_a_cut_at_each_operation() {
+    let explorer = explorer("a_growing_log_with_a_cut_at_each_operation").seeds(1..10_000);
+    let explorer = explorer.outcomes(10).second_cuts(1).states_wanted(states_wanted());
+    let spread = if states_wanted() < 50_000 { 7 } else { 1 };
+    let scenario = AllOperations { config: AllOperations::growing_config };
+    let report = explore(&explorer.cut_every(spread), &scenario);
     assert!(report.distinct_states >= states_wanted() || is_replay());
 }
 
@@ -256,8 +280,8 @@ fn all_operations_with_a_cut_at_each() {
 fn the_same_seed_leaves_the_same_trace() {
     let explorer = explorer("the_same_seed_leaves_the_same_trace");
     let explorer = explorer.seeds(1..4).cut_every(40).outcomes(2);
-    let one = explore(&explorer, &AllOperations);
-    let other = explore(&explorer.threads(1), &AllOperations);
+    let one = explore(&explorer, &AllOperations { config: AllOperations::config });
+    let other = explore(&explorer.threads(1), &AllOperations { config: AllOperations::config });
     assert_eq!(one, other);
     assert!(one.seeds.iter().all(|s| s.trace != one.seeds[0].trace || s.seed == 1) || is_replay());
 }

@@ -258,6 +258,35 @@ fn a_long_segment_is_copied_without_damage() {
     assert!(records_of(&restored) == records_of(&directory));
 }
 
+/// The first segment of the backup is short, and the object with the header of a long one is gone.
+#[test]
+fn a_long_segment_without_its_header_is_salvaged() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
+    let mut config = Config::default();
+    config.scrub_bytes_per_second = 0;
+    let (log, _) = Log::open(&directory, config).unwrap();
+    let mut last_lsn = Lsn::NONE;
+    for n in 0..60 {
+        last_lsn = log.append(&vec![n; 900_000]).unwrap();
+    }
+    log.close().unwrap();
+    copy(&store, &directory).unwrap();
+
+    let manifest = read_manifest(&*store).unwrap();
+    let objects = &manifest.spans[0].objects;
+    let first_of_last_segment = objects.iter().find(|object| object.end.segment == 6);
+    let name = first_of_last_segment.unwrap().name();
+    std::fs::remove_file(folder.path().join("backup").join(name)).unwrap();
+    let salvaged = folder.path().join("salvaged");
+    let options = RestoreOptions::default().with_salvage(true);
+    assert_eq!(restore(&*store, &salvaged, options, &mut |_| ()).unwrap().lost.len(), 1);
+    let reader = LogReader::open(&salvaged).unwrap();
+    let last = reader.iter(last_lsn..).unwrap().next().unwrap().unwrap();
+    assert!(last.bytes() == vec![59; 900_000]);
+}
+
 #[test]
 fn another_log_is_refused() {
     let folder = tempfile::tempdir().unwrap();

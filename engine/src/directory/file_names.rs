@@ -178,9 +178,7 @@ fn classify_derived(name: &str) -> Option<Name> {
     // The engine never creates temporary files of the kinds in the first arm, so such a name is
     // foreign.
     match unfinished {
-        Name::Spare(_) | Name::Reserve | Name::Consumer(_) | Name::Temporary | Name::Foreign => {
-            None
-        }
+        Name::Spare(_) | Name::Consumer(_) | Name::Temporary | Name::Foreign => None,
         _ => Some(Name::Temporary),
     }
 }

@@ -243,6 +243,12 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Whether the file system has allocated space for the whole file. If not, a write may find the
+    /// disk full.
+    fn is_preallocated(&self) -> bool {
+        true
+    }
+
     /// Writes whole blocks and returns when they are durable.
     ///
     /// # Errors

@@ -313,7 +313,7 @@ impl LogShared {
             return false;
         }
         // Fast path: the next segment is ready, so the records need not be inspected.
-        if state.writer.has_next_segment(self.config.segment_bytes) {
+        if state.writer.can_roll() {
             return false;
         }
         state.writer.must_wait_for_next_segment(payload_bytes(records), space_use(records, runs))

@@ -156,8 +156,11 @@ impl LogShared {
 
             state = match state.writer.poll_write(self.now_ms()) {
                 Poll::Write(write) => self.submit_write(state, queue, write, finished),
-                // Preparing a segment may take seconds: acknowledge the writes in flight first.
-                Poll::NeedSegment if state.writer.writes_in_flight() > 0 => break,
+                // Both wait for the disk, so acknowledge the writes in flight first.
+                Poll::NeedSegment | Poll::AwaitZeros if state.writer.writes_in_flight() > 0 => {
+                    break;
+                }
+                Poll::AwaitZeros => self.wait_for_zeros(state, finished),
                 Poll::NeedSegment => self.prepare_segment_or_fail_appends(state, finished),
                 Poll::Nothing => break,
             };

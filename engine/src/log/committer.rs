@@ -151,6 +151,7 @@ impl LogShared {
         let state = match state.writer.poll_write(self.now_ms()) {
             Poll::Write(write) => self.write_and_complete(state, &write, finished),
             Poll::NeedSegment => self.prepare_segment_or_fail_appends(state, finished),
+            Poll::AwaitZeros => self.wait_for_zeros(state, finished),
             Poll::Nothing => return Step { state, made_progress: false },
         };
         Step { state, made_progress: true }
@@ -199,6 +200,23 @@ impl LogShared {
             && let Some(batch) = state.writer.discard_open()
         {
             state.record_refusal(batch.refuse(no_segment_error(failure)), finished);
+        }
+        state
+    }
+
+    /// Waits until the zeros that block the next write have been written, or the log has failed.
+    /// May return earlier, so the caller must poll the writer again.
+    pub(super) fn wait_for_zeros<'a>(
+        &'a self,
+        state: StateGuard<'a>,
+        finished: &mut FinishedCommits<'_>,
+    ) -> StateGuard<'a> {
+        self.unlock_and_notify_replication(state);
+        finished.notify_waiters();
+
+        let mut state = self.lock_state();
+        if state.writer.awaits_zeros() {
+            state.wait(&self.resumed);
         }
         state
     }
@@ -354,6 +372,8 @@ impl LogShared {
         for commit in failed_commits {
             commit.finish(Err(poison.clone()));
         }
+        // Release a driver that waits for zeros.
+        self.resumed.notify_all();
         // Release the readers that wait for a truncation or for new records.
         self.progress.end_truncation();
         self.progress.notify();

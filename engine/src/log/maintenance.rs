@@ -1,9 +1,11 @@
 //! Background maintenance of an open log. It runs in rounds. Each round preallocates the next
-//! segment (`prepare`), seals full segments (`seal`), drops old ones (`retention`), writes the
-//! segment table if it is due, and updates the watermark. In a log without threads, a round also
-//! computes parity and compresses segments.
+//! segment (`prepare`), writes zeros ahead of the appends (`zeros`), maintains the reserve
+//! (`reserve`), seals full segments (`seal`), drops old ones (`retention`), writes the segment
+//! table if it is due, and updates the watermark. In a log without threads, a round also computes
+//! parity and compresses segments.
 //!
-//! Maintenance owns all files except the segment that is being appended to.
+//! Maintenance owns all files except the segment that is being appended to. There it writes only
+//! zeros, to a range that the writer has given to it.
 //!
 //! Terms
 //!  - The *superblock* is the log's metadata file.
@@ -22,7 +24,9 @@
 //! Threads: one at a time, under the lock `LogShared::maintenance`.
 
 mod prepare;
+mod reserve;
 mod seal;
+mod zeros;
 
 use std::io;
 use std::time::Duration;
@@ -34,7 +38,6 @@ use crate::directory::watermark::WatermarkStore;
 use crate::directory::{consumer_files, watermark};
 use crate::format::Watermark;
 use crate::format::superblock::CELL_BYTES_MAX;
-use crate::segment::fork;
 use crate::sync::atomic::Ordering;
 use crate::sync::{Instant, MutexGuard};
 use crate::{ChangeError, IoFailure, Lsn};
@@ -61,9 +64,8 @@ pub(crate) struct Maintenance {
 
     /// Numbers of spare files that have the configured length.
     pub(crate) spares: Vec<u64>,
-    /// The number of a preallocated segment of the configured length that has not been handed to
-    /// the writer yet.
-    pub(crate) prepared: Option<u64>,
+    /// A preallocated segment that the writer does not have.
+    pub(crate) prepared: Option<UnusedSegment>,
 
     /// LSNs of the application's checkpoints, newest first.
     pub(crate) checkpoints: Vec<Lsn>,
@@ -84,8 +86,18 @@ pub(crate) struct Maintenance {
     pub(crate) self_test_pending: bool,
     /// The reserve still has to be created.
     pub(crate) reserve_pending: bool,
+    /// The length that the reserve was last given, or that an attempt failed to give it.
+    pub(crate) reserve_bytes: u64,
     /// The stored positions of consumers still have to be adjusted to the last truncation.
     pub(crate) consumers_pending: bool,
+}
+
+/// The file of a segment that is preallocated and has its final name, but was never started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct UnusedSegment {
+    pub(crate) number: u64,
+    /// Length of the file.
+    pub(crate) bytes: u64,
 }
 
 /// What was last written to the watermark.
@@ -158,13 +170,8 @@ impl LogShared {
     /// Runs the steps of a round that may fail without harm.
     fn run_optional_steps(&self, maintenance: &mut Maintenance) {
         self.prepare_segment_if_missing(maintenance);
-
-        if maintenance.reserve_pending && !self.is_reserve_in_use() {
-            maintenance.reserve_pending = false;
-            // A failure is tolerable. Without the reserve, a later truncation needs free disk space
-            // to save the records that it removes.
-            let _ = fork::create_reserve_if_missing(&*self.disk, self.config.fork_reserve_bytes);
-        }
+        self.prewrite_active_segment(maintenance);
+        self.maintain_reserve(maintenance);
 
         if std::mem::take(&mut maintenance.consumers_pending) {
             let truncations = maintenance.superblock.current().truncations;

@@ -149,6 +149,7 @@ impl Opening {
             Some(ActiveSegment {
                 number: end.segment,
                 file,
+                bytes: segment.header.segment_bytes,
                 offset: end.offset,
                 data_end: end.data_end,
             })
@@ -198,6 +199,7 @@ impl Opening {
             horizon_stored_at_ms: self.disk.elapsed_ms(),
             self_test_pending: self.config.durable_write.is_none(),
             reserve_pending: self.config.fork_reserve_bytes > 0,
+            reserve_bytes: 0,
             consumers_pending: false,
             stored_watermark: StoredWatermark::NONE,
         };

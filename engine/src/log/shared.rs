@@ -73,7 +73,8 @@ pub(crate) struct LogShared {
     // The append path.
     pub(super) state: Mutex<State>,
     pub(super) clock: Clock,
-    /// Notified when appends may continue after a truncation. Used with the `state` lock.
+    /// Notified when appends may continue: after a truncation, and after zeros were written ahead
+    /// of them. Used with the `state` lock.
     pub(crate) resumed: Condvar,
     pub(crate) commit_waker: CommitWaker,
     /// Set by [`Replica::defer_writes`](crate::Replica::defer_writes): `try_submit` then does not

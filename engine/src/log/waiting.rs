@@ -199,7 +199,7 @@ impl LogShared {
             }
             return Ok(());
         }
-        if !state.writer.has_next_segment(self.config.segment_bytes) {
+        if !state.writer.can_roll() {
             drop(state);
             return self.prepare_segment().map_err(no_segment_error);
         }
@@ -228,8 +228,7 @@ impl LogShared {
     fn commit_that_frees_capacity(&self) -> Result<Option<Arc<Commit>>, AppendError> {
         let state = self.lock_state();
         state.check_accepts_records(None)?;
-        let needs_thread = state.is_paused_by_other_thread()
-            || !state.writer.has_next_segment(self.config.segment_bytes);
+        let needs_thread = state.is_paused_by_other_thread() || !state.writer.can_roll();
         let oldest = if needs_thread { None } else { state.writer.first_commit().map(Arc::clone) };
         drop(state);
 

@@ -22,13 +22,13 @@ use crate::Ticket;
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError};
 use crate::format::batch::Lost;
-use crate::format::segment::data_end;
 use crate::format::version::Fault;
-use crate::format::{EpochStart, segment_bytes_are_possible, to_usize};
+use crate::format::{EpochStart, to_usize};
 use crate::log::append::no_segment_error;
 use crate::log::commit_thread::should_wake_commit_thread;
 use crate::log::state::StateGuard;
 use crate::segment::rewriter::lost_range;
+use crate::segment_lengths::segment_bytes_reaching;
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 use crate::wal::commit::Commit;
@@ -314,18 +314,6 @@ impl Replica {
         bytes.extend(lost_range(&chain, lost).1);
         self.append_raw(&bytes)
     }
-}
-
-/// Doubles `segment_bytes` until the batches of such a segment can reach `offset`. `None` if no
-/// valid length results.
-fn segment_bytes_reaching(offset: u64, mut segment_bytes: u64, block_bytes: u32) -> Option<u64> {
-    while segment_bytes_are_possible(segment_bytes, block_bytes) {
-        if data_end(segment_bytes, block_bytes) >= offset {
-            return Some(segment_bytes);
-        }
-        segment_bytes = segment_bytes.saturating_mul(2);
-    }
-    None
 }
 
 /// The error for pieces whose format level could not be stored in the superblock.

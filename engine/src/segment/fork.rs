@@ -167,10 +167,17 @@ pub(crate) fn check(disk: &dyn Disk, log_id: u128, lsn: Lsn, epoch: Epoch) -> io
     if checksum.finalize() == header.content_checksum { Ok(()) } else { Err(Fault::Body.into()) }
 }
 
-/// Creates the reserve if it is missing. Its disk space is allocated at once.
-pub(crate) fn create_reserve_if_missing(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
+/// Creates the reserve if it is missing, and replaces it if it is shorter than `bytes`. Its disk
+/// space is allocated at once. If that fails, an existing reserve stays.
+pub(crate) fn ensure_reserve(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
     match disk.create(RESERVE_FILE_NAME, bytes) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            if disk.open(RESERVE_FILE_NAME, Access::Read)?.len()? < bytes {
+                // The reserve has no content, so it needs no sync.
+                NewFile::create(disk, RESERVE_FILE_NAME, bytes)?.rename()?;
+            }
+            Ok(())
+        }
         Err(error) => {
             // A partial reserve is useless.
             remove_if_exists(disk, RESERVE_FILE_NAME)?;

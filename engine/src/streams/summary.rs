@@ -15,6 +15,7 @@ use std::ops::{ControlFlow, Range};
 
 use super::replica_streams::ReplicaStreams;
 use super::table::{Positions, Stream};
+use crate::segment_lengths::SegmentLengths;
 use crate::{Config, Lsn};
 
 /// The time between two summaries.
@@ -339,9 +340,9 @@ impl ReplicaStreams {
         let first = shared.segments.first()?;
         let last = shared.segments.last()?;
         // `retain_bytes` can have removed records only if one more segment would exceed it. Hence
-        // `+ 2`: one to count both the first and the last segment, and one for the additional
-        // segment.
-        let bytes = (last.number() + 2 - first.number()) * shared.config.segment_bytes;
+        // `+ 2`: one to count the last segment, and one for the additional segment.
+        let lengths = SegmentLengths::of(&shared.config);
+        let bytes = lengths.bytes_before(last.number() + 2) - lengths.bytes_before(first.number());
         let is_full = shared.config.retain_bytes.is_some_and(|retain_bytes| bytes > retain_bytes);
         let size_cutoff = is_full.then(|| SizeCutoff {
             lsn: first.header.base_lsn,

@@ -7,6 +7,7 @@
 //!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
 //!    full disk.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::commit::Commit;
@@ -35,6 +36,8 @@ pub(crate) struct Start {
 pub(crate) struct ActiveSegment {
     pub(crate) number: u64,
     pub(crate) file: Arc<dyn DiskFile>,
+    /// Length of the file.
+    pub(crate) bytes: u64,
     /// Offset of the next batch.
     pub(crate) offset: u64,
     /// Offset at which the space for batches ends.
@@ -54,6 +57,15 @@ pub(crate) struct PreparedSegment {
     pub(crate) file: Arc<dyn DiskFile>,
     /// Length of the file.
     pub(crate) bytes: u64,
+    /// The file was written before up to this offset, with zeros or as another segment.
+    pub(crate) written_end: u64,
+}
+
+/// A range after the end of the log that the caller of [`Writer::start_prewrite`] fills with zeros.
+#[derive(Debug)]
+pub(crate) struct Prewrite {
+    pub(crate) file: Arc<dyn DiskFile>,
+    pub(crate) offsets: Range<u64>,
 }
 
 /// Result of [`Writer::push`].
@@ -78,6 +90,9 @@ pub(crate) enum Poll {
     Write(Write),
     /// Prepare the next segment, then pass it to [`Writer::handle_prepared`].
     NeedSegment,
+    /// The next write would overlap zeros that are being written. Wait until
+    /// [`Writer::handle_prewritten`] was called.
+    AwaitZeros,
     /// Wait for a completion or for records.
     Nothing,
 }

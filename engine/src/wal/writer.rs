@@ -8,7 +8,8 @@
 //! A record is first in the *open* batch (`open_batch`). Closing the batch assigns its position in
 //! a segment (`assign`) and makes it a *ready* write. The write is then *in flight* until it and
 //! all earlier writes have completed. A follower adds ready writes directly (`replicated`).
-//! `disk_full` handles writes that fail because the disk is full.
+//! `disk_full` handles writes that fail because the disk is full. `prewrite` plans the zeros that
+//! are written ahead of the batches.
 //!
 //! Terms
 //!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
@@ -39,6 +40,7 @@
 mod assign;
 mod disk_full;
 mod open_batch;
+mod prewrite;
 mod replicated;
 
 pub(crate) use open_batch::payload_bytes;
@@ -50,6 +52,7 @@ use std::sync::Arc;
 
 use disk_full::DiskFullState;
 use open_batch::OpenBatch;
+use prewrite::Prewriting;
 
 use super::commit::Commit;
 use super::replication_buffer::ReplicationBuffer;
@@ -58,6 +61,7 @@ use super::steps::{ActiveSegment, Content, NoSegment, Poll, PreparedSegment, Sta
 use crate::disk::{Appendable, DiskFile, Pool, Write};
 use crate::format::version::LEVEL_MIN;
 use crate::format::{EpochStart, file_name};
+use crate::segment_lengths::SegmentLengths;
 use crate::{AppendError, Config, Epoch, IoFailure, Lsn};
 
 /// A write that has been assigned a segment and an offset.
@@ -96,6 +100,7 @@ enum WriteStatus {
 /// The tail of an open log: the batch that accepts records, and all writes that are not durable.
 pub(crate) struct Writer {
     config: Config,
+    segment_lengths: SegmentLengths,
     log_id: u128,
     /// The format level (the version of the on-disk format) written in the headers of new batches.
     level: u8,
@@ -130,6 +135,7 @@ pub(crate) struct Writer {
     /// The failure that has stopped the log. It is never cleared (WRITER-3).
     poison: Option<AppendError>,
     disk_full: DiskFullState,
+    prewriting: Prewriting,
 }
 
 impl Writer {
@@ -142,8 +148,10 @@ impl Writer {
     ) -> Writer {
         replication_buffer.restart(start.end);
         Writer {
+            segment_lengths: SegmentLengths::of(&config),
             config,
             disk_full: DiskFullState::new(&start),
+            prewriting: Prewriting::default(),
             log_id: start.log_id,
             level: LEVEL_MIN,
             epoch: start.epoch,
@@ -221,11 +229,6 @@ impl Writer {
         self.end.segment + 1
     }
 
-    /// The segment that is being filled; `None` before the first one.
-    pub(crate) fn active_segment(&self) -> Option<&ActiveSegment> {
-        self.segment.as_ref()
-    }
-
     /// The files of the active and the prepared segment, each with its segment number.
     pub(crate) fn files(&self) -> Vec<(u64, Arc<dyn DiskFile>)> {
         let mut files = Vec::new();
@@ -243,9 +246,9 @@ impl Writer {
         self.next_segment.as_ref().is_some_and(|next| next.bytes == bytes)
     }
 
-    /// Drops the prepared segment, because its file is about to be replaced.
-    pub(crate) fn discard_prepared(&mut self) {
-        self.next_segment = None;
+    /// Removes the prepared segment, because its file is about to be replaced.
+    pub(crate) fn take_prepared(&mut self) -> Option<PreparedSegment> {
+        self.next_segment.take()
     }
 
     /// Drops all file handles, before a new writer replaces this one.
@@ -384,12 +387,16 @@ impl Writer {
         if !self.may_start(next) {
             return Poll::Nothing;
         }
+        if self.awaits_zeros() {
+            return Poll::AwaitZeros;
+        }
 
         let assigned = self.ready.pop_front().expect("a write is ready");
         let bytes = assigned.write.bytes.len();
         self.ready_bytes -= bytes;
         self.in_flight_bytes += bytes;
         assert!(self.in_flight_bytes <= self.config.inflight_bytes_max.max(bytes));
+        self.prewriting.handle_write(self.in_flight_bytes);
 
         let write = assigned.write.clone();
         self.in_flight.push_back(assigned);

@@ -68,8 +68,8 @@ pub(super) const PACKING: &[Mutation] = &[
     Mutation {
         what: "packing: a new segment takes the room of the reserve",
         edits: &[(
-            "log/maintenance/prepare.rs",
-            "                fork::create_reserve_if_missing(&*self.disk, self.config.fork_reserve_bytes)?;\n",
+            "log/maintenance/reserve.rs",
+            "fork::ensure_reserve(&*self.disk, self.reserve_bytes())?;",
             "",
         )],
         test: "all::packing::packing_goes_on_beside_appends",

@@ -18,6 +18,20 @@ pub(super) const WRITING: &[Mutation] = &[
         test: "all::explorer::",
     },
     Mutation {
+        what: "a batch is written while zeros are written to its blocks",
+        edits: &[("wal/writer.rs", "if self.awaits_zeros() {", "if false {")],
+        test: "all::growth::batches_that_overtake_the_zeros_are_kept",
+    },
+    Mutation {
+        what: "zeros are written to blocks that hold batches",
+        edits: &[(
+            "wal/writer/prewrite.rs",
+            "self.prewriting.written_end.max(active.offset + margin_bytes)",
+            "self.prewriting.written_end.max(margin_bytes)",
+        )],
+        test: "all::explorer::a_growing_log_with_a_cut_at_each_operation",
+    },
+    Mutation {
         what: "a recycled file keeps its old header",
         edits: &[(
             "log/maintenance/prepare.rs",

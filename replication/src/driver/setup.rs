@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use cairnlog_engine::internals::SegmentLengths;
+
 use super::storage::Storage;
 use crate::coordination::ConfigStore;
 use crate::events::queue::EventSink;
@@ -21,8 +23,8 @@ pub(crate) struct Setup {
     pub(crate) directory: PathBuf,
     /// The nodes in the operator's configuration, including this one.
     pub(crate) configured: BTreeSet<NodeId>,
-    /// Size of new segments.
-    pub(crate) segment_bytes: u64,
+    /// The sizes of new segments.
+    pub(crate) segment_bytes: SegmentLengths,
     /// While this node leads, up to this many bytes of trimmable segments are kept for replicas
     /// that need them.
     pub(crate) retain_for_followers_bytes: u64,

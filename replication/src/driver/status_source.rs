@@ -15,6 +15,7 @@ use std::time::Instant;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::internals::SegmentLengths;
 use cairnlog_engine::replica::LogPosition;
 
 use super::ack_progress::AckProgress;
@@ -32,8 +33,8 @@ const UPDATE_GAP_MS_MAX: u64 = 1000;
 /// Derives [`AckProgress`] and [`NodeStatus`] from the state of the node.
 #[derive(Debug, Default)]
 pub(super) struct StatusSource {
-    /// Size of a segment, to calculate distances.
-    segment_bytes: u64,
+    /// The sizes of the segments, to calculate distances.
+    segment_lengths: SegmentLengths,
     out_of_service_ms: u64,
     /// Time of the last update.
     updated_ms: u64,
@@ -98,12 +99,12 @@ impl Progress {
 
 impl StatusSource {
     pub(super) fn new(
-        segment_bytes: u64,
+        segment_lengths: SegmentLengths,
         out_of_service_ms: u64,
         degrade_after_ms: Option<u64>,
     ) -> StatusSource {
         StatusSource {
-            segment_bytes,
+            segment_lengths,
             out_of_service_ms,
             degradation: Degradation::new(degrade_after_ms),
             ..StatusSource::default()
@@ -289,10 +290,18 @@ impl StatusSource {
         }
     }
 
-    /// Bytes between two positions, if all segments in between have the configured size.
+    /// Bytes between two positions, if all segments in between have their planned size.
     fn bytes_between(&self, from: &LogPosition, to: &LogPosition) -> u64 {
-        let segments = to.segment.saturating_sub(from.segment);
-        (segments * self.segment_bytes + to.offset).saturating_sub(from.offset)
+        let lengths = self.segment_lengths;
+        // A segment may be longer than planned, so `from.offset` can exceed the planned size.
+        let from_offset = if from.segment < to.segment {
+            from.offset.min(lengths.bytes(from.segment))
+        } else {
+            from.offset
+        };
+        let segment_bytes =
+            lengths.bytes_before(to.segment).saturating_sub(lengths.bytes_before(from.segment));
+        segment_bytes.saturating_add(to.offset).saturating_sub(from_offset)
     }
 }
 

@@ -52,7 +52,7 @@ pub struct RolledBack {
 /// # Errors
 /// [`LineageError`]. After a crash or an I/O error, repeat the call to finish the rollback.
 pub fn roll_back(directory: &Path, lsn: Lsn) -> Result<RolledBack, LineageError> {
-    let config = rollback_config(directory);
+    let config = rollback_config(directory, 0);
     let log = match Log::open(directory, config.clone()) {
         // The directory holds a server's replica, not a standalone log.
         Err(OpenError::Replica(_)) => return roll_back_replica(directory, lsn, config),
@@ -63,11 +63,18 @@ pub fn roll_back(directory: &Path, lsn: Lsn) -> Result<RolledBack, LineageError>
     Ok(RolledBack { node: None, others: Some(Vec::new()), removed: given_up, fork })
 }
 
-fn rollback_config(directory: &Path) -> Config {
-    // Keep the existing segment size, so that the records that `undo` appends again fit into a
-    // segment.
-    let mut config =
-        segment_bytes(directory).map_or_else(Config::default, Config::with_segment_bytes);
+/// The settings for changing a log offline. `restored_bytes` is the size of the batches that are
+/// going to be appended again.
+fn rollback_config(directory: &Path, restored_bytes: u64) -> Config {
+    // Keep the existing segment size, because the disk may have no space for a larger one. But a
+    // rollback may have removed the only segment that was long enough for a large record. Twice the
+    // size of the records leaves space for the header and the footer of the segment.
+    let needed_bytes =
+        restored_bytes.saturating_mul(2).min(Config::default().segment_bytes).next_power_of_two();
+    let mut config = match segment_bytes(directory) {
+        Some(bytes) => Config::with_segment_bytes(bytes.max(needed_bytes)),
+        None => Config::default(),
+    };
     config.create = false;
     config.trim_needs_checkpoint = true;
     config.is_only_copy = true;
@@ -88,7 +95,7 @@ pub fn undo(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<LsnRange, Lineag
     if end_lsn != lsn {
         return Err(LineageError::Continued { lsn, end_lsn, epoch });
     }
-    let config = rollback_config(directory);
+    let config = rollback_config(directory, fork.header().content_bytes);
 
     if others_of(directory) > 0 {
         let (replica, _) = Replica::open(directory, config.clone())?;

@@ -16,6 +16,9 @@ use super::DurableWrite;
 use crate::disk::filesystem::{direct_block_bytes, may_read_old_copies};
 use crate::disk::{ALIGNMENT, Aligned, DiskFile};
 
+/// The unit in which `stat` counts the allocated space, on every file system.
+const STAT_BLOCK_BYTES: u64 = 512;
+
 /// An open file of an [`OsDisk`](super::OsDisk).
 #[derive(Debug)]
 pub(in crate::disk) struct OsFile {
@@ -143,6 +146,10 @@ impl DiskFile for OsFile {
 
     fn may_read_old_copies(&self) -> bool {
         self.may_read_old_copies
+    }
+
+    fn is_preallocated(&self) -> bool {
+        self.cached.metadata().is_ok_and(|file| file.blocks() * STAT_BLOCK_BYTES >= file.len())
     }
 
     fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize> {

@@ -16,8 +16,10 @@ use crate::directory::files::remove_if_exists;
 use crate::disk::Access;
 use crate::format::checkpoint::Kind;
 use crate::log::create::names;
+use crate::log::maintenance::UnusedSegment;
 use crate::recovery::Examined;
 use crate::segment::Segment;
+use crate::segment_lengths::SegmentLengths;
 use crate::{IoFailure, Lsn, OpenError};
 
 /// The files that the clean-up has kept, besides the segments of the log.
@@ -27,8 +29,8 @@ pub(in crate::log) struct CleanedUp {
     pub(super) spares: Vec<u64>,
     /// LSNs of the application's checkpoints, newest first.
     pub(super) checkpoints: Vec<Lsn>,
-    /// The number of the next segment, if its file is already prepared.
-    pub(super) prepared: Option<u64>,
+    /// The file of the next segment, if it is already prepared.
+    pub(super) prepared: Option<UnusedSegment>,
 }
 
 impl Opening {
@@ -59,7 +61,7 @@ impl Opening {
             Name::Temporary | Name::Transfer(_) => remove_if_exists(disk, name)?,
             Name::Spare(number) => {
                 let is_wanted = cleaned.spares.len() < self.config.spare_segments_max;
-                if is_wanted && self.is_reusable(name, self.config.segment_bytes) {
+                if is_wanted && self.reusable_bytes(name) == Some(self.config.segment_bytes) {
                     cleaned.spares.push(number);
                 } else {
                     disk.remove(name)?;
@@ -68,8 +70,9 @@ impl Opening {
             Name::Segment(number) => {
                 let last_number = found.segments.last().map_or(found.end.segment, Segment::number);
                 let may_be_next = number == last_number + 1 && !found.has_unreadable_blocks(number);
-                if may_be_next && self.is_reusable(name, self.config.segment_bytes) {
-                    cleaned.prepared = Some(number);
+                let bytes = SegmentLengths::of(&self.config).bytes(number);
+                if may_be_next && self.reusable_bytes(name) == Some(bytes) {
+                    cleaned.prepared = Some(UnusedSegment { number, bytes });
                 } else if found.trimmed.contains(&number) || found.unused.contains(&number) {
                     disk.remove(name)?;
                 }
@@ -80,20 +83,23 @@ impl Opening {
                 None => disk.remove(name)?,
             },
             Name::Checkpoint(Kind::State, lsn) => cleaned.checkpoints.push(lsn),
-            // Maintenance creates a new reserve with the configured length.
-            Name::Reserve if !self.is_reusable(name, self.config.fork_reserve_bytes) => {
-                disk.remove(name)?;
+            Name::Reserve => {
+                // Maintenance creates a missing reserve, and replaces one that is too short.
+                let lengths = 1..=self.config.fork_reserve_bytes;
+                if !self.reusable_bytes(name).is_some_and(|bytes| lengths.contains(&bytes)) {
+                    disk.remove(name)?;
+                }
             }
             _ => {}
         }
         Ok(())
     }
 
-    /// Whether a file has the length `bytes` and is safe to reuse. A file that cannot be opened,
+    /// The length of a file; `None` unless the file is safe to reuse. A file that cannot be opened,
     /// for example because another user owns it, is not reusable.
-    fn is_reusable(&self, name: &str, bytes: u64) -> bool {
-        let Ok(file) = self.disk.open(name, Access::Read) else { return false };
-        file.len().is_ok_and(|length| length == bytes) && !file.may_read_old_copies()
+    fn reusable_bytes(&self, name: &str) -> Option<u64> {
+        let file = self.disk.open(name, Access::Read).ok()?;
+        if file.may_read_old_copies() { None } else { file.len().ok() }
     }
 }
 

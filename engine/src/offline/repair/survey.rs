@@ -38,6 +38,7 @@ use crate::segment::batches::Window;
 use crate::segment::parity::{Parity, rebuilt};
 use crate::segment::rewriter::Sealing;
 use crate::segment::{open_segment, read_index};
+use crate::segment_lengths::segment_bytes_reaching;
 use crate::wal::scan::Chain;
 use crate::{Config, Epoch, LogPosition, Lsn};
 
@@ -223,7 +224,13 @@ impl Survey<'_> {
         // `derived_header` returns an error.
         let later_header = opened.range(number..).next().and_then(|(_, file)| file.header.as_ref());
         let neighbour = later_header.or(previous.map(|previous| &previous.header));
-        let segment_bytes = neighbour.map_or(0, |header| header.segment_bytes);
+        let mut segment_bytes = neighbour.map_or(0, |header| header.segment_bytes);
+        if let Some(End { offset: Some(end_offset), .. }) = next_start {
+            // The missing segment may have been longer than its neighbours.
+            let block_bytes = self.superblock.block_bytes;
+            segment_bytes = segment_bytes_reaching(end_offset, segment_bytes, block_bytes)
+                .unwrap_or(segment_bytes);
+        }
         let header = self.derived_header(number, previous, segment_bytes)?;
 
         let mut walk = Walk::at(&header, self.superblock.cut);

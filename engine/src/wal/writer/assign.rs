@@ -30,12 +30,12 @@ impl Writer {
         let next_segment = if fits {
             None
         } else {
-            Some(self.take_next_segment(self.config.segment_bytes).ok_or(NoSegment)?)
+            Some(self.take_next_segment(self.next_segment_bytes()).ok_or(NoSegment)?)
         };
 
         self.time_ms = self.time_ms.max(now_ms);
         if let Some(next_segment) = next_segment {
-            let mut header = self.chain().segment_header(self.config.segment_bytes);
+            let mut header = self.chain().segment_header(next_segment.bytes);
             header.epoch = self.epoch;
             self.roll(next_segment, header);
         }
@@ -48,6 +48,33 @@ impl Writer {
         let target = segment.clone();
         segment.offset += to_u64(length);
         Ok(target)
+    }
+
+    /// The length of the next segment, if this writer starts it: the planned length, or more if the
+    /// open batch needs that. A prepared segment of a greater length is used as it is, unless it
+    /// exceeds the configured one.
+    pub(crate) fn next_segment_bytes(&self) -> u64 {
+        let block_bytes = u64::from(self.config.block_bytes);
+        // One more block may be needed for an epoch start.
+        let mut batch_bytes = to_u64(self.open_batch_bytes()) + block_bytes;
+        if self.segment.as_ref().is_some_and(|active| active.has_space_for(batch_bytes)) {
+            batch_bytes = 0;
+        }
+        // The batches follow the block of the segment header.
+        let end_offset = block_bytes + batch_bytes;
+        let number = self.next_segment_number();
+        let bytes =
+            self.segment_lengths.bytes_reaching(number, end_offset, self.config.block_bytes);
+
+        match &self.next_segment {
+            Some(next) if (bytes..=self.config.segment_bytes).contains(&next.bytes) => next.bytes,
+            _ => bytes,
+        }
+    }
+
+    /// Whether the next segment is prepared, with a length that suits this writer's own batches.
+    pub(crate) fn can_roll(&self) -> bool {
+        self.has_next_segment(self.next_segment_bytes())
     }
 
     /// The values that the next batch must continue from: position, checksum, epoch and time.
@@ -70,9 +97,11 @@ impl Writer {
         let target = ActiveSegment {
             number: next.number,
             file: Arc::clone(&next.file),
+            bytes: next.bytes,
             offset: 0,
             data_end: header.data_end(),
         };
+        self.prewriting.handle_roll(&next);
         let end = LogPosition { segment: next.number, offset: to_u64(block_bytes), ..self.end };
         self.segment = Some(ActiveSegment { offset: end.offset, ..target.clone() });
         self.queue_write(&target, buffer.freeze(), end, Content::Segment(header, next.file));

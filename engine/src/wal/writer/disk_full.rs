@@ -85,6 +85,7 @@ impl DiskFullState {
             self.durable_segment = Some(ActiveSegment {
                 number: header.segment,
                 file: Arc::clone(file),
+                bytes: header.segment_bytes,
                 offset: 0,
                 data_end: header.data_end(),
             });
@@ -115,7 +116,8 @@ impl Writer {
         payload_bytes: usize,
         space_use: SpaceUse,
     ) -> bool {
-        let segment_bytes = self.config.segment_bytes;
+        let Some(active) = &self.segment else { return false };
+        let segment_bytes = active.bytes;
         // The space at the end of the segment that this kind of record may not use.
         let reserved_bytes = match space_use {
             SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,
@@ -125,8 +127,7 @@ impl Writer {
             SpaceUse::Frees => return false,
         };
         let needed_bytes = to_u64(self.buffer.open_bytes() + payload_bytes) + reserved_bytes;
-        !self.has_next_segment(segment_bytes)
-            && self.segment.as_ref().is_some_and(|active| !active.has_space_for(needed_bytes))
+        !self.can_roll() && !active.has_space_for(needed_bytes)
     }
 
     /// Stops retrying writes, because the log is being closed.
@@ -252,6 +253,8 @@ impl Writer {
                     number: header.segment,
                     file: Arc::clone(file),
                     bytes: header.segment_bytes,
+                    // The disk is full, so do not spend space on zeros.
+                    written_end: header.segment_bytes,
                 });
                 break;
             }

@@ -191,6 +191,11 @@ impl Writer {
         self.open = Some(OpenBatch::default());
     }
 
+    /// The length that the open batch would have if it were closed now; 0 if no batch is open.
+    pub(super) fn open_batch_bytes(&self) -> usize {
+        if self.open.is_some() { self.batch_bytes(self.open_payload_bytes()) } else { 0 }
+    }
+
     /// Length of the records and runs of the open batch; 0 if no batch is open.
     fn open_payload_bytes(&self) -> usize {
         let Some(open) = &self.open else { return 0 };

@@ -20,6 +20,7 @@ fn writer_with(buffer: Arc<ReplicationBuffer>) -> Writer {
         block_bytes: BLOCK,
         segment_bytes: SEGMENT,
         batch_bytes_max: 8 << 10,
+        prewrite_bytes: 32 << 10,
         inflight_bytes_max: 32 << 10,
         ..Config::default()
     };
@@ -39,7 +40,7 @@ fn writer_with(buffer: Arc<ReplicationBuffer>) -> Writer {
 fn prepare(writer: &mut Writer) {
     let number = writer.next_segment_number();
     let file = SimDisk::new(number).create("segment", SEGMENT).unwrap();
-    writer.handle_prepared(PreparedSegment { number, file, bytes: SEGMENT });
+    writer.handle_prepared(PreparedSegment { number, file, bytes: SEGMENT, written_end: 0 });
 }
 
 fn push(writer: &mut Writer, bytes: usize) -> (Lsn, Arc<Commit>) {
@@ -337,4 +338,49 @@ fn runs_of_one_producer_join() {
         .map(|r| (r.producer_id, r.first_sequence, r.first_record, r.record_count))
         .collect();
     assert_eq!(seen, [(7, 0, 0, 2), (9, 0, 2, 1), (7, 2, 3, 1), (7, 5, 4, 1)]);
+}
+
+/// Appends a record, and completes all writes that may start.
+fn append(writer: &mut Writer, bytes: usize) {
+    push(writer, bytes);
+    while let Poll::Write(write) = writer.poll_write(7) {
+        writer.handle_completion(write.id, Ok(()), &mut Vec::new());
+    }
+}
+
+/// PREWRITE-1.
+#[test]
+fn a_batch_waits_for_the_zeros_in_its_range() {
+    let mut writer = writer();
+    assert!(writer.start_prewrite().is_none(), "nothing was appended");
+    append(&mut writer, 100);
+    let zeros = writer.start_prewrite().unwrap().offsets;
+    assert!(zeros.start > writer.end.offset);
+
+    append(&mut writer, 100);
+    assert_eq!(writer.durable.offset, zeros.start, "a batch before the range does not wait");
+    push(&mut writer, 100);
+    assert!(matches!(writer.poll_write(7), Poll::AwaitZeros));
+    writer.handle_prewritten(&Ok(()));
+    assert_eq!(writes(&mut writer)[0].offset, zeros.start);
+}
+
+#[test]
+fn zeros_stay_ahead_of_the_log_and_end_after_a_failure() {
+    let mut writer = writer();
+    append(&mut writer, 100);
+    let mut zeros_end = None;
+    while let Some(prewrite) = writer.start_prewrite() {
+        assert!(zeros_end.is_none_or(|end| end == prewrite.offsets.start));
+        zeros_end = Some(prewrite.offsets.end);
+        writer.handle_prewritten(&Ok(()));
+    }
+    assert!((28 << 10..=32 << 10).contains(&(zeros_end.unwrap() - writer.end.offset)));
+
+    append(&mut writer, 7000);
+    assert_eq!(Some(writer.start_prewrite().unwrap().offsets.start), zeros_end);
+    writer.handle_prewritten(&Err(io::ErrorKind::StorageFull.into()));
+    append(&mut writer, 7000);
+    assert!(writer.start_prewrite().is_none());
+    assert_eq!(writer.durable.lsn, Lsn::new(4), "the appends continue");
 }

@@ -15,6 +15,7 @@ use std::sync::mpsc::sync_channel;
 use cairnlog_engine::format::batch_prefix::prefix;
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
+use cairnlog_engine::internals::segment_bytes_reaching;
 use cairnlog_engine::replica::{LeaderId, LogPosition, NewLineage, Promise, Replica};
 use cairnlog_engine::{Config, Lsn, Ticket};
 
@@ -241,9 +242,8 @@ impl<'a> Builder<'a> {
                         if object.end.lsn >= self.end_lsn {
                             break;
                         }
-                        log.replica
-                            .append_lost(object.end, log.segment_bytes)
-                            .map_err(to_log_error)?;
+                        let segment_bytes = self.length_of_segment(object.end.segment, log);
+                        log.replica.append_lost(object.end, segment_bytes).map_err(to_log_error)?;
                     }
                     Err(error) => return Err(error),
                 }
@@ -257,6 +257,15 @@ impl<'a> Builder<'a> {
             ticket.wait().map_err(to_log_error)?;
         }
         Ok(())
+    }
+
+    /// A length for a segment whose header is lost, such that all its objects fit. It may have been
+    /// longer than the first segment of the backup.
+    fn length_of_segment(&self, segment: u64, log: &OpenLog) -> u64 {
+        let last = self.plan.objects.iter().rfind(|object| object.end.segment == segment);
+        let end_offset = last.map_or(0, |object| object.end.offset);
+        segment_bytes_reaching(end_offset, log.segment_bytes, log.block_bytes)
+            .unwrap_or(log.segment_bytes)
     }
 
     /// Splits an object into writes, leaving out what precedes `resume_at` or follows the end of

@@ -85,7 +85,8 @@ fn leading(end: LogPosition, theirs: LogPosition) -> Node {
 fn all_waits_for_a_silent_member_until_it_is_out_of_service() {
     let end = place(1, 8192, 9);
     let node = leading(end, end);
-    let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, None);
+    let mut snapshot =
+        StatusSource::new(SegmentLengths::constant(SEGMENT_BYTES), OUT_OF_SERVICE_MS, None);
     let all = |snapshot: &mut StatusSource, now_ms| {
         snapshot.ack_progress(&node, end, end.lsn, now_ms).all_lsn
     };
@@ -105,7 +106,11 @@ fn all_waits_for_a_silent_member_until_it_is_out_of_service() {
 fn a_suspension_puts_no_follower_out_of_service() {
     let end = place(1, 8192, 9);
     let node = leading(end, end);
-    let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, Some(OUT_OF_SERVICE_MS));
+    let mut snapshot = StatusSource::new(
+        SegmentLengths::constant(SEGMENT_BYTES),
+        OUT_OF_SERVICE_MS,
+        Some(OUT_OF_SERVICE_MS),
+    );
     for (now_ms, in_service) in [(0, true), (900, true), (60_900, true), (61_000, false)] {
         let progress = snapshot.ack_progress(&node, end, Lsn::FIRST, now_ms);
         assert_eq!(progress.degraded, !in_service, "at {now_ms}");
@@ -119,7 +124,8 @@ fn a_follower_with_progress_is_still_behind() {
     let end = place(3, 8192, 90);
     let theirs = place(1, 4096, 5);
     let node = leading(end, theirs);
-    let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, None);
+    let mut snapshot =
+        StatusSource::new(SegmentLengths::constant(SEGMENT_BYTES), OUT_OF_SERVICE_MS, None);
     snapshot.ack_progress(&node, end, theirs.lsn, 0);
     let status = snapshot.status(&node, 700, end);
     let follower = &status.followers[&node_id(2)];
@@ -133,7 +139,8 @@ fn a_follower_with_progress_is_still_behind() {
 fn a_disconnected_follower_keeps_its_records() {
     let end = place(1, 8192, 9);
     let mut node = leading(end, end);
-    let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, None);
+    let mut snapshot =
+        StatusSource::new(SegmentLengths::constant(SEGMENT_BYTES), OUT_OF_SERVICE_MS, None);
     let having = |snapshot: &mut StatusSource, node: &Node| {
         let progress = snapshot.ack_progress(node, end, end.lsn, 0);
         progress.having(end.lsn).iter().map(|node| node.get()).collect::<Vec<_>>()
@@ -164,7 +171,8 @@ fn a_follower_that_needs_trimmed_records_is_reported() {
         (Some((1, 4096).into()), None)
     );
     assert_eq!(node.needed_segment(), 0, "node 3 may need all of it");
-    let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, None);
+    let mut snapshot =
+        StatusSource::new(SegmentLengths::constant(SEGMENT_BYTES), OUT_OF_SERVICE_MS, None);
     snapshot.ack_progress(&node, end, theirs.lsn, 0);
     for (first_segment, retained) in [(0, true), (1, true), (2, false), (3, false)] {
         snapshot.update_retained(&node, first_segment, (0, 0).into());
@@ -184,7 +192,11 @@ fn acks_degrade_to_local_without_a_quorum() {
     let end = place(1, 8192, 9);
     let theirs = place(1, 4096, 5);
     let node = leading(end, theirs);
-    let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, Some(AFTER_MS));
+    let mut snapshot = StatusSource::new(
+        SegmentLengths::constant(SEGMENT_BYTES),
+        OUT_OF_SERVICE_MS,
+        Some(AFTER_MS),
+    );
     let mut degraded = |durable: u64, commit: u64, now_ms| {
         let durable = place(1, 8192, durable);
         snapshot.ack_progress(&node, durable, Lsn::new(commit), now_ms).degraded

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::LeaderId;
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
+use cairnlog_engine::internals::SegmentLengths;
 use tokio::task::JoinHandle;
 
 use super::Opening;
@@ -111,7 +112,7 @@ impl Opening {
             storage: Arc::clone(storage),
             directory: config.directory.clone(),
             configured,
-            segment_bytes: config.engine.segment_bytes,
+            segment_bytes: SegmentLengths::of(&config.engine),
             retain_for_followers_bytes: config.retain_for_followers_bytes,
             out_of_service_ms: OUT_OF_SERVICE_MS,
             degrade_after_ms: config.degrade_after.map(in_ms),

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::SegmentLengths;
 use cairnlog_engine::replica::LeaderId;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
@@ -210,7 +211,7 @@ impl World {
             storage: Arc::clone(storage),
             directory: PathBuf::new(),
             configured: self.machines.keys().copied().collect(),
-            segment_bytes: SEGMENT_BYTES,
+            segment_bytes: SegmentLengths::constant(SEGMENT_BYTES),
             retain_for_followers_bytes: self.log_settings.retain_for_followers_bytes,
             out_of_service_ms: self.out_of_service_ms,
             degrade_after_ms: self.degrade_after_ms,

@@ -1,0 +1,83 @@
+//! Writes zeros ahead of the appends: to the start of a new segment, and to the active segment as
+//! the log advances. `wal::writer::prewrite` says why, and decides where.
+
+use std::io;
+use std::ops::Range;
+
+use super::{Maintenance, ZERO_PIECE_BYTES};
+use crate::disk::{Aligned, DiskFile};
+use crate::format::{pieces, to_u64, to_usize};
+use crate::log::shared::LogShared;
+use crate::wal::steps::Prewrite;
+
+/// A round of maintenance writes at most this many ranges to the active segment, so that its other
+/// steps also run while the log keeps pace with the zeros.
+const RANGES_PER_ROUND_MAX: usize = 16;
+
+impl LogShared {
+    /// Writes the zeros that are due in the active segment. The parameter shows that the caller
+    /// holds the lock of maintenance, which keeps the segment from being sealed or truncated.
+    ///
+    /// The zeros are not synced. A sync could consume the error of a concurrent batch, whose own
+    /// sync would then succeed.
+    pub(super) fn prewrite_active_segment(&self, _locked: &mut Maintenance) {
+        for _ in 0..RANGES_PER_ROUND_MAX {
+            let prewrite = self.lock_state().writer.start_prewrite();
+            let Some(Prewrite { file, offsets }) = prewrite else { return };
+            let result = write_zeros(&*file, offsets, || Ok(()));
+            self.reset_maintenance_stall_timer();
+            self.lock_state().writer.handle_prewritten(&result);
+            self.resumed.notify_all();
+        }
+    }
+
+    /// Writes zeros to the start of a new segment file of `bytes` bytes. Returns where they end.
+    pub(super) fn prewrite_new_segment(
+        &self,
+        maintenance: &mut Maintenance,
+        file: &dyn DiskFile,
+        bytes: u64,
+    ) -> io::Result<u64> {
+        let end = if self.config.prewrites_segments && !file.is_preallocated() {
+            // Only writing claims the space, so that a full disk shows now and not in an append.
+            bytes
+        } else if self.lock_state().writer.wants_zeros() {
+            let block_bytes = u64::from(self.config.block_bytes);
+            self.config.prewrite_bytes.min(bytes).next_multiple_of(block_bytes)
+        } else {
+            0
+        };
+
+        write_zeros(file, 0..end, || {
+            self.reset_stall_timers();
+            // Zeroing a large segment takes many seconds, and neither the periodic check for
+            // deleted files nor closing the log must wait that long.
+            self.check_directory_entries(maintenance).map_err(io::Error::other)?;
+            if self.threads.is_stopping() {
+                return Err(io::Error::other("the log is closed"));
+            }
+            Ok(())
+        })?;
+        Ok(end)
+    }
+}
+
+/// Fills a range with zeros. Calls `before_next_piece` between two writes, and stops if it fails.
+fn write_zeros(
+    file: &dyn DiskFile,
+    offsets: Range<u64>,
+    mut before_next_piece: impl FnMut() -> io::Result<()>,
+) -> io::Result<()> {
+    if offsets.is_empty() {
+        return Ok(());
+    }
+    let bytes = (offsets.end - offsets.start).min(to_u64(ZERO_PIECE_BYTES));
+    let zeros = Aligned::zeroed(to_usize(bytes));
+    for (offset, length) in pieces(offsets.clone(), ZERO_PIECE_BYTES) {
+        if offset > offsets.start {
+            before_next_piece()?;
+        }
+        file.write_at(&zeros[..length], offset)?;
+    }
+    Ok(())
+}

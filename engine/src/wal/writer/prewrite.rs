@@ -1,0 +1,128 @@
+//! Decides where zeros are written ahead of the end of the log, and keeps batches out of that range
+//! meanwhile.
+//!
+//! The first write to an allocated block changes metadata of the file system, and making that
+//! change durable takes about as long as a small write itself. To *prewrite* is to pay this cost in
+//! the background, once for many blocks. But then every block is written twice, which costs more
+//! than it saves if the writes are large. So zeros are written only while the load is light.
+//!
+//! Invariant
+//!  PREWRITE-1. Zeros never overwrite a batch. Their range starts after all assigned positions, and
+//!      no write that reaches into the range starts before the zeros have been written. Tests:
+//!      `a_batch_waits_for_the_zeros_in_its_range`, `batches_that_overtake_the_zeros_are_kept`.
+//!
+//! Crash: the zeros need not be durable. With or without them, no batch follows the end of the log.
+
+use std::io;
+use std::sync::Arc;
+
+use super::{AssignedWrite, Writer};
+use crate::format::{COUNT_MAX, to_u64};
+use crate::wal::steps::{PreparedSegment, Prewrite};
+
+/// The load is heavy if, on average, a write starts with this many bytes in flight, including its
+/// own. Writing that many zeros takes about as long as the change of metadata that they avoid.
+const HEAVY_LOAD_BYTES: usize = 128 << 10;
+/// Each write contributes one part in this many to the average.
+const AVERAGED_WRITES: usize = 16;
+/// `Config::prewrite_bytes` is written in this many pieces.
+const PIECES: u64 = 8;
+/// A `written_end` beyond the end of any segment.
+const NO_MORE_ZEROS: u64 = COUNT_MAX;
+
+/// The load of the log, and how far its active segment has been written.
+#[derive(Debug, Default)]
+pub(super) struct Prewriting {
+    /// The moving average of the bytes in flight when a write starts. 0 before the first write.
+    load_bytes: usize,
+    /// The segment that `written_end` belongs to.
+    segment: u64,
+    /// The blocks before this offset need no zeros.
+    written_end: u64,
+    in_flight: Option<ZerosInFlight>,
+}
+
+/// The range that is being filled with zeros.
+#[derive(Clone, Copy, Debug)]
+struct ZerosInFlight {
+    segment: u64,
+    start: u64,
+    end: u64,
+}
+
+impl Prewriting {
+    /// Records that a write starts, and that `in_flight_bytes` are in flight with it.
+    pub(super) fn handle_write(&mut self, in_flight_bytes: usize) {
+        self.load_bytes -= self.load_bytes / AVERAGED_WRITES;
+        self.load_bytes += in_flight_bytes / AVERAGED_WRITES;
+    }
+
+    /// Records that `segment` becomes the active one.
+    pub(super) fn handle_roll(&mut self, segment: &PreparedSegment) {
+        self.segment = segment.number;
+        self.written_end = segment.written_end;
+    }
+
+    /// Whether this write must wait for the zeros in flight (PREWRITE-1).
+    pub(super) fn blocks(&self, assigned: &AssignedWrite) -> bool {
+        let end_offset = assigned.write.offset + to_u64(assigned.write.bytes.len());
+        self.in_flight
+            .is_some_and(|zeros| zeros.segment == assigned.end.segment && end_offset > zeros.start)
+    }
+}
+
+impl Writer {
+    /// Whether zeros pay at the current load.
+    pub(crate) fn wants_zeros(&self) -> bool {
+        self.config.prewrites_segments && self.prewriting.load_bytes < HEAVY_LOAD_BYTES
+    }
+
+    /// Whether the next write must wait for zeros that are being written.
+    pub(crate) fn awaits_zeros(&self) -> bool {
+        self.ready.front().is_some_and(|next| self.prewriting.blocks(next))
+    }
+
+    /// The next range of the active segment to fill with zeros, if one is due. The caller must
+    /// report the result to [`Writer::handle_prewritten`].
+    pub(crate) fn start_prewrite(&mut self) -> Option<Prewrite> {
+        assert!(self.prewriting.in_flight.is_none(), "one range is prewritten at a time");
+        let has_written = self.prewriting.load_bytes > 0;
+        let can_write = !self.is_poisoned() && !self.is_blocked_by_full_disk();
+        if !has_written || !can_write || !self.wants_zeros() {
+            return None;
+        }
+        let active = self.segment.as_ref()?;
+        if self.prewriting.segment != active.number {
+            // The log was opened in this segment, or has rolled back to it. It is unknown which of
+            // the remaining blocks were written before.
+            self.prewriting.segment = active.number;
+            self.prewriting.written_end = 0;
+        }
+
+        let block_bytes = u64::from(self.config.block_bytes);
+        let piece_bytes = (self.config.prewrite_bytes / PIECES).max(1);
+        let piece_bytes = piece_bytes.min(active.bytes).next_multiple_of(block_bytes);
+        // If the log has overtaken the zeros, they start a little ahead, so that the next batches
+        // need not wait for them.
+        let margin_bytes = (piece_bytes / PIECES).next_multiple_of(block_bytes);
+        let start = self.prewriting.written_end.max(active.offset + margin_bytes);
+        let end = (start + piece_bytes).min(active.data_end);
+        if start >= end || end - active.offset > self.config.prewrite_bytes {
+            return None;
+        }
+
+        self.prewriting.in_flight = Some(ZerosInFlight { segment: active.number, start, end });
+        Some(Prewrite { file: Arc::clone(&active.file), offsets: start..end })
+    }
+
+    /// Accepts the result of writing zeros, and lets batches into their range.
+    ///
+    /// A failure ends the zeros in that segment, and nothing else: they only save time. If the
+    /// blocks are bad or the disk is full, the write of a batch finds that out too.
+    pub(crate) fn handle_prewritten(&mut self, result: &io::Result<()>) {
+        let zeros = self.prewriting.in_flight.take().expect("a prewrite was started");
+        if self.prewriting.segment == zeros.segment {
+            self.prewriting.written_end = if result.is_ok() { zeros.end } else { NO_MORE_ZEROS };
+        }
+    }
+}
