@@ -153,6 +153,65 @@ fn an_old_server_takes_what_it_can() {
     node.stop();
 }
 
+/// Makes the node with this number the leader.
+fn lead(cluster: &Cluster<Loopback>, number: usize) {
+    eventually("another leader", || {
+        if cluster.leader() == number {
+            return Ok(());
+        }
+        let to = ["--to".to_owned(), number.to_string()];
+        let done = cluster.client("handover", &[1, 2, 3]).args(to).output().unwrap();
+        Err(format!("{done:?}"))
+    });
+}
+
+/// About 4 MB of lines, which fill the first two segments of a new log.
+fn lines_for_two_segments(letter: &str) -> String {
+    format!("{}\n", letter.repeat(9999)).repeat(400)
+}
+
+/// The release gives 64 MiB to each segment, and this version less to the first ones.
+#[test]
+fn the_last_release_continues_a_log_that_started_small() {
+    let Some(released) = released() else { return };
+    let scratch = Scratch::new();
+    let new = |command: &str| cairnlog(command, &scratch.log());
+    let old = |command: &str| of_program(&released, &new(command));
+    let mut expected = String::new();
+    for (mut append, letter) in [(new("append"), "a"), (old("append"), "b"), (new("append"), "c")] {
+        let lines = lines_for_two_segments(letter);
+        assert_code(&feed(&mut append, lines.as_bytes()), 0);
+        expected += &lines;
+        assert!(answer(&mut old("read")) == expected.as_bytes(), "after {letter}");
+        answer(&mut old("verify"));
+    }
+    assert!(answer(&mut new("read")) == expected.as_bytes());
+    answer(&mut new("verify"));
+}
+
+#[test]
+fn the_last_release_follows_and_leads_a_log_that_started_small() {
+    let Some(released) = released() else { return };
+    let mut cluster = Cluster::prepared(Loopback, &[]);
+    cluster.programs.insert(3, released);
+    cluster.start_all();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    let mut expected = String::new();
+    for (leader, letter) in [(1, "a"), (3, "b"), (2, "c")] {
+        lead(&cluster, leader);
+        let lines = lines_for_two_segments(letter);
+        assert_code(&feed(&mut cluster.client("append", &[1, 2, 3]), lines.as_bytes()), 0);
+        expected += &lines;
+        cluster.wait_until_equal(cluster.leader());
+    }
+    for number in 1..=NODES {
+        let read = answer(&mut cluster.client("read", &[number]));
+        assert!(read == expected.as_bytes(), "node {number}");
+    }
+    let leader = cluster.leader();
+    cluster.stop_and_compare(leader);
+}
+
 /// The old node keeps records that the new ones have dropped. Each kind leads once, and fills the
 /// other.
 #[test]
@@ -164,16 +223,6 @@ fn only_new_nodes_drop_dead_records() {
     for number in [2, 3] {
         cluster.start_with(number, &["--undo-seconds", "1"]);
     }
-    let lead = |cluster: &Cluster<Loopback>, number: usize| {
-        eventually("another leader", || {
-            if cluster.leader() == number {
-                return Ok(());
-            }
-            let to = ["--to".to_owned(), number.to_string()];
-            let done = cluster.client("handover", &[1, 2, 3]).args(to).output().unwrap();
-            Err(format!("{done:?}"))
-        });
-    };
     let chat = |cluster: &Cluster<Loopback>, name: &str| {
         // The old node does not tell how long a batch may be.
         let lines = format!("{}\n", "z".repeat(9000)).repeat(5);
