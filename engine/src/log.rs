@@ -23,6 +23,7 @@ pub(crate) mod commit_thread;
 pub(crate) mod committer;
 mod create;
 mod damage;
+mod idle;
 #[cfg(all(test, shuttle))]
 mod interleavings;
 pub(crate) mod maintenance;

@@ -5,84 +5,32 @@
 //! filled is *open*. A finished part is *frozen*: it becomes an immutable [`Shared`] slice. A
 //! [`Pool`] reuses buffers of one size and keeps at most `buffers_max` idle.
 //!
+//! `memory` provides the bytes as anonymous maps. Files are never mapped, because an unreadable
+//! sector must be an error, and not SIGBUS.
+//!
 //! Invariants
 //!  MEMORY-1. A byte is either in the open part of one [`Appendable`], which alone accesses it, or
 //!      frozen and never written again. Test: `frozen_bytes_do_not_change`.
-//!  MEMORY-2. Every readable byte was written since the buffer was taken from the pool. Test:
-//!      `a_reused_buffer_shows_no_old_bytes`.
+//!  MEMORY-2. Every readable byte of an [`Appendable`] was written since the buffer was created or
+//!      taken from the pool. Test: `a_reused_buffer_shows_no_old_bytes`.
 //!  MEMORY-3. If every frozen part is a whole number of blocks, every open part starts at a block
 //!      boundary.
 #![allow(unsafe_code)]
 
-use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
+mod memory;
+
 use std::fmt;
 use std::ops::{Deref, DerefMut, Range};
-use std::ptr::NonNull;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+pub(crate) use memory::release_maps_unused_for;
+use memory::{Memory, Pages};
 
 use crate::sync::plain::Mutex;
 
 /// Alignment of every buffer. A file that needs more is accessed through the page cache.
 pub const ALIGNMENT: usize = 4096;
-
-/// An aligned allocation. It does not track which bytes are initialized or shared.
-struct Memory {
-    /// The allocation. It is `ALIGNMENT` bytes longer than the buffer and is aligned by hand,
-    /// because allocators waste space between large aligned allocations.
-    allocated: NonNull<u8>,
-    /// The first aligned byte of the allocation, where the buffer begins.
-    start: NonNull<u8>,
-    bytes: usize,
-}
-
-// SAFETY: the memory is owned, and all access goes through `Aligned` and `Appendable`, which follow
-// MEMORY-1.
-unsafe impl Send for Memory {}
-// SAFETY: by MEMORY-1, concurrent access is to disjoint or to frozen bytes.
-unsafe impl Sync for Memory {}
-
-impl Memory {
-    fn layout(bytes: usize) -> Layout {
-        Layout::from_size_align(bytes + ALIGNMENT, 1).expect("buffers are far below isize::MAX")
-    }
-
-    fn zeroed(bytes: usize) -> Memory {
-        assert!(bytes > 0, "buffers are not empty");
-        let layout = Memory::layout(bytes);
-        // SAFETY: the layout has a size above zero.
-        let allocated = unsafe { alloc_zeroed(layout) };
-        let Some(allocated) = NonNull::new(allocated) else { handle_alloc_error(layout) };
-        // SAFETY: `bytes` fit after the next multiple of `ALIGNMENT`.
-        let start = unsafe { allocated.add(allocated.align_offset(ALIGNMENT)) };
-        Memory { allocated, start, bytes }
-    }
-
-    /// # Safety
-    /// No thread writes the range while the slice exists.
-    unsafe fn slice(&self, range: Range<usize>) -> &[u8] {
-        assert!(range.start <= range.end && range.end <= self.bytes);
-        // SAFETY: inside the allocation, initialized since `zeroed`; not written, as the caller
-        // guarantees.
-        unsafe { std::slice::from_raw_parts(self.start.as_ptr().add(range.start), range.len()) }
-    }
-
-    /// # Safety
-    /// No other code accesses the range while the slice exists.
-    #[expect(clippy::mut_from_ref, reason = "exclusive use of the range is the caller's contract")]
-    unsafe fn slice_mut(&self, range: Range<usize>) -> &mut [u8] {
-        assert!(range.start <= range.end && range.end <= self.bytes);
-        // SAFETY: inside the allocation, initialized since `zeroed`; exclusive, as the caller
-        // guarantees.
-        unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr().add(range.start), range.len()) }
-    }
-}
-
-impl Drop for Memory {
-    fn drop(&mut self) {
-        // SAFETY: allocated in `zeroed` with the same layout, and dropped once.
-        unsafe { dealloc(self.allocated.as_ptr(), Memory::layout(self.bytes)) }
-    }
-}
 
 /// An owned, aligned buffer of fixed length.
 pub struct Aligned(Memory);
@@ -93,26 +41,32 @@ impl Aligned {
     pub fn zeroed(bytes: usize) -> Aligned {
         Aligned(Memory::zeroed(bytes))
     }
+
+    /// A buffer that may hold the bytes of an earlier one, even those of another log. The caller
+    /// must use only the bytes that it has written or read into the buffer.
+    pub(crate) fn uncleared(bytes: usize) -> Aligned {
+        Aligned(Memory::uncleared(bytes, Pages::Huge))
+    }
 }
 
 impl Deref for Aligned {
     type Target = [u8];
     fn deref(&self) -> &[u8] {
         // SAFETY: the buffer is owned, and writing needs `&mut self`.
-        unsafe { self.0.slice(0..self.0.bytes) }
+        unsafe { self.0.slice(0..self.0.len()) }
     }
 }
 
 impl DerefMut for Aligned {
     fn deref_mut(&mut self) -> &mut [u8] {
         // SAFETY: the buffer is owned, and `&mut self` is exclusive.
-        unsafe { self.0.slice_mut(0..self.0.bytes) }
+        unsafe { self.0.slice_mut(0..self.0.len()) }
     }
 }
 
 impl fmt::Debug for Aligned {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Aligned({} bytes)", self.0.bytes)
+        write!(f, "Aligned({} bytes)", self.0.len())
     }
 }
 
@@ -124,6 +78,8 @@ struct PoolState {
     buffer_bytes: usize,
     buffers_max: usize,
     free: Mutex<Vec<Memory>>,
+    /// Whether the pool has created its first buffer.
+    is_used: AtomicBool,
 }
 
 /// A panic cannot leave the free list inconsistent, because nothing panics under its lock.
@@ -133,7 +89,12 @@ impl Pool {
     /// A pool of buffers of `buffer_bytes` bytes. It keeps at most `buffers_max` idle ones.
     #[must_use]
     pub fn new(buffer_bytes: usize, buffers_max: usize) -> Pool {
-        Pool(Arc::new(PoolState { buffer_bytes, buffers_max, free: Mutex::default() }))
+        Pool(Arc::new(PoolState {
+            buffer_bytes,
+            buffers_max,
+            free: Mutex::default(),
+            is_used: AtomicBool::new(false),
+        }))
     }
 
     /// Length of each buffer.
@@ -150,9 +111,30 @@ impl Pool {
             return Appendable::alone(bytes);
         }
         let idle = self.0.free.lock().pop();
-        let memory = idle.unwrap_or_else(|| Memory::zeroed(self.0.buffer_bytes));
+        let memory = idle.unwrap_or_else(|| self.new_memory());
         let memory = Arc::new(Pooled { memory: Some(memory), pool: Some(self.clone()) });
         Appendable { memory, open: 0..0 }
+    }
+
+    /// The first buffer has normal pages, so that a log with few records takes little memory.
+    fn new_memory(&self) -> Memory {
+        let is_used = self.0.is_used.swap(true, Ordering::Relaxed);
+        let pages = if is_used { Pages::Huge } else { Pages::Normal };
+        Memory::uncleared(self.0.buffer_bytes, pages)
+    }
+
+    /// Returns the idle buffers to the system.
+    pub(crate) fn release_idle(&self) {
+        let idle = std::mem::take(&mut *self.0.free.lock());
+        for memory in idle {
+            memory.release();
+        }
+    }
+
+    /// Number of idle buffers.
+    #[cfg(all(test, not(shuttle)))]
+    pub(crate) fn idle_count(&self) -> usize {
+        self.0.free.lock().len()
     }
 }
 
@@ -198,7 +180,8 @@ impl Appendable {
     /// A buffer of exactly `bytes` bytes without a pool.
     #[must_use]
     pub fn alone(bytes: usize) -> Appendable {
-        let memory = Arc::new(Pooled { memory: Some(Memory::zeroed(bytes)), pool: None });
+        let memory = Memory::uncleared(bytes, Pages::Huge);
+        let memory = Arc::new(Pooled { memory: Some(memory), pool: None });
         Appendable { memory, open: 0..0 }
     }
 
@@ -211,7 +194,7 @@ impl Appendable {
     /// Bytes that still fit after the open part.
     #[must_use]
     pub fn room(&self) -> usize {
-        self.memory.memory().bytes - self.open.end
+        self.memory.memory().len() - self.open.end
     }
 
     /// Appends to the open part. Panics if `bytes` is longer than [`Appendable::room`].
@@ -346,5 +329,18 @@ mod tests {
         let aligned = Aligned::zeroed(10);
         assert_eq!(aligned.as_ptr() as usize % ALIGNMENT, 0);
         assert_eq!(&aligned[..], &[0; 10]);
+    }
+
+    #[test]
+    fn a_reused_map_is_aligned_and_zeroed() {
+        for bytes in [128 << 10, (1 << 20) + 1, 3 << 20] {
+            for _ in 0..3 {
+                let mut aligned = Aligned::zeroed(bytes);
+                assert_eq!(aligned.as_ptr() as usize % ALIGNMENT, 0);
+                assert_eq!(aligned.len(), bytes);
+                assert!(aligned.iter().all(|byte| *byte == 0));
+                aligned.fill(0xff);
+            }
+        }
     }
 }

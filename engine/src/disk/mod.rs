@@ -20,6 +20,7 @@ mod uring;
 #[cfg(all(test, shuttle))]
 pub(crate) use backend::BlockingQueue;
 pub use backend::{Backend, BackendChoice};
+pub(crate) use buffer::release_maps_unused_for;
 pub use buffer::{ALIGNMENT, Aligned, Appendable, Pool, Shared};
 pub use filesystem::{check_locks, direct_block_bytes, has_copies};
 pub use os::{CONTROL_DIRECTORY, DurableWrite, LOGS_DIRECTORY, OsDisk, Probe};

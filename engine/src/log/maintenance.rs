@@ -128,6 +128,7 @@ impl LogShared {
             while !self.threads.is_stopping() && self.run_maintenance() {
                 self.threads.segment_started.wait_and_clear(ROUND_PAUSE);
             }
+            self.release_idle_buffers();
         }
     }
 

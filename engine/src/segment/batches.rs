@@ -179,7 +179,7 @@ impl Window {
     fn read(&mut self, offset: u64, bytes: usize) -> io::Result<()> {
         // Reuse the buffer, unless its size is wrong or returned records still refer to it.
         if self.buffer.len() != bytes || Arc::get_mut(&mut self.buffer).is_none() {
-            self.buffer = Arc::new(Aligned::zeroed(bytes));
+            self.buffer = Arc::new(Aligned::uncleared(bytes));
         }
         let buffer = Arc::get_mut(&mut self.buffer).expect("a shared buffer was replaced above");
         self.start = offset;

@@ -102,6 +102,11 @@ impl ReceiveBuffer {
         *current = Some(buffer);
         copy
     }
+
+    /// Returns the buffers that no piece uses to the system.
+    pub(crate) fn release_idle(&self) {
+        self.pool.release_idle();
+    }
 }
 
 /// Copies bytes into a new allocation, outside any pool.

@@ -154,6 +154,13 @@ impl ReplicationBuffer {
         }
     }
 
+    /// Removes all pieces, which must be durable: readers then get them from the segments.
+    pub(crate) fn take_pieces(&self) -> VecDeque<BufferedPiece> {
+        let mut state = self.state.lock();
+        state.bytes = 0;
+        std::mem::take(&mut state.pieces)
+    }
+
     /// Drops all pieces. The log ends at `end` from now on.
     pub(crate) fn restart(&self, end: LogPosition) {
         let mut state = self.state.lock();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::Writer;
 use crate::Lsn;
-use crate::disk::Appendable;
+use crate::disk::{Appendable, Pool};
 use crate::format::batch::{HEADER_BYTES, Kind, RECORD_PREFIX_BYTES, batch_bytes, finish_at_level};
 use crate::format::bytes::to_u32;
 use crate::format::stream_runs::{is_stream_run, resolve_stream_id};
@@ -179,6 +179,11 @@ impl Writer {
         self.queue_batch(&target, &header, buffer.freeze());
         self.epoch_start = None;
         Ok(())
+    }
+
+    /// The pool of the buffers in which batches are opened.
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.pool
     }
 
     /// Opens a batch in a buffer that has at least `length` free bytes.
