@@ -39,8 +39,11 @@ const SCAN_BYTES: u64 = 1 << 20;
 /// The read size through the page cache. This much data stays in the CPU cache until its batches
 /// are verified.
 const PIECE_BYTES: u64 = 128 << 10;
-/// A read that takes longer than this is assumed to have missed the page cache.
+/// A read is assumed to have missed the page cache if it takes longer than this, and is also slower
+/// than [`CACHED_BYTES_PER_US_MIN`].
 const CACHED_READ_TIME_MAX: Duration = Duration::from_micros(200);
+/// The lowest rate of a copy from the page cache: 2.5 GB/s.
+const CACHED_BYTES_PER_US_MIN: u64 = 2500;
 /// How far to prefetch ahead of a reader, to keep the disk busy.
 const PREFETCH_BYTES: u64 = 16 << 20;
 /// The size of each prefetch request.
@@ -67,6 +70,26 @@ impl ReadPath {
             ReadPath::PageCache => file.read_at(buffer, offset),
         }
     }
+}
+
+/// The lengths for one read of a [`Window`].
+#[derive(Clone, Copy, Debug)]
+struct ReadSize {
+    buffer_bytes: usize,
+    /// How much of the buffer is read. A direct read always covers the whole buffer.
+    read_bytes: usize,
+}
+
+impl ReadSize {
+    fn whole_buffer(bytes: usize) -> ReadSize {
+        ReadSize { buffer_bytes: bytes, read_bytes: bytes }
+    }
+}
+
+/// Whether a read of `bytes` that took `time` has probably waited for the disk.
+fn is_cache_miss(bytes: usize, time: Duration) -> bool {
+    let copy_time_max = Duration::from_micros(to_u64(bytes) / CACHED_BYTES_PER_US_MIN);
+    time > CACHED_READ_TIME_MAX && time > copy_time_max
 }
 
 /// A sliding view of a file.
@@ -156,36 +179,56 @@ impl Window {
         if offset >= self.no_readahead_before {
             self.prefetch(offset);
             let started = Instant::now();
-            let mut read_bytes = bytes.next_multiple_of(self.piece_bytes);
-            if self.path == ReadPath::Direct {
-                // A large batch is usually followed by more of them, so keep a large buffer.
-                read_bytes = read_bytes.max(self.buffer.len());
-            }
-            match self.read(offset, read_bytes) {
+            let size = self.size_with_readahead(bytes);
+            match self.read(offset, size) {
                 Err(error) if is_file_content_error(&error) => {
                     // The bad block may lie in the read-ahead only. Retry below with just the
                     // requested bytes.
-                    self.no_readahead_before = offset + to_u64(read_bytes);
+                    self.no_readahead_before = offset + to_u64(size.read_bytes);
                 }
                 result => {
-                    self.has_missed_cache |= started.elapsed() > CACHED_READ_TIME_MAX;
+                    self.has_missed_cache |= is_cache_miss(size.read_bytes, started.elapsed());
                     return result;
                 }
             }
         }
-        self.read(offset, bytes.next_multiple_of(self.file.direct_block_bytes()))
+        let block_bytes = self.file.direct_block_bytes();
+        self.read(offset, ReadSize::whole_buffer(bytes.next_multiple_of(block_bytes)))
     }
 
-    fn read(&mut self, offset: u64, bytes: usize) -> io::Result<()> {
+    /// How much to read if `bytes` bytes are requested.
+    fn size_with_readahead(&self, bytes: usize) -> ReadSize {
+        let piece_bytes = self.piece_bytes;
+        if self.path == ReadPath::Direct {
+            // A large batch is usually followed by more of them, so keep a large buffer.
+            return ReadSize::whole_buffer(
+                bytes.next_multiple_of(piece_bytes).max(self.buffer.len()),
+            );
+        }
+        let reads_ahead = piece_bytes > ALIGNMENT;
+        if !reads_ahead || bytes <= piece_bytes / 2 {
+            return ReadSize::whole_buffer(bytes.next_multiple_of(piece_bytes));
+        }
+
+        // The next batch is probably large too. It would not fit into the rest of the buffer, and
+        // would be read again from its start, so only its header is read ahead.
+        let buffer_bytes = (bytes + 1).next_multiple_of(piece_bytes);
+        ReadSize { buffer_bytes, read_bytes: buffer_bytes.min(bytes + ALIGNMENT) }
+    }
+
+    fn read(&mut self, offset: u64, size: ReadSize) -> io::Result<()> {
         // Reuse the buffer, unless its size is wrong or returned records still refer to it.
-        if self.buffer.len() != bytes || Arc::get_mut(&mut self.buffer).is_none() {
-            self.buffer = Arc::new(Aligned::uncleared(bytes));
+        if self.buffer.len() != size.buffer_bytes || Arc::get_mut(&mut self.buffer).is_none() {
+            self.buffer = Arc::new(Aligned::uncleared(size.buffer_bytes));
         }
         let buffer = Arc::get_mut(&mut self.buffer).expect("a shared buffer was replaced above");
         self.start = offset;
         // If the read fails, the buffer holds nothing valid.
         self.filled = 0;
-        self.filled = self.path.read(&*self.file, buffer, offset)?;
+        self.filled = match self.path {
+            ReadPath::Direct => self.file.read_direct_at(buffer, offset)?,
+            ReadPath::PageCache => self.file.read_at(&mut buffer[..size.read_bytes], offset)?,
+        };
         Ok(())
     }
 
@@ -365,3 +408,6 @@ impl Window {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
