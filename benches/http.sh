@@ -14,24 +14,25 @@ own=${CAIRNLOG:-$here/../target/release/cairnlog}
 [[ -x peers/bin/ursula ]] || cargo install --locked --root peers durable-streams@0.1.5 s2-lite@0.43.4 ursula@0.11.5
 
 data=$(mktemp -d -p .)
-trap 'kill $(jobs -p) 2>/dev/null; wait; rm -rf "$data"' EXIT
+stop() { jobs -p | xargs -r kill 2>/dev/null || true; wait; }
+trap 'stop; rm -rf "$data"' EXIT
 start() { "$@" >> "$data/log" 2>&1 & }
 ready() { curl -s -o "$data/ready" --retry 20 --retry-connrefused --retry-delay 1 "$1"; }
 create() { curl -s -o "$data/created" -X PUT -H 'Content-Type: application/octet-stream' "$1"; }
+create_json() { curl -s -o "$data/created" -X PUT "$1"; }
 load() { wrk -t1 -c128 -d"${seconds}s" -s "$here/http.lua" "$1" -- "$2" "$3" | grep '^rate'; }
-# The same for the server with this process id, and its CPU time for an append: of the busiest thread, and of all.
+# Runs a load on the server whose process id is the first argument, and adds its CPU time for an append: of the busiest thread, and of all.
 load_of() {
     cpu "$1" > "$data/before"
-    line=$(load "$2" /v1/stream/a plain)
-    cpu "$1" | awk -v line="$line" -v seconds="$seconds" '
+    line=$(load "$2" "$3" "$4")
+    cpu "$1" | awk -v line="$line" '
         NR == FNR { before[$1] = $2; next }
         { ns = $2 - before[$1]; all += ns; if (ns > most) most = ns }
-        END { split(line, part); appends = part[2] * seconds * 1000
-              printf "%s busiest_us %.1f all_us %.1f\n", line, most / appends, all / appends }' "$data/before" -
+        END { words = split(line, part); appends = part[words]
+              printf "%s busiest_us %.1f all_us %.1f\n", line, most / appends / 1000, all / appends / 1000 }' "$data/before" -
 }
 # The nanoseconds of each thread. One may end meanwhile.
 cpu() { grep -s . /proc/"$1"/task/*/schedstat | tr : ' ' || true; }
-stop() { kill $(jobs -p); wait; }
 
 echo "== durable appends of 100 B, 128 connections, one node"
 start "$own" serve --dir "$data/own" --listen 127.0.0.1:27600 --http 127.0.0.1:27610
@@ -39,7 +40,7 @@ own_pid=$!
 if [[ -n ${BESIDE:-} ]]; then
     start "$BESIDE" serve --dir "$data/beside" --listen 127.0.0.1:27640 --http 127.0.0.1:27650
     beside_pid=$!
-    ready http://127.0.0.1:27650/readyz; create http://127.0.0.1:27650/v1/stream/a
+    ready http://127.0.0.1:27650/readyz; create_json http://127.0.0.1:27650/v1/streams/json; create http://127.0.0.1:27650/v1/stream/a
 fi
 start peers/bin/durable-streams-server --port 27620 --data-dir "$data/peer"
 mkdir "$data/s2"
@@ -63,15 +64,20 @@ start peers/bin/ursula server --config "$data/ursula.toml"
 start peers/bin/ursula server --preset default
 ready http://127.0.0.1:27610/readyz; ready http://127.0.0.1:27620/; ready http://127.0.0.1:27630/health
 for port in 27660 4437; do ready http://127.0.0.1:$port/readyz; create http://127.0.0.1:$port/benches; create http://127.0.0.1:$port/benches/a; done
+create_json http://127.0.0.1:27610/v1/streams/json
 create http://127.0.0.1:27610/v1/stream/a
 create http://127.0.0.1:27620/a
 curl -s -o "$data/basin" -H 'Content-Type: application/json' http://127.0.0.1:27630/v1/basins \
     -d '{"basin": "benches-http", "config": {"create_stream_on_append": true}}'
 for _ in $(seq "$rounds"); do
-    echo "cairnlog         $(load_of $own_pid http://127.0.0.1:27610)"
-    [[ -z ${BESIDE:-} ]] || echo "beside           $(load_of $beside_pid http://127.0.0.1:27650)"
+    echo "/v1/streams/ of"
+    echo "cairnlog         $(load_of "$own_pid" http://127.0.0.1:27610 /v1/streams/json/records records)"
+    [[ -z ${BESIDE:-} ]] || echo "beside           $(load_of "$beside_pid" http://127.0.0.1:27650 /v1/streams/json/records records)"
+    echo "s2-lite          $(load http://127.0.0.1:27630 /v1/streams/a/records s2-lite)"
+    echo "Durable Streams of"
+    echo "cairnlog         $(load_of "$own_pid" http://127.0.0.1:27610 /v1/stream/a plain)"
+    [[ -z ${BESIDE:-} ]] || echo "beside           $(load_of "$beside_pid" http://127.0.0.1:27650 /v1/stream/a plain)"
     echo "durable-streams  $(load http://127.0.0.1:27620 /a plain)"
-    echo "s2-lite          $(load http://127.0.0.1:27630 /v1/streams/a/records s2)"
     echo "ursula           $(load http://127.0.0.1:27660 /benches/a plain)"
     echo "ursula in memory $(load http://127.0.0.1:4437 /benches/a plain)"
 done
@@ -104,10 +110,13 @@ for n in 1 2 3; do start "$own" serve --dir "$data/$n" --node-id $n --http 127.0
 for n in 1 2 3; do ready http://127.0.0.1:2761$n/readyz; done
 leader=$(curl -s http://127.0.0.1:27611/status | sed 's/.*"leader":\([0-9]\).*/\1/')
 follower=$((leader % 3 + 1))
+create_json "http://127.0.0.1:2761$leader/v1/streams/json"
 create "http://127.0.0.1:2761$leader/v1/stream/a"
 for _ in $(seq "$rounds"); do
-    echo "leader    $(load "http://127.0.0.1:2761$leader" /v1/stream/a plain)"
-    echo "follower  $(load "http://127.0.0.1:2761$follower" /v1/stream/a plain)"
+    echo "/v1/streams/ leader    $(load "http://127.0.0.1:2761$leader" /v1/streams/json/records records)"
+    echo "/v1/streams/ follower  $(load "http://127.0.0.1:2761$follower" /v1/streams/json/records records)"
+    echo "/v1/stream/  leader    $(load "http://127.0.0.1:2761$leader" /v1/stream/a plain)"
+    echo "/v1/stream/  follower  $(load "http://127.0.0.1:2761$follower" /v1/stream/a plain)"
 done
 
 echo "== from an append to a live reader, at the leader and at a follower"

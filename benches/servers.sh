@@ -5,9 +5,9 @@
 #
 # Without a name, it runs both. All options are passed on; --help lists them.
 #
-# `servers` needs Redis and PostgreSQL. On Debian, as root, this script installs missing packages. Otherwise the table
-# shows which peer is left out. The packages start no services and create no database: the benchmark starts its own
-# servers in its own directory, and removes both.
+# `servers` needs NATS 2.10 or later (Debian 13 has it), Redis and PostgreSQL. `limits` needs wrk. On Debian, as root,
+# this script installs missing packages. Otherwise the table shows what is left out. The packages start no services and
+# create no database: the benchmark starts its own servers in its own directory, and removes both.
 set -eu
 
 here=$(pwd)
@@ -35,15 +35,18 @@ trap clean_up EXIT
 trap 'exit 130' INT TERM
 
 missing() {
+    case $tables in *limits) command -v wrk >/dev/null || echo wrk ;; esac
+    [ "$tables" != limits ] || return 0
+    command -v nats-server >/dev/null || echo nats-server
     command -v redis-server >/dev/null && command -v redis-cli >/dev/null || echo redis-server
     ls /usr/lib/postgresql/*/bin/postgres >/dev/null 2>&1 || echo postgresql
 }
 
-install_peers() {
+install_missing() {
     wanted=$(missing)
     [ -n "$wanted" ] || return 0
     if ! command -v apt-get >/dev/null || [ "$(id -u)" -ne 0 ]; then
-        say "not installed (only root on Debian can install them here):" $wanted
+        say "not installed (only root on Debian can install them here): $(echo "$wanted" | tr '\n' ' ')"
         return 0
     fi
     if [ ! -e "$policy" ]; then
@@ -57,13 +60,14 @@ install_peers() {
         echo 'create_main_cluster = false' >"$cluster"
     fi
     apt-get update >&2 || say "apt-get update failed"
-    # One by one, so that one failure does not affect the other package.
+    # One by one, so that one failure does not affect the other packages.
     for package in $wanted; do
         DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "$package" >&2 ||
             say "cannot install $package"
     done
     clean_up
-    made_policy= made_cluster=
+    made_policy=
+    made_cluster=
 }
 
 # Prints /var/tmp if --dir is not set and the user postgres has no access to the current directory.
@@ -85,7 +89,7 @@ servers | limits)
     shift
     ;;
 esac
-[ "$tables" = limits ] || install_peers
+install_missing
 cd "$root"
 cargo build --release --locked -p cairnlog -p cairnlog-benches \
     --bin cairnlog --bin servers --bin limits >&2

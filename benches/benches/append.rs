@@ -4,9 +4,12 @@
 //! other logs.
 
 use std::hint::black_box;
-use std::path::Path;
+use std::sync::Barrier;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use cairnlog_benches::load::record_of;
+use cairnlog_benches::scratch::ScratchDir;
 use cairnlog_benches::target::{Kind, Target};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 
@@ -14,14 +17,12 @@ const IN_FLIGHT: usize = 256;
 
 /// Runs `body` with a new engine, and then removes its files.
 fn with_engine(name: &str, body: impl FnOnce(&dyn Target)) {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("append-{name}"));
-    // Files of an interrupted run.
-    let _ = std::fs::remove_dir_all(&dir);
-    std::fs::create_dir_all(&dir).expect("the target directory is writable");
-    let engine = Kind::Engine.open(&dir).expect("the engine opens an empty directory");
+    let dir = ScratchDir::new(env!("CARGO_TARGET_TMPDIR"), &format!("append-{name}"))
+        .expect("the target directory is writable");
+    let engine =
+        Kind::EngineRecycled.open(dir.path()).expect("the engine opens an empty directory");
     body(&*engine);
     engine.close().expect("the engine closes without an error");
-    std::fs::remove_dir_all(&dir).expect("this benchmark made the directory");
 }
 
 fn bytes(record: &[u8]) -> Throughput {
@@ -41,6 +42,41 @@ fn durable(criterion: &mut Criterion) {
         });
     }
     group.finish();
+}
+
+/// In one iteration, each thread appends one record.
+fn group_commit(criterion: &mut Criterion) {
+    let mut group = criterion.benchmark_group("group_commit");
+    let record = record_of(1024);
+    with_engine("group-commit", |engine| {
+        for threads in [8, 64] {
+            group.throughput(Throughput::Elements(u64::try_from(threads).expect("a count fits")));
+            group.bench_function(BenchmarkId::from_parameter(threads), |bencher| {
+                bencher.iter_custom(|appends| append_in_threads(engine, threads, appends, &record));
+            });
+        }
+    });
+    group.finish();
+}
+
+/// Each thread makes `appends` durable appends. Returns the time until all threads have ended.
+fn append_in_threads(engine: &dyn Target, threads: usize, appends: u64, record: &[u8]) -> Duration {
+    let start = &Barrier::new(threads + 1);
+    let started = thread::scope(|scope| {
+        for writer_index in 0..threads {
+            scope.spawn(move || {
+                let mut writer = engine.durable(writer_index).expect("any thread can append");
+                start.wait();
+                for _ in 0..appends {
+                    writer.append(black_box(record)).expect("the disk works");
+                }
+            });
+        }
+        let started = Instant::now();
+        start.wait();
+        started
+    });
+    started.elapsed()
 }
 
 fn in_flight(criterion: &mut Criterion) {
@@ -78,5 +114,5 @@ fn buffered(criterion: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, durable, in_flight, buffered);
+criterion_group!(benches, durable, group_commit, in_flight, buffered);
 criterion_main!(benches);

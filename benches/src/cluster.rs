@@ -59,6 +59,15 @@ pub struct Load {
     pub in_flight: usize,
 }
 
+/// Where a load appends.
+#[derive(Clone, Copy, Debug)]
+pub enum Destination {
+    /// The log with this number, without a stream.
+    Log(u32),
+    /// The stream with this name. The load creates it.
+    Stream(&'static str),
+}
+
 /// The result of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadResult {
@@ -113,8 +122,21 @@ impl Cluster {
 
     /// Starts a node. Does not wait until the node is ready.
     pub fn start_node(&mut self, node: usize) -> Result<()> {
+        self.start_node_with(node, &[])
+    }
+
+    /// Stops a node with SIGTERM, and starts it with additional flags. Returns when the cluster is
+    /// ready.
+    pub fn restart_node(&mut self, node: usize, flags: &[&str]) -> Result<()> {
+        let process = self.nodes[node - 1].process.take().ok_or("the node is not running")?;
+        self.supervisor.end(process, Signal::TERM)?;
+        self.start_node_with(node, flags)?;
+        wait_until("Cairnlog", || self.is_complete())
+    }
+
+    fn start_node_with(&mut self, node: usize, flags: &[&str]) -> Result<()> {
         let mut serve = command(&self.program);
-        serve.arg("serve").arg("--dir").arg(self.dir.join(format!("node-{node}")));
+        serve.arg("serve").args(flags).arg("--dir").arg(self.dir_of(node));
         serve.arg("--node-id").arg(node.to_string());
         serve.arg("--http").arg(format!("127.0.0.1:{}", self.nodes[node - 1].http_port));
         serve.arg("--tls-dir").arg(self.dir.join(format!("tls/node-{node}")));
@@ -152,6 +174,18 @@ impl Cluster {
     /// The process id of a node.
     pub fn process_of(&self, node: usize) -> Result<u32> {
         self.nodes[node - 1].process.ok_or_else(|| "the node is not running".into())
+    }
+
+    /// The directory of a node's log.
+    #[must_use]
+    pub fn dir_of(&self, node: usize) -> PathBuf {
+        self.dir.join(format!("node-{node}"))
+    }
+
+    /// The HTTP port of a node.
+    #[must_use]
+    pub fn http_port_of(&self, node: usize) -> u16 {
+        self.nodes[node - 1].http_port
     }
 
     /// The process ids of all running nodes.
@@ -211,6 +245,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Creates a stream. Retries, because the first stream requires all nodes to be connected.
+    pub fn create_stream(&self, name: &str) -> Result<()> {
+        wait_until("the stream", || self.run(&["stream", "create", name]).map(|_| true))
+    }
+
     /// Runs a client command.
     pub fn run(&self, words: &[&str]) -> Result<String> {
         let mut client = command(&self.program);
@@ -220,16 +259,24 @@ impl Cluster {
 
     /// Runs a load on log 1 for `duration`, after a warm-up of half a second.
     pub fn load(&self, load: Load, duration: Duration) -> Result<LoadResult> {
-        self.load_on(1, load, duration)
+        self.load_on(Destination::Log(1), load, duration)
     }
 
-    /// Runs a load on one of several logs.
-    pub fn load_on(&self, log: u32, load: Load, duration: Duration) -> Result<LoadResult> {
+    /// Runs a load on a stream, or on one of several logs.
+    pub fn load_on(
+        &self,
+        destination: Destination,
+        load: Load,
+        duration: Duration,
+    ) -> Result<LoadResult> {
         let mut bench = command(&self.program);
         bench.args(["bench", "--format", "json", "--ack", load.ack]);
-        if log > 1 {
-            bench.arg("--log").arg(log.to_string());
-        }
+        match destination {
+            // Without `--log`, so that builds that have only one log can be measured.
+            Destination::Log(1) => &mut bench,
+            Destination::Log(log) => bench.arg("--log").arg(log.to_string()),
+            Destination::Stream(name) => bench.args(["--stream", name]),
+        };
         bench.arg("--server").arg(self.addresses().join(","));
         bench.arg("--tls-dir").arg(self.client_tls());
         bench.arg("--in-flight").arg(load.in_flight.to_string());
@@ -250,7 +297,8 @@ impl Drop for Cluster {
 }
 
 /// Runs `program` without the `CAIRNLOG_*` variables of the environment.
-fn command(program: &Path) -> Command {
+#[must_use]
+pub fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("CAIRNLOG_")) {

@@ -1,5 +1,5 @@
-//! The Cairnlog engine as a target, through its public API and with default settings except
-//! `retain_bytes`.
+//! The Cairnlog engine as a target, through its public API and with default settings. Only a log
+//! that recycles its segments has `retain_bytes`.
 //!
 //! Durability: `append` and `Ticket::wait` return when the record is on disk. `append_buffered`
 //! returns when the record is in memory, so a crash can lose it.
@@ -23,9 +23,15 @@ pub struct Engine {
 }
 
 impl Engine {
+    /// Opens a new log in `dir` that keeps all records.
+    pub fn open_growing(dir: &Path) -> Result<Self> {
+        let (log, _report) = Log::open(dir, Config::default())?;
+        Ok(Self { log })
+    }
+
     /// Opens a new log in `dir`, and appends twice the bytes that it retains. From then on it
     /// recycles segments.
-    pub fn open(dir: &Path) -> Result<Self> {
+    pub fn open_recycling(dir: &Path) -> Result<Self> {
         let mut config = Config::default();
         config.retain_bytes = Some(RECYCLE_BYTES);
         let (log, _report) = Log::open(dir, config)?;
@@ -35,7 +41,7 @@ impl Engine {
 }
 
 /// Appends `payload_bytes` in copies of `record`, and syncs.
-fn fill(log: &Log, record: &[u8], payload_bytes: u64) -> Result<()> {
+pub fn fill(log: &Log, record: &[u8], payload_bytes: u64) -> Result<()> {
     let records = payload_bytes / u64::try_from(record.len())?;
     for _ in 0..records {
         let _accepted = log.append_buffered(record)?;

@@ -1,10 +1,11 @@
 //! Benchmarks of the Cairnlog engine and server, and of their peers.
 //!
 //! - The binary `compare` measures the engine beside other embedded logs ([`workload`], [`peers`]).
-//! - The binary `servers` measures three nodes beside three nodes of Redis and of PostgreSQL.
-//! - The binary `limits` measures nodes beside the disk, a bare QUIC stream, and the engine alone.
+//! - The binary `servers` measures three nodes beside those of NATS, Redis and PostgreSQL.
+//! - The binary `limits` measures streams beside the log without streams, and nodes beside the
+//!   disk, a bare QUIC stream, and the engine alone.
 //! - The binary `streams` measures a log with many streams beside one without.
-//! - The criterion benches `append` and `read` compare the engine with its own previous run.
+//! - The criterion benches in `benches/` compare Cairnlog with its own previous run.
 //!
 //! All binaries take turns in rounds ([`rounds`]) and print the same table ([`report`]).
 //! `README.md` has the results and the method.
@@ -12,7 +13,7 @@
 //! # Features
 //!
 //! - `peers`: raft-engine, okaywal, fjall and commitlog. Without it, `compare` measures only the
-//!   engine and the bare loop [`peers::direct`].
+//!   engine, the bare loops and `fio`.
 
 pub mod aligned;
 pub mod cluster;
@@ -30,6 +31,7 @@ pub mod process;
 pub mod report;
 pub mod rounds;
 pub mod scan;
+pub mod scratch;
 pub mod target;
 pub mod workload;
 

@@ -1,7 +1,7 @@
 //! Kernel counters of the disk, the file system's journal and a process, and control of the page
 //! cache.
 //!
-//! Reads `/sys/dev/block`, `/proc/fs/jbd2` and `/proc/PID/status`. The disk's counters include the
+//! Reads `/sys/dev/block`, `/proc/fs/jbd2` and `/proc/PID`. The disk's counters include the
 //! writes of all other processes.
 
 use std::fs::{self, File};
@@ -13,7 +13,7 @@ use rustix::fs::{Advice, fadvise, major, minor, syncfs};
 
 use crate::Result;
 
-/// Always 512 in `/sys`, whatever the disk uses.
+/// Always 512 in `/sys` and in `stat`, whatever the disk uses.
 const SECTOR_BYTES: u64 = 512;
 const SECTORS_WRITTEN_FIELD: usize = 6;
 const FLUSHES_FIELD: usize = 15;
@@ -99,6 +99,23 @@ fn vm_rss_bytes(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kib: u64 = line.trim().strip_suffix(" kB")?.trim().parse().ok()?;
     Some(kib * 1024)
+}
+
+/// Bytes that a process has read with system calls, from the disk or the page cache.
+pub fn bytes_read_by(process: u32) -> Result<u64> {
+    let path = format!("/proc/{process}/io");
+    let counters = fs::read_to_string(&path)?;
+    let bytes = counters.lines().find_map(|line| line.strip_prefix("rchar: "));
+    Ok(bytes.ok_or_else(|| format!("no rchar in {path}"))?.parse()?)
+}
+
+/// Disk space of all files below `dir`, as `du` counts it: reserved blocks count, holes do not.
+pub fn allocated_bytes(dir: &Path) -> Result<u64> {
+    let mut bytes = 0;
+    for path in files_below(dir)? {
+        bytes += fs::metadata(path)?.blocks() * SECTOR_BYTES;
+    }
+    Ok(bytes)
 }
 
 /// Writes all dirty pages of the file system to disk, so that they do not slow down the next

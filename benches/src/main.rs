@@ -15,9 +15,12 @@ use clap::Parser;
 
 /// Measure the Cairnlog engine beside other embedded logs.
 ///
-/// Prints one Markdown table of medians, ratios and goals. In each round, each target has one turn
+/// Prints one Markdown table of medians and ratios. In each round, each target has one turn
 /// in a new directory, after a warm-up of 0.3 s. The peers need a build with `--features peers`.
 /// Run it on an idle machine, and compare only ratios from one run.
+///
+/// `engine` has default settings, so its log grows. `engine-recycled` keeps 256 MiB, and overwrites
+/// its old segments.
 ///
 /// An append counts when it is durable, except in buffered workloads. `direct` is not a log but a
 /// bare loop of one thread: `pwritev2` with `O_DIRECT` and `RWF_DSYNC`, or for a scan four reads of

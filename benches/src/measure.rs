@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::load::{Load, Outcome, SAMPLES_MAX, drive, record_of};
 use crate::machine::{Counters, sync_file_system};
+use crate::peers::fio;
 use crate::report::{Figures, Report, Row};
 use crate::target::Kind;
 use crate::workload::{Case, Task, Workload};
@@ -73,7 +74,21 @@ fn measure(workload: &Workload, case: Case, dir: &Path, settings: &Settings) -> 
     let record = record_of(workload.record_bytes);
     let duration = settings.duration;
     Ok(match case.task {
-        Task::Append(load) => timed(case.kind, load, &record, dir, duration)?.0.figures(),
+        Task::Append(load) => {
+            let (outcome, counters) = timed(case.kind, load, &record, dir, duration)?;
+            // Buffered records may reach the device after the measured time.
+            let is_durable = !matches!(load, Load::Buffered { .. });
+            let device_bytes = device_bytes_per_byte(&outcome, counters, record.len());
+            Figures { device_bytes: device_bytes.filter(|_| is_durable), ..outcome.figures() }
+        }
+        Task::Bandwidth(load) => {
+            let (outcome, _counters) = timed(case.kind, load, &record, dir, duration)?;
+            let value = outcome.figures().value * approximate(record.len().try_into()?);
+            Figures { value, ..Figures::default() }
+        }
+        Task::Fio => {
+            Figures { value: fio::bytes_per_second(dir, WARM_UP, duration)?, ..Figures::default() }
+        }
         Task::DeviceBytes(load) => {
             let (outcome, counters) = timed(case.kind, load, &record, dir, duration)?;
             per_append(&outcome, counters, record.len())?
@@ -107,12 +122,21 @@ fn timed(
     Ok((outcome, counters))
 }
 
+/// `None`: the device does not count written bytes.
+fn device_bytes_per_byte(
+    outcome: &Outcome,
+    counters: Counters,
+    record_bytes: usize,
+) -> Option<f64> {
+    let payload_bytes = outcome.appends * u64::try_from(record_bytes).ok()?;
+    Some(approximate(counters.written_bytes?) / approximate(payload_bytes))
+}
+
 fn per_append(outcome: &Outcome, counters: Counters, record_bytes: usize) -> Result<Figures> {
     let appends = approximate(outcome.appends);
-    let written_bytes = counters.written_bytes.ok_or("this device does not count written bytes")?;
-    let payload_bytes = outcome.appends * u64::try_from(record_bytes)?;
+    let device_bytes = device_bytes_per_byte(outcome, counters, record_bytes);
     Ok(Figures {
-        value: approximate(written_bytes) / approximate(payload_bytes),
+        value: device_bytes.ok_or("this device does not count written bytes")?,
         journal_commits: counters.journal_commits.map(|commits| approximate(commits) / appends),
         flushes: counters.flushes.map(|flushes| approximate(flushes) / appends),
         ..outcome.figures()

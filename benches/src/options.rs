@@ -2,8 +2,8 @@
 //!
 //! Exit codes: 0 the table is complete; 1 a measurement failed (the table shows the error) or the
 //! program could not run; 2 wrong usage; 130 stopped by Ctrl-C or SIGTERM. The table, the versions
-//! of the servers and the answer to `--list` go to standard output, everything else to standard
-//! error.
+//! of the servers and the answer to `--list` go to standard output. Everything else, also the
+//! table of goals, goes to standard error.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -16,7 +16,7 @@ use clap::error::ErrorKind;
 
 use crate::Result;
 use crate::process::Supervisor;
-use crate::report::{Report, markdown};
+use crate::report::{Report, goals_markdown, markdown};
 
 /// Options of all programs.
 #[derive(Debug, Args)]
@@ -125,10 +125,13 @@ pub fn whole_second(text: &str) -> Result<Duration> {
     if duration < Duration::from_secs(1) { Err("must be at least 1".into()) } else { Ok(duration) }
 }
 
-/// Prints the table, or the error. Returns the exit code.
+/// Prints the tables, or the error. Returns the exit code.
 pub fn finish(program: &str, outcome: Result<Vec<Report>>) -> ExitCode {
     match outcome {
         Ok(reports) => {
+            if let Some(goals) = goals_markdown(&reports) {
+                eprintln!("\n{goals}");
+            }
             print!("{}", markdown(&reports));
             if reports.iter().any(Report::has_failed) {
                 ExitCode::FAILURE

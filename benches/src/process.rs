@@ -128,7 +128,12 @@ impl Supervisor {
 
     /// Kills a server and its children with SIGKILL.
     pub fn kill(&self, id: u32) -> Result<()> {
-        self.signal(id, Signal::KILL)?;
+        self.end(id, Signal::KILL)
+    }
+
+    /// Sends a signal that ends a server, and waits for its end.
+    pub fn end(&self, id: u32, signal: Signal) -> Result<()> {
+        self.signal(id, signal)?;
         let mut children = self.children();
         let position = children.servers.iter().position(|server| server.id() == id);
         let killed = position.map(|position| children.servers.swap_remove(position));

@@ -1,10 +1,11 @@
-//! Results: the figures of each target, the goals, and the Markdown table that all binaries print.
+//! Results: the figures of each target, the goals, and the Markdown tables that all binaries print.
 //!
 //! The first row of a report is Cairnlog. Ratios are its figure divided by that of another row.
+//! The table of figures goes into `README.md` as it is, so goals have a table of their own.
 //! `rounds` takes the measurements.
 
 /// The columns of the table. A column without content is left out.
-const COLUMNS: [&str; 10] = [
+const COLUMNS: [&str; 9] = [
     "workload",
     "target",
     "median",
@@ -12,11 +13,10 @@ const COLUMNS: [&str; 10] = [
     "p50",
     "p99",
     "CPU s per 100k",
-    "Cairnlog ÷ target",
-    "goal",
-    "met",
+    "device bytes per byte",
+    "first row ÷ this row",
 ];
-const NUMBERS: std::ops::Range<usize> = 2..8;
+const NUMBERS: std::ops::Range<usize> = 2..COLUMNS.len();
 
 /// The figures of one turn, or their medians over the rounds. `None`: not measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -29,6 +29,8 @@ pub struct Figures {
     pub p99_ns: Option<f64>,
     /// CPU seconds of all nodes for 100,000 appends.
     pub cpu_seconds: Option<f64>,
+    /// Bytes written to the device, per byte of payload.
+    pub device_bytes: Option<f64>,
     /// FLUSH requests to the device, per append.
     pub flushes: Option<f64>,
     /// Commits of the file system's journal, per append.
@@ -59,6 +61,7 @@ impl Summary {
                 p50_ns: median_of(|turn| turn.p50_ns),
                 p99_ns: median_of(|turn| turn.p99_ns),
                 cpu_seconds: median_of(|turn| turn.cpu_seconds),
+                device_bytes: median_of(|turn| turn.device_bytes),
                 flushes: median_of(|turn| turn.flushes),
                 journal_commits: median_of(|turn| turn.journal_commits),
             },
@@ -105,7 +108,8 @@ impl Unit {
             Self::AppendsPerSecond => format!("{value:.0}/s"),
             Self::BytesPerSecond if value >= 1e9 => format!("{:.2} GB/s", value / 1e9),
             Self::BytesPerSecond => format!("{:.0} MB/s", value / 1e6),
-            Self::Bytes => format!("{:.1} MiB", value / 1_048_576.0),
+            Self::Bytes if value >= 1_048_576.0 => format!("{:.1} MiB", value / 1_048_576.0),
+            Self::Bytes => format!("{:.0} KiB", value / 1024.0),
             Self::Nanoseconds if value >= 1e9 => format!("{:.2} s", value / 1e9),
             Self::Nanoseconds if value >= 1e6 => format!("{:.2} ms", value / 1e6),
             Self::Nanoseconds if value >= 1e4 => format!("{:.0} µs", value / 1e3),
@@ -149,6 +153,12 @@ impl Goal {
     pub const fn ratio_at_least(limit: f64, row: &'static str) -> Self {
         let value = |report: &Report, row: &str| report.ratio(row, |medians| Some(medians.value));
         Self { row, figure: "", bound: Bound::AtLeast(limit), unit: Unit::Ratio, of: "", value }
+    }
+
+    /// The goal that Cairnlog's main figure, divided by that of `row`, is at most `limit`.
+    #[must_use]
+    pub const fn ratio_at_most(limit: f64, row: &'static str) -> Self {
+        Self { bound: Bound::AtMost(limit), ..Self::ratio_at_least(limit, row) }
     }
 
     /// The goal that the main figure of `row` is within `bound`.
@@ -241,12 +251,9 @@ impl Report {
     fn cells(&self, position: usize) -> [String; COLUMNS.len()] {
         let row = &self.rows[position];
         let title = if position == 0 { self.title } else { "" };
-        let goals = || self.goals.iter().filter(|goal| goal.row == row.name);
         let mut cells = [const { String::new() }; COLUMNS.len()];
         cells[0] = title.to_owned();
         cells[1] = row.name.to_owned();
-        cells[8] = goals().map(Goal::words).collect::<Vec<_>>().join("; ");
-        cells[9] = goals().map(|goal| goal.verdict(self)).collect::<Vec<_>>().join("; ");
         match &row.summary {
             Err(error) => {
                 cells[2] = format!("failed: {}", error.replace('|', "/").replace('\n', " "));
@@ -262,7 +269,8 @@ impl Report {
                 cells[4] = show(Unit::Nanoseconds, median.p50_ns);
                 cells[5] = show(Unit::Nanoseconds, median.p99_ns);
                 cells[6] = show(Unit::Number, median.cpu_seconds);
-                cells[7] = show(Unit::Ratio, ratio.filter(|_| is_comparable));
+                cells[7] = show(Unit::Number, median.device_bytes);
+                cells[8] = show(Unit::Ratio, ratio.filter(|_| is_comparable));
             }
         }
         cells
@@ -276,7 +284,7 @@ fn per_append(median: &Figures) -> String {
     format!(" ({flushes:.2} FLUSH, {commits} journal commits per append)")
 }
 
-/// Formats all reports as one Markdown table.
+/// Formats the figures of all reports as one Markdown table.
 #[must_use]
 pub fn markdown(reports: &[Report]) -> String {
     let cells_of = |report: &Report| -> Vec<_> {
@@ -298,6 +306,22 @@ pub fn markdown(reports: &[Report]) -> String {
         });
     }
     table
+}
+
+/// Formats the goals of all reports as one Markdown table. `None`: there are no goals.
+#[must_use]
+pub fn goals_markdown(reports: &[Report]) -> Option<String> {
+    let mut lines = String::new();
+    for report in reports {
+        for goal in report.goals {
+            let cells = [report.title, goal.row, &goal.words(), &goal.verdict(report)];
+            lines += &format!("| {} |\n", cells.join(" | "));
+        }
+    }
+    if lines.is_empty() {
+        return None;
+    }
+    Some(format!("| workload | target | goal | met |\n| --- | --- | --- | --- |\n{lines}"))
 }
 
 #[cfg(test)]
@@ -343,6 +367,7 @@ mod tests {
         assert_eq!(Unit::BytesPerSecond.show(5.1e9), "5.10 GB/s");
         assert_eq!(Unit::BytesPerSecond.show(249e6), "249 MB/s");
         assert_eq!(Unit::Bytes.show(67_108_864.0), "64.0 MiB");
+        assert_eq!(Unit::Bytes.show(20_480.0), "20 KiB");
         assert_eq!(Unit::Nanoseconds.show(110_400.0), "110 µs");
         assert_eq!(Unit::Nanoseconds.show(1.5e6), "1.50 ms");
         assert_eq!(Unit::Nanoseconds.show(1.5e9), "1.50 s");
@@ -355,15 +380,22 @@ mod tests {
             row("peer", Ok(summary(30_000.0, 100e3))),
             row("broken", Err("a | b\nc".to_owned())),
         ];
-        let table = markdown(&[Report { title: "8 writers", goals: GOALS, rows }]);
-        let expected = "\
-| workload | target | median | range | p50 | Cairnlog ÷ target | goal | met |
-| --- | --- | ---: | ---: | ---: | ---: | --- | --- |
-| 8 writers | Cairnlog | 60.0k/s | 60.0k/s to 60.0k/s | 110 µs | – | – | – |
-|  | peer | 30.0k/s | 30.0k/s to 30.0k/s | 100 µs | 2.00× | ≥ 2×; p50 ≤ 1.05× the peer's | yes (2.00×); **no** (1.10×) |
-|  | broken | failed: a / b c | – | – | – | – | – |
+        let reports = [Report { title: "8 writers", goals: GOALS, rows }];
+        let figures = "\
+| workload | target | median | range | p50 | first row ÷ this row |
+| --- | --- | ---: | ---: | ---: | ---: |
+| 8 writers | Cairnlog | 60.0k/s | 60.0k/s to 60.0k/s | 110 µs | – |
+|  | peer | 30.0k/s | 30.0k/s to 30.0k/s | 100 µs | 2.00× |
+|  | broken | failed: a / b c | – | – | – |
 ";
-        assert_eq!(table, expected);
+        assert_eq!(markdown(&reports), figures);
+        let goals = "\
+| workload | target | goal | met |
+| --- | --- | --- | --- |
+| 8 writers | peer | ≥ 2× | yes (2.00×) |
+| 8 writers | peer | p50 ≤ 1.05× the peer's | **no** (1.10×) |
+";
+        assert_eq!(goals_markdown(&reports).as_deref(), Some(goals));
     }
 
     #[test]

@@ -1,10 +1,15 @@
 //! Reads a whole log, with the engine or with a bare loop.
 //!
-//! The bare loop reads the same files as bytes, like `fio --rw=read --direct=1 --bs=1M`, with one
-//! thread for each of `READS_IN_FLIGHT` requests. A cold scan starts with an empty page cache. The
-//! host of a virtual disk may still cache the files.
+//! The bare loops read the same files as bytes. `direct` has one thread for each of
+//! `READS_IN_FLIGHT` requests, and bypasses the page cache. `read-with-crc` is one thread that
+//! reads the segments through the page cache, and computes their CRC.
+//!
+//! A cold scan starts with an empty page cache. The host of a virtual disk may still cache the
+//! files.
 
 use std::fs::File;
+use std::hint::black_box;
+use std::io::Read;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +27,8 @@ use crate::{Result, approximate};
 
 const READ_BYTES: usize = 1 << 20;
 const READS_IN_FLIGHT: usize = 4;
+/// Small enough that the bytes are still in the processor's cache when the CRC reads them.
+const CRC_READ_BYTES: usize = 256 << 10;
 
 /// Writes the log to scan.
 pub fn prepare(dir: &Path, payload_bytes: u64) -> Result<()> {
@@ -48,8 +55,31 @@ fn scan(kind: Kind, dir: &Path) -> Result<(u64, Duration)> {
     match kind {
         Kind::Engine => crate::engine::open_and_scan(dir),
         Kind::Direct => read_files(dir),
+        Kind::ReadWithCrc => read_segments_with_crc(dir),
         other => Err(format!("{} has no scan", other.name()).into()),
     }
+}
+
+/// Reads all segments below `dir` and computes their CRC. Returns the number of bytes and the time.
+fn read_segments_with_crc(dir: &Path) -> Result<(u64, Duration)> {
+    let mut segments = files_below(dir)?;
+    segments.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
+    let mut buffer = AlignedBuffer::new(CRC_READ_BYTES);
+
+    let started = Instant::now();
+    let mut read_bytes = 0;
+    for path in segments {
+        let mut file = File::open(path)?;
+        loop {
+            let length = file.read(&mut buffer)?;
+            if length == 0 {
+                break;
+            }
+            black_box(crc32fast::hash(&buffer[..length]));
+            read_bytes += u64::try_from(length)?;
+        }
+    }
+    Ok((read_bytes, started.elapsed()))
 }
 
 /// Reads all files below `dir` without the page cache. Returns the number of bytes and the time.

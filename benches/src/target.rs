@@ -49,10 +49,16 @@ pub trait Pipeline {
 /// The logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Cairnlog.
+    /// Cairnlog with default settings: a log that grows.
     Engine,
+    /// Cairnlog with `retain_bytes`, filled so far that it overwrites its old segments.
+    EngineRecycled,
     /// A bare loop of aligned writes or reads, without a log.
     Direct,
+    /// The program `fio`, with four durable writes of 1 MiB in flight.
+    Fio,
+    /// A bare loop that reads from the page cache and computes a CRC.
+    ReadWithCrc,
     /// okaywal.
     Okaywal,
     /// fjall, a key-value store with a journal.
@@ -67,9 +73,12 @@ pub enum Kind {
 
 impl Kind {
     /// All logs.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 10] = [
         Self::Engine,
+        Self::EngineRecycled,
         Self::Direct,
+        Self::Fio,
+        Self::ReadWithCrc,
         Self::Okaywal,
         Self::Fjall,
         Self::RaftEngine,
@@ -82,7 +91,10 @@ impl Kind {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Engine => "engine",
+            Self::EngineRecycled => "engine-recycled",
             Self::Direct => "direct",
+            Self::Fio => "fio",
+            Self::ReadWithCrc => "read-with-crc",
             Self::Okaywal => "okaywal",
             Self::Fjall => "fjall",
             Self::RaftEngine => "raft-engine",
@@ -95,7 +107,9 @@ impl Kind {
     #[must_use]
     pub fn is_built(self) -> bool {
         match self {
-            Self::Direct | Self::Engine => true,
+            Self::Engine | Self::EngineRecycled | Self::Direct | Self::Fio | Self::ReadWithCrc => {
+                true
+            }
             Self::Okaywal
             | Self::Fjall
             | Self::RaftEngine
@@ -108,7 +122,9 @@ impl Kind {
     pub fn open(self, dir: &Path) -> Result<Box<dyn Target>> {
         match self {
             Self::Direct => Ok(Box::new(Direct::open(dir)?)),
-            Self::Engine => Ok(Box::new(Engine::open(dir)?)),
+            Self::Engine => Ok(Box::new(Engine::open_growing(dir)?)),
+            Self::EngineRecycled => Ok(Box::new(Engine::open_recycling(dir)?)),
+            Self::Fio | Self::ReadWithCrc => Err(format!("{} is not a log", self.name()).into()),
             #[cfg(feature = "peers")]
             Self::Okaywal => Ok(Box::new(Okaywal::open(dir)?)),
             #[cfg(feature = "peers")]

@@ -4,8 +4,8 @@ use crate::load::Load;
 use crate::report::{Bound, Goal, Unit};
 use crate::target::Kind;
 
-/// Bytes that the engine and the bare loop keep on disk. Both write all of them before the clock
-/// starts, and so only overwrite allocated blocks afterwards.
+/// Bytes that `engine-recycled` and the bare loop keep on disk. Both write all of them before the
+/// clock starts, and so only overwrite allocated blocks afterwards.
 pub const RECYCLE_BYTES: u64 = 256 << 20;
 
 /// Size of a record in the scanned log.
@@ -48,8 +48,12 @@ pub struct Case {
 /// What a target does, and what is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Append. Measures rate and latency.
+    /// Append. Measures rate, latency, and bytes written to the disk per byte of payload.
     Append(Load),
+    /// Append. Measures bytes of payload per second.
+    Bandwidth(Load),
+    /// Run `fio`. Measures bytes per second.
+    Fio,
     /// Append. Measures bytes written to the disk per byte of payload.
     DeviceBytes(Load),
     /// Append. Measures resident memory.
@@ -68,6 +72,7 @@ pub enum Cache {
 }
 
 const ENGINE: &str = Kind::Engine.name();
+const RECYCLED: &str = Kind::EngineRecycled.name();
 const DIRECT: &str = Kind::Direct.name();
 const RAFT_ENGINE: &str = Kind::RaftEngine.name();
 
@@ -103,6 +108,7 @@ const fn appends(
 
 const ONE_WRITER: &[Case] = &[
     durable(Kind::Engine, 1),
+    durable(Kind::EngineRecycled, 1),
     durable(Kind::Direct, 1),
     durable(Kind::Okaywal, 1),
     durable(Kind::Fjall, 1),
@@ -119,9 +125,10 @@ const ONE_WRITER_GOALS: &[Goal] = &[
     },
 ];
 
-const fn many_writers(writers: usize) -> [Case; 4] {
+const fn many_writers(writers: usize) -> [Case; 5] {
     [
         durable(Kind::Engine, writers),
+        durable(Kind::EngineRecycled, writers),
         durable(Kind::Okaywal, writers),
         durable(Kind::Fjall, writers),
         durable(Kind::RaftEngine, writers),
@@ -132,11 +139,42 @@ const WRITERS_8: &[Case] = &many_writers(8);
 const WRITERS_64: &[Case] = &many_writers(64);
 const WRITERS_256: &[Case] = &many_writers(256);
 
+/// Enough appends of 1 KiB in flight for four writes of 1 MiB.
+const SATURATING: Load = Load::InFlight { depth: 4096 };
+
 /// Journal commits per append. More than this come from the appends, not from the passing of time.
 const JOURNAL_COMMITS_MAX: f64 = 0.01;
 
 /// All workloads, in the order of the table.
 pub const WORKLOADS: &[Workload] = &[
+    appends(
+        "growing-4096x1k",
+        "4,096 in flight, 1 KiB",
+        1024,
+        &[
+            Case { kind: Kind::Engine, task: Task::Append(SATURATING) },
+            Case { kind: Kind::EngineRecycled, task: Task::Append(SATURATING) },
+        ],
+        &[
+            Goal::ratio_at_least(0.85, RECYCLED),
+            Goal {
+                figure: "device bytes per byte",
+                value: |report, row| report.medians(row)?.device_bytes,
+                ..Goal::value(Bound::AtMost(1.2), Unit::Number, ENGINE)
+            },
+        ],
+    ),
+    Workload {
+        name: "bandwidth-4096x1k",
+        title: "bandwidth, 4,096 in flight, 1 KiB",
+        record_bytes: 1024,
+        unit: Unit::BytesPerSecond,
+        cases: &[
+            Case { kind: Kind::EngineRecycled, task: Task::Bandwidth(SATURATING) },
+            Case { kind: Kind::Fio, task: Task::Fio },
+        ],
+        goals: &[Goal::ratio_at_least(0.95, Kind::Fio.name())],
+    },
     appends("append-1x100", "1 writer, 100 B", 100, ONE_WRITER, ONE_WRITER_GOALS),
     appends("append-1x1k", "1 writer, 1 KiB", 1024, ONE_WRITER, ONE_WRITER_GOALS),
     appends("append-1x16k", "1 writer, 16 KiB", 16 << 10, ONE_WRITER, ONE_WRITER_GOALS),
@@ -152,7 +190,15 @@ pub const WORKLOADS: &[Workload] = &[
         "64 writers, 1 KiB",
         1024,
         WRITERS_64,
-        &[Goal::ratio_at_least(2.5, RAFT_ENGINE), Goal::p99_at_most(1e6, ENGINE)],
+        &[
+            Goal::ratio_at_least(2.5, RAFT_ENGINE),
+            Goal {
+                of: RAFT_ENGINE,
+                value: |report, row| Some(report.value(row)? / report.value(RAFT_ENGINE)?),
+                ..Goal::ratio_at_least(2.5, RECYCLED)
+            },
+            Goal::p99_at_most(1e6, ENGINE),
+        ],
     ),
     appends(
         "append-256x1k",
@@ -167,6 +213,7 @@ pub const WORKLOADS: &[Workload] = &[
         16 << 10,
         &[
             durable(Kind::Engine, 64),
+            durable(Kind::EngineRecycled, 64),
             durable(Kind::Okaywal, 64),
             durable(Kind::Fjall, 64),
             durable(Kind::RaftEngine, 64),
@@ -181,6 +228,7 @@ pub const WORKLOADS: &[Workload] = &[
         1024,
         &[
             Case { kind: Kind::Engine, task: Task::Append(Load::InFlight { depth: 256 }) },
+            Case { kind: Kind::EngineRecycled, task: Task::Append(Load::InFlight { depth: 256 }) },
             durable(Kind::RaftEngine, 256),
         ],
         &[Goal::ratio_at_least(7.0, RAFT_ENGINE)],
@@ -197,8 +245,8 @@ pub const WORKLOADS: &[Workload] = &[
         title: "open and verified scan, 1 KiB, warm",
         record_bytes: SCAN_RECORD_BYTES,
         unit: Unit::BytesPerSecond,
-        cases: &[scan(Kind::Engine, Cache::Warm)],
-        goals: &[Goal::value(Bound::AtLeast(5e9), Unit::BytesPerSecond, ENGINE)],
+        cases: &[scan(Kind::Engine, Cache::Warm), scan(Kind::ReadWithCrc, Cache::Warm)],
+        goals: &[Goal::ratio_at_least(0.9, Kind::ReadWithCrc.name())],
     },
     Workload {
         name: "scan-cold",
@@ -215,17 +263,18 @@ pub const WORKLOADS: &[Workload] = &[
         unit: Unit::Number,
         cases: &[
             device_bytes(Kind::Engine),
+            device_bytes(Kind::EngineRecycled),
             device_bytes(Kind::Direct),
             device_bytes(Kind::Okaywal),
             device_bytes(Kind::Fjall),
             device_bytes(Kind::RaftEngine),
         ],
         goals: &[
-            Goal::value(Bound::AtMost(4.1), Unit::Number, ENGINE),
+            Goal::value(Bound::AtMost(4.1), Unit::Number, RECYCLED),
             Goal {
                 figure: "journal commits",
                 value: |report, row| report.medians(row)?.journal_commits,
-                ..Goal::value(Bound::AtMost(JOURNAL_COMMITS_MAX), Unit::Number, ENGINE)
+                ..Goal::value(Bound::AtMost(JOURNAL_COMMITS_MAX), Unit::Number, RECYCLED)
             },
         ],
     },
@@ -254,7 +303,8 @@ mod tests {
     #[test]
     fn the_engine_is_first_and_goals_name_a_row() {
         for workload in WORKLOADS {
-            assert_eq!(workload.cases[0].kind, Kind::Engine, "{}", workload.name);
+            let is_engine = matches!(workload.cases[0].kind, Kind::Engine | Kind::EngineRecycled);
+            assert!(is_engine, "{}", workload.name);
             for goal in workload.goals {
                 let has_row = workload.cases.iter().any(|case| case.kind.name() == goal.row);
                 assert!(has_row, "{}: {}", workload.name, goal.row);

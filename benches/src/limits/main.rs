@@ -1,6 +1,7 @@
 //! `limits`: measures nodes beside the limits of this machine, and prints one Markdown table.
 //!
-//! A limit is what the disk, a bare QUIC stream, or the engine alone achieves in the same run.
+//! A limit is what the disk, a bare QUIC stream, or the engine alone achieves in the same run. The
+//! limit of a stream is the log without streams.
 
 mod helper;
 mod rounds;
@@ -20,9 +21,9 @@ use crate::setup::Setup;
 
 /// Measure Cairnlog nodes beside the disk, a bare QUIC stream, and the engine alone.
 ///
-/// Prints one Markdown table of medians and goals. `src/limits/rows` states what each workload
-/// compares. Each starts its own nodes, and removes them. Needs up to 8 GB of disk. Run it on an
-/// idle machine, and compare only ratios from one run.
+/// Prints one Markdown table of medians and ratios. `src/limits/rows` states what each workload
+/// compares. Each starts its own nodes, and removes them. Needs wrk, and up to 8 GB of disk. Run it
+/// on an idle machine, and compare only ratios from one run.
 #[derive(Parser)]
 #[command(name = "limits", args_conflicts_with_subcommands = true)]
 struct Arguments {

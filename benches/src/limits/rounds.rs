@@ -37,7 +37,7 @@ fn measure(row: &Row, setup: &Setup, rounds: usize, duration: Duration) -> Resul
     let mut experiment = (row.prepare)(setup)?;
     let mut values: Vec<Vec<Vec<Figures>>> =
         row.cases.iter().map(|figures| vec![Vec::new(); figures.len()]).collect();
-    let rounds = if row.is_long { 1 } else { rounds };
+    let rounds = if row.has_one_round { 1 } else { rounds };
     for turn in turns(row.cases.len(), rounds) {
         let figures = row.cases[turn.target];
         eprintln!("{}: round {} of {rounds}, {}", row.name, turn.round + 1, figures[0].name);

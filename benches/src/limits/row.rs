@@ -10,7 +10,7 @@ use cairnlog_benches::report::{Goal, Unit};
 
 use crate::setup::Setup;
 
-/// Size of the records in all workloads.
+/// Size of the records, unless a workload states another.
 pub(crate) const RECORD_BYTES: usize = 1024;
 /// Appends in flight, in workloads with many.
 pub(crate) const IN_FLIGHT: usize = 128;
@@ -32,7 +32,7 @@ pub(crate) struct Row {
     pub(crate) cases: &'static [&'static [Figure]],
     pub(crate) goals: &'static [Goal],
     /// Whether it has only one round.
-    pub(crate) is_long: bool,
+    pub(crate) has_one_round: bool,
     /// Starts nodes and helpers.
     pub(crate) prepare: fn(&Setup) -> Result<Box<dyn Experiment>>,
 }

@@ -2,6 +2,8 @@
 //! a follower.
 
 use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -23,9 +25,10 @@ const FILL_IN_FLIGHT: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts what a workload needs.
+#[derive(Clone)]
 pub(crate) struct Setup {
     pub(crate) supervisor: Arc<Supervisor>,
-    cairnlog: PathBuf,
+    pub(crate) cairnlog: PathBuf,
     /// How long a follower is stopped.
     pub(crate) stopped: Duration,
     tls: PathBuf,
@@ -46,6 +49,29 @@ impl Setup {
 
     pub(crate) fn cluster(&self, config: ClusterConfig) -> Result<Cluster> {
         Cluster::start(&self.supervisor, &self.cairnlog, config)
+    }
+
+    /// Writes a file for `cairnlog append --input`, with `lines` lines of `line_bytes` letters
+    /// each. Returns its path.
+    pub(crate) fn write_lines(
+        &self,
+        name: &str,
+        lines: usize,
+        line_bytes: usize,
+    ) -> Result<String> {
+        let mut letters = record_of(lines * line_bytes);
+        for byte in &mut letters {
+            *byte = b'a' + *byte % 26;
+        }
+
+        let path = self.supervisor.dir().join(name);
+        let mut file = BufWriter::new(File::create(&path)?);
+        for line in letters.chunks(line_bytes) {
+            file.write_all(line)?;
+            file.write_all(b"\n")?;
+        }
+        file.flush()?;
+        Ok(path.to_str().ok_or("the path of --dir is not valid UTF-8")?.to_owned())
     }
 
     /// Starts a helper process. Returns it with its first line.

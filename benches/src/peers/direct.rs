@@ -20,6 +20,9 @@ use crate::load::record_of;
 use crate::target::{Target, Writer};
 use crate::workload::RECYCLE_BYTES;
 
+/// The name of the pre-written file.
+pub const FILE_NAME: &str = "direct";
+
 const FILL_BYTES: usize = 1 << 20;
 
 /// The pre-written file.
@@ -32,7 +35,7 @@ impl Direct {
     /// Creates the file in `dir` and writes every block once.
     pub fn open(dir: &Path) -> Result<Self> {
         let flags = OFlags::CREATE | OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
-        let file = open(dir.join("direct"), flags, Mode::RUSR | Mode::WUSR).map_err(|error| {
+        let file = open(dir.join(FILE_NAME), flags, Mode::RUSR | Mode::WUSR).map_err(|error| {
             format!("cannot create a file with O_DIRECT in {}: {error}", dir.display())
         })?;
         let mut fill = AlignedBuffer::new(FILL_BYTES);

@@ -3,6 +3,7 @@
 //! | peer | an append returns after | survives a power cut |
 //! | --- | --- | --- |
 //! | [`direct`] | `pwritev2(RWF_DSYNC)` | yes, but no log: no length, checksum or recovery |
+//! | [`fio`] | a write with `O_DSYNC` | yes, but no log |
 //! | `okaywal` | `fdatasync` of the segment, shared by a group of appends | yes |
 //! | `fjall` | `fsync` of the journal, one per append | yes |
 //! | `raft_engine` | `fdatasync` of the log file, shared by a group of appends | yes |
@@ -11,6 +12,7 @@
 #[cfg(feature = "peers")]
 pub mod commitlog;
 pub mod direct;
+pub mod fio;
 #[cfg(feature = "peers")]
 pub mod fjall;
 #[cfg(feature = "peers")]

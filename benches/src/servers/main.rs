@@ -1,10 +1,14 @@
-//! `servers`: measures a Cairnlog cluster beside Redis and PostgreSQL, and prints one Markdown
-//! table.
+//! `servers`: measures a Cairnlog cluster beside NATS JetStream, Redis and PostgreSQL, and prints
+//! one Markdown table.
 //!
 //! etcd is left out. It needs a gRPC client, which would be more code than all other targets. Its
 //! JSON gateway would be measured instead of etcd.
 
 mod cairnlog;
+mod chart;
+mod headline;
+mod jetstream;
+mod nats;
 mod pgbench;
 mod postgres;
 mod redis;
@@ -13,6 +17,7 @@ mod rounds;
 mod target;
 mod workload;
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -25,12 +30,12 @@ use clap::Parser;
 
 use crate::cairnlog::Cairnlog;
 use crate::rounds::Running;
-use crate::workload::{Kind, WORKLOADS, Workload};
+use crate::workload::{Kind, LOADED, LONE, WORKLOADS, Workload};
 
-/// Measure three nodes of Cairnlog beside three nodes of Redis and of PostgreSQL, all on this
-/// machine.
+/// Measure three nodes of Cairnlog beside those of NATS JetStream, Redis and PostgreSQL, all on
+/// this machine.
 ///
-/// Prints one Markdown table of medians, ratios and goals. All servers run all the time. In each
+/// Prints one Markdown table of medians and ratios. All servers run all the time. In each
 /// round, each has one turn, after a warm-up of half a second. `src/servers` states what each
 /// server guarantees when it acknowledges an append. CPU seconds are those of the three nodes,
 /// without the client. Run it on an idle machine, and compare only ratios from one run.
@@ -42,7 +47,13 @@ struct Arguments {
     #[command(flatten)]
     servers: ServerOptions,
 
-    /// Another build of `cairnlog`, measured in the same run. Can be repeated
+    /// Run only the two workloads of the first table in README.md. Print that table before the
+    /// usual one, and write its chart to this SVG file
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["only", "beside"])]
+    headline: Option<PathBuf>,
+
+    /// Another build of `cairnlog`, measured in the same run without streams and on recycled
+    /// segments. Can be repeated
     #[arg(long, value_name = "PATH")]
     beside: Vec<PathBuf>,
 
@@ -51,24 +62,51 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let Arguments { servers, beside, options } = Arguments::parse();
-    let workloads = options.select(WORKLOADS, |workload| [workload.name, workload.title]);
+    let Arguments { servers, headline, beside, options } = Arguments::parse();
+    let mut workloads = options.select(WORKLOADS, |workload| [workload.name, workload.title]);
+    let mut kinds: &[Kind] = &Kind::ALL;
+    if headline.is_some() {
+        workloads = vec![&LONE, &LOADED];
+        kinds = &Kind::HEADLINE;
+    }
+
     servers.run("servers", &options.dir, |supervisor, cairnlog| {
-        let mut targets = start_targets(supervisor, cairnlog)?;
+        let mut targets = start_targets(kinds, supervisor, cairnlog)?;
         start_builds(supervisor, &beside, &mut targets)?;
         println!();
         rounds::fill(&mut targets, supervisor.dir());
         let run = |workload: &&'static Workload| {
             rounds::run(workload, &mut targets, options.rounds, servers.seconds, supervisor.dir())
         };
-        Ok(workloads.iter().map(run).collect::<Vec<Report>>())
+        let reports: Vec<Report> = workloads.iter().map(run).collect();
+
+        if let (Some(chart_path), [lone, loaded]) = (&headline, &reports[..]) {
+            print_headline(lone, loaded, chart_path)?;
+        }
+        Ok(reports)
     })
 }
 
-/// Starts all servers, and prints their versions. A peer that does not start is left out.
-fn start_targets(supervisor: &Arc<Supervisor>, cairnlog: &Path) -> Result<Vec<Running>> {
+/// Prints the first table of `README.md`, and writes its chart. If a server has failed, the chart
+/// stays as it is, and the usual table has the error.
+fn print_headline(lone: &Report, loaded: &Report, chart_path: &Path) -> Result<()> {
+    if lone.has_failed() || loaded.has_failed() {
+        return Ok(());
+    }
+    let lines = headline::lines(lone, loaded);
+    println!("{}", headline::markdown(&lines));
+    fs::write(chart_path, chart::svg(&lines))
+        .map_err(|error| format!("cannot write {}: {error}", chart_path.display()).into())
+}
+
+/// Starts servers, and prints their versions. A peer that does not start is left out.
+fn start_targets(
+    kinds: &[Kind],
+    supervisor: &Arc<Supervisor>,
+    cairnlog: &Path,
+) -> Result<Vec<Running>> {
     let mut targets = Vec::new();
-    for kind in Kind::ALL {
+    for &kind in kinds {
         let name = kind.name();
         eprintln!("starting {name}");
         let started = target::version(kind, supervisor, cairnlog)
@@ -76,7 +114,7 @@ fn start_targets(supervisor: &Arc<Supervisor>, cairnlog: &Path) -> Result<Vec<Ru
         match started {
             Ok((version, target)) => {
                 println!("- {name}: `{version}`");
-                targets.push(Running { name, target });
+                targets.push(Running { name, kind, target });
             }
             Err(error) if kind == Kind::Cairnlog => return Err(error),
             Err(error) => println!("- {name}: left out: {error}"),
@@ -93,9 +131,9 @@ fn start_builds(
 ) -> Result<()> {
     for (number, build) in (1..).zip(builds) {
         let name: &'static str = format!("build-{number}").leak();
-        let target = Box::new(Cairnlog::start(supervisor, build, name)?);
+        let target = Box::new(Cairnlog::recycling(supervisor, build, name)?);
         println!("- {name}: `{}`", build.display());
-        targets.push(Running { name, target });
+        targets.push(Running { name, kind: Kind::CairnlogRecycled, target });
     }
     Ok(())
 }

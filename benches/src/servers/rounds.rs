@@ -13,7 +13,7 @@ use cairnlog_benches::report::{Figures, Report, Row, Unit};
 use cairnlog_benches::{Result, cpu, rounds};
 
 use crate::target::{Target, WARM_UP};
-use crate::workload::{FILL, Workload};
+use crate::workload::{FILL, Kind, Workload};
 
 /// Time for followers and the disk to become idle before a turn.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -26,12 +26,17 @@ const CPU_APPENDS: f64 = 100_000.0;
 /// A running target.
 pub(crate) struct Running {
     pub(crate) name: &'static str,
+    pub(crate) kind: Kind,
     pub(crate) target: Box<dyn Target>,
 }
 
-/// Runs `FILL` once on each target. Only prints errors: they occur again in the first workload.
+/// Runs `FILL` once on each target that recycles files. Only prints errors: they occur again in the
+/// first workload.
 pub(crate) fn fill(targets: &mut [Running], dir: &Path) {
-    for Running { name, target } in targets {
+    for Running { name, kind, target } in targets {
+        if !kind.recycles_files() {
+            continue;
+        }
         eprintln!("filling {name}");
         if let Err(error) = measure(&mut **target, &FILL, FILL_TIME, dir) {
             eprintln!("{name}: {error}");
@@ -39,7 +44,7 @@ pub(crate) fn fill(targets: &mut [Running], dir: &Path) {
     }
 }
 
-/// Runs `workload` on all targets.
+/// Runs `workload` on all targets that have its ack level.
 pub(crate) fn run(
     workload: &'static Workload,
     targets: &mut [Running],
@@ -47,6 +52,8 @@ pub(crate) fn run(
     duration: Duration,
     dir: &Path,
 ) -> Report {
+    let mut targets: Vec<&mut Running> =
+        targets.iter_mut().filter(|running| running.kind.supports(workload.level)).collect();
     let names: Vec<&'static str> = targets.iter().map(|running| running.name).collect();
     let summaries = rounds::run(workload.name, &names, rounds, |target| {
         measure(&mut *targets[target].target, workload, duration, dir)

@@ -10,6 +10,7 @@ use cairnlog_benches::process::Supervisor;
 use cairnlog_benches::report::Figures;
 
 use crate::cairnlog::Cairnlog;
+use crate::nats::{self, Nats, SyncInterval};
 use crate::postgres::Postgres;
 use crate::redis::Redis;
 use crate::workload::{Kind, Workload};
@@ -34,7 +35,8 @@ pub(crate) trait Target {
 /// Name and version, as the server prints them.
 pub(crate) fn version(kind: Kind, supervisor: &Supervisor, cairnlog: &Path) -> Result<String> {
     let program = match kind {
-        Kind::Cairnlog => cairnlog.to_path_buf(),
+        Kind::Cairnlog | Kind::CairnlogRecycled => cairnlog.to_path_buf(),
+        Kind::NatsAlways | Kind::NatsDefault => nats::PROGRAM.into(),
         Kind::Redis => "redis-server".into(),
         Kind::Postgres => crate::postgres::programs()?.join("postgres"),
     };
@@ -49,7 +51,10 @@ pub(crate) fn start(
     cairnlog: &Path,
 ) -> Result<Box<dyn Target>> {
     Ok(match kind {
-        Kind::Cairnlog => Box::new(Cairnlog::start(supervisor, cairnlog, "cairnlog")?),
+        Kind::Cairnlog => Box::new(Cairnlog::with_stream(supervisor, cairnlog)?),
+        Kind::CairnlogRecycled => Box::new(Cairnlog::recycling(supervisor, cairnlog, "recycled")?),
+        Kind::NatsAlways => Box::new(Nats::start(supervisor, SyncInterval::Always)?),
+        Kind::NatsDefault => Box::new(Nats::start(supervisor, SyncInterval::Default)?),
         Kind::Redis => Box::new(Redis::start(Arc::clone(supervisor))?),
         Kind::Postgres => Box::new(Postgres::start(Arc::clone(supervisor))?),
     })

@@ -14,20 +14,59 @@ pub(crate) enum Level {
 /// The measured servers, in the order of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
+    /// One stream, and default settings.
     Cairnlog,
+    /// No streams, and recycled segments.
+    CairnlogRecycled,
+    NatsAlways,
+    NatsDefault,
     Redis,
     Postgres,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 3] = [Self::Cairnlog, Self::Redis, Self::Postgres];
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Cairnlog,
+        Self::CairnlogRecycled,
+        Self::NatsAlways,
+        Self::NatsDefault,
+        Self::Redis,
+        Self::Postgres,
+    ];
+
+    /// The servers in the first table of `README.md`.
+    pub(crate) const HEADLINE: [Self; 5] =
+        [Self::Cairnlog, Self::NatsAlways, Self::NatsDefault, Self::Redis, Self::Postgres];
 
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Cairnlog => "Cairnlog",
+            Self::CairnlogRecycled => "Cairnlog without streams, recycled segments",
+            Self::NatsAlways => "NATS, `sync_interval: always`",
+            Self::NatsDefault => "NATS, default settings",
             Self::Redis => "Redis",
             Self::Postgres => "PostgreSQL",
         }
+    }
+
+    /// Where a record is when the server acknowledges it at `Level::Quorum`.
+    pub(crate) const fn guarantee(self) -> &'static str {
+        match self {
+            Self::Cairnlog | Self::CairnlogRecycled | Self::NatsAlways => "synced on two nodes",
+            Self::NatsDefault => "written on two nodes, **not synced**",
+            Self::Redis => "synced on the primary, and confirmed by a replica that syncs",
+            Self::Postgres => "synced on the primary and on a standby",
+        }
+    }
+
+    /// Whether the server has the ack level.
+    pub(crate) fn supports(self, level: Level) -> bool {
+        level == Level::Quorum || !matches!(self, Self::NatsAlways | Self::NatsDefault)
+    }
+
+    /// Whether the server overwrites its old files, and so is faster when they exist.
+    pub(crate) fn recycles_files(self) -> bool {
+        matches!(self, Self::CairnlogRecycled | Self::Postgres)
     }
 }
 
@@ -42,8 +81,7 @@ pub(crate) struct Workload {
     pub(crate) goals: &'static [Goal],
 }
 
-/// Runs once on each target before all workloads, and does not count. It creates the files that
-/// servers recycle.
+/// Runs once before all workloads, and does not count. It creates the files that servers recycle.
 pub(crate) const FILL: Workload = quorum("fill", "fill", 4096, 128, &[]);
 
 const REDIS: &str = Kind::Redis.name();
@@ -62,17 +100,24 @@ const fn beside_redis(figure: &'static str, limit: f64, value: Ratio) -> Goal {
     Goal { figure, bound: Bound::AtMost(limit), value, ..Goal::ratio_at_least(1.0, REDIS) }
 }
 
+/// The workload for the latencies in the first table of `README.md`.
+pub(crate) const LONE: Workload =
+    quorum("quorum-1x100", "quorum, 100 B, 1 in flight", 100, 1, LATENCY_GOALS);
+
+/// The workload for the throughput in the first table of `README.md`.
+pub(crate) const LOADED: Workload = quorum(
+    "quorum-128x100",
+    "quorum, 100 B, 128 in flight",
+    100,
+    128,
+    &[Goal::ratio_at_least(4.0, REDIS), beside_redis("CPU", 0.35, CPU_RATIO)],
+);
+
 /// All workloads, in the order of the table.
 pub(crate) const WORKLOADS: &[Workload] = &[
-    quorum("quorum-1x100", "quorum, 100 B, 1 in flight", 100, 1, LATENCY_GOALS),
+    LONE,
     quorum("quorum-1x1k", "quorum, 1 KiB, 1 in flight", 1024, 1, LATENCY_GOALS),
-    quorum(
-        "quorum-128x100",
-        "quorum, 100 B, 128 in flight",
-        100,
-        128,
-        &[Goal::ratio_at_least(4.0, REDIS), beside_redis("CPU", 0.35, CPU_RATIO)],
-    ),
+    LOADED,
     quorum(
         "quorum-128x1k",
         "quorum, 1 KiB, 128 in flight",

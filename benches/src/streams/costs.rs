@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cairnlog_benches::load::record_of;
-use cairnlog_benches::machine::resident_bytes;
+use cairnlog_benches::machine::{bytes_read_by, resident_bytes};
 use cairnlog_benches::{Result, approximate};
 use cairnlog_engine::streams::StreamLog;
 use cairnlog_engine::{Config, Log};
@@ -57,7 +57,7 @@ pub(crate) fn create_and_read(dir: &Path, streams: u32) -> Result<()> {
 
     let record = record_of(RECORD_BYTES);
     target.append_to_all(&record, DEPTH)?;
-    let read_before = bytes_read()?;
+    let read_before = bytes_read_by(std::process::id())?;
     let started = Instant::now();
     let step = target.names.len() / STREAMS_READ;
     let mut returned = 0;
@@ -66,7 +66,8 @@ pub(crate) fn create_and_read(dir: &Path, streams: u32) -> Result<()> {
             returned += u64::try_from(read?.len())?;
         }
     }
-    let factor = approximate(bytes_read()? - read_before) / approximate(returned);
+    let factor =
+        approximate(bytes_read_by(std::process::id())? - read_before) / approximate(returned);
     let each = started.elapsed().as_secs_f64() * 1000.0 * approximate(RECORD_BYTES as u64);
     let each = each * approximate(DEPTH as u64) / approximate(returned);
     println!("| read {DEPTH} records of a stream | streams | {each:.2} ms | | | |");
@@ -78,13 +79,6 @@ pub(crate) fn create_and_read(dir: &Path, streams: u32) -> Result<()> {
 fn handles() -> Result<(usize, usize)> {
     let count = |folder: &str| Ok::<_, std::io::Error>(fs::read_dir(folder)?.count());
     Ok((count("/proc/self/fd")?, count("/proc/self/task")?))
-}
-
-/// Bytes that this process has read, from the disk or the page cache.
-fn bytes_read() -> Result<u64> {
-    let io = fs::read_to_string("/proc/self/io")?;
-    let line = io.lines().find_map(|line| line.strip_prefix("rchar: "));
-    Ok(line.ok_or("/proc/self/io has no rchar")?.parse()?)
 }
 
 /// Lets another process fill a log, kills it, and opens the log.

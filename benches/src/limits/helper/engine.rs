@@ -13,7 +13,7 @@ use crate::row::{IN_FLIGHT, RECORD_BYTES, WARM_UP};
 
 /// Each line is a number of seconds. Answers with appends per second.
 pub(super) fn run(dir: &Path) -> Result<()> {
-    let engine = Engine::open(dir)?;
+    let engine = Engine::open_recycling(dir)?;
     let record = record_of(RECORD_BYTES);
     let load = Load::InFlight { depth: IN_FLIGHT };
     super::answer_lines(|seconds| {

@@ -36,7 +36,7 @@ pub(super) const ROW: Row = Row {
             ..Goal::ratio_at_least(0.7, MEANWHILE)
         },
     ],
-    is_long: false,
+    has_one_round: false,
     prepare: |setup| Ok(Box::new(CatchUp { cluster: setup.cluster(CONFIG)? })),
 };
 

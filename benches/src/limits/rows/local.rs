@@ -27,7 +27,7 @@ pub(super) const ROW: Row = Row {
         &[Figure { name: "without a follower", unit: AppendsPerSecond }],
     ],
     goals: &[Goal::ratio_at_least(0.9, "without a follower")],
-    is_long: false,
+    has_one_round: false,
     prepare: |setup| Ok(Box::new(Local::prepare(setup)?)),
 };
 

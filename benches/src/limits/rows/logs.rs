@@ -1,4 +1,4 @@
-//! Several logs: what idle ones cost, how fast streams begin in a folder with a log of its own, and
+//! Several logs: what idle ones cost, how fast streams begin in a prefix with a log of its own, and
 //! the size of a log that keeps its records for 30 s.
 
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairnlog_benches::cluster::{Cluster, ClusterConfig, Load};
+use cairnlog_benches::cluster::{Cluster, ClusterConfig, Destination, Load};
 use cairnlog_benches::machine::resident_bytes_of;
 use cairnlog_benches::report::{
     Bound, Goal, Report,
@@ -45,7 +45,7 @@ pub(super) const IDLE: Row = Row {
             ..Goal::value(Bound::AtMost(26_214_400.0), Bytes, MEMORY_OF_MANY)
         },
     ],
-    is_long: false,
+    has_one_round: false,
     prepare: |setup| {
         let [many, one] = IDLE_CONFIGS.map(|config| setup.cluster(config));
         let clusters = [many?, one?];
@@ -84,11 +84,11 @@ pub(super) const NEW_STREAMS: Row = Row {
     name: "new-streams",
     title: "new streams, 256 calls in flight, one node",
     cases: &[
-        &[Figure { name: "in a folder with its own log", unit: AppendsPerSecond }],
+        &[Figure { name: "in a prefix with its own log", unit: AppendsPerSecond }],
         &[Figure { name: "in log 1", unit: AppendsPerSecond }],
     ],
     goals: &[Goal::ratio_at_least(0.9, "in log 1")],
-    is_long: false,
+    has_one_round: false,
     prepare: |setup| {
         let cluster = setup.cluster(SINGLE)?;
         cluster.make_logs(2)?;
@@ -167,7 +167,7 @@ pub(super) const RETENTION: Row = Row {
         },
         Goal::value(Bound::AtMost(0.0), Number, LOST),
     ],
-    is_long: true,
+    has_one_round: true,
     prepare: |setup| {
         let cluster = setup.cluster(ClusterConfig { name: "retention", ..SINGLE })?;
         cluster.make_logs(2)?;
@@ -194,7 +194,7 @@ impl Experiment for Retention {
         let mut largest = [0, 0];
         thread::scope(|scope| -> Result<()> {
             let load = scope.spawn(move || {
-                let loaded = cluster.load_on(2, STEADY, duration);
+                let loaded = cluster.load_on(Destination::Log(2), STEADY, duration);
                 // The other thread may have failed.
                 let _ = ended.send(());
                 loaded

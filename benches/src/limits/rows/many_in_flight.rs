@@ -21,7 +21,7 @@ pub(super) const ROW: Row = Row {
         &[Figure { name: ENGINE, unit: AppendsPerSecond }],
     ],
     goals: &[Goal::ratio_at_least(0.5, ENGINE)],
-    is_long: false,
+    has_one_round: false,
     prepare: |setup| Ok(Box::new(ManyInFlight::prepare(setup)?)),
 };
 

@@ -1,19 +1,31 @@
 //! The workloads of `limits`, in the order of the table.
 
 mod catch_up;
+mod disk_space;
+mod http_appends;
+mod large_records;
 mod local;
 mod logs;
 mod many_in_flight;
 mod one_in_flight;
+mod quiet_prefix;
 mod reading;
 mod restart;
 mod stopped_follower;
+mod stream_appends;
 
 use crate::row::Row;
 
 pub(crate) const ROWS: &[Row] = &[
+    http_appends::ROW,
+    stream_appends::COMMAND,
+    stream_appends::CLIENT,
+    quiet_prefix::ROW,
+    disk_space::LOG,
+    disk_space::SERVER,
     one_in_flight::ROW,
     many_in_flight::ROW,
+    large_records::ROW,
     local::ROW,
     catch_up::ROW,
     stopped_follower::ROW,

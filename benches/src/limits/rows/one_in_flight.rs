@@ -32,7 +32,7 @@ pub(super) const ROW: Row = Row {
         },
         ..Goal::ratio_at_least(1.0, CAIRNLOG)
     }],
-    is_long: false,
+    has_one_round: false,
     prepare: |setup| Ok(Box::new(OneInFlight::prepare(setup)?)),
 };
 

@@ -22,7 +22,7 @@ pub(super) const ROW: Row = Row {
         &[Figure { name: "bare QUIC stream", unit: BytesPerSecond }],
     ],
     goals: &[Goal::ratio_at_least(0.8, "bare QUIC stream")],
-    is_long: false,
+    has_one_round: false,
     prepare: |setup| Ok(Box::new(Reading::prepare(setup)?)),
 };
 

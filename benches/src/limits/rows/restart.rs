@@ -31,7 +31,7 @@ pub(super) const ROW: Row = Row {
         Goal::value(Bound::AtMost(1e8), Nanoseconds, "with 1 GB of log"),
         Goal::value(Bound::AtMost(1e8), Nanoseconds, "with 4 GB of log"),
     ],
-    is_long: false,
+    has_one_round: false,
     prepare: |setup| Ok(Box::new(Restart::prepare(setup)?)),
 };
 

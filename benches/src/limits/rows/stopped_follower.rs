@@ -39,7 +39,7 @@ pub(super) const ROW: Row = Row {
         memory_growth("peak memory of the leader while it catches up"),
         Goal::value(Bound::AtMost(1e9), Nanoseconds, LONGEST_APPEND),
     ],
-    is_long: true,
+    has_one_round: true,
     prepare: |setup| {
         let cluster = setup.cluster(CONFIG)?;
         fill(&cluster, FILL_BYTES)?;

@@ -1,0 +1,151 @@
+//! Appends of 100 B over HTTP, through each of the three routes of one node.
+//!
+//! The load is `wrk -t1 -c128` with `http.lua`. wrk keeps a core busy, which limits the rate. So
+//! the main figure is the CPU time of the server for an append, of all its threads.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use cairnlog_benches::cluster::{Cluster, ClusterConfig};
+use cairnlog_benches::report::{
+    Goal,
+    Unit::{AppendsPerSecond, Nanoseconds},
+};
+use cairnlog_benches::{Result, cpu, http};
+
+use crate::row::{Experiment, Figure, IN_FLIGHT, Row};
+use crate::setup::Setup;
+
+pub(super) const ROW: Row = Row {
+    name: "streams-http",
+    title: "HTTP, 100 B, 128 connections, one node",
+    cases: &[
+        &[
+            Figure { name: "`/v1/streams/NAME/records`: CPU for an append", unit: Nanoseconds },
+            Figure { name: "`/v1/streams/NAME/records`: appends", unit: AppendsPerSecond },
+        ],
+        &[
+            Figure { name: LOG_APPEND_CPU, unit: Nanoseconds },
+            Figure { name: "`/v1/log/append`: appends", unit: AppendsPerSecond },
+        ],
+        &[
+            Figure { name: PLAIN_CPU, unit: Nanoseconds },
+            Figure { name: "`/v1/stream/NAME`: appends", unit: AppendsPerSecond },
+        ],
+    ],
+    goals: &[
+        Goal::ratio_at_most(1.15, PLAIN_CPU),
+        Goal {
+            of: "that of `/v1/stream/NAME`",
+            value: |report, row| Some(report.value(row)? / report.value(PLAIN_CPU)?),
+            ..Goal::ratio_at_most(1.15, LOG_APPEND_CPU)
+        },
+    ],
+    has_one_round: false,
+    prepare: |setup| Ok(Box::new(HttpAppends::prepare(setup)?)),
+};
+
+const LOG_APPEND_CPU: &str = "`/v1/log/append`: CPU for an append";
+const PLAIN_CPU: &str = "`/v1/stream/NAME`: CPU for an append";
+const CONFIG: ClusterConfig = ClusterConfig { name: "http", nodes: 1, retain: None, elects: false };
+const SCRIPT: &str = include_str!("../../../http.lua");
+/// The shortest time that wrk accepts.
+const WARM_UP: Duration = Duration::from_secs(1);
+
+/// A way to append over HTTP.
+struct Route {
+    /// The path that creates the stream.
+    stream_path: &'static str,
+    append_path: &'static str,
+    /// The form of the body, as `http.lua` calls it.
+    body_form: &'static str,
+}
+
+/// In the order of the cases.
+const ROUTES: [Route; 3] = [
+    Route {
+        stream_path: "/v1/streams/json",
+        append_path: "/v1/streams/json/records",
+        body_form: "records",
+    },
+    Route { stream_path: "/v1/streams/log", append_path: "/v1/log/append", body_form: "log" },
+    Route { stream_path: "/v1/stream/plain", append_path: "/v1/stream/plain", body_form: "plain" },
+];
+
+/// The result of one run of wrk.
+#[derive(Debug, PartialEq)]
+struct WrkResult {
+    appends: f64,
+    appends_per_second: f64,
+}
+
+struct HttpAppends {
+    setup: Setup,
+    cluster: Cluster,
+    script: PathBuf,
+}
+
+impl HttpAppends {
+    fn prepare(setup: &Setup) -> Result<Self> {
+        let script = setup.supervisor.dir().join("http.lua");
+        fs::write(&script, SCRIPT)?;
+
+        let experiment = Self { setup: setup.clone(), cluster: setup.cluster(CONFIG)?, script };
+        for route in &ROUTES {
+            http::create(experiment.cluster.http_port_of(1), route.stream_path)?;
+            experiment.run_wrk(route, WARM_UP)?;
+        }
+        Ok(experiment)
+    }
+
+    fn run_wrk(&self, route: &Route, duration: Duration) -> Result<WrkResult> {
+        let mut wrk = Command::new("wrk");
+        wrk.arg("-t1").arg(format!("-c{IN_FLIGHT}")).arg(format!("-d{}s", duration.as_secs()));
+        wrk.arg("-s").arg(&self.script);
+        wrk.arg(format!("http://127.0.0.1:{}", self.cluster.http_port_of(1)));
+        wrk.args(["--", route.append_path, route.body_form]);
+        parse(&self.setup.supervisor.run(&mut wrk)?)
+    }
+}
+
+impl Experiment for HttpAppends {
+    fn measure(&mut self, case: usize, duration: Duration) -> Result<Vec<f64>> {
+        let processes = self.cluster.processes();
+        let cpu_seconds_before = cpu::seconds_of(&processes)?;
+        let result = self.run_wrk(&ROUTES[case], duration)?;
+        let cpu_seconds = cpu::seconds_of(&processes)? - cpu_seconds_before;
+        Ok(vec![cpu_seconds * 1e9 / result.appends, result.appends_per_second])
+    }
+}
+
+/// Parses the line of `http.lua` in the output of wrk. A failed request is an error.
+fn parse(output: &str) -> Result<WrkResult> {
+    let line = output.lines().find(|line| line.starts_with("rate "));
+    let line = line.ok_or("wrk printed no rate")?;
+    let figure = |name: &str| -> Result<f64> {
+        let value = line.split(' ').skip_while(|word| *word != name).nth(1);
+        Ok(value.ok_or_else(|| format!("wrk printed no figure `{name}`"))?.parse()?)
+    };
+
+    let failed = figure("failed")?;
+    if failed > 0.0 {
+        return Err(format!("{failed} requests failed").into());
+    }
+    Ok(WrkResult { appends: figure("appends")?, appends_per_second: figure("rate")? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_requests_do_not_count_as_appends() {
+        let output = "Running 2s test\nrate 500 p50_ms 1.00 p99_ms 2.00 failed 0 appends 1000\n";
+        let expected = WrkResult { appends: 1000.0, appends_per_second: 500.0 };
+        assert_eq!(parse(output).expect("no request failed"), expected);
+        assert!(parse(&output.replace("failed 0", "failed 3")).is_err());
+        assert!(parse("Running 2s test\n").is_err());
+    }
+}
