@@ -273,3 +273,31 @@ fn a_witness_answers_with_released_leaders() {
     let is_complete = read["records"].as_array().is_some_and(|records| records.len() == 6);
     assert!(is_complete || (status == 503 && read.to_string().contains("upgrade")), "{read}");
 }
+
+#[test]
+fn an_acknowledgement_has_exactly_these_bytes() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    ask(&node, "PUT", "streams/tea", Value::Null);
+    let post = |path: &str, request: Value| {
+        let response = exchange(&node, "POST", path, "", &request.to_string());
+        response.split_once("\r\n\r\n").unwrap().1.to_owned()
+    };
+    let expected = |start: u64, end: u64| {
+        let time = &get(&node, "streams/tea/records/tail").1["tail"]["timestamp"];
+        let start = format!(r#"{{"seq_num":{start},"timestamp":{time}}}"#);
+        let end = format!(r#"{{"seq_num":{end},"timestamp":{time}}}"#);
+        format!(r#"{{"end":{end},"start":{start},"tail":{end}}}"#)
+    };
+
+    let single = post("streams/tea/records", json!({"records": records(&["green", "black"])}));
+    assert_eq!(single, expected(0, 2));
+
+    let parts = json!([
+        {"stream": "tea", "records": records(&["white"])},
+        {"stream": "coffee", "create": true},
+    ]);
+    let several = post("log/append", parts);
+    let without_records = r#"{"tail":{"seq_num":0,"timestamp":0}}"#;
+    assert_eq!(several, format!("[{},{without_records}]", expected(2, 3)));
+}

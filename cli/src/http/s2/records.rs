@@ -1,12 +1,14 @@
 //! Encodes and decodes records and positions in the JSON format of the S2 API.
 
 use std::borrow::Cow;
+use std::fmt;
 use std::io::Write;
 
 use axum::http::HeaderMap;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use cairnlog_replication::frontend::{Encoder, RecordView};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::http::common::HttpError;
@@ -20,8 +22,21 @@ pub(super) const RECORDS_OPENING: &[u8] = b"{\"records\":[";
 
 /// A position in a stream. For the tail (the end of a stream), `seq_num` is the sequence number of
 /// the next record, and `timestamp` is the time of the last record.
-pub(super) fn position(seq_num: u64, timestamp: u64) -> Value {
-    json!({"seq_num": seq_num, "timestamp": timestamp})
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Position {
+    seq_num: u64,
+    timestamp: u64,
+}
+
+pub(super) fn position(seq_num: u64, timestamp: u64) -> Position {
+    Position { seq_num, timestamp }
+}
+
+/// Formats the position as JSON.
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", json!(self))
+    }
 }
 
 /// A record in a response.

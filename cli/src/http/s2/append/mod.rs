@@ -6,19 +6,19 @@
 //! [`BATCH_BYTES_MAX`] bytes. An append to several streams is subject only to the general request
 //! limits. The limit on the number of records also applies to the number of parts.
 
+mod acknowledgement;
 mod input;
 
 use std::mem;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use cairnlog_replication::frontend::{Permission, Permissions, Receipt, now_ms};
+use cairnlog_replication::frontend::{Permission, Permissions};
 use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError, StreamSettings};
-use serde_json::{Value, json};
 
 use self::input::{Input, Part, Parts};
 use super::errors::error_json;
-use super::records::{Format, RECORD_OVERHEAD_BYTES, position};
+use super::records::{Format, RECORD_OVERHEAD_BYTES};
 use super::request::{JsonBody, check_log_route, json_body};
 use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::http::common::{Context, HttpError, Reply, response};
@@ -49,9 +49,7 @@ pub(super) async fn to_one_stream(
     }
     let receipt = context.streams.append_with_receipt(&[append], Ack::default()).await?;
 
-    // The append has one part, so there is one acknowledgement.
-    let acknowledgement = acknowledgements(&receipt).pop().unwrap_or_default();
-    Ok(response::json(StatusCode::OK, acknowledgement.to_string()))
+    Ok(response::json(StatusCode::OK, acknowledgement::for_one_stream(&receipt)))
 }
 
 /// Rejects a batch that is empty or too large. The parser has already limited the number of
@@ -92,7 +90,7 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
 
     let appended = context.streams.append_with_receipt(&appends, Ack::default()).await;
     let receipt = appended.map_err(error_with_stream_name)?;
-    Ok(response::json(StatusCode::OK, Value::from(acknowledgements(&receipt)).to_string()))
+    Ok(response::json(StatusCode::OK, acknowledgement::for_several_streams(&receipt)))
 }
 
 /// Builds the append for one part from its decoded `records`, and checks the client's permissions.
@@ -150,26 +148,4 @@ fn error_with_stream_name(error: ClientError) -> HttpError {
     let mut json = error_json(&http_error);
     json["stream"] = stream.into();
     http_error.with_json(json)
-}
-
-/// Returns one JSON object for each part: the positions of its records, and the tail (the end) of
-/// its stream at the commit.
-///
-/// This must not fail: the append is already stored, and an error would make the client send it
-/// again. If the receipt lacks a timestamp, new records are reported with this node's current time,
-/// and a tail without new records with 0.
-fn acknowledgements(receipt: &Receipt) -> Vec<Value> {
-    let time_ms = receipt.time_ms.unwrap_or_else(now_ms);
-    let mut acknowledgements = Vec::with_capacity(receipt.parts.len());
-    for part in &receipt.parts {
-        if part.sequences.is_empty() {
-            let tail = position(part.tail.next_sequence, part.tail.time_ms.unwrap_or(0));
-            acknowledgements.push(json!({"tail": tail}));
-        } else {
-            let start = position(part.sequences.start, time_ms);
-            let end = position(part.sequences.end, time_ms);
-            acknowledgements.push(json!({"start": start, "end": end, "tail": end}));
-        }
-    }
-    acknowledgements
 }

@@ -4,17 +4,17 @@
 use axum::http::StatusCode;
 use cairnlog_replication::frontend::NodeStreams;
 use cairnlog_replication::{ClientError, Lsn, StreamInfo};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::http::common::HttpError;
-use crate::http::s2::records::position;
+use crate::http::s2::records::{Position, position};
 
-/// Returns the tail of the stream snapshot `info` as JSON. The timestamp is 0 if there is no last
-/// record.
+/// Returns the tail of the stream snapshot `info` as it appears in JSON. The timestamp is 0 if
+/// there is no last record.
 pub(super) async fn to_json(
     streams: &NodeStreams,
     info: &StreamInfo,
-) -> Result<Value, ClientError> {
+) -> Result<Position, ClientError> {
     let time_ms = last_time_ms(streams, info).await?;
     Ok(position(info.sequences.end, time_ms.unwrap_or(0)))
 }
