@@ -230,11 +230,11 @@ impl Site {
         let resources = &self.config.resources;
         let context = Context { streams, resources, permissions: &permissions, caller };
 
-        // The larger futures are boxed, so that this function's future stays small for the most
-        // frequent request, an append to Durable Streams.
+        // The web UI's future is boxed, so that this function's future stays small for appends,
+        // which are the most frequent requests.
         match api {
             Api::DurableStreams => durable::respond(&context, request).await,
-            Api::S2 => Box::pin(s2::respond(&context, request)).await,
+            Api::S2 => s2::respond(&context, request).await,
             Api::WebUi => Box::pin(page::respond(&context, &self.monitor, request.uri())).await,
         }
     }

@@ -68,6 +68,9 @@ pub(super) fn handles_path(path: &str) -> bool {
 }
 
 /// Validates a request, and routes it to its handler.
+///
+/// Appends are the most frequent requests. The futures of the other handlers are boxed, so that
+/// they do not enlarge this function's future.
 pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -> Reply {
     match *request.method() {
         Method::GET => {}
@@ -83,8 +86,8 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
     }
     match path.as_str() {
         "/v1/log/append" => append::to_several_streams(context, request).await,
-        "/v1/log/claim" => claim::post(context, request).await,
-        "/v1/log/records" => prefix::get(context, request).await,
+        "/v1/log/claim" => Box::pin(claim::post(context, request)).await,
+        "/v1/log/records" => Box::pin(prefix::get(context, request)).await,
         _ if path.starts_with(LOG_PATH) => Err(unknown_path(
             "there is nothing here: use /v1/log/append, /v1/log/claim or /v1/log/records",
         )),
@@ -106,8 +109,8 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
         [name, resource @ ..] if !name.is_empty() => (name, resource),
         _ => {
             return match method {
-                Method::GET => streams::list(context, &basin, request.uri()).await,
-                Method::POST => streams::create(context, &basin, request).await,
+                Method::GET => Box::pin(streams::list(context, &basin, request.uri())).await,
+                Method::POST => Box::pin(streams::create(context, &basin, request)).await,
                 _ => Err(method_not_allowed("GET, HEAD, POST")),
             };
         }
@@ -118,10 +121,12 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
     let name = basin.full_name(&name);
 
     match (resource, method) {
-        ([], Method::GET) => streams::get_config(context, &name).await,
-        ([], Method::PUT) => streams::create_or_update(context, &basin, &name, request).await,
-        ([], Method::PATCH) => streams::reconfigure(context, &name, request).await,
-        ([], Method::DELETE) => streams::delete(context, &name).await,
+        ([], Method::GET) => Box::pin(streams::get_config(context, &name)).await,
+        ([], Method::PUT) => {
+            Box::pin(streams::create_or_update(context, &basin, &name, request)).await
+        }
+        ([], Method::PATCH) => Box::pin(streams::reconfigure(context, &name, request)).await,
+        ([], Method::DELETE) => Box::pin(streams::delete(context, &name)).await,
         ([], _) => {
             let message = "use GET, PUT, PATCH or DELETE. To append, use /v1/streams/NAME/records \
                 with JSON, or /v1/stream/NAME";
@@ -130,11 +135,11 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
         }
         (["records"], Method::GET) => {
             let (head, _body) = request.into_parts();
-            read::get(context, &name, &head).await
+            Box::pin(read::get(context, &name, &head)).await
         }
         (["records"], Method::POST) => append::to_one_stream(context, &name, request).await,
         (["records"], _) => Err(method_not_allowed("GET, HEAD, POST")),
-        (["records", "tail"], Method::GET) => read::get_tail(context, &name).await,
+        (["records", "tail"], Method::GET) => Box::pin(read::get_tail(context, &name)).await,
         (["records", "tail"], _) => Err(method_not_allowed("GET, HEAD")),
         _ => Err(unknown_path(
             "there is nothing here: use /v1/streams/NAME or /v1/streams/NAME/records, with / in \

@@ -119,7 +119,7 @@ impl Basin {
 
     /// Prepends the basin's prefix, which gives the name under which the log stores the stream.
     pub(super) fn full_name(&self, relative_name: &str) -> String {
-        format!("{}{relative_name}", self.prefix)
+        [&self.prefix, relative_name].concat()
     }
 
     /// Strips the basin's prefix, which gives the name that the client sees.
