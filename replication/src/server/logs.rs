@@ -300,19 +300,30 @@ async fn maintain(
         }
         let process = upgrade_if_running(weak_process)?;
 
-        let status = node.status();
-        let is_leaderless = status.leader.is_none() && started.elapsed() > LEADERLESS_MAX;
-        // A node without a copy does not know the leader, even if there is one.
-        let needs_copy =
-            is_leaderless && node.log().is_none() && node.newest_logs().await.is_some();
-        if status.is_ready || (is_leaderless && !needs_copy) {
-            process.logs.late.lock().remove(&node.site.log_number());
+        let number = node.site.log_number();
+        let is_late = process.logs.late.lock().contains(&number);
+        if is_late && !delays_readiness(node, started).await {
+            process.logs.late.lock().remove(&number);
         }
 
         if let Some(log) = node.log() {
             process.apply_list(log).await;
         }
     }
+}
+
+/// Whether the readiness of the server must still wait for a log that was opened at `started`.
+async fn delays_readiness(node: &Arc<LocalNode>, started: Instant) -> bool {
+    let status = node.status();
+    if status.is_ready {
+        return false;
+    }
+    let is_leaderless = status.leader.is_none() && started.elapsed() > LEADERLESS_MAX;
+    if !is_leaderless {
+        return true;
+    }
+    // A node without a copy does not know the leader, even if there is one.
+    node.log().is_none() && node.newest_logs().await.is_some()
 }
 
 /// Opens the log of a node and starts its event loop. Returns a channel that yields the error if
@@ -493,14 +504,10 @@ impl Process {
     }
 
     async fn apply_retention(&self, log: &Arc<Log>, entry: &LogEntry) {
-        // SERVER-LOGS-3. A node that was offline, or is still copying log 1, may have an old list.
-        let first = self.node.status();
-        let is_member = matches!(first.role, Role::Leader | Role::Follower);
-        let has_current_list = first.is_ready && is_member && self.logs.is_list_newest();
-
+        let has_limits = entry.retain_bytes.is_some() || entry.retain_seconds.is_some();
         let mut retain_bytes = None;
         let mut retain_seconds = None;
-        if has_current_list {
+        if has_limits && self.has_current_list() {
             retain_bytes = entry.retain_bytes;
             if entry.retain_seconds.is_some() && may_expire(log).await {
                 retain_seconds = entry.retain_seconds;
@@ -508,5 +515,12 @@ impl Process {
         }
         // This cannot fail, because the list has no invalid limits.
         let _ = log.engine().set_retention(retain_bytes, retain_seconds);
+    }
+
+    /// SERVER-LOGS-3. A node that was offline, or is still copying log 1, may have an old list.
+    fn has_current_list(&self) -> bool {
+        let first = self.node.status();
+        let is_member = matches!(first.role, Role::Leader | Role::Follower);
+        first.is_ready && is_member && self.logs.is_list_newest()
     }
 }
