@@ -117,6 +117,8 @@ mod compat;
 mod golden_tests;
 mod layout;
 mod setters;
+#[cfg(feature = "server")]
+mod ticks;
 
 #[cfg(feature = "server")]
 pub mod backup;

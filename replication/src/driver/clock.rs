@@ -6,6 +6,9 @@
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
+use tokio::time::Instant;
+
+use crate::ticks;
 
 /// The clock of a node. Copies show the same time.
 #[derive(Clone, Copy, Debug)]
@@ -19,10 +22,26 @@ impl Clock {
         Clock { started: since_boot() }
     }
 
+    /// Starts a clock that shows a multiple of `interval` at each [tick](ticks) of that interval.
+    /// It starts between 0 and `interval`.
+    pub(crate) fn start_in_phase(interval: Duration) -> Clock {
+        let phase = ticks::phase(Instant::now(), interval);
+        Clock { started: since_boot().saturating_sub(phase) }
+    }
+
+    /// The time until the clock shows `due_ms`. It is not rounded to milliseconds, so that timers
+    /// for the same tick expire together.
+    pub(crate) fn time_until(&self, due_ms: u64) -> Duration {
+        Duration::from_millis(due_ms).saturating_sub(self.elapsed())
+    }
+
     /// Milliseconds since the clock was started.
     pub(crate) fn now_ms(&self) -> u64 {
-        let elapsed = since_boot().saturating_sub(self.started);
-        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn elapsed(&self) -> Duration {
+        since_boot().saturating_sub(self.started)
     }
 }
 

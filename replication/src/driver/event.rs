@@ -148,6 +148,11 @@ pub(crate) enum Event {
 }
 
 impl Event {
+    /// False for the response to a heartbeat. It renews the lease, which is not part of the status.
+    pub(super) fn may_change_status(&self) -> bool {
+        !matches!(self, Event::Message { message: Message::Heard { .. }, .. })
+    }
+
     /// Whether the event only reports that records were appended, written or acknowledged, or that
     /// a node is alive. Such events are frequent, so they do not cause an immediate update of the
     /// status.

@@ -50,7 +50,7 @@ pub(crate) fn start(
     // Each `RandomState` has different, randomly seeded keys, so hashing a constant yields a random
     // number.
     let random = Box::new(|| RandomState::new().hash_one(0));
-    let clock = Clock::start();
+    let clock = Clock::start_in_phase(Duration::from_millis(setup.settings.heartbeat_interval_ms));
     let lease_ms = setup.settings.lease_ms;
     let outputs = Outputs { operations, lookups, jobs, events, register, random, notices: None };
     let node_loop = NodeLoop::new(setup, outputs, clock.now_ms());
@@ -67,7 +67,6 @@ async fn run(
     let mut events = Vec::with_capacity(EVENTS_MAX);
     node_loop.begin(&lineages)?;
     loop {
-        let wait_ms = node_loop.poll_timeout().saturating_sub(clock.now_ms());
         if node_loop.take_appended() {
             // Yield before the local write starts, so that the connection tasks send the new
             // records first: a follower's acknowledgement takes longer than this node's own write.
@@ -76,8 +75,9 @@ async fn run(
             }
             node_loop.storage.replica().start_write();
         }
+        let wait = clock.time_until(node_loop.poll_timeout());
         let next_events = inbox.recv_many(&mut events, EVENTS_MAX);
-        let received = tokio::time::timeout(Duration::from_millis(wait_ms), next_events).await;
+        let received = tokio::time::timeout(wait, next_events).await;
         for event in events.drain(..) {
             if matches!(event, Event::Stop) {
                 return Ok(());

@@ -32,6 +32,8 @@ mod publish;
 mod refusal_pause;
 mod refuse;
 mod repair;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -241,7 +243,8 @@ impl NodeLoop {
         if self.anti_entropy.poll_timeout() <= now_ms {
             self.anti_entropy.handle_timeout(now_ms);
         }
-        if self.next_log_check_ms <= now_ms {
+        // Check early, so that a loop that heartbeats wake needs no timer for the check.
+        if self.next_log_check_ms <= now_ms + LOG_CHECK_INTERVAL_MS / 2 {
             self.next_log_check_ms = now_ms + LOG_CHECK_INTERVAL_MS;
             self.may_have_unwritten_records = true;
         }
@@ -270,6 +273,7 @@ impl NodeLoop {
     /// Handles an event, and carries out the actions that follow from it.
     pub(crate) fn handle(&mut self, now_ms: u64, event: Event) -> Result<(), StorageError> {
         self.now_ms = now_ms;
+        self.is_status_stale |= event.may_change_status();
         if !event.is_progress() {
             self.status_due_ms = 0;
         }

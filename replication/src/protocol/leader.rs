@@ -249,7 +249,10 @@ impl Node {
         let sequence = leader.sequence;
         leader.sequence += 1;
         leader.rounds.record_sent(sequence, now_ms);
-        leader.next_heartbeat_ms = now_ms + self.settings.heartbeat_interval_ms;
+        // Heartbeats are due at multiples of the interval, so that all logs of a node send them
+        // after one wake-up. The gap between two heartbeats is still at most one interval.
+        let interval_ms = self.settings.heartbeat_interval_ms.max(1);
+        leader.next_heartbeat_ms = (now_ms + 1).next_multiple_of(interval_ms);
 
         for peer in self.peer_ids() {
             let acked = acked.clone();

@@ -32,7 +32,7 @@ use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::streams::{LogEntry, LogList};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::node_client::NodeClient;
 use super::{Process, ServerError};
@@ -41,6 +41,7 @@ use crate::node::config::Coordination;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{CommittedLogs, Host, LocalNode, Log, UNKNOWN_BYTES};
 use crate::status::report::{LogStatus, Role};
+use crate::ticks;
 
 /// Interval between two checks of the logs, if there are several.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -231,7 +232,7 @@ pub(super) async fn manage_logs(
         }
 
         drop(process);
-        sleep(CHECK_INTERVAL).await;
+        sleep_until(ticks::next(CHECK_INTERVAL)).await;
     }
 }
 
@@ -295,7 +296,7 @@ async fn maintain(
 ) -> Option<ServerError> {
     let started = Instant::now();
     loop {
-        if let Ok(failure) = timeout(CHECK_INTERVAL, failures.recv()).await {
+        if let Ok(failure) = timeout_at(ticks::next(CHECK_INTERVAL), failures.recv()).await {
             return failure;
         }
         let process = upgrade_if_running(weak_process)?;

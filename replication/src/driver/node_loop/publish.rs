@@ -59,8 +59,8 @@ impl NodeLoop {
     /// publishes the status, if that is due.
     pub(super) fn publish(&mut self, now_ms: u64) {
         let is_due = now_ms >= self.status_due_ms;
-        self.is_status_stale = !is_due;
         if is_due {
+            self.is_status_stale = false;
             self.status_due_ms = now_ms + STATUS_INTERVAL_MS;
             self.update_retention_and_followers();
         }

@@ -37,6 +37,7 @@ use std::time::Duration;
 use cairnlog_engine::Epoch;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use self::checkpoints::Checkpoints;
 use self::upkeep::Upkeep;
@@ -47,6 +48,7 @@ use crate::events::{Event, EventKind};
 use crate::producers::{
     ProducerTable, follow, initial_table, table_for_leader, wait_for_pending_writes,
 };
+use crate::ticks;
 use crate::transport::{LOGS_VERSION, STREAMS_VERSION};
 
 /// The interval between updates while the log grows: short, so that new records are still cached.
@@ -101,7 +103,7 @@ async fn wait_for_next_update(
         return true;
     };
     tokio::time::sleep(UPDATE_INTERVAL).await;
-    match tokio::time::timeout(due_in, progress.changed()).await {
+    match tokio::time::timeout(due_in.saturating_sub(UPDATE_INTERVAL), progress.changed()).await {
         Ok(changed) => changed.is_ok(),
         Err(_elapsed) => true,
     }
@@ -140,7 +142,8 @@ impl Tables {
         let has_retention = engine.retain_seconds.is_some() || engine.retain_bytes.is_some();
         if log.has_streams() || has_retention {
             // Records expire, and retention asks for checkpoints, even in an idle log.
-            return Ok(checkpoint_due_in.min(SLOW_INTERVAL));
+            let until_tick = ticks::next(SLOW_INTERVAL).duration_since(Instant::now());
+            return Ok(checkpoint_due_in.min(until_tick));
         }
         Ok(checkpoint_due_in)
     }

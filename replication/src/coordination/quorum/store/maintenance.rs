@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use cairnlog_engine::raft_log::RaftLog;
 use openraft::{Raft, SnapshotPolicy};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Shared;
 use super::candidacy::Candidacy;
@@ -28,9 +28,12 @@ use crate::coordination::quorum::voter_files::{
 };
 use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
+use crate::ticks;
 
 /// Time between two maintenance rounds of this node's voter.
-pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(200);
+/// Time between two checks that the voter's folder exists. Each check wakes another thread.
+const FOLDER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a failed attempt to transfer the leadership of the voters.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 /// Pause before the voter is reopened after an error.
@@ -140,12 +143,17 @@ impl Shared {
         let mut members = self.members.subscribe();
         let mut next_handover_at = Instant::now();
         let mut candidacy = Candidacy::default();
-        while voter.raft.metrics().borrow().running_state.is_ok()
-            && !voter.is_abandoned()
-            && voter.machine.has_folder().await
-        {
+        let mut next_folder_check_at = Instant::now();
+        while voter.raft.metrics().borrow().running_state.is_ok() && !voter.is_abandoned() {
+            if Instant::now() >= next_folder_check_at {
+                next_folder_check_at = ticks::next(FOLDER_CHECK_INTERVAL);
+                if !voter.machine.has_folder().await {
+                    break;
+                }
+            }
+
             // React to new members at once, and check everything else periodically.
-            let _ = timeout(MAINTENANCE_INTERVAL, members.changed()).await;
+            let _ = timeout_at(ticks::next(MAINTENANCE_INTERVAL), members.changed()).await;
 
             if voter.has_leader() {
                 timing.add_time_with_leader(Instant::now());
