@@ -9,6 +9,7 @@
 //! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 //! - A *lookup* is a request to the driver for disk work that changes no records.
 
+use bytes::Bytes;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
@@ -28,6 +29,8 @@ use crate::protocol::snapshot_install::Offer;
 pub(crate) trait Link: Send {
     /// Queues a message. Never blocks.
     fn send(&self, message: Message);
+    /// Queues a [`Message::Batches`] whose bytes are those of `head`, followed by `parts`.
+    fn send_batches(&self, head: Message, parts: Vec<Bytes>);
     /// Ends the connection.
     fn close(&self);
 }

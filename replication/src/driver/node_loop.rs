@@ -32,6 +32,7 @@ mod publish;
 mod refusal_pause;
 mod refuse;
 mod repair;
+mod sending;
 #[cfg(test)]
 mod tests;
 
@@ -54,11 +55,10 @@ use super::log_wakeup::LogWakeup;
 use super::node_status::NodeStatus;
 use super::setup::Setup;
 use super::status_source::StatusSource;
-use super::storage::reading::MemoryRead;
-use super::storage::{Done, Piece, Storage, StorageError};
+use super::storage::{Done, Storage, StorageError};
 use super::watcher::Watcher;
 use crate::events::queue::EventSink;
-use crate::protocol::action::{Action, Lookup, Operation, ReadRequest, SentPiece};
+use crate::protocol::action::{Action, Lookup, Operation};
 use crate::protocol::anti_entropy::AntiEntropy;
 use crate::protocol::bootstrap;
 use crate::protocol::divergence::Summary;
@@ -69,16 +69,11 @@ use crate::protocol::message::Message;
 use crate::protocol::node::Node;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
-use crate::protocol::segment_offset::SegmentOffset;
 
 pub(crate) use self::outputs::Outputs;
 
 /// Maximum time between two checks of the node and its log.
 const LOG_CHECK_INTERVAL_MS: u64 = 100;
-
-/// Maximum size of a message with batches. A single larger batch gets its own message. Larger
-/// messages would use more of the leader's memory, without speeding up a follower.
-const PIECE_BYTES_MAX: u64 = 1 << 20;
 
 /// The current connection to a peer.
 struct Connection {
@@ -482,22 +477,6 @@ impl NodeLoop {
         }
     }
 
-    /// Sends a piece that was read for a peer. `piece` is `None` if the log has no more data.
-    fn send_piece(&mut self, request: ReadRequest, piece: Option<Piece>) {
-        let ReadRequest { peer, flow, from, commit_lsn, .. } = request;
-        let Some(Piece { end, bytes }) = piece else {
-            self.node.handle_sent(peer, flow, None);
-            return;
-        };
-
-        let sent = SentPiece { end, bytes: bytes.len() as u64 };
-        self.send(
-            peer,
-            Message::Batches { flow, after: SegmentOffset::of(&from), end, commit_lsn, bytes },
-        );
-        self.node.handle_sent(peer, flow, Some(sent));
-    }
-
     /// Runs the pending actions of the node, and the pending anti-entropy tasks.
     fn run_actions(&mut self) -> Result<(), StorageError> {
         while let Some(action) = self.node.poll_action() {
@@ -539,19 +518,6 @@ impl NodeLoop {
 
     fn submit_lookup(&self, lookup: Lookup) -> Result<(), StorageError> {
         self.outputs.lookups.send(lookup).map_err(|_| thread_ended())
-    }
-
-    /// Sends a part of the log: at once if it is in memory, otherwise after the catch-up thread has
-    /// read it.
-    fn read_and_send(&mut self, mut request: ReadRequest) -> Result<(), StorageError> {
-        request.bytes_max = request.bytes_max.min(PIECE_BYTES_MAX);
-        let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
-        match self.storage.read_memory(request.from, bytes_max) {
-            MemoryRead::Piece(piece) => self.send_piece(request, Some(piece)),
-            MemoryRead::AtEnd => self.send_piece(request, None),
-            MemoryRead::OnlyOnDisk => self.submit_lookup(Lookup::Read(request))?,
-        }
-        Ok(())
     }
 
     /// Handles a log that has grown, has become durable, or has failed.

@@ -21,6 +21,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStream, VarInt};
 use tokio::sync::{Mutex, OwnedSemaphorePermit};
 
@@ -142,14 +143,23 @@ impl PeerConnection {
     /// Batches of a newer flow cancel the previous flow.
     pub fn send(&self, message: Message) {
         match message {
-            Message::Batches { flow, .. } => self.inner.data.send(flow, encode_batches(message)),
+            Message::Batches { .. } => self.send_batches(message, Vec::new()),
             Message::Heartbeat { .. } | Message::Heard { .. } => self.send_datagram(&message),
             // Drop messages that an older node does not support: it would close the connection.
             Message::HandOver if self.inner.version < HAND_OVER_VERSION => {}
             Message::About(_) | Message::Clock { .. } if self.inner.version < ABOUT_VERSION => {}
             Message::Lineages { .. } if self.inner.version < LINEAGES_VERSION => {}
-            _ => self.inner.control.send(ONLY_FLOW, vec![frame::encode(&message)]),
+            _ => self.inner.control.send(ONLY_FLOW, vec![frame::encode(&message).into()]),
         }
+    }
+
+    /// Queues a [`Message::Batches`] whose bytes are those of `head`, followed by `parts`. The
+    /// parts are not copied, and are kept until the other node has received them.
+    pub(crate) fn send_batches(&self, head: Message, parts: Vec<Bytes>) {
+        let Message::Batches { flow, .. } = head else {
+            unreachable!("the caller passes only `Batches`")
+        };
+        self.inner.data.send(flow, encode_batches(head, parts));
     }
 
     fn send_datagram(&self, message: &Message) {
@@ -158,7 +168,7 @@ impl PeerConnection {
         match self.inner.connection.send_datagram(frame[LENGTH_BYTES..].to_vec().into()) {
             Ok(()) | Err(SendDatagramError::ConnectionLost(_)) => {}
             // The datagram is too large, or datagrams are not supported.
-            Err(_) => self.inner.control.send(ONLY_FLOW, vec![frame]),
+            Err(_) => self.inner.control.send(ONLY_FLOW, vec![frame.into()]),
         }
     }
 
@@ -273,17 +283,22 @@ impl Receiving {
     }
 }
 
-/// Encodes a [`Message::Batches`] in two pieces, so that the batches are not copied.
-fn encode_batches(mut message: Message) -> Vec<Vec<u8>> {
+/// Encodes a [`Message::Batches`] whose bytes continue with `parts`. The frame is returned in
+/// pieces, so that the batches are not copied.
+fn encode_batches(mut message: Message, mut parts: Vec<Bytes>) -> Vec<Bytes> {
     let Message::Batches { bytes, .. } = &mut message else {
         unreachable!("the caller passes only `Batches`")
     };
-    let body = std::mem::take(bytes);
+    parts.insert(0, std::mem::take(bytes).into());
+    parts.retain(|part| !part.is_empty());
+    let body_bytes: usize = parts.iter().map(Bytes::len).sum();
+
     let mut head = frame::encode(&message);
-    let length = u32::try_from(head.len() - LENGTH_BYTES + body.len());
+    let length = u32::try_from(head.len() - LENGTH_BYTES + body_bytes);
     let length = length.expect("a message with batches is far below 4 GiB");
     head[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
-    if body.is_empty() { vec![head] } else { vec![head, body] }
+    parts.insert(0, head.into());
+    parts
 }
 
 fn decode_data(frame: Frame) -> Result<Message, TransportError> {
@@ -334,11 +349,18 @@ mod tests {
     fn batches_in_pieces_are_the_same_frame() {
         for message in [pieces(vec![1, 2, 3]), pieces(Vec::new())] {
             let whole = frame::encode(&message);
-            assert_eq!(encode_batches(message.clone()).concat(), whole);
+            assert_eq!(encode_batches(message.clone(), Vec::new()).concat(), whole);
             let (head, body) = whole[LENGTH_BYTES..].split_at(BATCHES_HEAD_BYTES);
             let frame = Frame { head: head.to_vec(), body: body.to_vec() };
             assert_eq!(decode_data(frame).unwrap(), message);
         }
+    }
+
+    #[test]
+    fn batches_with_parts_are_the_same_frame() {
+        let parts = vec![Bytes::from_static(&[2, 3]), Bytes::new(), Bytes::from_static(&[4])];
+        let encoded = encode_batches(pieces(vec![1]), parts).concat();
+        assert_eq!(encoded, frame::encode(&pieces(vec![1, 2, 3, 4])));
     }
 
     #[test]

@@ -20,6 +20,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{Connection, SendStream, VarInt, WriteError};
 use tokio::sync::Notify;
@@ -47,7 +48,7 @@ struct WriterState {
     flow: Option<u64>,
     /// The stream of the current flow, while the task does not own it.
     idle_stream: Option<SendStream>,
-    waiting: VecDeque<Vec<u8>>,
+    waiting: VecDeque<Bytes>,
     /// The flow that the other side no longer reads.
     stopped_flow: Option<u64>,
     has_connection_ended: bool,
@@ -63,7 +64,7 @@ struct OwnedStream {
 enum WriteOutcome {
     Done,
     /// These pieces did not fit.
-    Partial(Vec<Vec<u8>>),
+    Partial(Vec<Bytes>),
     Failed,
 }
 
@@ -81,7 +82,7 @@ impl Writer {
 
     /// Queues consecutive pieces. Drops them if their flow is older than the current one, if the
     /// other side no longer reads the flow, or if the connection has ended.
-    pub(super) fn send(&self, flow: u64, mut pieces: Vec<Vec<u8>>) {
+    pub(super) fn send(&self, flow: u64, mut pieces: Vec<Bytes>) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let is_outdated = state.flow.is_some_and(|current| flow < current);
@@ -151,7 +152,7 @@ impl Writer {
     /// Pops the next piece and returns it with its flow. Moves the stream to `owned`, so that the
     /// task can write the piece. If the queue is empty, moves the stream back to the shared state,
     /// so that callers can write directly again.
-    fn next_piece(&self, owned: &mut Option<OwnedStream>) -> Option<(u64, Vec<u8>)> {
+    fn next_piece(&self, owned: &mut Option<OwnedStream>) -> Option<(u64, Bytes)> {
         let mut state = self.state.lock();
         if let Some(outdated) = owned
             && Some(outdated.flow) != state.flow
@@ -182,7 +183,7 @@ impl Writer {
         &self,
         flow: u64,
         owned: &mut Option<OwnedStream>,
-        piece: Vec<u8>,
+        piece: Bytes,
     ) -> Result<(), WriteError> {
         let owned = match owned {
             Some(owned) => owned,
@@ -192,7 +193,7 @@ impl Writer {
                 owned.insert(OwnedStream { flow, stream })
             }
         };
-        owned.stream.write_chunk(piece.into()).await
+        owned.stream.write_chunk(piece).await
     }
 
     async fn wait_for_newer_flow(&self, flow: u64) {
@@ -206,8 +207,7 @@ impl Writer {
 }
 
 /// Writes as much as flow control allows, without waiting.
-fn try_write(stream: &mut SendStream, pieces: Vec<Vec<u8>>) -> WriteOutcome {
-    let mut chunks: Vec<_> = pieces.into_iter().map(Into::into).collect();
+fn try_write(stream: &mut SendStream, mut chunks: Vec<Bytes>) -> WriteOutcome {
     while let Some(result) = poll_once(stream.write_chunks(chunks.as_mut_slice())) {
         let Ok(written) = result else { return WriteOutcome::Failed };
         chunks.drain(..written.chunks);
@@ -215,5 +215,5 @@ fn try_write(stream: &mut SendStream, pieces: Vec<Vec<u8>>) -> WriteOutcome {
             return WriteOutcome::Done;
         }
     }
-    WriteOutcome::Partial(chunks.into_iter().map(Vec::from).collect())
+    WriteOutcome::Partial(chunks)
 }

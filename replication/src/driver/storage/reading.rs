@@ -31,16 +31,6 @@ pub(super) struct ReadAhead {
     pub(super) piece: Piece,
 }
 
-/// The result of a read from memory.
-pub(crate) enum MemoryRead {
-    /// The requested part of the log.
-    Piece(Piece),
-    /// The log ends at the requested position.
-    AtEnd,
-    /// The requested part is only on disk.
-    OnlyOnDisk,
-}
-
 impl Reader {
     /// Whether the next piece of this flow starts at this position, and the segment was not
     /// truncated or trimmed since.
@@ -51,23 +41,6 @@ impl Reader {
 }
 
 impl Storage {
-    /// Reads up to `bytes_max` bytes at `from`, if they are still in the log's memory buffer.
-    pub(crate) fn read_memory(&self, from: LogPosition, bytes_max: usize) -> MemoryRead {
-        match self.replica.read_buffer((from.segment, from.offset), bytes_max) {
-            BufferRead::AtEnd => MemoryRead::AtEnd,
-            BufferRead::Pieces(pieces) => {
-                let end = pieces.last().map_or(from, |piece| piece.end);
-                let length = pieces.iter().map(|piece| piece.bytes.len()).sum();
-                let mut bytes = Vec::with_capacity(length);
-                for piece in &pieces {
-                    bytes.extend_from_slice(&piece.bytes);
-                }
-                MemoryRead::Piece(Piece { end, bytes })
-            }
-            BufferRead::Gone => MemoryRead::OnlyOnDisk,
-        }
-    }
-
     /// Reads the log after a position for a peer's flow, from memory or disk. `None` at the end
     /// of the log.
     ///
@@ -83,10 +56,14 @@ impl Storage {
         from: LogPosition,
         bytes_max: usize,
     ) -> Result<Option<Piece>, StorageError> {
-        match self.read_memory(from, bytes_max) {
-            MemoryRead::Piece(piece) => return Ok(Some(piece)),
-            MemoryRead::AtEnd => return Ok(None),
-            MemoryRead::OnlyOnDisk => {}
+        match self.replica.read_buffer((from.segment, from.offset), bytes_max) {
+            BufferRead::Pieces(writes) => {
+                let end = writes.last().map_or(from, |write| write.end);
+                let parts: Vec<&[u8]> = writes.iter().map(|write| &*write.bytes).collect();
+                return Ok(Some(Piece { end, bytes: parts.concat() }));
+            }
+            BufferRead::AtEnd => return Ok(None),
+            BufferRead::Gone => {}
         }
 
         let reusable =

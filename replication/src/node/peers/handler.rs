@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::coordination::quorum::QuorumStore;
@@ -110,6 +111,10 @@ impl PeerHandler {
 impl Link for PeerConnection {
     fn send(&self, message: Message) {
         PeerConnection::send(self, message);
+    }
+
+    fn send_batches(&self, head: Message, parts: Vec<Bytes>) {
+        PeerConnection::send_batches(self, head, parts);
     }
 
     fn close(&self) {

@@ -40,6 +40,15 @@ impl Link for SimLink {
         let _ = self.messages.send(sent);
     }
 
+    fn send_batches(&self, mut head: Message, parts: Vec<bytes::Bytes>) {
+        if let Message::Batches { bytes, .. } = &mut head {
+            for part in &parts {
+                bytes.extend_from_slice(part);
+            }
+        }
+        self.send(head);
+    }
+
     fn close(&self) {}
 }
 

@@ -1,0 +1,96 @@
+//! Sends the log to peers.
+//!
+//! A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+
+use bytes::Bytes;
+use cairnlog_engine::disk::Shared;
+use cairnlog_engine::replica::{BufferRead, LogPosition};
+
+use super::NodeLoop;
+use crate::driver::storage::{Piece, StorageError};
+use crate::protocol::action::{Lookup, ReadRequest, SentPiece};
+use crate::protocol::message::Message;
+use crate::protocol::segment_offset::SegmentOffset;
+
+/// Maximum size of a message with batches. A single larger batch gets its own message. Larger
+/// messages would use more of the leader's memory, without speeding up a follower.
+const PIECE_BYTES_MAX: u64 = 1 << 20;
+
+/// Writes of at least this size are sent from the log's own buffers. Shorter ones are copied,
+/// because each of them could keep a much larger buffer allocated until the peer has received it.
+const SHARED_BYTES_MIN: usize = 64 << 10;
+
+/// Lets [`Bytes`] own a part of a buffer of the log.
+struct SharedWrite(Shared);
+
+impl AsRef<[u8]> for SharedWrite {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl NodeLoop {
+    /// Sends a part of the log: at once if it is in memory, otherwise after the catch-up thread has
+    /// read it.
+    pub(super) fn read_and_send(&mut self, mut request: ReadRequest) -> Result<(), StorageError> {
+        request.bytes_max = request.bytes_max.min(PIECE_BYTES_MAX);
+        let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
+        let from = request.from;
+        match self.storage.replica().read_buffer((from.segment, from.offset), bytes_max) {
+            BufferRead::Pieces(writes) => {
+                let end = writes.last().map_or(from, |write| write.end);
+                let parts = writes.into_iter().map(|write| share_or_copy(write.bytes)).collect();
+                self.send_parts(request, end, parts);
+            }
+            BufferRead::AtEnd => self.send_piece(request, None),
+            BufferRead::Gone => self.submit_lookup(Lookup::Read(request))?,
+        }
+        Ok(())
+    }
+
+    /// Sends a piece that was read for a peer. `piece` is `None` if the log has no more data.
+    pub(super) fn send_piece(&mut self, request: ReadRequest, piece: Option<Piece>) {
+        match piece {
+            Some(Piece { end, bytes }) => self.send_parts(request, end, vec![bytes.into()]),
+            None => self.node.handle_sent(request.peer, request.flow, None),
+        }
+    }
+
+    /// Sends one piece that consists of `parts`, and ends at `end`.
+    fn send_parts(&mut self, request: ReadRequest, end: LogPosition, parts: Vec<Bytes>) {
+        let ReadRequest { peer, flow, from, commit_lsn, .. } = request;
+        let sent = SentPiece { end, bytes: parts.iter().map(|part| part.len() as u64).sum() };
+        if let Some(connection) = self.links.get(&peer) {
+            let after = SegmentOffset::of(&from);
+            let head = Message::Batches { flow, after, end, commit_lsn, bytes: Vec::new() };
+            connection.link.send_batches(head, parts);
+        }
+        self.node.handle_sent(peer, flow, Some(sent));
+    }
+}
+
+fn share_or_copy(write: Shared) -> Bytes {
+    if write.len() < SHARED_BYTES_MIN {
+        return Bytes::copy_from_slice(&write);
+    }
+    Bytes::from_owner(SharedWrite(write))
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::disk::Appendable;
+
+    use super::*;
+
+    #[test]
+    fn only_short_writes_are_copied() {
+        for length in [4096, SHARED_BYTES_MIN] {
+            let mut buffer = Appendable::alone(length);
+            buffer.push(&vec![7; length]);
+            let write = buffer.freeze();
+            let part = share_or_copy(write.clone());
+            assert_eq!(part[..], write[..]);
+            assert_eq!(part.as_ptr() == write.as_ptr(), length == SHARED_BYTES_MIN);
+        }
+    }
+}
