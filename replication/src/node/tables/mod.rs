@@ -64,6 +64,7 @@ pub(super) async fn run(log: Arc<Log>) {
     let mut tables = Tables::default();
     let mut upkeep = Upkeep::default();
     loop {
+        let before_update = progress.borrow().clone();
         let update = log.run_blocking(move |log| {
             let result = tables.update(log);
             (tables, result)
@@ -78,7 +79,7 @@ pub(super) async fn run(log: Arc<Log>) {
         // change may still be unhandled, so the loop would spin.
         let is_running = tokio::select! {
             _ = ending.wait_for(|ending| *ending) => false,
-            is_running = wait_for_next_update(&mut progress, next_update_in) => is_running,
+            is_running = wait_for_next_update(&mut progress, &before_update, next_update_in) => is_running,
             () = log.streams_enabled.notified() => true,
             changed = epochs.wait_for(|progress| progress.led != led), if next_update_in.is_some() => {
                 changed.is_ok()
@@ -92,10 +93,11 @@ pub(super) async fn run(log: Arc<Log>) {
     }
 }
 
-/// Waits until the log has made progress, but at most for `due_in`, which is `None` after a failed
-/// update. Returns false if the event loop has ended.
+/// Waits until the log has made progress since `before_update`, but at most for `due_in`, which is
+/// `None` after a failed update. Returns false if the event loop has ended.
 async fn wait_for_next_update(
     progress: &mut watch::Receiver<AckProgress>,
+    before_update: &AckProgress,
     due_in: Option<Duration>,
 ) -> bool {
     let Some(due_in) = due_in else {
@@ -103,7 +105,11 @@ async fn wait_for_next_update(
         return true;
     };
     tokio::time::sleep(UPDATE_INTERVAL).await;
-    match tokio::time::timeout(due_in.saturating_sub(UPDATE_INTERVAL), progress.changed()).await {
+    // Each heartbeat renews the lease of a leader, which changes nothing in the tables.
+    let changed = progress.wait_for(|current| {
+        *current != AckProgress { confirmed_ms: current.confirmed_ms, ..before_update.clone() }
+    });
+    match tokio::time::timeout(due_in.saturating_sub(UPDATE_INTERVAL), changed).await {
         Ok(changed) => changed.is_ok(),
         Err(_elapsed) => true,
     }

@@ -59,3 +59,17 @@ async fn a_quiet_log_needs_only_its_newest_segment() {
     }
     server.shutdown().await.expect("a clean shutdown");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_renewed_lease_causes_no_update() {
+    let before_update = AckProgress::default();
+    let (sender, mut progress) = watch::channel(before_update.clone());
+    let waiting = wait_for_next_update(&mut progress, &before_update, Some(10 * SLOW_INTERVAL));
+    let mut waiting = std::pin::pin!(waiting);
+
+    sender.send_modify(|progress| progress.confirmed_ms = Some(40));
+    assert!(tokio::time::timeout(SLOW_INTERVAL, &mut waiting).await.is_err());
+
+    sender.send_modify(|progress| progress.commit_lsn = progress.commit_lsn.plus(1));
+    assert_eq!(tokio::time::timeout(SLOW_INTERVAL, waiting).await, Ok(true));
+}
