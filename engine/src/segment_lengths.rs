@@ -5,7 +5,8 @@
 //! the number of the segment, so a follower prepares the file that its leader is going to need.
 //!
 //! The format does not rely on this rule: each segment states its own length. A segment is longer
-//! than planned if its first batch needs that, or if it was written with other settings.
+//! than planned if its first batch needs that, and may be shorter on a nearly full disk. It may
+//! also have been written with other settings.
 
 use crate::config::{Config, DEFAULT_SEGMENT_BYTES};
 use crate::format::segment::data_end;
@@ -66,10 +67,16 @@ impl SegmentLengths {
         self.bytes(segment) < self.full_bytes
     }
 
-    /// The planned length of a segment, doubled until its batches can reach `end_offset`. The
-    /// limits of a log guarantee that they can in a full segment.
-    pub(crate) fn bytes_reaching(&self, segment: u64, end_offset: u64, block_bytes: u32) -> u64 {
-        let bytes = segment_bytes_reaching(end_offset, self.bytes(segment), block_bytes);
+    /// Whether this length is planned for the segment with this number, or for an earlier one.
+    pub(crate) fn is_planned_up_to(&self, segment: u64, bytes: u64) -> bool {
+        let last = segment.min(u64::from(self.short_segments) + 1);
+        (1..=last).any(|number| self.bytes(number) == bytes)
+    }
+
+    /// The shortest of the planned lengths with which batches can reach `end_offset`. The limits of
+    /// a log guarantee that they can in a full segment.
+    pub(crate) fn shortest_reaching(&self, end_offset: u64, block_bytes: u32) -> u64 {
+        let bytes = segment_bytes_reaching(end_offset, self.bytes(1), block_bytes);
         bytes.map_or(self.full_bytes, |bytes| bytes.min(self.full_bytes))
     }
 }
@@ -106,8 +113,8 @@ mod tests {
             let sum: u64 = (1..segment).map(|earlier| lengths.bytes(earlier)).sum();
             assert_eq!(lengths.bytes_before(segment), sum);
         }
-        assert_eq!(lengths.bytes_reaching(1, 16 * MIB, 4096), 32 * MIB);
-        assert_eq!(lengths.bytes_reaching(3, MIB, 4096), 4 * MIB);
+        assert_eq!(lengths.shortest_reaching(16 * MIB, 4096), 32 * MIB);
+        assert!(lengths.is_planned_up_to(3, 2 * MIB) && !lengths.is_planned_up_to(3, 8 * MIB));
     }
 
     #[test]
@@ -118,7 +125,7 @@ mod tests {
             let lengths = SegmentLengths::of(&config);
             for segment in 1..=8 {
                 assert!(segment_bytes_are_possible(lengths.bytes(segment), config.block_bytes));
-                let longest = lengths.bytes_reaching(segment, u64::MAX, config.block_bytes);
+                let longest = lengths.shortest_reaching(u64::MAX, config.block_bytes);
                 assert_eq!(longest, segment_bytes);
             }
         }

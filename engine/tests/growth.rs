@@ -163,6 +163,77 @@ fn a_full_disk_at_any_step_refuses_records_and_poisons_nothing() {
     }
 }
 
+/// Dropping the short segments frees less than the next segment needs. The first disk has just
+/// enough space for two full segments and the reserve, and the second one not even for one segment.
+#[test]
+fn retention_keeps_a_growing_log_on_a_small_disk() {
+    for (free_kib, retain_kib) in [(10 << 10, 6400), (2560, 256)] {
+        let disk = SimDisk::new(1);
+        disk.set_free_bytes(Some(free_kib << 10));
+        let mut config = scaled_config();
+        config.retain_bytes = Some(retain_kib << 10);
+        let open = || Log::open_on(sim(&disk), config.clone()).unwrap().0;
+        for _ in 0..4 {
+            let log = open();
+            for _ in 0..200 {
+                log.append(&[7; 30_000]).unwrap_or_else(|error| panic!("{free_kib}: {error}"));
+            }
+            log.close().unwrap();
+        }
+    }
+}
+
+/// The last segment keeps its planned length, and with it the space for deletions.
+#[test]
+fn a_log_that_drops_nothing_gets_no_shorter_segments() {
+    let disk = SimDisk::new(1);
+    disk.set_free_bytes(Some(4 * MIB));
+    let (log, _) = Log::open_on(sim(&disk), scaled_config()).unwrap();
+    while log.append(&[7; 30_000]).is_ok() {}
+    assert!(segment_lengths(&disk).is_sorted_by(|earlier, later| 2 * earlier == *later));
+}
+
+#[test]
+fn the_reserve_grows_when_there_is_space_again() {
+    let disk = SimDisk::new(1);
+    let (log, _) = Log::open_on(sim(&disk), scaled_config()).unwrap();
+    // The third segment fits, but not the reserve for the first two.
+    disk.set_free_bytes(Some(300 << 10));
+    while log.stats().segments < 2 {
+        log.append(&[7; 30_000]).unwrap();
+    }
+    assert_eq!(file_bytes(&disk, "fork.reserve"), 64 << 10);
+
+    disk.set_free_bytes(None);
+    disk.pass_ms(1000);
+    log.append(b"later").unwrap();
+    assert_eq!(file_bytes(&disk, "fork.reserve"), 192 << 10);
+}
+
+#[test]
+fn a_follower_has_no_room_until_the_segment_of_its_leader_fits() {
+    let node = |number, starts_small| {
+        let mut config = replica_config();
+        config.segment_bytes = 256 << 10;
+        config.starts_small = Some(starts_small);
+        config.log_id = Some(9);
+        Node::open_with(number, SimDisk::new(number), config)
+    };
+    let leader = node(1, false);
+    let follower = node(2, true);
+    leader.lead(1);
+    follower.promise_to(&leader);
+    let mut reader = leader.replica.read_raw(follower.place()).unwrap().unwrap();
+    let bytes = reader.next(1 << 20).unwrap().unwrap().bytes;
+
+    follower.disk.set_free_bytes(Some(100 << 10));
+    follower.replica.append_raw(&bytes).unwrap_err();
+    assert!(!follower.replica.has_room());
+    follower.disk.set_free_bytes(None);
+    assert!(follower.replica.has_room());
+    follower.replica.append_raw(&bytes).unwrap();
+}
+
 /// The longer segment does not fit onto the disk, but the prepared one is still there.
 #[test]
 fn a_refused_large_record_leaves_the_prepared_segment() {
@@ -221,16 +292,19 @@ fn a_follower_adopts_the_lengths_of_its_leader() {
 
 #[test]
 fn zeros_are_written_only_under_light_load() {
-    let disk = HeldZeros::new(&SimDisk::new(1));
+    let simulated = SimDisk::new(1);
+    let disk = HeldZeros::new(&simulated);
     let mut config = default_config();
     config.segment_bytes = 32 * MIB;
     config.starts_small = Some(true);
     config.prewrite_bytes = MIB;
-    let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
-    let zeros_during = |count, record: &[u8]| {
+    let (log, _) = Log::open_on(Arc::new(disk.clone()), config.clone()).unwrap();
+    let mut records = Vec::new();
+    let mut zeros_during = |count, record: &[u8]| {
         let before = disk.zero_bytes();
         for _ in 0..count {
             log.append(record).unwrap();
+            records.push(record.to_vec());
         }
         disk.zero_bytes() - before
     };
@@ -241,6 +315,7 @@ fn zeros_are_written_only_under_light_load() {
     let segments = log.stats().segments;
     assert!(zeros_during(100, b"small") >= MIB * 3 / 4);
     assert_eq!(log.stats().segments, segments);
+    assert_reopens_with(log, &simulated, config, &records);
 }
 
 /// PREWRITE-1. The zeros reach the disk long after the batches in their range were submitted.

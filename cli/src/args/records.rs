@@ -298,7 +298,8 @@ pub(crate) struct BenchArgs {
     /// [default: 256 MiB, or none if the log holds other records]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) retain_bytes: Option<u64>,
-    /// Size of new segment files, 64 KiB to 4 GiB. Only with --dir. [default: 64 MiB]
+    /// Size of new segment files, 64 KiB to 4 GiB. Only with --dir.
+    /// [default: 1 MiB at first, doubling to 64 MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, env = "CAIRNLOG_SEGMENT_BYTES")]
     pub(crate) segment_bytes: Option<u64>,
     #[command(flatten)]

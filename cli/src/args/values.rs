@@ -132,7 +132,8 @@ pub(crate) struct BackendArgs {
 /// Limits of an open log.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Limits {
-    /// Size of new segment files, 64 KiB to 4 GiB. A record must fit into one. [default: 64 MiB]
+    /// Size of new segment files, 64 KiB to 4 GiB. A record must fit into one.
+    /// [default: 1 MiB at first, doubling to 64 MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, env = "CAIRNLOG_SEGMENT_BYTES")]
     segment_bytes: Option<u64>,
     /// Log size above which the oldest segments are deleted, for example 8GB. The newest segment stays.

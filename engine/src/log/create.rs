@@ -22,8 +22,9 @@ use crate::{Config, Fault, IoFailure, Lsn, OpenError};
 const LOCK_ATTEMPTS_MAX: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
 /// Writes may be in flight to this many of the newest segments: the preallocated next segment, the
-/// active segment, and its predecessor.
-const WRITTEN_SEGMENTS_MAX: usize = 3;
+/// active segment, and its predecessor. In a new log, the queued batches may also span all six
+/// short segments.
+const WRITTEN_SEGMENTS_MAX: usize = 9;
 
 /// Whether the directory holds a log. If it holds none, returns an error unless `config.create`
 /// is set and there are no other files.

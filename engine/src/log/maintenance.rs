@@ -66,6 +66,8 @@ pub(crate) struct Maintenance {
     pub(crate) spares: Vec<u64>,
     /// A preallocated segment that the writer does not have.
     pub(crate) prepared: Option<UnusedSegment>,
+    /// The last segment whose length a leader has asked for.
+    pub(crate) leader_segment: Option<UnusedSegment>,
 
     /// LSNs of the application's checkpoints, newest first.
     pub(crate) checkpoints: Vec<Lsn>,
@@ -86,8 +88,10 @@ pub(crate) struct Maintenance {
     pub(crate) self_test_pending: bool,
     /// The reserve still has to be created.
     pub(crate) reserve_pending: bool,
-    /// The length that the reserve was last given, or that an attempt failed to give it.
+    /// The length that the reserve was given; 0 before the first attempt.
     pub(crate) reserve_bytes: u64,
+    /// When the reserve may be enlarged again after a failure, on the clock of `Disk::elapsed_ms`.
+    pub(crate) next_reserve_growth_ms: u64,
     /// The stored positions of consumers still have to be adjusted to the last truncation.
     pub(crate) consumers_pending: bool,
 }

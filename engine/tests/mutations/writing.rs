@@ -29,7 +29,7 @@ pub(super) const WRITING: &[Mutation] = &[
             "self.prewriting.written_end.max(active.offset + margin_bytes)",
             "self.prewriting.written_end.max(margin_bytes)",
         )],
-        test: "all::explorer::a_growing_log_with_a_cut_at_each_operation",
+        test: "all::growth::zeros_are_written_only_under_light_load",
     },
     Mutation {
         what: "a recycled file keeps its old header",

@@ -14,6 +14,7 @@ use crate::IoFailure;
 use crate::directory::file_names::spare_name;
 use crate::directory::files::NewFile;
 use crate::disk::{Access, Aligned};
+use crate::error::is_full;
 use crate::format::file_name;
 use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
@@ -91,9 +92,20 @@ impl LogShared {
     /// append that needs the segment retries, and reports the error. A prepared segment of another
     /// length is kept: it is meant for the data of another replica.
     pub(in crate::log) fn prepare_segment_if_missing(&self, maintenance: &mut Maintenance) {
-        if !self.lock_state().writer.has_prepared_segment() {
-            let _ = self.prepare(maintenance, Length::Own);
+        let state = self.lock_state();
+        if state.writer.has_prepared_segment() {
+            return;
         }
+        let is_awaited = |segment: &UnusedSegment| {
+            segment.number == state.writer.next_segment_number() && !state.writer.leads()
+        };
+        let length = match maintenance.leader_segment.filter(is_awaited) {
+            // A file of another length would make the follower report space that it cannot use.
+            Some(segment) => Length::OfLeader(segment.bytes),
+            None => Length::Own,
+        };
+        drop(state);
+        let _ = self.prepare(maintenance, length);
     }
 
     /// Gives the writer a next segment of this length. Replaces a prepared segment of another
@@ -113,9 +125,15 @@ impl LogShared {
             UnusedSegment { number: state.writer.next_segment_number(), bytes }
         };
 
-        let made = self
-            .make_segment(maintenance, wanted)
-            .map_err(|error| IoFailure::new("prepare", &file_name(wanted.number), error));
+        let made = match length {
+            Length::Own => self.make_segment_or_shorter(maintenance, wanted),
+            Length::OfLeader(_) => {
+                maintenance.leader_segment = Some(wanted);
+                self.make_segment(maintenance, wanted)
+            }
+        };
+        let made =
+            made.map_err(|error| IoFailure::new("prepare", &file_name(wanted.number), error));
         self.lacks_space.store(made.as_ref().is_err_and(IoFailure::is_full), Ordering::Release);
         let segment = made?;
 
@@ -126,9 +144,42 @@ impl LogShared {
         } else {
             // While the lock was released, a full disk made the writer roll back, so it does not
             // need this segment yet. Remember the file for later.
-            maintenance.prepared = Some(wanted);
+            maintenance.prepared = Some(UnusedSegment { bytes: segment.bytes, ..wanted });
         }
         Ok(())
+    }
+
+    /// Like `make_segment`, but may halve the length until the segment fits onto the disk.
+    fn make_segment_or_shorter(
+        &self,
+        maintenance: &mut Maintenance,
+        mut wanted: UnusedSegment,
+    ) -> io::Result<PreparedSegment> {
+        loop {
+            match self.make_segment(maintenance, wanted) {
+                Err(error) if is_full(&error) && self.may_shorten_to(wanted.bytes / 2) => {
+                    wanted.bytes /= 2;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Whether a segment of this length may stand in for a longer one that finds the disk full.
+    ///
+    /// Dropping short segments frees less space than the next segment needs, so a log whose
+    /// retention suits its disk could still be full forever. That is the only case: any other log
+    /// would fill the disk to its end, and have a last segment with hardly any space for the
+    /// deletions that free the disk again.
+    fn may_shorten_to(&self, bytes: u64) -> bool {
+        let segments = self.segments.all();
+        let has_dropped = segments.first().is_some_and(|first| first.number() > 1);
+        let has_short_segment =
+            segments.iter().any(|segment| segment.header.segment_bytes < self.config.segment_bytes);
+        has_dropped
+            && has_short_segment
+            && !self.is_reserve_in_use()
+            && bytes >= self.lock_state().writer.next_segment_bytes_min()
     }
 
     /// Opens, recycles or creates the file of a segment.

@@ -13,20 +13,35 @@ use crate::sync::atomic::Ordering;
 
 /// A log with at most this many segments has nothing to pack.
 const NEW_LOG_SEGMENTS_MAX: usize = 2;
+/// The pause after an attempt to enlarge the reserve has failed.
+const GROWTH_RETRY_MS: u64 = 1000;
 
 impl LogShared {
     /// Creates the reserve if it may be missing, and enlarges it if the log has outgrown it.
     pub(super) fn maintain_reserve(&self, maintenance: &mut Maintenance) {
-        let bytes = self.reserve_bytes();
-        let is_due = maintenance.reserve_pending || bytes > maintenance.reserve_bytes;
-        if !is_due || self.is_reserve_in_use() {
+        if self.is_reserve_in_use() {
             return;
         }
-        maintenance.reserve_pending = false;
-        maintenance.reserve_bytes = bytes;
+        let bytes = self.reserve_bytes();
         // A failure is tolerable. Without the reserve, a later truncation needs free disk space to
         // save the records that it removes.
-        let _ = fork::ensure_reserve(&*self.disk, bytes);
+        if std::mem::take(&mut maintenance.reserve_pending) {
+            let _ = fork::ensure_reserve(&*self.disk, bytes);
+            maintenance.reserve_bytes = bytes;
+            return;
+        }
+
+        // Space that is freed on a full disk is for the next segment first.
+        let may_grow = !self.lacks_space.load(Ordering::Acquire)
+            && self.disk.elapsed_ms() >= maintenance.next_reserve_growth_ms;
+        if bytes > maintenance.reserve_bytes && may_grow {
+            match fork::ensure_reserve(&*self.disk, bytes) {
+                Ok(()) => maintenance.reserve_bytes = bytes,
+                Err(_) => {
+                    maintenance.next_reserve_growth_ms = self.disk.elapsed_ms() + GROWTH_RETRY_MS;
+                }
+            }
+        }
     }
 
     /// Creates the reserve before a new segment can use up its space. On a full disk, packing frees
@@ -59,7 +74,7 @@ impl LogShared {
 
     /// Whether the reserve was released to make space for packing a segment or writing a
     /// checkpoint. It must not be recreated meanwhile.
-    fn is_reserve_in_use(&self) -> bool {
+    pub(super) fn is_reserve_in_use(&self) -> bool {
         self.disk.elapsed_ms() < self.scrub.reserve_in_use_until_ms.load(Ordering::SeqCst)
     }
 }

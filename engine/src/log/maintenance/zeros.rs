@@ -22,7 +22,10 @@ impl LogShared {
     /// sync would then succeed.
     pub(super) fn prewrite_active_segment(&self, _locked: &mut Maintenance) {
         for _ in 0..RANGES_PER_ROUND_MAX {
-            let prewrite = self.lock_state().writer.start_prewrite();
+            let mut state = self.lock_state();
+            // After the log was closed, another process may own the file.
+            let prewrite = if state.closed { None } else { state.writer.start_prewrite() };
+            drop(state);
             let Some(Prewrite { file, offsets }) = prewrite else { return };
             let result = write_zeros(&*file, offsets, || Ok(()));
             self.reset_maintenance_stall_timer();

@@ -70,8 +70,10 @@ impl Opening {
             Name::Segment(number) => {
                 let last_number = found.segments.last().map_or(found.end.segment, Segment::number);
                 let may_be_next = number == last_number + 1 && !found.has_unreadable_blocks(number);
-                let bytes = SegmentLengths::of(&self.config).bytes(number);
-                if may_be_next && self.reusable_bytes(name) == Some(bytes) {
+                if may_be_next
+                    && let Some(bytes) = self.reusable_bytes(name)
+                    && SegmentLengths::of(&self.config).is_planned_up_to(number, bytes)
+                {
                     cleaned.prepared = Some(UnusedSegment { number, bytes });
                 } else if found.trimmed.contains(&number) || found.unused.contains(&number) {
                     disk.remove(name)?;

@@ -51,25 +51,27 @@ impl Writer {
     }
 
     /// The length of the next segment, if this writer starts it: the planned length, or more if the
-    /// open batch needs that. A prepared segment of a greater length is used as it is, unless it
-    /// exceeds the configured one.
+    /// open batch needs that. A prepared segment is used as it is, if its length is acceptable.
     pub(crate) fn next_segment_bytes(&self) -> u64 {
+        let acceptable = self.next_segment_bytes_min()..=self.config.segment_bytes;
+        match &self.next_segment {
+            Some(next) if acceptable.contains(&next.bytes) => next.bytes,
+            _ => self.segment_lengths.bytes(self.next_segment_number()).max(*acceptable.start()),
+        }
+    }
+
+    /// The shortest length that this writer accepts for the next segment: that of the log's first
+    /// segment, or more if the open batch needs that.
+    pub(crate) fn next_segment_bytes_min(&self) -> u64 {
         let block_bytes = u64::from(self.config.block_bytes);
         // One more block may be needed for an epoch start.
-        let mut batch_bytes = to_u64(self.open_batch_bytes()) + block_bytes;
-        if self.segment.as_ref().is_some_and(|active| active.has_space_for(batch_bytes)) {
-            batch_bytes = 0;
-        }
-        // The batches follow the block of the segment header.
-        let end_offset = block_bytes + batch_bytes;
-        let number = self.next_segment_number();
-        let bytes =
-            self.segment_lengths.bytes_reaching(number, end_offset, self.config.block_bytes);
+        let batch_bytes = to_u64(self.open_batch_bytes()) + block_bytes;
+        let fits_into_active =
+            self.segment.as_ref().is_some_and(|active| active.has_space_for(batch_bytes));
 
-        match &self.next_segment {
-            Some(next) if (bytes..=self.config.segment_bytes).contains(&next.bytes) => next.bytes,
-            _ => bytes,
-        }
+        // The batches follow the block of the segment header.
+        let end_offset = block_bytes + if fits_into_active { 0 } else { batch_bytes };
+        self.segment_lengths.shortest_reaching(end_offset, self.config.block_bytes)
     }
 
     /// Whether the next segment is prepared, with a length that suits this writer's own batches.

@@ -25,6 +25,8 @@ use crate::wal::steps::{PreparedSegment, Prewrite};
 const HEAVY_LOAD_BYTES: usize = 128 << 10;
 /// Each write contributes one part in this many to the average.
 const AVERAGED_WRITES: usize = 16;
+/// A program that opens the log for fewer writes than this gains nothing from zeros.
+const WRITES_BEFORE_ZEROS: u64 = 6;
 /// `Config::prewrite_bytes` is written in this many pieces.
 const PIECES: u64 = 8;
 /// A `written_end` beyond the end of any segment.
@@ -33,8 +35,10 @@ const NO_MORE_ZEROS: u64 = COUNT_MAX;
 /// The load of the log, and how far its active segment has been written.
 #[derive(Debug, Default)]
 pub(super) struct Prewriting {
-    /// The moving average of the bytes in flight when a write starts. 0 before the first write.
+    /// The moving average of the bytes in flight when a write starts.
     load_bytes: usize,
+    /// The number of writes since the log was opened.
+    write_count: u64,
     /// The segment that `written_end` belongs to.
     segment: u64,
     /// The blocks before this offset need no zeros.
@@ -53,6 +57,7 @@ struct ZerosInFlight {
 impl Prewriting {
     /// Records that a write starts, and that `in_flight_bytes` are in flight with it.
     pub(super) fn handle_write(&mut self, in_flight_bytes: usize) {
+        self.write_count += 1;
         self.load_bytes -= self.load_bytes / AVERAGED_WRITES;
         self.load_bytes += in_flight_bytes / AVERAGED_WRITES;
     }
@@ -86,7 +91,7 @@ impl Writer {
     /// report the result to [`Writer::handle_prewritten`].
     pub(crate) fn start_prewrite(&mut self) -> Option<Prewrite> {
         assert!(self.prewriting.in_flight.is_none(), "one range is prewritten at a time");
-        let has_written = self.prewriting.load_bytes > 0;
+        let has_written = self.prewriting.write_count >= WRITES_BEFORE_ZEROS;
         let can_write = !self.is_poisoned() && !self.is_blocked_by_full_disk();
         if !has_written || !can_write || !self.wants_zeros() {
             return None;
@@ -117,8 +122,9 @@ impl Writer {
 
     /// Accepts the result of writing zeros, and lets batches into their range.
     ///
-    /// A failure ends the zeros in that segment, and nothing else: they only save time. If the
-    /// blocks are bad or the disk is full, the write of a batch finds that out too.
+    /// A failure ends the zeros in that segment: they only save time. If the blocks are bad or the
+    /// disk is full, the write of a batch finds that out too. Without direct I/O, a failure shows
+    /// only in the sync of the next batch, and poisons the log as any failed sync does.
     pub(crate) fn handle_prewritten(&mut self, result: &io::Result<()>) {
         let zeros = self.prewriting.in_flight.take().expect("a prewrite was started");
         if self.prewriting.segment == zeros.segment {

@@ -352,8 +352,10 @@ fn append(writer: &mut Writer, bytes: usize) {
 #[test]
 fn a_batch_waits_for_the_zeros_in_its_range() {
     let mut writer = writer();
-    assert!(writer.start_prewrite().is_none(), "nothing was appended");
-    append(&mut writer, 100);
+    for _ in 0..4 {
+        assert!(writer.start_prewrite().is_none(), "too little was appended");
+        append(&mut writer, 100);
+    }
     let zeros = writer.start_prewrite().unwrap().offsets;
     assert!(zeros.start > writer.end.offset);
 
@@ -368,7 +370,9 @@ fn a_batch_waits_for_the_zeros_in_its_range() {
 #[test]
 fn zeros_stay_ahead_of_the_log_and_end_after_a_failure() {
     let mut writer = writer();
-    append(&mut writer, 100);
+    for _ in 0..4 {
+        append(&mut writer, 100);
+    }
     let mut zeros_end = None;
     while let Some(prewrite) = writer.start_prewrite() {
         assert!(zeros_end.is_none_or(|end| end == prewrite.offsets.start));
@@ -382,5 +386,5 @@ fn zeros_stay_ahead_of_the_log_and_end_after_a_failure() {
     writer.handle_prewritten(&Err(io::ErrorKind::StorageFull.into()));
     append(&mut writer, 7000);
     assert!(writer.start_prewrite().is_none());
-    assert_eq!(writer.durable.lsn, Lsn::new(4), "the appends continue");
+    assert_eq!(writer.durable.lsn, Lsn::new(7), "the appends continue");
 }

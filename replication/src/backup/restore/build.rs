@@ -15,7 +15,7 @@ use std::sync::mpsc::sync_channel;
 use cairnlog_engine::format::batch_prefix::prefix;
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::internals::segment_bytes_reaching;
+use cairnlog_engine::internals::{SegmentLengths, segment_bytes_reaching};
 use cairnlog_engine::replica::{LeaderId, LogPosition, NewLineage, Promise, Replica};
 use cairnlog_engine::{Config, Lsn, Ticket};
 
@@ -161,7 +161,11 @@ impl<'a> Builder<'a> {
     fn open_replica(&self, folder: &Path) -> Result<OpenLog, RestoreError> {
         let (block_bytes, segment_bytes) = self.read_block_and_segment_bytes()?;
         let mut config = Config::default();
-        config.segment_bytes = segment_bytes;
+        // The log adopts the length of each segment in the backup, and the setting only lets it
+        // prepare the right file in advance. A backup of a new log begins with a short segment.
+        if segment_bytes != SegmentLengths::of(&config).bytes(1) {
+            config.segment_bytes = segment_bytes;
+        }
         config.block_bytes = block_bytes;
         // These limits must fit into a segment of any size. They do not apply to raw batches, so
         // tiny values are fine.

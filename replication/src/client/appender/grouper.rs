@@ -9,7 +9,8 @@
 //!  GROUPER-1. A group keeps its records and its sequence number in every retry, so the leader
 //!      recognizes it. Test: `a_stream_appender_survives_failover` in `tests/streams.rs`.
 //!  GROUPER-2. One invalid append must not fail those before it. If the leader refuses the records
-//!      of a group, its appends are sent again one by one. Test:
+//!      of a group, its appends are sent again one by one. The exception is a group that an earlier
+//!      attempt may have stored, for example before a failover: it fails as a whole. Test:
 //!      `an_invalid_append_fails_no_earlier_one` in `tests/streams.rs`.
 //!  GROUPER-3. Appends whose sequence numbers the program has chosen are never combined. Test:
 //!      `a_stream_appender_keeps_the_numbers_of_a_program` in `tests/streams.rs`.
