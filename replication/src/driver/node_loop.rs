@@ -135,8 +135,11 @@ pub(crate) struct NodeLoop {
 impl NodeLoop {
     pub(crate) fn new(setup: Setup, outputs: Outputs, now_ms: u64) -> NodeLoop {
         let Setup { settings, storage, round_trip_ms, .. } = setup;
-        let status_source =
-            StatusSource::new(setup.segment_bytes, setup.out_of_service_ms, setup.degrade_after_ms);
+        let status_source = StatusSource::new(
+            setup.segment_lengths,
+            setup.out_of_service_ms,
+            setup.degrade_after_ms,
+        );
         let log_wakeup = LogWakeup::new(outputs.events.clone());
         log_wakeup.listen(&storage);
         let summary = storage.summary();

@@ -24,7 +24,7 @@ pub(crate) struct Setup {
     /// The nodes in the operator's configuration, including this one.
     pub(crate) configured: BTreeSet<NodeId>,
     /// The sizes of new segments.
-    pub(crate) segment_bytes: SegmentLengths,
+    pub(crate) segment_lengths: SegmentLengths,
     /// While this node leads, up to this many bytes of trimmable segments are kept for replicas
     /// that need them.
     pub(crate) retain_for_followers_bytes: u64,

@@ -5,6 +5,7 @@ use std::sync::mpsc::channel;
 
 use cairnlog_engine::Config;
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::internals::SegmentLengths;
 use cairnlog_engine::replica::{LeaderId, Replica};
 use tokio::sync::mpsc::unbounded_channel;
 
@@ -36,7 +37,7 @@ fn leader_since(now_ms: u64) -> NodeLoop {
         storage: Arc::clone(&storage),
         directory: PathBuf::new(),
         configured: [node].into(),
-        segment_bytes: 64 << 10,
+        segment_lengths: SegmentLengths::constant(64 << 10),
         retain_for_followers_bytes: 0,
         out_of_service_ms: 1000,
         degrade_after_ms: None,

@@ -112,7 +112,7 @@ impl Opening {
             storage: Arc::clone(storage),
             directory: config.directory.clone(),
             configured,
-            segment_bytes: SegmentLengths::of(&config.engine),
+            segment_lengths: SegmentLengths::of(&config.engine),
             retain_for_followers_bytes: config.retain_for_followers_bytes,
             out_of_service_ms: OUT_OF_SERVICE_MS,
             degrade_after_ms: config.degrade_after.map(in_ms),

@@ -211,7 +211,7 @@ impl World {
             storage: Arc::clone(storage),
             directory: PathBuf::new(),
             configured: self.machines.keys().copied().collect(),
-            segment_bytes: SegmentLengths::constant(SEGMENT_BYTES),
+            segment_lengths: SegmentLengths::constant(SEGMENT_BYTES),
             retain_for_followers_bytes: self.log_settings.retain_for_followers_bytes,
             out_of_service_ms: self.out_of_service_ms,
             degrade_after_ms: self.degrade_after_ms,
