@@ -304,6 +304,24 @@ mod tests {
         let error = roll_back(folder.path(), Lsn::new(11)).unwrap_err();
         assert!(matches!(error, LineageError::Change(ChangeError::OutOfRange { .. })), "{error}");
     }
+
+    /// The rollback removes the only segment that is long enough for the record.
+    #[test]
+    fn a_large_record_comes_back_into_a_small_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let large = vec![7; 5 << 20];
+        let (log, _) = Log::open(folder.path(), Config::default()).unwrap();
+        log.append(b"small").unwrap();
+        let lsn = log.append(&large).unwrap();
+        log.truncate(lsn).unwrap();
+        log.close().unwrap();
+
+        let (_, epoch) = ForkReader::list(folder.path()).unwrap()[0];
+        assert_eq!(undo(folder.path(), lsn, epoch).unwrap(), lsn..lsn.next());
+        let (log, _) = Log::open(folder.path(), Config::default()).unwrap();
+        assert!(log.read(lsn).unwrap().bytes() == large);
+    }
+
     /// As on an old leader, when it follows the next one.
     #[test]
     fn records_that_a_new_leader_replaced_do_not_come_back() {
