@@ -100,7 +100,9 @@ fn d4_a_node_with_an_unreadable_sector_recovers() {
         cluster.kill(1);
         let (segment, batches) = newest_batches(&mount.log());
         let inode = segment.metadata().unwrap().ino();
-        let at = batches[batches.len() / 2];
+        // Without its first batch, the segment keeps only its header.
+        let index = if backend == BackendChoice::Blocking { 0 } else { batches.len() / 2 };
+        let at = batches[index];
         mount
             .device
             .faults(|faults| faults.unreadable = Some(Unreadable { inode, bytes: at..at + 1 }));

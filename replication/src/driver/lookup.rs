@@ -6,6 +6,8 @@
 //! - A *lookup* is a request to the driver for disk work that changes no records.
 //! - A *checkpoint* is a snapshot of the state that the log's records produce.
 
+use cairnlog_engine::replica::{LogPosition, Replica};
+
 use super::event::Event;
 use super::snapshot_sender::SnapshotSender;
 use super::storage::Storage;
@@ -56,11 +58,24 @@ impl Lookup {
             }
             Lookup::Position { peer, number, at } => match storage.replica().place_at(at.into()) {
                 Ok(found) => {
-                    let position = found.map(|at| storage.replica().before_segment_header(at));
+                    let position =
+                        found.map(|divergence| start_of_flow(storage.replica(), divergence));
                     Some(Event::PositionFound { peer, number, position })
                 }
                 Err(_) => self.failed(),
             },
         }
     }
+}
+
+/// Where a flow starts if the logs diverge at `divergence`.
+///
+/// If that is directly after a segment header, the peer's header may be another leader's, so the
+/// header is sent again. That cannot be so after a batch of the current epoch, and there the peer
+/// would refuse the flow: it never truncates what its current leader has sent.
+fn start_of_flow(replica: &Replica, divergence: LogPosition) -> LogPosition {
+    if divergence.epoch == replica.epoch() {
+        return divergence;
+    }
+    replica.before_segment_header(divergence)
 }

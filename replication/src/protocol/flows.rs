@@ -171,8 +171,8 @@ impl Node {
     }
 
     /// Result of [`Lookup::Position`]: the position for a peer's flow, or `None` if the log does
-    /// not contain it. If the logs diverge directly after a segment header, the position is the one
-    /// before that header, because the peer's header may be another leader's.
+    /// not contain it. If the logs diverge directly after a segment header, the position may be the
+    /// one before that header, because the peer's header may be another leader's.
     pub fn handle_position(&mut self, peer: NodeId, number: u64, found: Option<LogPosition>) {
         let Some(lookup) = self.take_lookup(peer, number) else { return };
         let at = match found {

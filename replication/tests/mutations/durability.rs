@@ -102,11 +102,12 @@ pub(super) const DURABILITY: &[Mutation] = &[
     },
     Mutation {
         what: "a replica keeps the segment header of another leader",
-        edits: &[(
-            "driver/lookup.rs",
-            "found.map(|at| storage.replica().before_segment_header(at))",
-            "found",
-        )],
+        edits: &[("driver/lookup.rs", "replica.before_segment_header(divergence)", "divergence")],
+        test: "unit::a_flow_starts_before_a_segment_header",
+    },
+    Mutation {
+        what: "a follower is asked to truncate the segment header of its leader",
+        edits: &[("driver/lookup.rs", "if divergence.epoch == replica.epoch() {", "if false {")],
         test: "unit::a_flow_starts_before_a_segment_header",
     },
     Mutation {

@@ -180,6 +180,11 @@ fn a_flow_starts_before_a_segment_header() {
         }
     };
 
+    let after_header = LogPosition { segment: 2, offset: header_bytes, ..first_segment_end };
+    assert_eq!(start_of_flow((2, header_bytes)), Some(after_header), "this leader wrote both");
+
+    let promise = Promise { epoch: Epoch::new(2), ..storage.replica().promised() };
+    storage.replica().promise(promise).expect("nothing fails");
     assert_eq!(start_of_flow((2, header_bytes)), Some(first_segment_end));
     assert_eq!(start_of_flow((1, header_bytes)), Some(LogPosition::START));
     let end = storage.replica().durable_place();
