@@ -360,6 +360,11 @@ fn batches_that_overtake_the_zeros_are_kept() {
             disk.release();
             records.extend(vec![vec![2; 1000]; appending.join().unwrap()]);
         }
+
+        // The zeros are never synced, so losing all unsynced writes would hide their damage.
+        log.close().unwrap();
+        simulated.restart_keeping_all();
+        let (log, _) = Log::open_on(sim(&simulated), config.clone()).unwrap();
         assert_reopens_with(log, &simulated, config, &records);
     });
 }

@@ -20,7 +20,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "a batch is written while zeros are written to its blocks",
         edits: &[("wal/writer.rs", "if self.awaits_zeros() {", "if false {")],
-        test: "all::growth::batches_that_overtake_the_zeros_are_kept",
+        test: "unit::a_batch_waits_for_the_zeros_in_its_range",
     },
     Mutation {
         what: "zeros are written to blocks that hold batches",
