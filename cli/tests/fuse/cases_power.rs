@@ -57,10 +57,11 @@ fn rounds(backend: BackendChoice, cut: fn(u64) -> Option<Lost>) {
     let mut mount = Mount::new(Store::default(), Way::Cached);
     let mut known = Known { lines: Vec::new(), acknowledged: 0 };
     let mut acknowledged_rounds = 0;
+    let early_round = random.below(4);
     for round in 0..ROUNDS {
         let writer = Writer::start(&mount.log(), backend, round, 1 + random.below(100));
-        // Most rounds end while the process appends, the others while it opens the log.
-        if random.below(4) > 0 {
+        // Every fourth round can end while the process opens the log, the others end while it appends.
+        if round % 4 != early_round {
             writer.wait_for_first_lsn();
         }
         std::thread::sleep(Duration::from_micros(random.below(40_000)));
