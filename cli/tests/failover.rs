@@ -58,6 +58,43 @@ fn k1_one_of_three_logs_waits() {
     kill_leaders_of_logs(&mut cluster, &[1, 2, 3]);
 }
 
+#[test]
+fn an_idle_log_serves_reads_and_replaces_its_leader() {
+    /// The lease with its margin, and the pause of the heartbeats.
+    const IDLE_FAILOVER_MS: u64 = 225 + 440;
+
+    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    cluster.make_three_logs();
+    let in_log_2 = |cluster: &Cluster<Loopback>, command: &str| {
+        let mut client = cluster.client(command, &[1, 2, 3]);
+        client.args(["--log", "2"]);
+        client
+    };
+    let wait_until_idle = |cluster: &Cluster<Loopback>| {
+        eventually("an idle log", || {
+            cluster.lead(2, 2);
+            let status = cluster.status(2);
+            let failover_ms = status["logs"][0]["failover_ms"].as_u64();
+            if failover_ms >= Some(IDLE_FAILOVER_MS) { Ok(()) } else { Err(status.to_string()) }
+        });
+    };
+    let last_line = |cluster: &Cluster<Loopback>| {
+        let mut read = in_log_2(cluster, "read");
+        let lines = text(read.args(["--visibility", "linearizable"]).output().unwrap());
+        lines.lines().last().map(str::to_owned)
+    };
+
+    assert_code(&feed(&mut in_log_2(&cluster, "append"), b"before\n"), 0);
+    wait_until_idle(&cluster);
+    assert_eq!(last_line(&cluster).as_deref(), Some("before"));
+
+    wait_until_idle(&cluster);
+    cluster.kill(2);
+    assert_code(&feed(&mut in_log_2(&cluster, "append"), b"after\n"), 0);
+    assert_eq!(last_line(&cluster).as_deref(), Some("after"));
+}
+
 /// Measures whether one port is enough: log 1 takes all appends that it can.
 #[test]
 #[ignore = "for measurements, with CAIRNLOG_ROUNDS"]

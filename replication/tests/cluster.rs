@@ -120,6 +120,8 @@ fn no_promise_is_broken() {
     for (case, count) in cases {
         assert!(count >= seeds, "{seeds} clusters had only {count} responses with {case}");
     }
+    // Few clusters have lulls, and their faults often keep them from becoming idle.
+    assert!(appends.lanes_in_pauses >= seeds / 30, "too few appends have reached an idle log");
 }
 
 /// WORLD-1.

@@ -427,6 +427,7 @@ impl Records {
     /// # Errors
     /// [`Fault::Field`] if the lengths of the records do not add up to the payload, or `batch` is
     /// too short. No writer produces such a batch.
+    #[inline]
     pub fn next_in(&mut self, batch: &[u8]) -> Result<Option<Range<usize>>, Fault> {
         if self.remaining == 0 {
             return if self.offset == self.end { Ok(None) } else { Err(Fault::Field) };

@@ -95,6 +95,7 @@ impl World {
             heartbeat_interval_ms: 50,
             lease_ms: 250,
             partner: None,
+            idle_heartbeat_interval_ms: 0,
             campaign_ms_max: 1000,
         };
         World {

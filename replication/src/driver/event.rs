@@ -141,6 +141,8 @@ pub(crate) enum Event {
     /// The leader of an epoch has committed everything below this LSN. A client-facing component of
     /// this node learned the LSN from one of the leader's responses.
     LeaderCommitted { leader: NodeId, epoch: Epoch, commit_lsn: Lsn },
+    /// A request waits until a quorum has confirmed this leader, whose lease has expired.
+    ConfirmationWanted,
     /// An operator wants to change the members.
     ChangeMembers(MembershipChange),
     /// This node is about to stop. If it leads, it hands over to another node. The loop drops the
@@ -151,9 +153,22 @@ pub(crate) enum Event {
 }
 
 impl Event {
-    /// False for the response to a heartbeat. It renews the lease, which is not part of the status.
+    /// False for the response to a heartbeat, which renews the lease, and for the agreement on a
+    /// pause. Neither is part of the status.
     pub(super) fn may_change_status(&self) -> bool {
-        !matches!(self, Event::Message { message: Message::Heard { .. }, .. })
+        use Message::{Heard, Pause, Paused};
+        !matches!(self, Event::Message { message: Heard { .. } | Pause { .. } | Paused { .. }, .. })
+    }
+
+    /// Whether the event shows that the log is in use. False for what an idle log does by itself.
+    pub(super) fn is_activity(&self) -> bool {
+        match self {
+            Event::Message { message, .. } => {
+                !message.is_datagram() && !message.is_for_anti_entropy()
+            }
+            Event::RepairAdvanced(_) | Event::RangeRead { .. } => false,
+            _ => true,
+        }
     }
 
     /// Whether the event only reports that records were appended, written or acknowledged, or that
@@ -165,13 +180,10 @@ impl Event {
             | Event::OperationEnded(Ok(Done::Durable(_)))
             | Event::PieceRead { .. }
             | Event::LeaderCommitted { .. } => true,
-            Event::Message { message, .. } => matches!(
-                message,
-                Message::Batches { .. }
-                    | Message::Ack { .. }
-                    | Message::Heartbeat { .. }
-                    | Message::Heard { .. }
-            ),
+            Event::Message { message, .. } => {
+                matches!(message, Message::Batches { .. } | Message::Ack { .. })
+                    || message.is_datagram()
+            }
             _ => false,
         }
     }

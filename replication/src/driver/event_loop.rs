@@ -50,7 +50,9 @@ pub(crate) fn start(
     // Each `RandomState` has different, randomly seeded keys, so hashing a constant yields a random
     // number.
     let random = Box::new(|| RandomState::new().hash_one(0));
-    let clock = Clock::start_in_phase(Duration::from_millis(setup.settings.heartbeat_interval_ms));
+    // This interval is a multiple of the usual one, so the clock is in phase with both.
+    let idle_interval = Duration::from_millis(setup.settings.idle_heartbeat_interval_ms);
+    let clock = Clock::start_in_phase(idle_interval);
     let lease_ms = setup.settings.lease_ms;
     let outputs = Outputs { operations, lookups, jobs, events, register, random, notices: None };
     let node_loop = NodeLoop::new(setup, outputs, clock.now_ms());

@@ -72,7 +72,7 @@ use crate::protocol::rollback_detection::ClusterState;
 
 pub(crate) use self::outputs::Outputs;
 
-/// Maximum time between two checks of the node and its log.
+/// Maximum time between two checks of the node and its log. The pause of an idle log adds to it.
 const LOG_CHECK_INTERVAL_MS: u64 = 100;
 
 /// The current connection to a peer.
@@ -217,10 +217,10 @@ impl NodeLoop {
 
     /// When to call [`NodeLoop::advance`] if no event arrives before.
     pub(crate) fn poll_timeout(&self) -> u64 {
-        let mut due_ms = self
-            .next_log_check_ms
-            .min(self.anti_entropy.poll_timeout())
-            .min(self.failover.poll_timeout(&self.node));
+        let upkeep_ms = self.next_log_check_ms.min(self.anti_entropy.poll_timeout());
+        // In an idle log, upkeep can wait for the next heartbeat, and so needs no wake-up.
+        let upkeep_ms = upkeep_ms + self.node.heartbeat_pause_ms();
+        let mut due_ms = upkeep_ms.min(self.failover.poll_timeout(&self.node));
         if let Some(node_due_ms) = self.node.poll_timeout() {
             due_ms = due_ms.min(node_due_ms);
         }
@@ -271,12 +271,24 @@ impl NodeLoop {
     /// Handles an event, and carries out the actions that follow from it.
     pub(crate) fn handle(&mut self, now_ms: u64, event: Event) -> Result<(), StorageError> {
         self.now_ms = now_ms;
+        if event.is_activity() {
+            self.handle_activity();
+        }
         self.is_status_stale |= event.may_change_status();
         if !event.is_progress() {
             self.status_due_ms = 0;
         }
         self.handle_event(event)?;
         self.run_actions()
+    }
+
+    fn handle_activity(&mut self) {
+        if self.node.leads() && self.node.heartbeat_pause_ms() > 0 {
+            // The followers have been up to date until now. Record that before the log grows, so
+            // that the pause does not count as time in which they lagged.
+            self.publish(self.now_ms);
+        }
+        self.node.handle_activity(self.now_ms);
     }
 
     fn handle_event(&mut self, event: Event) -> Result<(), StorageError> {
@@ -333,6 +345,8 @@ impl NodeLoop {
                 self.send(peer, response);
                 self.anti_entropy.handle_range_read(peer);
             }
+            // As an activity, it has ended the pause of the heartbeats.
+            Event::ConfirmationWanted => {}
             // The caller ends the loop.
             Event::Stop => {}
         }
@@ -396,16 +410,15 @@ impl NodeLoop {
             Message::Batches { .. }
             | Message::Ack { .. }
             | Message::RequestChunk { .. }
-            | Message::Chunk { .. }
-            | Message::Heartbeat { .. }
-            | Message::Heard { .. } => {}
+            | Message::Chunk { .. } => {}
+            _ if message.is_datagram() => {}
             _ => self.summary = self.storage.summary(),
         }
         let is_hello = matches!(message, Message::Hello { .. });
-        let is_heartbeat = matches!(message, Message::Heartbeat { .. });
+        let renews_timeout = matches!(message, Message::Heartbeat { .. } | Message::Pause { .. });
         self.node.handle_message(now_ms, peer, message, &self.summary);
-        if is_heartbeat && self.node.leader() == Some(peer) {
-            self.status_source.heard_ms = Some(now_ms);
+        if renews_timeout && self.node.leader() == Some(peer) {
+            self.status_source.silent_from_ms = Some(now_ms + self.node.heartbeat_pause_ms());
         }
         if is_hello {
             if self.node.has_same_log(peer, &self.summary) {

@@ -26,8 +26,8 @@ use crate::protocol::node_id::NodeId;
 use crate::protocol::segment_offset::SegmentOffset;
 use crate::protocol::view::{PeerView, RoleKind};
 
-/// The loop updates the status at least ten times a second. After a longer gap than this, the
-/// process was suspended.
+/// The loop updates the status at least every 600 ms, even in an idle log. After a longer gap than
+/// this, the process was suspended.
 const UPDATE_GAP_MS_MAX: u64 = 1000;
 
 /// Derives [`AckProgress`] and [`NodeStatus`] from the state of the node.
@@ -38,8 +38,8 @@ pub(super) struct StatusSource {
     out_of_service_ms: u64,
     /// Time of the last update.
     updated_ms: u64,
-    /// Time of the leader's last heartbeat.
-    pub(super) heard_ms: Option<u64>,
+    /// Time of the leader's last heartbeat, or the end of the pause that follows it.
+    pub(super) silent_from_ms: Option<u64>,
     /// The epoch that this node leads, if it does.
     led: Option<Epoch>,
     /// The other members' progress in that epoch.
@@ -271,7 +271,8 @@ impl StatusSource {
             leader: node.leader(),
             epoch: node.promised().epoch,
             promised_to: node.promised().leader.node,
-            heard_ms: self.heard_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
+            heard_ms: self.silent_from_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
+            heartbeat_pause_ms: node.heartbeat_pause_ms(),
             followers,
             degraded: self.is_degraded() || node.is_alone(),
             has_committed: node.has_committed(),

@@ -63,7 +63,8 @@ impl Node {
             return u64::MAX;
         }
 
-        let silence_deadline_ms = leader.heard_ms().saturating_add(partner.alone_after_ms);
+        let silence_deadline_ms =
+            leader.unanswered_since_ms().saturating_add(partner.alone_after_ms);
         match leader.stalled_since_ms() {
             Some(since_ms) => {
                 silence_deadline_ms.min(since_ms + STALL_FACTOR * partner.alone_after_ms)

@@ -70,6 +70,7 @@ pub(super) fn new_node(number: u64, mine: &Summary, members: &[(u64, u128)]) -> 
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
+        idle_heartbeat_interval_ms: 0,
         campaign_ms_max: 1000,
     };
     Node::new(settings, mine, 0)

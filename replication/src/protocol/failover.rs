@@ -225,11 +225,12 @@ impl Failover {
         }
     }
 
-    /// When the election timeout expires: at the end of the leader's lease plus the backoff, but
-    /// not before `quiet_until_ms`.
+    /// When the election timeout expires: at the end of the leader's lease plus the backoff and the
+    /// pause of an idle log, but not before `quiet_until_ms`.
     fn election_timeout_at_ms(&self, node: &Node) -> u64 {
         let Some(lease) = node.leader_lease else { return self.quiet_until_ms };
-        self.quiet_until_ms.max(lease.lease_ms + self.timeouts.backoff_ms())
+        self.quiet_until_ms
+            .max(lease.lease_ms + self.timeouts.backoff_ms() + node.heartbeat_pause_ms())
     }
 
     /// When this node starts a PreVote round. It may agree to the attempts of others earlier than
@@ -354,10 +355,11 @@ impl Failover {
         self.timeouts.expire(now_ms);
         match &node.role {
             Role::Leader(leader) => {
-                self.timeouts.record_leadership(leader.promise.epoch, leader.heard_ms());
+                self.timeouts.record_leadership(leader.promise.epoch, leader.unanswered_since_ms());
             }
             Role::Follower { leader: Some(_) } if !self.has_timed_out(now_ms, node) => {
                 self.timeouts.reset_register_timeout();
+                self.timeouts.expect_pause(node.heartbeat_pause_ms());
             }
             Role::Follower { .. } | Role::Candidate(_) => {}
         }

@@ -16,6 +16,7 @@ use cairnlog_engine::replica::{LogPosition, Promise};
 
 use super::action::{Action, Notice};
 use super::divergence::Summary;
+use super::idle::Idleness;
 use super::lease::HeartbeatRounds;
 use super::members::{Members, MembershipChange};
 use super::message::Message;
@@ -33,6 +34,7 @@ pub(super) struct Leader {
     pub(super) members: Members,
     /// The heartbeats and their responses, from which the lease is derived.
     pub(super) rounds: HeartbeatRounds,
+    pub(super) idleness: Idleness,
     /// The change of members that an operator requested in this epoch.
     pub(super) requested_change: Option<MembershipChange>,
     /// Whether a batch of this epoch is committed.
@@ -47,7 +49,7 @@ pub(super) struct Leader {
     stalled_since_ms: Option<u64>,
     /// The number of the next heartbeat.
     sequence: u64,
-    /// When the next heartbeat is due.
+    /// When the next heartbeat is due, unless the log is idle.
     next_heartbeat_ms: u64,
     /// When to campaign for a later epoch, because a replica has promised this one to another node.
     campaign_at_ms: Option<u64>,
@@ -60,6 +62,7 @@ impl Leader {
             members,
             has_committed: false,
             rounds: HeartbeatRounds::default(),
+            idleness: Idleness::new(now_ms),
             epoch_start_ms: now_ms,
             last_commit_lsn: commit_lsn,
             earlier_commit_lsn: commit_lsn,
@@ -75,6 +78,11 @@ impl Leader {
     /// heartbeat: the start of the epoch.
     pub(super) fn heard_ms(&self) -> u64 {
         self.rounds.confirmed_ms().unwrap_or(self.epoch_start_ms)
+    }
+
+    /// Since when a quorum has failed to respond. The pauses of an idle log do not count.
+    pub(super) fn unanswered_since_ms(&self) -> u64 {
+        self.heard_ms().max(self.idleness.silent_until_ms())
     }
 
     /// Whether a batch of this epoch is committed.
@@ -106,8 +114,8 @@ impl Leader {
 
     /// When the next heartbeat or campaign is due.
     pub(super) fn due_ms(&self) -> u64 {
-        self.campaign_at_ms
-            .map_or(self.next_heartbeat_ms, |at_ms| at_ms.min(self.next_heartbeat_ms))
+        let heartbeat_ms = self.idleness.paused_until_ms().unwrap_or(self.next_heartbeat_ms);
+        self.campaign_at_ms.map_or(heartbeat_ms, |at_ms| at_ms.min(heartbeat_ms))
     }
 
     /// Schedules a campaign for a later epoch, unless one is scheduled already.
@@ -244,6 +252,7 @@ impl Node {
         let acked = self.acked_by_members();
         let Role::Leader(leader) = &mut self.role else { return };
         leader.sample_commits(now_ms, commit_lsn, self.durable.lsn);
+        leader.idleness.resume(now_ms);
 
         let promised = leader.promise;
         let sequence = leader.sequence;
@@ -258,5 +267,6 @@ impl Node {
             let acked = acked.clone();
             self.send(peer, Message::Heartbeat { promised, commit_lsn, sequence, acked });
         }
+        self.offer_pause(now_ms, sequence);
     }
 }

@@ -131,7 +131,7 @@ impl Node {
         } else {
             LEASES_WITHOUT_QUORUM
         };
-        leader.heard_ms() + leases * self.settings.lease_ms
+        leader.unanswered_since_ms() + leases * self.settings.lease_ms
     }
 
     /// Whether this node leads, and a batch of its epoch is committed.

@@ -211,6 +211,21 @@ layout! {
             /// Number of the heartbeat.
             sequence: u64,
         },
+        /// The log is idle, so the leader offers to skip the heartbeats that would follow this one
+        /// for a while. It is sent only to nodes that support this message.
+        33 => Pause {
+            /// Epoch of the heartbeat.
+            epoch: Epoch,
+            /// Number of the heartbeat.
+            sequence: u64,
+        },
+        /// The response to [`Message::Pause`]: the sender waits longer for the next heartbeat.
+        34 => Paused {
+            /// Epoch of the heartbeat.
+            epoch: Epoch,
+            /// Number of the heartbeat.
+            sequence: u64,
+        },
         /// Requests the receiver's summary again, because its last summary suggested that it has
         /// lost data. That summary may merely have been stale, overtaken by newer reports from
         /// other nodes.
@@ -329,6 +344,13 @@ impl Message {
             | Message::Fenced(promised) => Some(*promised),
             _ => None,
         }
+    }
+
+    /// Whether the message only shows that a node is alive. It is sent as a datagram, because it
+    /// must not wait for other data, and the next one replaces it if it is lost.
+    pub(crate) fn is_datagram(&self) -> bool {
+        use Message::{Heard, Heartbeat, Pause, Paused};
+        matches!(self, Heartbeat { .. } | Heard { .. } | Pause { .. } | Paused { .. })
     }
 
     /// Whether [`Failover`](super::failover::Failover) handles this message.

@@ -23,6 +23,7 @@ mod follower;
 pub mod grant;
 mod growth;
 mod handover;
+mod idle;
 mod inbound;
 mod invariants;
 mod leader;

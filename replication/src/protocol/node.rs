@@ -39,6 +39,7 @@ use super::alone::OtherReplica;
 use super::data_loss::DataLoss;
 use super::divergence::Summary;
 use super::election::{Candidate, Vote};
+use super::idle::NewestHeartbeat;
 use super::inbound::Inbound;
 use super::leader::Leader;
 use super::lease::LeaderLease;
@@ -67,6 +68,9 @@ pub struct Settings {
     pub window_bytes: u64,
     /// Time between two heartbeats.
     pub heartbeat_interval_ms: u64,
+    /// Time between two heartbeats while the log is idle. It has no effect unless it is longer than
+    /// `heartbeat_interval_ms`.
+    pub idle_heartbeat_interval_ms: u64,
     /// The duration of a leader's lease, measured from the send time of a heartbeat that a majority
     /// acknowledged.
     pub lease_ms: u64,
@@ -134,6 +138,7 @@ pub struct Node {
     pub(super) data_loss: Option<DataLoss>,
     /// The last known leader, and when its lease ends at the latest.
     pub(super) leader_lease: Option<LeaderLease>,
+    pub(super) newest_heartbeat: NewestHeartbeat,
     /// The last result of [`Node::next_number`].
     last_number: u64,
     /// The lineage of this log.
@@ -151,6 +156,7 @@ impl Node {
     pub fn new(mut settings: Settings, own_summary: &Summary, now_ms: u64) -> Node {
         let mut node = Node {
             leader_lease: None,
+            newest_heartbeat: NewestHeartbeat::default(),
             data_loss: DataLoss::of(own_summary),
             histories: std::mem::take(&mut settings.histories),
             store_schedule: StoreSchedule::default(),
@@ -311,11 +317,14 @@ impl Node {
             Message::Heartbeat { promised, commit_lsn, sequence, acked } => {
                 if self.handle_heartbeat(from, promised, sequence) {
                     self.extend_leader_lease(from, now_ms);
+                    self.record_heartbeat(promised.epoch, sequence);
                     self.record_acks_of_members(promised.epoch, &acked);
                 }
                 self.adopt_commit_lsn(from, commit_lsn);
             }
             Message::Heard { epoch, sequence } => self.handle_heard(from, epoch, sequence),
+            Message::Pause { epoch, sequence } => self.handle_pause(from, epoch, sequence),
+            Message::Paused { epoch, sequence } => self.handle_paused(from, epoch, sequence),
             Message::Question { number } => {
                 self.send(from, Message::Answer { number, summary: own_summary.clone() });
             }

@@ -51,13 +51,15 @@ struct ReceivedHeartbeat {
     epoch: Epoch,
     sequence: u64,
     received_ms: u64,
+    /// The pause of an idle log that follows this heartbeat.
+    pause_ms: u64,
 }
 
 /// The epoch that this node led last.
 #[derive(Clone, Copy, Debug)]
 struct Leadership {
     epoch: Epoch,
-    /// The send time of the last heartbeat that a quorum acknowledged.
+    /// The send time of the last heartbeat that a quorum acknowledged, or the end of a later pause.
     heard_ms: u64,
 }
 
@@ -98,8 +100,8 @@ impl Timeouts {
         self.prevotes.push_back(SentPreVote { number, sent_ms: now_ms });
     }
 
-    /// Records that this node leads `epoch`, and that a quorum has acknowledged the heartbeat sent
-    /// at `heard_ms`.
+    /// Records that this node leads `epoch`, and that a quorum owes no response to heartbeats
+    /// that were sent before `heard_ms`.
     pub(super) fn record_leadership(&mut self, epoch: Epoch, heard_ms: u64) {
         self.leadership = Some(Leadership { epoch, heard_ms });
     }
@@ -122,6 +124,7 @@ impl Timeouts {
                     epoch,
                     sequence: *sequence,
                     received_ms: now_ms,
+                    pause_ms: 0,
                 });
             }
             // A late response is recorded even if this node has stepped down meanwhile.
@@ -141,8 +144,16 @@ impl Timeouts {
         // TIMEOUTS-2: a gap in the sequence numbers is a loss, not a delay.
         let is_next = heartbeat.epoch == previous.epoch
             && previous.sequence.checked_add(1) == Some(heartbeat.sequence);
-        if is_next && heartbeat.received_ms > previous.received_ms + self.lease_ms {
-            self.delays.record_late_message(previous.received_ms, heartbeat.received_ms);
+        let silent_since_ms = previous.received_ms + previous.pause_ms;
+        if is_next && heartbeat.received_ms > silent_since_ms + self.lease_ms {
+            self.delays.record_late_message(silent_since_ms, heartbeat.received_ms);
+        }
+    }
+
+    /// Records that the next heartbeat may come this much later than usual, without being late.
+    pub(super) fn expect_pause(&mut self, pause_ms: u64) {
+        if let Some(heartbeat) = &mut self.heartbeat {
+            heartbeat.pause_ms = pause_ms;
         }
     }
 

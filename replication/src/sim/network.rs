@@ -152,7 +152,7 @@ impl Network {
         let is_cut = self.cut.contains(&direction);
         let Some(side) = self.sides.get_mut(&direction) else { return Vec::new() };
 
-        if is_datagram(message) {
+        if message.is_datagram() {
             let draw = random.below(1000);
             let loss_per_mille = self.weather.loss_per_mille;
             let copies = if is_cut || self.muted.contains(&direction) || draw < loss_per_mille {
@@ -184,7 +184,7 @@ impl Network {
         let is_cut = self.cut.contains(&direction);
         if let Some(sender) = self.sides.get_mut(&direction)
             && sender.connection == connection
-            && !is_datagram(message)
+            && !message.is_datagram()
         {
             sender.is_broken |= is_cut;
             if sender.is_broken {
@@ -196,10 +196,6 @@ impl Network {
         let receiver = self.sides.get(&direction.reversed());
         !is_cut && receiver.is_some_and(|receiver| receiver.connection >= connection)
     }
-}
-
-fn is_datagram(message: &Message) -> bool {
-    matches!(message, Message::Heartbeat { .. } | Message::Heard { .. })
 }
 
 /// Summarizes a message for the trace, without its payload.

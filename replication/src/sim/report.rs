@@ -89,6 +89,8 @@ pub struct AppendReport {
     pub committed_positions: u64,
     /// Appends that the log has refused, for example because the disk was full.
     pub refused_by_log: u64,
+    /// Lanes of appends that have reached an idle log while its heartbeats were paused.
+    pub lanes_in_pauses: u64,
 }
 
 impl AppendReport {
@@ -103,5 +105,6 @@ impl AppendReport {
         self.failed_conditions += other.failed_conditions;
         self.committed_positions += other.committed_positions;
         self.refused_by_log += other.refused_by_log;
+        self.lanes_in_pauses += other.lanes_in_pauses;
     }
 }

@@ -66,7 +66,16 @@ const RECOVERY_END_MS: u64 = 54_000;
 const RECOVERY_CHECK_MS: u64 = 250;
 
 const HEARTBEAT_MS: u64 = 50;
+const IDLE_HEARTBEAT_MS: u64 = 450;
 const LEASE_MS: u64 = 250;
+/// The seeds of the runs that have lulls: this one, and then each at this distance.
+const SEED_WITH_LULLS: u64 = 3;
+const SEEDS_PER_RUN_WITH_LULLS: u64 = 7;
+/// In some runs, a *lull* begins each time this period has passed. It lets the log become idle.
+const LULL_PERIOD_MS: u64 = 5000;
+/// For how long a lull has no faults, and for how long it has no appends.
+const LULL_WITHOUT_FAULTS_MS: u64 = 2000;
+const LULL_WITHOUT_APPENDS_MS: u64 = 2500;
 /// The share of runs with automatic elections. In the other runs, an operator promotes the leader.
 const AUTOMATIC_PER_MILLE: u64 = 500;
 
@@ -168,6 +177,7 @@ pub struct World {
     // The parameters of this run.
     fault_interval_ms_max: u64,
     append_interval_ms_max: u64,
+    has_lulls: bool,
     /// If an operator chooses the leader: the share of faults that are promotions instead.
     promotions_per_mille: u64,
     window_bytes: u64,
@@ -203,6 +213,13 @@ pub struct World {
 }
 
 impl World {
+    /// Whether a lull has begun less than `duration_ms` ago.
+    fn is_in_lull(&self, duration_ms: u64) -> bool {
+        self.has_lulls
+            && (LULL_PERIOD_MS..FAULTS_END_MS).contains(&self.now_ms)
+            && self.now_ms % LULL_PERIOD_MS < duration_ms
+    }
+
     /// Creates a cluster of `nodes` nodes. `seed` determines all parameters and faults.
     #[must_use]
     pub fn new(seed: u64, nodes: u64) -> World {
@@ -234,6 +251,7 @@ impl World {
             listener: None,
             fault_interval_ms_max: random.pick(&[800, 300, 100]),
             append_interval_ms_max,
+            has_lulls: seed % SEEDS_PER_RUN_WITH_LULLS == SEED_WITH_LULLS,
             promotions_per_mille: random.pick(&[150, 400]),
             window_bytes,
             log_settings,

@@ -445,7 +445,7 @@ fn outgoing_settings(
         config.transport_config(transport);
         Ok::<_, TransportError>(config)
     };
-    let peers = client_config(PEER_PROTOCOL, limits.peer_config())?;
+    let peers = client_config(PEER_PROTOCOL, limits.peer_config(log))?;
     let servers = client_config(CLIENT_PROTOCOL, limits.client_config())?;
     Ok(OutgoingSettings { security: security.clone(), peers, servers })
 }

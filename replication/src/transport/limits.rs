@@ -46,6 +46,8 @@ const INITIAL_WINDOW_BYTES_MIN: u64 = 12_000;
 const INITIAL_ROUND_TRIP_MS_MIN: u64 = 10;
 const INITIAL_ROUND_TRIP_MS_MAX: u64 = 333;
 const IDLE_MS_MAX: u64 = 3_600_000;
+/// The connections of further logs send this many keep-alives before they would time out.
+const KEEP_ALIVES_PER_TIMEOUT: u64 = 3;
 const HANDSHAKE_MS_MIN: u64 = 2000;
 const LANES_MAX: u32 = 1 << 16;
 /// Datagrams carry only heartbeats, which are under 100 bytes and soon stale, so a small buffer is
@@ -60,7 +62,8 @@ pub struct Limits {
     /// Expected round trip. The window of a QUIC stream is the product of bandwidth and round trip,
     /// and at least 4 MiB. Time limits follow from the round trip, too.
     pub round_trip_ms: u64,
-    /// A node that has connected to another node sends a keep-alive after this much silence.
+    /// A node that has connected to another node sends a keep-alive after this much silence. For
+    /// logs other than log 1, it waits at least a third of `idle_ms`.
     pub keep_alive_ms: u64,
     /// A client sends a keep-alive after this much silence. A node may have a thousand idle
     /// clients.
@@ -122,9 +125,14 @@ impl Limits {
         self.window_bytes() * (u64::from(DATA_STREAMS_MAX) + 1)
     }
 
-    /// quinn's settings for connecting to a node as a node.
-    pub(super) fn peer_config(&self) -> Arc<TransportConfig> {
-        self.outgoing_config(self.keep_alive_ms, self.connection_window_bytes())
+    /// quinn's settings for connecting to a node as a node, for the log with this number.
+    pub(super) fn peer_config(&self, log: u32) -> Arc<TransportConfig> {
+        // A server may have many idle logs, each with a connection to every other node.
+        let keep_alive_ms = match log {
+            1 => self.keep_alive_ms,
+            _ => self.keep_alive_ms.max(self.idle_ms / KEEP_ALIVES_PER_TIMEOUT),
+        };
+        self.outgoing_config(keep_alive_ms, self.connection_window_bytes())
     }
 
     /// quinn's settings for connecting to a node as a client.

@@ -50,6 +50,8 @@ pub(crate) const LINEAGES_VERSION: u8 = 6;
 pub(crate) const STREAMS_VERSION: u8 = 7;
 /// The first version that supports several logs.
 pub(crate) const LOGS_VERSION: u8 = 8;
+/// The first version that supports [`Message::Pause`].
+const PAUSE_VERSION: u8 = 9;
 
 /// Error code for closing a connection without a fault.
 const CLOSED: VarInt = VarInt::from_u32(0);
@@ -144,11 +146,12 @@ impl PeerConnection {
     pub fn send(&self, message: Message) {
         match message {
             Message::Batches { .. } => self.send_batches(message, Vec::new()),
-            Message::Heartbeat { .. } | Message::Heard { .. } => self.send_datagram(&message),
             // Drop messages that an older node does not support: it would close the connection.
             Message::HandOver if self.inner.version < HAND_OVER_VERSION => {}
             Message::About(_) | Message::Clock { .. } if self.inner.version < ABOUT_VERSION => {}
             Message::Lineages { .. } if self.inner.version < LINEAGES_VERSION => {}
+            Message::Pause { .. } if self.inner.version < PAUSE_VERSION => {}
+            _ if message.is_datagram() => self.send_datagram(&message),
             _ => self.inner.control.send(ONLY_FLOW, vec![frame::encode(&message).into()]),
         }
     }
@@ -320,7 +323,7 @@ fn decode_control(frame: &[u8]) -> Result<Message, TransportError> {
 
 fn decode_datagram(datagram: &[u8]) -> Result<Message, TransportError> {
     match frame::decode(datagram)? {
-        message @ (Message::Heartbeat { .. } | Message::Heard { .. }) => Ok(message),
+        message if message.is_datagram() => Ok(message),
         _ => Err(unexpected_kind_error(datagram)),
     }
 }

@@ -4,6 +4,16 @@ use super::{CLUSTERS, Mutation};
 
 pub(super) const FAILOVER: &[Mutation] = &[
     Mutation {
+        what: "a leader pauses its heartbeats without the consent of a follower",
+        edits: &[("protocol/idle.rs", "if !is_confirmed || !is_accepted {", "if !is_confirmed {")],
+        test: "unit::a_pause_needs_every_connected_peer",
+    },
+    Mutation {
+        what: "a heartbeat does not end the pause of a follower",
+        edits: &[("protocol/idle.rs", "has_pause: false }", "has_pause: newest.has_pause }")],
+        test: "unit::the_next_heartbeat_ends_the_pause_of_a_follower",
+    },
+    Mutation {
         what: "failover: a node that misses the leader alone takes an epoch",
         edits: &[(
             "protocol/failover.rs",

@@ -17,6 +17,12 @@ impl NodeLoop {
         let now_ms = self.now_ms;
         let replica = self.storage.replica();
         match task {
+            // This replica has nothing to compare, so an idle log sends no request.
+            RepairTask::Send(peer, Message::AskDigests { from })
+                if replica.digests(from, 1).is_empty() =>
+            {
+                self.anti_entropy.handle_compared(now_ms, peer, from, &[]);
+            }
             RepairTask::Send(to, message) => self.send(to, message),
             RepairTask::SendDigests { peer, first_segment } => {
                 let digests = replica.digests(first_segment, DIGESTS_MAX);

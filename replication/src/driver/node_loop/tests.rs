@@ -30,6 +30,7 @@ fn leader_since(now_ms: u64) -> NodeLoop {
         heartbeat_interval_ms: HEARTBEAT_MS,
         lease_ms: 5 * HEARTBEAT_MS,
         partner: None,
+        idle_heartbeat_interval_ms: 0,
         campaign_ms_max: 1000,
     };
     let setup = Setup {

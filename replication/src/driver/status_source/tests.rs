@@ -47,6 +47,7 @@ fn leading(end: LogPosition, theirs: LogPosition) -> Node {
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
+        idle_heartbeat_interval_ms: 0,
         campaign_ms_max: 1000,
     };
     let new = summary(11, Promise::default(), LogPosition::START);

@@ -29,6 +29,7 @@ fn watcher() -> Watcher {
         heartbeat_interval_ms: 100,
         lease_ms: 500,
         partner: None,
+        idle_heartbeat_interval_ms: 0,
         campaign_ms_max: 1000,
     };
     Watcher::new(&settings, LogPosition::START, 0)
@@ -84,6 +85,7 @@ fn a_new_cluster_is_reported_once() {
         heartbeat_interval_ms: 100,
         lease_ms: 500,
         partner: None,
+        idle_heartbeat_interval_ms: 0,
         campaign_ms_max: 1000,
     };
     let mut watcher = Watcher::new(&settings, LogPosition::START, 0);

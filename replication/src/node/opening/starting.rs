@@ -34,6 +34,10 @@ use crate::protocol::node::Settings;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
 
+/// An idle log sends a heartbeat at least this often. It is shorter than the keep-alive interval
+/// of its connections, so that these send nothing else.
+const IDLE_HEARTBEAT_MS: u64 = 480;
+
 /// Ack level `all` does not wait for a replica that has made no progress for this time.
 const OUT_OF_SERVICE_MS: u64 = 10_000;
 /// A candidate gives up after this time without progress, or after five round trips if that is
@@ -57,7 +61,7 @@ impl Opening {
             incarnation: identity.incarnation,
             nonce: identity.nonce,
         };
-        let settings = protocol_settings(&site.config, leader_id, cluster_state);
+        let settings = protocol_settings(&site.config, site.log_number(), leader_id, cluster_state);
         let quorum_store = self.start_quorum_store(identity.incarnation);
         let setup = self.event_loop_setup(settings, &storage, quorum_store.as_ref());
         self.prepare_storage(&storage);
@@ -194,10 +198,18 @@ impl Opening {
     }
 }
 
-fn protocol_settings(config: &ServerConfig, leader: LeaderId, state: ClusterState) -> Settings {
+fn protocol_settings(
+    config: &ServerConfig,
+    log_number: u32,
+    leader: LeaderId,
+    state: ClusterState,
+) -> Settings {
     // An interval below 1 ms would be rounded down to 0.
     let heartbeat_interval_ms = in_ms(config.heartbeat_interval).max(1);
     let alone_after_ms = heartbeat_interval_ms.saturating_mul(ALONE_HEARTBEATS);
+    // Log 1 keeps its failover time while it is idle, because the other logs depend on it.
+    let idle_heartbeats =
+        if log_number == 1 { 1 } else { IDLE_HEARTBEAT_MS / heartbeat_interval_ms };
     Settings {
         node: config.node,
         leader,
@@ -205,6 +217,7 @@ fn protocol_settings(config: &ServerConfig, leader: LeaderId, state: ClusterStat
         histories: state.histories,
         window_bytes: config.window_bytes,
         heartbeat_interval_ms,
+        idle_heartbeat_interval_ms: heartbeat_interval_ms * idle_heartbeats.max(1),
         lease_ms: heartbeat_interval_ms.saturating_mul(LEASE_HEARTBEATS),
         partner: config.other_replica().map(|node| OtherReplica { node, alone_after_ms }),
         campaign_ms_max: CANDIDATE_MS_MAX.max(in_ms(5 * config.round_trip)),

@@ -201,7 +201,7 @@ impl Log {
         let drift_ms = lease_ms.div_ceil(DRIFT);
         // In a cluster of two replicas, the survivor also waits this long before it runs alone.
         let alone_ms = if is_one_of_two { ALONE_HEARTBEATS * heartbeat_ms } else { 0 };
-        Some(lease_ms + drift_ms + alone_ms + register_ms)
+        Some(protocol.heartbeat_pause_ms + lease_ms + drift_ms + alone_ms + register_ms)
     }
 
     /// In a cluster of two replicas: whether the register would still be available if this node

@@ -38,7 +38,7 @@ use crate::protocol::node_id::NodeId;
 use crate::transport::PeerConnection;
 use crate::wire::frame::MEMBERS_MAX;
 
-/// A connected server sends at least one packet in this time.
+/// A connected server acknowledges a packet within this time, plus a round trip.
 const SILENCE_MAX: Duration = Duration::from_millis(300);
 /// The connection of a dead process times out within this time, or within four round trips if that
 /// is longer.
@@ -258,7 +258,9 @@ impl Peers {
         // counting.
         sleep(SILENCE_MAX / 3).await;
         let packets = connection.packets_received();
-        sleep(SILENCE_MAX).await;
+        // The connection of an idle log is silent for longer, unless it has a packet to acknowledge.
+        connection.send(Clocks::message());
+        sleep(SILENCE_MAX + self.round_trip).await;
         let is_alive = connection.is_open() && connection.packets_received() > packets;
         let incumbent = if is_alive { Incumbent::Alive } else { Incumbent::SilentOrAbsent };
 

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::{Lsn, LsnRange};
 use tokio::time::timeout;
 
+use crate::driver::event::Event;
 use crate::node::{Log, failure};
 use crate::wire::request::{Failure, Outcome, Reason, Visibility};
 
@@ -52,6 +53,11 @@ impl Log {
     pub(crate) async fn confirm_leadership(&self) -> Result<(), Failure> {
         let called_ms = self.handle.now_ms();
         let mut progress = self.ack_progress();
+        if self.handle.is_confirmed(&progress.borrow(), called_ms) {
+            return Ok(());
+        }
+        // The lease of an idle log expires between its heartbeats.
+        self.handle.send(Event::ConfirmationWanted);
         let decided = progress.wait_for(|progress| {
             progress.led.is_none() || self.handle.is_confirmed(progress, called_ms)
         });

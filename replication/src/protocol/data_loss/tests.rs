@@ -48,6 +48,7 @@ fn new_node(number: u64, mine: &Summary) -> Node {
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
+        idle_heartbeat_interval_ms: 0,
         campaign_ms_max: 1000,
     };
     let mut new = Node::new(settings, mine, 0);

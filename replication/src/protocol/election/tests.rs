@@ -51,6 +51,7 @@ fn candidate_with(sets: Sets) -> (Node, Summary) {
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
+        idle_heartbeat_interval_ms: 0,
         campaign_ms_max: STANDING_MS_MAX,
     };
     let mut first = Node::new(settings, &mine, 0);

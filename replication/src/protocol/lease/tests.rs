@@ -40,6 +40,7 @@ fn one_of_five(number: u64, promised: Promise, now_ms: u64) -> Node {
         heartbeat_interval_ms: 50,
         lease_ms: LEASE_MS,
         partner: None,
+        idle_heartbeat_interval_ms: 0,
         campaign_ms_max: 1000,
     };
     let mut one = Node::new(settings, &mine, now_ms);

@@ -37,6 +37,7 @@ fn settings(number: u64) -> Settings {
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
+        idle_heartbeat_interval_ms: 0,
         campaign_ms_max: 1000,
     }
 }

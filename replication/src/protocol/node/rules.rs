@@ -42,6 +42,7 @@ fn first(mine: &Summary) -> Node {
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
+        idle_heartbeat_interval_ms: 0,
         campaign_ms_max: 1000,
     };
     let mut first = Node::new(settings, mine, 0);

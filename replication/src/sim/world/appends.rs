@@ -53,6 +53,8 @@ pub(super) struct Needs {
     pub(super) write: bool,
     /// A lane waits for the tables.
     pub(super) tables: bool,
+    /// A lane has begun to wait until a quorum confirms the leader.
+    pub(super) confirmation: bool,
 }
 
 /// A request that has passed the admitter, with the details that the checker needs.
@@ -195,6 +197,7 @@ impl Appends {
                 return Some(decision);
             }
             lane.unconfirmed = Some(Unconfirmed { decision, since_ms: node.now_ms });
+            needs.confirmation |= !progress.is_confirmed(node.now_ms, node.now_ms, LEASE_MS);
         }
 
         let confirmed = lane.unconfirmed.take_if(|unconfirmed| {

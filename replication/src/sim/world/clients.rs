@@ -14,7 +14,7 @@ use cairnlog_engine::Lsn;
 pub(super) use self::producer::Response;
 use self::producer::{Producer, Workload};
 use super::request::{Acknowledged, Attempt, Change, Request, SCRATCH_STREAMS};
-use super::{APPENDS_END_MS, Event, Process, Work, World};
+use super::{APPENDS_END_MS, Event, LULL_WITHOUT_APPENDS_MS, Process, Work, World};
 use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
@@ -183,7 +183,9 @@ impl World {
         if self.now_ms > APPENDS_END_MS && self.split.is_none() {
             return Ok(());
         }
-        let attractive = self.processes().filter(|(_, process)| process.is_append_target());
+        let is_in_lull = self.is_in_lull(LULL_WITHOUT_APPENDS_MS);
+        let attractive =
+            self.processes().filter(|(_, process)| !is_in_lull && process.is_append_target());
         let leaders: Vec<NodeId> = attractive.map(|(id, _)| id).collect();
         for leader in &leaders {
             self.append_anonymously(*leader)?;

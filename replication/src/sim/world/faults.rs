@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::connections::IDLE_TIMEOUT_MS;
 use super::machine::Machine;
-use super::{Event, FAULTS_END_MS, NodeEvent, World};
+use super::{Event, FAULTS_END_MS, LULL_WITHOUT_FAULTS_MS, NodeEvent, World};
 use crate::protocol::members::MembershipChange;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::view::RoleKind;
@@ -98,6 +98,9 @@ impl World {
         }
         let next_ms = self.now_ms + 1 + self.random.below(self.fault_interval_ms_max);
         self.schedule(next_ms, Event::Fault);
+        if self.is_in_lull(LULL_WITHOUT_FAULTS_MS) {
+            return Ok(());
+        }
 
         let ids = self.node_ids();
         let id = self.random.pick(&ids);

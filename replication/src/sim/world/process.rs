@@ -20,7 +20,7 @@ use super::disk_thread::DiskJob;
 use super::machine::SEGMENT_BYTES;
 use super::register::{RegisterRequest, SimRegisterClient};
 use super::tables::Tables;
-use super::{Event, HEARTBEAT_MS, LEASE_MS, NodeEvent, Work, World};
+use super::{Event, HEARTBEAT_MS, IDLE_HEARTBEAT_MS, LEASE_MS, NodeEvent, Work, World};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::anti_entropy::RepairWorker;
 use crate::driver::node_loop::{NodeLoop, Outputs};
@@ -169,6 +169,11 @@ impl World {
             histories: cluster_state.histories,
             window_bytes: self.window_bytes,
             heartbeat_interval_ms: HEARTBEAT_MS,
+            idle_heartbeat_interval_ms: if self.has_lulls {
+                IDLE_HEARTBEAT_MS
+            } else {
+                HEARTBEAT_MS
+            },
             lease_ms: LEASE_MS,
             partner: self.partner_of(id),
             campaign_ms_max: 1000,

@@ -17,7 +17,7 @@ use cairnlog_engine::streams::StreamError;
 use super::appends::{Admitted, NodeView};
 use super::clients::Response;
 use super::request::{Change, Request};
-use super::{Process, World};
+use super::{NodeEvent, Process, Work, World};
 use crate::admission::{Acknowledgement, Rejection, Reply};
 use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
@@ -29,7 +29,9 @@ impl World {
     pub(super) fn open_lane(&mut self, id: NodeId, requests: Vec<Request>) -> Result<(), Broken> {
         let now_ms = self.now_ms;
         let Some(process) = self.process_mut(id) else { return Ok(()) };
+        let is_paused = process.node_loop.node.heartbeat_pause_ms() > 0;
         process.appends.open_lane(requests, process.storage.replica().log(), now_ms);
+        self.append_report.lanes_in_pauses += u64::from(is_paused);
         self.process_outputs(id)
     }
 
@@ -46,6 +48,10 @@ impl World {
         let needs = process.appends.admit(&node);
         if needs.write {
             process.node_loop.log_wakeup.wake();
+        }
+        if needs.confirmation {
+            let event = Box::new(NodeEvent::ConfirmationWanted);
+            self.schedule_work(id, now_ms, Work::Receive(event));
         }
         if needs.tables {
             self.schedule_table_update(id);

@@ -140,6 +140,8 @@ fn messages_of_failover() -> Vec<Message> {
         },
         Message::ControlRequest { number: 6, bytes: b"who leads?".to_vec() },
         Message::ControlResponse { number: u64::MAX, bytes: Vec::new() },
+        Message::Pause { epoch: Epoch::new(9), sequence: 10 },
+        Message::Paused { epoch: Epoch::new(11), sequence: u64::MAX },
     ]
 }
 
