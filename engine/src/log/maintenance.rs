@@ -52,8 +52,6 @@ const IDLE_PAUSE_MAX: Duration = Duration::from_secs(1);
 const UNLISTED_SEGMENTS_MAX: u64 = 16;
 /// The lower threshold that applies when the log is closed.
 const UNLISTED_SEGMENTS_MAX_AT_CLOSE: u64 = 4;
-/// Zeros are written in chunks of this size.
-const ZERO_PIECE_BYTES: usize = 1 << 20;
 
 /// State of the background work.
 #[derive(Debug)]

@@ -9,13 +9,16 @@
 
 use std::io;
 
-use super::{Maintenance, ZERO_PIECE_BYTES};
+use super::Maintenance;
 use crate::disk::{Aligned, DiskFile};
 use crate::format::{SegmentHeader, file_name, pieces, to_u64, to_usize};
 use crate::log::shared::LogShared;
 use crate::recovery::{OldFile, renew};
 use crate::segment::{Extent, Segment, footer};
 use crate::{IoFailure, is_of_the_medium};
+
+/// The unused space of a segment is cleared with durable writes of this size.
+const ZERO_PIECE_BYTES: usize = 1 << 20;
 
 impl LogShared {
     /// Seals each segment that will never be appended to again.

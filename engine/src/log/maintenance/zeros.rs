@@ -4,15 +4,16 @@
 use std::io;
 use std::ops::Range;
 
-use super::{Maintenance, ZERO_PIECE_BYTES};
+use super::Maintenance;
 use crate::disk::{Aligned, DiskFile};
 use crate::format::{pieces, to_u64, to_usize};
 use crate::log::shared::LogShared;
 use crate::wal::steps::Prewrite;
+use crate::wal::writer::ZERO_PIECE_BYTES;
 
 /// A round of maintenance writes at most this many ranges to the active segment, so that its other
 /// steps also run while the log keeps pace with the zeros.
-const RANGES_PER_ROUND_MAX: usize = 16;
+const RANGES_PER_ROUND_MAX: usize = 64;
 
 impl LogShared {
     /// Writes the zeros that are due in the active segment. The parameter shows that the caller
