@@ -40,6 +40,7 @@ mod ticket;
 pub(crate) mod truncate;
 mod waiting;
 mod watch;
+mod yielding;
 
 use std::io::{self, Write};
 use std::path::Path;

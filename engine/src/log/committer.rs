@@ -85,7 +85,11 @@ impl LogShared {
         commit: &Arc<Commit>,
     ) -> Result<(), AppendError> {
         if state.has_driver() {
+            let has_many_waiters = state.expected_waiters > GATHER_WAITERS_MAX;
             self.unlock_and_notify_replication(state);
+            if has_many_waiters {
+                self.yield_to_other_appenders(commit);
+            }
         } else {
             self.drive(state, commit);
         }

@@ -37,6 +37,7 @@ use super::signals::ThreadSignals;
 use super::state::State;
 use super::tasks::Tasks;
 use super::watch::DiskWatch;
+use super::yielding::Yielding;
 use crate::config::BUFFER_BATCHES;
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::{self, WatermarkStore};
@@ -274,6 +275,7 @@ impl Opening {
             checkpoints: CheckpointControl::default(),
             resumed: Condvar::new(),
             threads: ThreadSignals::default(),
+            yielding: Yielding::default(),
             commit_waker: CommitWaker::default(),
             tasks: Tasks::default(),
             defers_writes: AtomicBool::new(false),

@@ -32,6 +32,7 @@ use super::signals::ThreadSignals;
 use super::state::{State, StateGuard};
 use super::tasks::Tasks;
 use super::watch::DiskWatch;
+use super::yielding::Yielding;
 use crate::disk::{Disk, Process, WriteQueue};
 use crate::epoch_history::EpochHistory;
 use crate::format::version::LEVEL_STREAMS;
@@ -77,6 +78,7 @@ pub(crate) struct LogShared {
     /// of them. Used with the `state` lock.
     pub(crate) resumed: Condvar,
     pub(crate) commit_waker: CommitWaker,
+    pub(super) yielding: Yielding,
     /// Set by [`Replica::defer_writes`](crate::Replica::defer_writes): `try_submit` then does not
     /// wake the commit thread.
     pub(crate) defers_writes: AtomicBool,

@@ -70,6 +70,11 @@ impl Commit {
         let _ = self.time_ms.set(time_ms);
     }
 
+    /// Whether [`Commit::wait`] would block now.
+    pub(crate) fn would_block(&self) -> bool {
+        matches!(self.state.load(Ordering::Acquire), PENDING | AWAITED)
+    }
+
     /// Blocks until the batch ends or a waiting thread is asked to write it.
     pub(crate) fn wait(&self) -> Wake {
         loop {
