@@ -13,7 +13,7 @@ use crate::Lsn;
 use crate::disk::{Appendable, Pool};
 use crate::format::batch::{HEADER_BYTES, Kind, RECORD_PREFIX_BYTES, batch_bytes, finish_at_level};
 use crate::format::bytes::to_u32;
-use crate::format::stream_runs::{is_stream_run, resolve_stream_id};
+use crate::format::stream_runs::{StreamRun, is_stream_run, resolve_stream_id};
 use crate::format::{BatchHeader, EpochStart, ProducerRun, to_usize};
 use crate::wal::commit::Commit;
 use crate::wal::steps::{ActiveSegment, DiscardedBatch, NoSegment, Push};
@@ -21,21 +21,50 @@ use crate::wal::steps::{ActiveSegment, DiscardedBatch, NoSegment, Push};
 /// No batch starts in the last eighth of a buffer. Otherwise the end of the buffer would often
 /// split a group of appends into two writes, and the tail cache would hold mostly unused memory.
 const BUFFER_TAIL_DIVISOR: usize = 8;
-/// The payload limit for a batch that contains stream records. A single append may exceed it. The
-/// limit is small because a reader of one stream must read whole batches, including the records of
-/// other streams.
-const STREAM_BATCH_BYTES_MAX: usize = 64 << 10;
+/// The payload limit for a batch in which the records of a stream are mixed with others. A single
+/// append may exceed it. The limit is small because a reader of one stream must read whole batches.
+const MIXED_BATCH_BYTES_MAX: usize = 64 << 10;
 /// A record can belong to three runs: one each for its producer, its stream and its append. So only
 /// the last three runs of a batch can be continued.
 const RUNS_PER_RECORD_MAX: usize = 3;
+
+/// To which streams some records belong.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Streams {
+    #[default]
+    None,
+    /// All records belong to the stream with this id.
+    One(Lsn),
+    /// Records of several streams, operations on streams, or also records of no stream.
+    Mixed,
+}
+
+impl Streams {
+    /// Classifies an append of `record_count` records by its runs.
+    fn of(runs: &[ProducerRun], record_count: usize) -> Streams {
+        let mut streams = Streams::None;
+        for run in runs.iter().filter(|run| is_stream_run(run)) {
+            if let Some(StreamRun::Records { stream_id, .. }) = StreamRun::of(run)
+                && run.record_count as usize == record_count
+            {
+                return Streams::One(stream_id);
+            }
+            streams = Streams::Mixed;
+        }
+        streams
+    }
+
+    fn with(self, other: Streams) -> Streams {
+        if self == other { self } else { Streams::Mixed }
+    }
+}
 
 /// The batch that accepts records. Their bytes are in the writer's buffer.
 #[derive(Default)]
 pub(super) struct OpenBatch {
     pub(super) record_count: u32,
     runs: Vec<ProducerRun>,
-    /// Some records belong to streams.
-    has_streams: bool,
+    streams: Streams,
     /// The batch holds records whose appender does not wait for the commit.
     has_buffered_records: bool,
     /// Number of threads that wait for the batch and could write it.
@@ -78,12 +107,12 @@ impl Writer {
             return Push::Backlogged;
         }
 
-        let has_streams = runs.iter().any(is_stream_run);
+        let mut streams = Streams::of(runs, records.len());
         if let Some(open) = &self.open {
-            let payload_max = if has_streams || open.has_streams {
-                self.config.batch_bytes_max.min(STREAM_BATCH_BYTES_MAX)
-            } else {
-                self.config.batch_bytes_max
+            streams = streams.with(open.streams);
+            let payload_max = match streams {
+                Streams::None | Streams::One(_) => self.config.batch_bytes_max,
+                Streams::Mixed => self.config.batch_bytes_max.min(MIXED_BATCH_BYTES_MAX),
             };
             // `length` covers the whole batch, including the `open_bytes` already in the buffer.
             if payload > payload_max || self.buffer.room() < length - self.buffer.open_bytes() {
@@ -101,7 +130,7 @@ impl Writer {
             self.buffer.push(record);
         }
         open.add_runs(runs, first_lsn);
-        open.has_streams |= has_streams;
+        open.streams = streams;
         open.record_count += to_u32(records.len());
         Push::Pushed(first_lsn)
     }

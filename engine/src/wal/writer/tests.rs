@@ -4,6 +4,7 @@ use super::*;
 use crate::disk::Disk;
 use crate::disk::sim::SimDisk;
 use crate::format::bytes::to_u64;
+use crate::format::stream_runs::StreamRun;
 use crate::format::{BatchHeader, ProducerRun};
 use crate::wal::replication_buffer::BufferRead;
 use crate::wal::steps::{DiscardedBatch, Push};
@@ -387,4 +388,28 @@ fn zeros_stay_ahead_of_the_log_and_end_after_a_failure() {
     append(&mut writer, 7000);
     assert!(writer.start_prewrite().is_none());
     assert_eq!(writer.durable.lsn, Lsn::new(7), "the appends continue");
+}
+
+#[test]
+fn only_mixed_batches_of_streams_stay_small() {
+    /// The number of records of 16 KiB that the first batch takes. `None` is no stream.
+    fn records_in_batch(stream_of: fn(u64) -> Option<u64>) -> Option<u64> {
+        let mut writer = writer();
+        writer.config.batch_bytes_max = 256 << 10;
+        writer.config.inflight_bytes_max = 1 << 20;
+        writer.pool = Pool::new(1 << 20, 1);
+        writer.buffer = writer.pool.appendable(1);
+        (0..100).find(|&index| {
+            let run = stream_of(index).map(|id| {
+                StreamRun::Records { stream_id: Lsn::new(id), first_sequence: index }.over(0, 1)
+            });
+            matches!(writer.push(&[[1; 16 << 10]], run.as_slice()), Push::Full)
+        })
+    }
+
+    assert_eq!(records_in_batch(|_| None), Some(15));
+    assert_eq!(records_in_batch(|_| Some(1)), Some(15));
+    assert_eq!(records_in_batch(|index| Some(1 + index % 2)), Some(3));
+    assert_eq!(records_in_batch(|index| (index == 0).then_some(1)), Some(3));
+    assert_eq!(records_in_batch(|index| Some(1 + index / 10)), Some(10));
 }
