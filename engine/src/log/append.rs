@@ -19,7 +19,7 @@
 
 use super::commit_thread::{PIPELINE_BYTES, should_wake_commit_thread};
 use super::shared::{LogShared, PoisonOnPanic};
-use super::state::{Driver, State, StateGuard};
+use super::state::{State, StateGuard};
 use crate::disk::WriteQueue;
 use crate::format::ProducerRun;
 use crate::format::stream_runs::{StreamRun, space_use};
@@ -169,7 +169,7 @@ impl LogShared {
     fn mark_buffered_and_unlock(&self, mut state: StateGuard<'_>) {
         state.writer.mark_buffered();
         let needs_wake =
-            state.driver != Driver::Appender && state.writer.pending_bytes() >= PIPELINE_BYTES;
+            state.writer.pending_bytes() >= PIPELINE_BYTES && should_wake_commit_thread(&state);
         self.unlock_and_notify_replication(state);
         if needs_wake {
             self.commit_waker.wake_if_sleeping();

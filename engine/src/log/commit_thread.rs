@@ -26,7 +26,8 @@ use crate::wal::finished_commits::FinishedCommits;
 use crate::wal::steps::Poll;
 use crate::{AppendError, IoFailure};
 
-/// A second write starts while the first is in flight if this many bytes are pending.
+/// A second write starts while the first is in flight if this many bytes are pending. Each further
+/// write needs twice as many, because a busy disk gains more from fewer syncs than from more writes.
 pub(super) const PIPELINE_BYTES: usize = 64 << 10;
 
 /// Wakes the commit thread from its wait for completions.
@@ -63,7 +64,7 @@ impl CommitWaker {
 pub(crate) fn should_wake_commit_thread(state: &State) -> bool {
     match state.driver {
         Driver::None => state.writer.has_pending(),
-        Driver::CommitThread => state.writer.pending_bytes() >= PIPELINE_BYTES,
+        Driver::CommitThread => state.writer.pending_bytes() >= state.next_write_bytes,
         // That appender checks for more batches after its write.
         Driver::Appender => false,
     }
@@ -146,11 +147,16 @@ impl LogShared {
 
         while state.driver == Driver::CommitThread {
             let in_flight = state.writer.writes_in_flight();
+            if in_flight >= queue.depth() {
+                state.next_write_bytes = usize::MAX;
+                break;
+            }
+            state.next_write_bytes = PIPELINE_BYTES << in_flight.saturating_sub(1);
             // A small open batch keeps filling while the disk is busy.
             let is_write_due = in_flight == 0
                 || state.writer.has_ready()
-                || state.writer.pending_bytes() >= PIPELINE_BYTES;
-            if in_flight >= queue.depth() || !is_write_due {
+                || state.writer.pending_bytes() >= state.next_write_bytes;
+            if !is_write_due {
                 break;
             }
 

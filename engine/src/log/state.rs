@@ -48,6 +48,9 @@ pub(crate) struct State {
     /// A hint for group commit: how many threads are likely to append soon. When a write completes,
     /// it is set to the waiters of that write plus the waiters of the next batch.
     pub(super) expected_waiters: u32,
+    /// While the commit thread waits for its writes: with how many pending bytes it would start
+    /// another one. Waking it earlier is useless.
+    pub(super) next_write_bytes: usize,
     /// Limits how long the driver waits for more threads to join a batch.
     pub(super) last_write_duration: Duration,
     /// Scratch space for handling a completed write, kept here to avoid an allocation.
@@ -66,6 +69,7 @@ impl State {
             lowest_refused_lsn: Lsn::MAX,
             buffered_refusal: None,
             expected_waiters: 0,
+            next_write_bytes: 0,
             last_write_duration: Duration::ZERO,
             durable_writes: Vec::new(),
         }
