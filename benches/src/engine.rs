@@ -127,6 +127,17 @@ pub fn open_and_scan(dir: &Path) -> Result<(u64, Duration)> {
     Ok((payload_bytes, elapsed))
 }
 
+/// Like [`open_and_scan`], but the time is that of the scan alone. The open reads the last segment
+/// from the disk, even if the page cache has it.
+pub fn scan_after_open(dir: &Path) -> Result<(u64, Duration)> {
+    let (log, _report) = Log::open(dir, Config::default())?;
+    let started = Instant::now();
+    let payload_bytes = scan(&log)?;
+    let elapsed = started.elapsed();
+    log.close()?;
+    Ok((payload_bytes, elapsed))
+}
+
 /// Reads every record of an open log. Returns the payload bytes.
 pub fn scan(log: &Log) -> Result<u64> {
     let mut records = log.iter(..)?;

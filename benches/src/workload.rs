@@ -58,7 +58,7 @@ pub enum Task {
     DeviceBytes(Load),
     /// Append. Measures resident memory.
     Memory(Load),
-    /// Open a log and read every record. Measures bytes per second.
+    /// Read every record of a log. Measures bytes per second, with the open if the cache is cold.
     Scan(Cache),
 }
 
@@ -242,7 +242,7 @@ pub const WORKLOADS: &[Workload] = &[
     ),
     Workload {
         name: "scan-warm",
-        title: "open and verified scan, 1 KiB, warm",
+        title: "verified scan, 1 KiB, warm",
         record_bytes: SCAN_RECORD_BYTES,
         unit: Unit::BytesPerSecond,
         cases: &[scan(Kind::Engine, Cache::Warm), scan(Kind::ReadWithCrc, Cache::Warm)],

@@ -18,7 +18,7 @@ use crate::segment::{Extent, Segment, footer};
 use crate::{IoFailure, is_of_the_medium};
 
 /// The unused space of a segment is cleared with durable writes of this size.
-const ZERO_PIECE_BYTES: usize = 1 << 20;
+const CLEARED_PIECE_BYTES: usize = 1 << 20;
 
 impl LogShared {
     /// Seals each segment that will never be appended to again.
@@ -79,7 +79,7 @@ fn write_footer(
 ) -> io::Result<()> {
     // A recycled file has old data after the last batch, and the segment must be the same on every
     // replica.
-    for (offset, length) in pieces(extent.end_offset..header.data_end(), ZERO_PIECE_BYTES) {
+    for (offset, length) in pieces(extent.end_offset..header.data_end(), CLEARED_PIECE_BYTES) {
         file.write_durable_at(&Aligned::zeroed(length), offset)?;
     }
 

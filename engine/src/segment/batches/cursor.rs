@@ -35,7 +35,8 @@ pub(crate) struct Cursor {
 /// Which process reads a segment, which determines whether reads use the page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadMode {
-    /// A reader in the writer's process. It bypasses the page cache until the segment is sealed.
+    /// A reader in the writer's process. It bypasses the page cache until the segment is sealed:
+    /// cached pages would slow the direct writes, and could be older than the disk.
     InProcess,
     /// A reader in another process. It always uses the page cache.
     OtherProcess,
