@@ -80,11 +80,17 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
     }
     check_media_types(request.headers())?;
 
-    let path = request.uri().path().to_owned();
+    // A clone shares the text of the path, and outlives the request.
+    let uri = request.uri().clone();
+    let path = uri.path();
     if let Some(rest) = path.strip_prefix(STREAMS_PATH) {
-        return route_streams(context, rest, request).await;
+        if let Some(name) = stream_to_append_to(request.method(), rest) {
+            let name = full_name(&Basin::of(request.headers())?, name)?;
+            return append::to_one_stream(context, &name, request).await;
+        }
+        return Box::pin(route_streams(context, rest, request)).await;
     }
-    match path.as_str() {
+    match path {
         "/v1/log/append" => append::to_several_streams(context, request).await,
         "/v1/log/claim" => Box::pin(claim::post(context, request)).await,
         "/v1/log/records" => Box::pin(prefix::get(context, request)).await,
@@ -99,7 +105,21 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
     }
 }
 
-/// Routes a request by the `rest` of its path after [`STREAMS_PATH`].
+/// The encoded name in the `rest` of a path after [`STREAMS_PATH`], if the request is an append.
+fn stream_to_append_to<'a>(method: &Method, rest: &'a str) -> Option<&'a str> {
+    let name = rest.strip_prefix('/')?.strip_suffix("/records")?;
+    (method == Method::POST && !name.is_empty() && !name.contains('/')).then_some(name)
+}
+
+/// The name under which the log stores the stream that a path names.
+fn full_name(basin: &Basin, encoded_name: &str) -> Result<String, HttpError> {
+    match percent_decode(encoded_name) {
+        Some(name) => Ok(basin.full_name(name)),
+        None => Err(HttpError::bad_request("the name is no UTF-8 text").with_code("bad_path")),
+    }
+}
+
+/// Routes a request other than an append by the `rest` of its path after [`STREAMS_PATH`].
 async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>) -> Reply {
     let basin = Basin::of(request.headers())?;
     let method = request.method().clone();
@@ -109,24 +129,19 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
         [name, resource @ ..] if !name.is_empty() => (name, resource),
         _ => {
             return match method {
-                Method::GET => Box::pin(streams::list(context, &basin, request.uri())).await,
-                Method::POST => Box::pin(streams::create(context, &basin, request)).await,
+                Method::GET => streams::list(context, &basin, request.uri()).await,
+                Method::POST => streams::create(context, &basin, request).await,
                 _ => Err(method_not_allowed("GET, HEAD, POST")),
             };
         }
     };
-    let Some(name) = percent_decode(name) else {
-        return Err(HttpError::bad_request("the name is no UTF-8 text").with_code("bad_path"));
-    };
-    let name = basin.full_name(&name);
+    let name = full_name(&basin, name)?;
 
     match (resource, method) {
-        ([], Method::GET) => Box::pin(streams::get_config(context, &name)).await,
-        ([], Method::PUT) => {
-            Box::pin(streams::create_or_update(context, &basin, &name, request)).await
-        }
-        ([], Method::PATCH) => Box::pin(streams::reconfigure(context, &name, request)).await,
-        ([], Method::DELETE) => Box::pin(streams::delete(context, &name)).await,
+        ([], Method::GET) => streams::get_config(context, &name).await,
+        ([], Method::PUT) => streams::create_or_update(context, &basin, &name, request).await,
+        ([], Method::PATCH) => streams::reconfigure(context, &name, request).await,
+        ([], Method::DELETE) => streams::delete(context, &name).await,
         ([], _) => {
             let message = "use GET, PUT, PATCH or DELETE. To append, use /v1/streams/NAME/records \
                 with JSON, or /v1/stream/NAME";
@@ -135,11 +150,10 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
         }
         (["records"], Method::GET) => {
             let (head, _body) = request.into_parts();
-            Box::pin(read::get(context, &name, &head)).await
+            read::get(context, &name, &head).await
         }
-        (["records"], Method::POST) => append::to_one_stream(context, &name, request).await,
         (["records"], _) => Err(method_not_allowed("GET, HEAD, POST")),
-        (["records", "tail"], Method::GET) => Box::pin(read::get_tail(context, &name)).await,
+        (["records", "tail"], Method::GET) => read::get_tail(context, &name).await,
         (["records", "tail"], _) => Err(method_not_allowed("GET, HEAD")),
         _ => Err(unknown_path(
             "there is nothing here: use /v1/streams/NAME or /v1/streams/NAME/records, with / in \

@@ -3,6 +3,7 @@
 //!
 //! S2 groups streams into *basins*. On this server, a basin is a prefix of stream names.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use axum::body::Body;
@@ -75,9 +76,17 @@ pub(super) fn check_media_types(headers: &HeaderMap) -> Result<(), HttpError> {
 }
 
 /// The media types in all headers with this name, in lowercase.
-fn media_types(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = String> {
+fn media_types(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = Cow<'_, str>> {
     let lists = headers.get_all(name).into_iter().filter_map(|list| list.to_str().ok());
-    lists.flat_map(|list| list.split(',')).map(|media_type| media_type.trim().to_ascii_lowercase())
+    lists.flat_map(|list| list.split(',')).map(|media_type| lowercase(media_type.trim()))
+}
+
+fn lowercase(text: &str) -> Cow<'_, str> {
+    if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        Cow::Owned(text.to_ascii_lowercase())
+    } else {
+        Cow::Borrowed(text)
+    }
 }
 
 /// Whether the client accepts server-sent events.
@@ -118,8 +127,9 @@ impl Basin {
     }
 
     /// Prepends the basin's prefix, which gives the name under which the log stores the stream.
-    pub(super) fn full_name(&self, relative_name: &str) -> String {
-        [&self.prefix, relative_name].concat()
+    pub(super) fn full_name(&self, mut name: String) -> String {
+        name.insert_str(0, &self.prefix);
+        name
     }
 
     /// Strips the basin's prefix, which gives the name that the client sees.

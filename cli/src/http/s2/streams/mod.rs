@@ -97,9 +97,9 @@ impl ProvisionResult {
 /// Lists the streams that match the query's prefix and that the client may read, sorted by name.
 pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Reply {
     let mut fields = QueryFields::of(uri);
-    let prefix = basin.full_name(&fields.take_text("prefix").unwrap_or_default());
+    let prefix = basin.full_name(fields.take_text("prefix").unwrap_or_default());
     let start_after = match fields.take_text("start_after") {
-        Some(name) if !name.is_empty() => Some(basin.full_name(&name)),
+        Some(name) if !name.is_empty() => Some(basin.full_name(name)),
         _ => None,
     };
     let limit = match fields.take_number("limit")? {
@@ -126,7 +126,7 @@ pub(super) async fn create(context: &Context<'_>, basin: &Basin, request: Reques
     let Some(Create { stream, config }) = json_body(context, request).await?.value else {
         return Err(HttpError::invalid("the body is empty: send {\"stream\": NAME}"));
     };
-    let name = basin.full_name(&stream);
+    let name = basin.full_name(stream);
     check_may_create(context, basin, &name)?;
     let settings = config.unwrap_or_default().apply(StreamSettings::default())?;
 
