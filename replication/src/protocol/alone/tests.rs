@@ -123,3 +123,25 @@ fn both_replicas_count_again() {
         actions(&mut node);
     }
 }
+
+#[test]
+fn a_leader_with_extended_timeouts_continues_alone_before_it_steps_down() {
+    // The previous leader has stalled twice, and then died.
+    let mut failover = Failover::new(50, 250, 0);
+    for (sequence, now_ms) in [(1, 0), (2, 900), (3, 1800)] {
+        let heartbeat = Message::Heartbeat {
+            promised: promise(1),
+            commit_lsn: Lsn::NONE,
+            sequence,
+            acked: Vec::new(),
+        };
+        failover.measure_lateness(now_ms, &heartbeat);
+    }
+    let (node, _) = leader_of(&[(1, LEADERS), (2, 12)], Some(2));
+    assert_eq!(next(&mut failover, 1800, &node), None);
+    assert!(failover.backoff_ms() > 1000);
+
+    let due_ms = failover.poll_timeout(&node);
+    let task = next(&mut failover, due_ms, &node);
+    assert!(matches!(task, Some(ElectionTask::AcquireEpoch { .. })), "{task:?}");
+}

@@ -71,7 +71,16 @@ impl Failover {
     /// When this leader will request an epoch in which it is the only voter. Its current epoch need
     /// not be active, because an activation needs a commit by both replicas.
     fn continue_alone_at_ms(&self, node: &Node) -> u64 {
-        node.continue_alone_at_ms().max(self.next_attempt_ms).max(self.quiet_until_ms)
+        let alone_at_ms = node.continue_alone_at_ms();
+        let quiet_until_ms = if Some(self.max_granted_epoch) > node.led_epoch() {
+            // The other replica gets its full time to lead.
+            self.quiet_until_ms
+        } else {
+            // The time to lead that this node gave itself backs off faster than the time until it
+            // steps down. If it waited that long, it would never continue alone.
+            self.quiet_until_ms.min(alone_at_ms.saturating_add(self.timeouts.round_trip_ms()))
+        };
+        alone_at_ms.max(self.next_attempt_ms).max(quiet_until_ms)
     }
 
     /// The data directory of each member of the next set. `None` if no change is wanted, or the
