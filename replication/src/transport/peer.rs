@@ -51,7 +51,7 @@ pub(crate) const STREAMS_VERSION: u8 = 7;
 /// The first version that supports several logs.
 pub(crate) const LOGS_VERSION: u8 = 8;
 /// The first version that supports [`Message::Pause`].
-const PAUSE_VERSION: u8 = 9;
+const PAUSE_VERSION: u8 = 10;
 
 /// Error code for closing a connection without a fault.
 const CLOSED: VarInt = VarInt::from_u32(0);
