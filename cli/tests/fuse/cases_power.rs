@@ -60,7 +60,8 @@ fn rounds(backend: BackendChoice, cut: fn(u64) -> Option<Lost>) {
     let early_round = random.below(4);
     for round in 0..ROUNDS {
         let writer = Writer::start(&mount.log(), backend, round, 1 + random.below(100));
-        // Every fourth round can end while the process opens the log, the others end while it appends.
+        // Every fourth round can end while the process opens the log, the others end while it
+        // appends.
         if round % 4 != early_round {
             writer.wait_for_first_lsn();
         }

@@ -27,7 +27,8 @@ use crate::wal::steps::Poll;
 use crate::{AppendError, IoFailure};
 
 /// A second write starts while the first is in flight if this many bytes are pending. Each further
-/// write needs twice as many, because a busy disk gains more from fewer syncs than from more writes.
+/// write needs twice as many, because a busy disk gains more from fewer syncs than from more
+/// writes.
 pub(super) const PIPELINE_BYTES: usize = 64 << 10;
 
 /// Wakes the commit thread from its wait for completions.

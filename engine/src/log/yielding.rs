@@ -4,7 +4,8 @@
 //! and waking them. A thread that yields instead often finds its batch durable when it runs again.
 //!
 //! But a thread that is busy with other work keeps the processor for its whole time slice, whereas
-//! a woken thread would interrupt it. So after one slow yield, all threads sleep at once for a while.
+//! a woken thread would interrupt it. So after one slow yield, all threads sleep at once for a
+//! while.
 //!
 //! Threads: any.
 

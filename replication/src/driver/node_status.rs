@@ -72,7 +72,8 @@ pub(crate) struct NodeStatus {
     pub(crate) epoch: Epoch,
     /// The node to which `epoch` is promised; 0 for none.
     pub(crate) promised_to: u64,
-    /// Time since the last heartbeat of the leader, without the pause of an idle log. `None`: never.
+    /// Time since the last heartbeat of the leader, without the pause of an idle log. `None`:
+    /// never.
     pub(crate) heard_ms: Option<u64>,
     /// How much longer than usual followers wait for a heartbeat, because the log is idle.
     pub(crate) heartbeat_pause_ms: u64,

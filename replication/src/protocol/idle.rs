@@ -145,8 +145,8 @@ impl Node {
         }
     }
 
-    /// Accepts a pause that this node's leader has offered. It must follow the newest heartbeat that
-    /// has arrived, because the election timeout counts from that one.
+    /// Accepts a pause that this node's leader has offered. It must follow the newest heartbeat
+    /// that has arrived, because the election timeout counts from that one.
     pub(super) fn handle_pause(&mut self, from: NodeId, epoch: Epoch, sequence: u64) {
         let is_of_leader = self.epoch_and_leader() == Some((epoch, from));
         let newest = self.newest_heartbeat;

@@ -258,7 +258,8 @@ impl Peers {
         // counting.
         sleep(SILENCE_MAX / 3).await;
         let packets = connection.packets_received();
-        // The connection of an idle log is silent for longer, unless it has a packet to acknowledge.
+        // The connection of an idle log is silent for longer, unless it has a packet to
+        // acknowledge.
         connection.send(Clocks::message());
         sleep(SILENCE_MAX + self.round_trip).await;
         let is_alive = connection.is_open() && connection.packets_received() > packets;
