@@ -30,6 +30,8 @@ use crate::{AppendError, IoFailure};
 /// write needs twice as many, because a busy disk gains more from fewer syncs than from more
 /// writes.
 pub(super) const PIPELINE_BYTES: usize = 64 << 10;
+/// Limits that growth for a deep queue: to 1 MiB, the default size of a batch.
+const DOUBLINGS_MAX: usize = 4;
 
 /// Wakes the commit thread from its wait for completions.
 #[derive(Default)]
@@ -152,7 +154,8 @@ impl LogShared {
                 state.next_write_bytes = usize::MAX;
                 break;
             }
-            state.next_write_bytes = PIPELINE_BYTES << in_flight.saturating_sub(1);
+            state.next_write_bytes =
+                PIPELINE_BYTES << in_flight.saturating_sub(1).min(DOUBLINGS_MAX);
             // A small open batch keeps filling while the disk is busy.
             let is_write_due = in_flight == 0
                 || state.writer.has_ready()
