@@ -523,6 +523,10 @@ impl Failover {
             EpochGrant::Denied(epoch) => {
                 self.max_granted_epoch = self.max_granted_epoch.max(epoch);
                 self.postpone_timeout(now_ms, 0);
+                if node.leads() {
+                    // A leader has no election timeout that would pace its requests.
+                    self.next_attempt_ms = now_ms + self.timeouts.lead_time_ms(0);
+                }
                 self.step = Step::Idle;
             }
             EpochGrant::NoResponse => {
