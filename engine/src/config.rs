@@ -51,6 +51,11 @@ pub struct Config {
     pub hot_bytes_max: usize,
     /// Wait this long before writing a batch, so that more records join it. Default: 0.
     pub commit_delay_us: u32,
+    /// Start to write a buffered record at most this long after its append, or when the write in
+    /// flight at that time has ended. `None`: it waits for a
+    /// sync, a durable append, or more records. A log without threads has no timer, and ignores
+    /// this. Default: 1000.
+    pub flush_interval_ms: Option<u32>,
     /// Shortest time between two updates of the watermark, the file that stores the durable LSN.
     /// Default: 25.
     pub watermark_interval_ms: u32,
@@ -177,6 +182,7 @@ impl Default for Config {
             inflight_bytes_max: 17 << 20,
             hot_bytes_max: 8 << 20,
             commit_delay_us: 0,
+            flush_interval_ms: Some(1000),
             watermark_interval_ms: 25,
             stall_deadline_ms: 30_000,
             parity: true,

@@ -1,6 +1,6 @@
 //! Consumers: named readers whose positions are stored in the log's directory.
 //!
-//! This module validates and commits positions. `directory::consumer_files` reads and writes the
+//! `position` validates and commits positions. `directory::consumer_files` reads and writes the
 //! file that stores a position.
 //!
 //! Terms:
@@ -22,10 +22,12 @@
 //! exists at the oldest record, or does not exist.
 
 mod log_end;
+mod position;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use log_end::{LogProbe, LogState};
+use log_end::LogProbe;
+use position::{Position, Resume};
 
 use crate::directory::consumer_files;
 use crate::directory::consumer_files::{Opened, PositionFile};
@@ -34,6 +36,8 @@ use crate::disk::Disk;
 use crate::error::IoFailure;
 use crate::format::consumer::{ConsumerPosition, NAME_BYTES_MAX, is_name};
 use crate::format::version::Fault;
+use crate::log::shared::LogShared;
+use crate::log::tasks::{Offloaded, offload_alone};
 use crate::read::View;
 use crate::recovery::read_superblock;
 use crate::sync::plain::Mutex;
@@ -123,21 +127,14 @@ pub enum ConsumerError {
 /// ```
 #[derive(Debug)]
 pub struct Consumer {
-    log_probe: LogProbe,
-    file: PositionFile,
-    /// In a mutex because [`Consumer::next_lsn`], which takes `&self`, rewinds it after a
-    /// truncation.
-    resume: Mutex<Resume>,
+    name: String,
     missing: Option<LsnRange>,
-}
-
-/// The position at which the application resumes reading, according to its last commit or call of
-/// [`Consumer::next_lsn`].
-#[derive(Clone, Copy, Debug)]
-struct Resume {
-    next_lsn: Lsn,
-    /// Number of truncations that the program has taken into account.
-    truncations: u64,
+    /// Shared with the worker thread of an async commit.
+    position: Arc<Mutex<Position>>,
+    /// An async commit whose future was dropped. Later commits wait for it, to keep their order.
+    abandoned_commit: Option<Offloaded<Result<(), ConsumerError>>>,
+    /// The log, while it is open in this process. Its workers then run async commits.
+    open_log: Weak<LogShared>,
 }
 
 impl Consumer {
@@ -173,13 +170,19 @@ impl Consumer {
         let next_lsn = consumer_files::resume_lsn(&file.position, &truncations).min(range.end);
         let resume = Resume { next_lsn: next_lsn.max(range.start), truncations: truncations.count };
         let missing = (committed_lsn < range.start).then_some(committed_lsn..range.start);
-        Ok(Consumer { log_probe, file, resume: Mutex::new(resume), missing })
+        Ok(Consumer {
+            name: name.to_owned(),
+            missing,
+            open_log: log_probe.open_log(),
+            position: Arc::new(Mutex::new(Position::new(log_probe, file, resume))),
+            abandoned_commit: None,
+        })
     }
 
     /// The name.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.file.position.name
+        &self.name
     }
 
     /// The first record to read: the first one that was not committed and is still in the log.
@@ -188,15 +191,12 @@ impl Consumer {
     /// to the new records.
     #[must_use]
     pub fn next_lsn(&self) -> Lsn {
-        let mut resume = self.resume.lock();
-        // If the directory is unreadable, the next commit reports that.
-        if let Ok(log) = self.log_probe.state(resume.truncations)
-            && let Some(cut_lsn) = log.cut_lsn
-        {
-            resume.next_lsn = resume.next_lsn.min(cut_lsn).max(log.first_lsn);
-            resume.truncations = log.truncations;
+        // That commit refers to the records before a truncation, so it must not run after this call
+        // has accepted the truncation (CONSUMER-3).
+        if let Some(abandoned) = &self.abandoned_commit {
+            abandoned.block_until_done();
         }
-        resume.next_lsn
+        self.position.lock().next_lsn()
     }
 
     /// The records that retention dropped before this consumer committed them, as determined when
@@ -214,49 +214,31 @@ impl Consumer {
     /// records may have been replaced since they were read, or [`ConsumerError::Io`]. The previous
     /// position is kept.
     pub fn commit(&mut self, next_lsn: Lsn) -> Result<(), ConsumerError> {
-        let next_lsn = next_lsn.max(Lsn::FIRST);
-        let known_truncations = self.resume.get_mut().truncations;
-        let log = self.log_probe.state(known_truncations)?;
-        let truncations = self.check_truncations(&log, known_truncations, next_lsn)?;
-        let durable_lsn = self.log_probe.end_lsn(&log, next_lsn)?;
-        if next_lsn > durable_lsn {
-            return Err(ConsumerError::OutOfRange { lsn: next_lsn, durable_lsn });
+        if let Some(abandoned) = self.abandoned_commit.take() {
+            abandoned.block_until_done();
         }
-
-        let position = ConsumerPosition {
-            next_lsn,
-            time_ms: self.log_probe.disk.now_ms(),
-            truncations: log.truncations,
-            ..self.file.position.clone()
-        };
-        self.file.write(position).map_err(|error| {
-            IoFailure::new("write", &format!("the position of {:?}", self.name()), error)
-        })?;
-        *self.resume.get_mut() = Resume { next_lsn, truncations };
-        Ok(())
+        self.position.lock().commit(next_lsn)
     }
 
-    /// Refuses a commit that may refer to removed records (CONSUMER-3). Returns the truncation
-    /// count to remember: the log's current count if this commit proves that the application has
-    /// noticed the truncations, and otherwise `known_truncations`.
-    fn check_truncations(
-        &self,
-        log: &LogState,
-        known_truncations: u64,
-        lsn: Lsn,
-    ) -> Result<u64, ConsumerError> {
-        let cut_lsn = match log.cut_lsn {
-            Some(cut_lsn) if lsn > cut_lsn => cut_lsn,
-            // This commit ends at or before any cut, so it is valid. It does not show that the
-            // program has noticed the truncation, though, so the next commit is checked again.
-            _ => return Ok(known_truncations),
-        };
-        match self.log_probe.removed_end_lsn(cut_lsn, log.truncations - known_truncations) {
-            // The removed records never reached this LSN, so the application must have read records
-            // that were appended after the truncation.
-            Some(removed_end_lsn) if lsn > removed_end_lsn => Ok(log.truncations),
-            _ => Err(ConsumerError::Truncated { lsn, cut_lsn }),
+    /// Like [`Consumer::commit`], for async code. If the future is dropped after its first poll,
+    /// the commit may still happen. The next call waits for it, and the name of the consumer stays
+    /// in use until it has ended.
+    ///
+    /// # Errors
+    /// As for [`Consumer::commit`].
+    pub async fn commit_async(&mut self, next_lsn: Lsn) -> Result<(), ConsumerError> {
+        if let Some(abandoned) = &self.abandoned_commit {
+            abandoned.until_done().await;
         }
+        let position = Arc::clone(&self.position);
+        let commit = move || position.lock().commit(next_lsn);
+        let running = match self.open_log.upgrade() {
+            Some(log) => log.offload(commit),
+            None => offload_alone(commit),
+        };
+        // The commit stays in the field if this future is dropped while it waits.
+        self.abandoned_commit.insert(running).until_done().await;
+        self.abandoned_commit.take().expect("the commit was stored above").wait()
     }
 }
 

@@ -25,9 +25,10 @@
 //! - [`StateLog`] keeps a [`StateMachine`], such as a map, with its log, and restores it from
 //!   checkpoints.
 //!
-//! Errors are in [`errors`], tools for logs that are not open in [`offline`], and the types that
-//! only a log with several replicas needs in [`replica`]. The other crates of Cairnlog also use
-//! [`internals`], which is not meant for new programs.
+//! [`EngineError`] holds any error of these types. The single errors are in [`errors`], tools for
+//! logs that are not open in [`offline`], and the types that only a log with several replicas needs
+//! in [`replica`]. The other crates of Cairnlog also use [`internals`], which is not meant for new
+//! programs.
 //!
 //! # Example
 //!
@@ -65,6 +66,8 @@
 //!   openraft 0.10 or 0.9.
 //! - `sim`: module `sim`, a simulated disk whose power can be cut at any operation, for testing
 //!   your own state machine.
+//! - `tracing`: events about the open, failures, damage and dropped records, for the crate
+//!   `tracing`.
 //!
 //! # Frozen parts
 //!
@@ -98,9 +101,11 @@ mod checkpoint;
 mod config;
 mod consumer;
 mod directory;
+mod engine_error;
 mod epoch;
 mod epoch_history;
 mod error;
+mod events;
 mod log;
 mod lsn;
 mod read;
@@ -117,10 +122,11 @@ mod wal;
 
 pub use config::{Config, RECORD_BYTES_MAX};
 pub use consumer::Consumer;
+pub use engine_error::EngineError;
 pub use error::{RecoveryReport, Verdict};
 pub use log::{Log, OrderedAppender, Ticket};
 pub use lsn::{Lsn, LsnRange};
-pub use read::{LogReader, Records, Tail};
+pub use read::{LogReader, Records, ReverseRecords, Tail};
 pub use record::{Record, RecordRef};
 pub use state_log::{CheckpointPolicy, StateLog, StateLogOptions, StateMachine};
 #[doc(inline)]

@@ -23,6 +23,7 @@ pub(crate) mod commit_thread;
 pub(crate) mod committer;
 mod create;
 mod damage;
+mod flush;
 mod idle;
 #[cfg(all(test, shuttle))]
 mod interleavings;
@@ -57,6 +58,7 @@ use crate::format::ProducerRun;
 use crate::format::stream_runs::is_reserved;
 
 use crate::sync::Arc;
+use crate::wal::payload::Vectored;
 
 use crate::{
     AppendError, ChangeError, Config, ConfigError, Corruption, EpochEntry, Lsn, LsnRange,
@@ -177,6 +179,24 @@ impl Log {
         self.shared.append(&[record], &[])
     }
 
+    /// Appends one record that consists of these slices, such as a header and a body. They are
+    /// copied only once, into the log's own buffer.
+    ///
+    /// ```
+    /// # use cairnlog_engine::Log;
+    /// # fn example(log: &Log, key: &[u8], value: &[u8]) -> Result<(),
+    /// cairnlog_engine::EngineError> { log.append_vectored(&[&key.len().to_le_bytes(), key,
+    /// value])?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Log::append`].
+    pub fn append_vectored(&self, slices: &[&[u8]]) -> Result<Lsn, AppendError> {
+        self.shared.append(&[Vectored(slices)], &[])
+    }
+
     /// Appends several records atomically: they are durable when this returns, and a crash never
     /// leaves only some of them. Together they must fit into one batch; see
     /// [`AppendError::BatchTooLarge`].
@@ -219,6 +239,15 @@ impl Log {
         self.submit_batch(&[record])
     }
 
+    /// Like [`Log::append_vectored`], but returns a ticket.
+    ///
+    /// # Errors
+    /// As for [`Log::submit`].
+    pub fn submit_vectored(&self, slices: &[&[u8]]) -> Result<Ticket, AppendError> {
+        let submitted = self.shared.submit(&[Vectored(slices)], &[], None)?;
+        Ok(Ticket::new(&self.shared, submitted, 1))
+    }
+
     /// Like [`Log::append_batch`], but returns a ticket.
     ///
     /// # Errors
@@ -248,10 +277,10 @@ impl Log {
     }
 
     /// Appends a record in memory. It becomes durable with the next durable append, with
-    /// [`Log::sync`], or when enough records are buffered. If no segment can be allocated, for
-    /// example on a full disk, the buffered records are dropped, and the next call of [`Log::sync`]
-    /// returns the error. If several threads buffer records, or later records depend on earlier
-    /// ones, use [`Log::in_order`].
+    /// [`Log::sync`], when enough records are buffered, or after [`Config::flush_interval_ms`]. If
+    /// no segment can be allocated, for example on a full disk, the buffered records are dropped,
+    /// and the next call of [`Log::sync`] returns the error. If several threads buffer records, or
+    /// later records depend on earlier ones, use [`Log::in_order`].
     ///
     /// Blocks in the same cases as [`Log::submit`]. [`Log::try_append_buffered`] and
     /// [`Log::append_buffered_async`] do not.

@@ -37,6 +37,7 @@ use std::time::{Duration, Instant};
 
 use crate::disk::{Access, DiskFile};
 use crate::error::is_file_content_error;
+use crate::events::event;
 use crate::format::{file_name, parse_file_name};
 use crate::log::shared::LogShared;
 use crate::segment::{Segment, open_segment};
@@ -153,7 +154,8 @@ impl LogShared {
 
     /// Records damage that this node cannot repair.
     pub(crate) fn record_segment_damage(&self, segment: &Arc<Segment>, corruption: Corruption) {
-        if self.scrub.damage.lock().insert(segment.number(), corruption).is_none() {
+        if self.scrub.damage.lock().insert(segment.number(), corruption.clone()).is_none() {
+            event!(ERROR, self.disk, "found damage", damage = corruption);
             self.counters.lock().damage_found += 1;
         }
         if !self.segments.has(segment) {

@@ -1,6 +1,7 @@
 //! The log in async code: no task blocks its thread, and clones share one log.
 
 mod appending;
+mod changing;
 mod failures;
 mod raft;
 mod reading;
@@ -192,7 +193,7 @@ fn a_state_has_every_record_whose_ticket_is_done() {
     let found = log.read(|numbers| numbers.0.clone());
     assert_eq!(found.len(), 256);
     let other = log.clone();
-    log.close().expect("nothing fails");
+    block_on(log.close_async()).expect("nothing fails");
     assert!(other.append(&[0]).is_err());
     drop(other);
     assert_eq!(open().read(|numbers| numbers.0.clone()), found);

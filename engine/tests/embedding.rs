@@ -1,4 +1,9 @@
 //! What the engine does to the program that embeds it: features of shared dependencies, and errors.
+//! Also the calls that only embedders use.
+
+mod appending;
+mod errors;
+mod reverse;
 
 use std::error::Error;
 use std::io;
@@ -49,6 +54,7 @@ fn the_engine_turns_on_only_known_features_of_other_crates() {
         "openraft/storage-v2",
         "serde/derive",
         "serde_json/raw_value",
+        "tracing/std",
     ];
     assert_eq!(always, expected);
 

@@ -55,6 +55,11 @@ impl LogProbe {
         LogProbe { disk, open_log: Weak::new(), known_end }
     }
 
+    /// The log, if it was open in this process when the consumer was opened.
+    pub(super) fn open_log(&self) -> Weak<LogShared> {
+        Weak::clone(&self.open_log)
+    }
+
     /// The state of the log, for a consumer that has taken `known_truncations` into account.
     pub(super) fn state(&self, known_truncations: u64) -> Result<LogState, IoFailure> {
         match self.open_log.upgrade() {

@@ -75,13 +75,15 @@ pub(crate) enum SpaceUse {
 }
 
 /// Classifies an append by its least helpful record.
-pub(crate) fn space_use<R: AsRef<[u8]>>(records: &[R], runs: &[ProducerRun]) -> SpaceUse {
+pub(crate) fn space_use<'a>(
+    records: impl ExactSizeIterator<Item = &'a [u8]>,
+    runs: &[ProducerRun],
+) -> SpaceUse {
     let operations = runs.iter().filter(|run| StreamRun::of(run) == Some(StreamRun::Operations));
     if operations.map(|run| run.record_count as usize).sum::<usize>() != records.len() {
         return SpaceUse::Takes;
     }
-    let uses = records.iter().map(|record| space_use_of_operation(record.as_ref()));
-    uses.min().unwrap_or(SpaceUse::Frees)
+    records.map(space_use_of_operation).min().unwrap_or(SpaceUse::Frees)
 }
 
 fn space_use_of_operation(record: &[u8]) -> SpaceUse {

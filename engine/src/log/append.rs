@@ -26,6 +26,7 @@ use crate::format::stream_runs::{StreamRun, space_use};
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, MutexGuard};
 use crate::wal::commit::Commit;
+use crate::wal::payload::Payload;
 use crate::wal::steps::Push;
 use crate::wal::writer::payload_bytes;
 use crate::{AppendError, IoFailure, Lsn, RECORD_BYTES_MAX};
@@ -42,7 +43,7 @@ struct AppendGuard<'a> {
 
 impl LogShared {
     /// Appends records, and returns the LSN of the first one when they are durable.
-    pub(crate) fn append<R: AsRef<[u8]>>(
+    pub(crate) fn append<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -53,7 +54,7 @@ impl LogShared {
 
     /// Like `append`, but does not check the size of the records, and the caller must already hold
     /// the turn.
-    pub(super) fn append_holding_turn<R: AsRef<[u8]>>(
+    pub(super) fn append_holding_turn<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -67,7 +68,7 @@ impl LogShared {
 
     /// Appends records, and returns the LSN of the first one and the commit of their batch. Does
     /// not wait until they are durable, but may wait for capacity.
-    pub(crate) fn submit<R: AsRef<[u8]>>(
+    pub(crate) fn submit<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -87,7 +88,7 @@ impl LogShared {
 
     /// Like `submit`, but returns `None` if it would have to wait. The caller can then wait with
     /// [`LogShared::wait_for_room`].
-    pub(crate) fn try_submit<R: AsRef<[u8]>>(
+    pub(crate) fn try_submit<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -110,7 +111,7 @@ impl LogShared {
 
     /// Like `try_submit`, for a thread that calls [`LogShared::wait_for_append`] next. That call
     /// writes the records if no other thread does.
-    pub(crate) fn try_append<R: AsRef<[u8]>>(
+    pub(crate) fn try_append<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -167,10 +168,13 @@ impl LogShared {
     /// thread if enough bytes are pending for a write.
     #[inline]
     fn mark_buffered_and_unlock(&self, mut state: StateGuard<'_>) {
-        state.writer.mark_buffered();
+        let is_first_of_batch = state.writer.mark_buffered();
         let needs_wake =
             state.writer.pending_bytes() >= PIPELINE_BYTES && should_wake_commit_thread(&state);
         self.unlock_and_notify_replication(state);
+        if is_first_of_batch {
+            self.threads.buffered.raise();
+        }
         if needs_wake {
             self.commit_waker.wake_if_sleeping();
         }
@@ -192,7 +196,7 @@ impl LogShared {
 
     /// Acquires the turn, and checks the sizes of the records. A panic while the guard exists
     /// poisons the log.
-    fn begin_append<R: AsRef<[u8]>>(
+    fn begin_append<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -206,7 +210,7 @@ impl LogShared {
 
     /// Checks that there are records, that none is too long, and that they fit into one batch.
     #[inline]
-    fn check_sizes<R: AsRef<[u8]>>(
+    fn check_sizes<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -217,7 +221,7 @@ impl LogShared {
 
         let bytes_max = self.config.record_bytes_max.min(RECORD_BYTES_MAX);
         for record in records {
-            let bytes = record.as_ref().len();
+            let bytes = record.length();
             if bytes > bytes_max {
                 return Err(AppendError::RecordTooLarge { bytes, bytes_max });
             }
@@ -240,7 +244,7 @@ impl LogShared {
 
     /// Adds records to the open batch, after waiting for capacity if necessary. Returns the lock,
     /// which is still held, and the LSN of the first record.
-    fn push<R: AsRef<[u8]>>(
+    fn push<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -270,7 +274,7 @@ impl LogShared {
     }
 
     /// Like `push`, but returns `None` if it would have to wait.
-    fn try_push<R: AsRef<[u8]>>(
+    fn try_push<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -301,7 +305,7 @@ impl LogShared {
 
     /// Whether these records have to wait for the next segment, because the rest of the active
     /// segment is reserved for stream operations that free space (FULL-3 in `disk_full`).
-    fn must_wait_for_next_segment<R: AsRef<[u8]>>(
+    fn must_wait_for_next_segment<R: Payload>(
         &self,
         state: &State,
         records: &[R],
@@ -316,7 +320,10 @@ impl LogShared {
         if state.writer.can_roll() {
             return false;
         }
-        state.writer.must_wait_for_next_segment(payload_bytes(records), space_use(records, runs))
+        state.writer.must_wait_for_next_segment(
+            payload_bytes(records),
+            space_use(records.iter().map(first_slice), runs),
+        )
     }
 
     /// Closes the open batch, or prepares the segment that it needs. May release the lock
@@ -346,6 +353,11 @@ impl LogShared {
         self.prepare_segment().map_err(no_segment_error)?;
         Ok(self.lock_state())
     }
+}
+
+/// The start of a record. That is all of an operation on streams, which is never split.
+fn first_slice(record: &impl Payload) -> &[u8] {
+    record.slices().next().unwrap_or_default()
 }
 
 /// The error of an append for which no segment could be prepared.

@@ -1,4 +1,4 @@
-//! The methods of [`Log`] that append from async code. They work in any runtime, because the log's
+//! The methods of [`Log`] for async code. They work in any runtime, because the log's
 //! own threads write and wake the tasks.
 //!
 //! Invariants
@@ -6,8 +6,9 @@
 //!           Test:
 //!      `loops_of_calls_yield`.
 
-use super::{Buffered, Log, Ticket};
-use crate::{AppendError, Lsn, LsnRange};
+use super::{Buffered, DropReason, Log, Ticket};
+use crate::sync::Arc;
+use crate::{AppendError, ChangeError, Lsn, LsnRange};
 
 impl Log {
     /// Appends a record, and returns its LSN when it is durable. If the future is dropped before
@@ -104,5 +105,25 @@ impl Log {
     pub async fn wait_for_room_async(&self) -> Result<(), AppendError> {
         self.shared.yield_periodically().await;
         self.shared.wait_for_capacity_in_task().await
+    }
+
+    /// Like [`Log::trim`], for async code. If the future is dropped after its first poll, the trim
+    /// still happens.
+    ///
+    /// # Errors
+    /// As for [`Log::trim`].
+    pub async fn trim_async(&self, lsn: Lsn) -> Result<Lsn, ChangeError> {
+        let shared = Arc::clone(&self.shared);
+        self.shared.offload(move || shared.trim_with_reason(lsn, DropReason::Trim)).finish().await
+    }
+
+    /// Like [`Log::close`], for async code. If the future is dropped after its first poll, the log
+    /// is still closed, and its directory stays locked until then.
+    ///
+    /// # Errors
+    /// As for [`Log::close`].
+    pub async fn close_async(self) -> Result<(), AppendError> {
+        let shared = Arc::clone(&self.shared);
+        shared.close_in_task(move || self.close()).await
     }
 }

@@ -120,7 +120,7 @@ impl LogShared {
     /// Handles completed writes, and submits new ones. Returns whether this thread is still the
     /// driver, which means that writes are in flight. The caller waits for completions next.
     fn run_round(&self, queue: &mut dyn WriteQueue, completions: &mut Vec<Completion>) -> bool {
-        let mut finished = FinishedCommits::new(&self.replication_buffer);
+        let mut finished = FinishedCommits::new(&self.replication_buffer, &*self.disk);
         let mut state = self.lock_state();
         for completion in completions.drain(..) {
             self.complete(&mut state, completion, &mut finished);

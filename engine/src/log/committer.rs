@@ -39,6 +39,7 @@ use super::append::no_segment_error;
 use super::shared::LogShared;
 use super::state::{Driver, State, StateGuard};
 use crate::disk::{Completion, Write};
+use crate::events::report_failure;
 use crate::format::BatchHeader;
 use crate::segment::{Extent, Index, Segment};
 use crate::sync::{Arc, Instant, thread};
@@ -120,7 +121,7 @@ impl LogShared {
         self.start_driving(&mut state, Driver::Appender);
         state = self.wait_for_more_appenders(state);
 
-        let mut finished = FinishedCommits::new(&self.replication_buffer);
+        let mut finished = FinishedCommits::new(&self.replication_buffer, &*self.disk);
         while commit.try_result().is_none() && !finished.contains(commit) {
             let step = self.step(state, &mut finished);
             state = step.state;
@@ -141,7 +142,7 @@ impl LogShared {
         }
 
         self.start_driving(&mut state, Driver::Appender);
-        let mut finished = FinishedCommits::new(&self.replication_buffer);
+        let mut finished = FinishedCommits::new(&self.replication_buffer, &*self.disk);
         let step = self.step(state, &mut finished);
         self.stop_driving(step.state, finished);
     }
@@ -260,8 +261,12 @@ impl LogShared {
         // not allocate.
         let mut durable_writes = std::mem::take(&mut state.durable_writes);
         let Completion { id, result } = completion;
+        let was_poisoned = state.writer.is_poisoned();
         let failed_commits = state.writer.handle_completion(id, result, &mut durable_writes);
         if let Some(poison) = state.writer.poison() {
+            if !was_poisoned {
+                finished.add_failure(poison.clone());
+            }
             for commit in failed_commits {
                 finished.add(commit, Err(poison.clone()));
             }
@@ -369,6 +374,7 @@ impl LogShared {
     /// Poisons the log from outside the write path.
     pub(crate) fn fail(&self, failure: IoFailure) {
         let mut state = self.lock_state();
+        let was_poisoned = state.writer.is_poisoned();
         let failed_commits = state.writer.handle_failure(failure);
         let Some(poison) = state.writer.poison().cloned() else { return };
         drop(state);
@@ -382,6 +388,9 @@ impl LogShared {
         self.progress.end_truncation();
         self.progress.notify();
         self.replication_buffer.send_event(LogEvent::Failed);
+        if !was_poisoned {
+            report_failure(&*self.disk, &poison);
+        }
     }
 }
 

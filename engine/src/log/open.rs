@@ -43,6 +43,7 @@ use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::{self, WatermarkStore};
 use crate::disk::{ALIGNMENT, Disk, OsDisk, Pool, Process};
 use crate::error::not_found;
+use crate::events::event;
 use crate::recovery::Examined;
 use crate::segment::{Segment, Segments};
 use crate::stats::Counters;
@@ -119,6 +120,15 @@ pub(super) fn open_on(
     // Finish a truncation that a crash interrupted.
     log.shared.finish_truncation()?;
     report.end_lsn = log.end_lsn();
+    event!(
+        INFO,
+        log.shared.disk,
+        "opened the log",
+        verdict = report.verdict,
+        first_lsn = report.first_lsn,
+        end_lsn = report.end_lsn,
+        backend = report.backend,
+    );
     Ok((log, report))
 }
 
@@ -328,10 +338,8 @@ fn start(shared: LogShared) -> Result<Log, OpenError> {
     if shared.config.scrub_bytes_per_second > 0 {
         owner.spawn_thread("cairnlog-scrub", LogShared::run_scrub_thread)?;
     }
-    if let Some(watch_interval) = shared.watch_interval() {
-        owner.spawn_thread("cairnlog-watch", move |shared| {
-            shared.run_watch_thread(watch_interval)
-        })?;
+    if shared.watch_interval().is_some() || shared.flush_interval().is_some() {
+        owner.spawn_thread("cairnlog-watch", LogShared::run_watch_thread)?;
     }
     shared.threads.background.raise();
     Ok(log)

@@ -8,6 +8,7 @@
 //! Threads: any. The shutdown runs only once.
 
 use super::shared::{LogShared, POLL_PAUSE};
+use crate::events::event;
 use crate::sync::atomic::Ordering;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Mutex, has_ended, pause};
@@ -55,6 +56,11 @@ impl Owner {
             return result.clone();
         }
         let result = self.run_shutdown();
+        match &result {
+            Ok(()) => event!(INFO, self.shared.disk, "closed the log"),
+            // This is the only report if the log was dropped instead of closed.
+            Err(error) => event!(ERROR, self.shared.disk, "closing the log failed", error = error),
+        }
         *lifecycle = Lifecycle::Closed(result.clone());
         result
     }

@@ -40,6 +40,7 @@ use crate::directory::consumer_files;
 use crate::directory::file_names::spare_name;
 use crate::directory::files::remove_if_exists;
 use crate::disk::Access;
+use crate::events::event;
 use crate::format::superblock::StoredLogStart;
 use crate::format::{file_name, parity};
 use crate::segment::Segment;
@@ -247,6 +248,13 @@ impl LogShared {
         assert_eq!(removed.map(|removed| removed.number()), Some(segment.number()));
         self.scrub.forget(segment.number());
         self.retention_state.dropped.add(segment.header.base_lsn, &extent, reason);
+        event!(
+            INFO,
+            self.disk,
+            "dropped the oldest segment",
+            segment = segment.number(),
+            first_lsn = first_lsn,
+        );
 
         let name = file_name(segment.number());
         match self.remove_files(maintenance, segment, &name) {

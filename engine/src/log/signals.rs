@@ -14,6 +14,8 @@ pub(crate) struct ThreadSignals {
     /// Raised when the writer starts a new segment, and when the log stops. Interrupts the pause
     /// between two rounds of maintenance.
     pub(crate) segment_started: Signal,
+    /// Raised when a batch gets its first buffered record, and when the log stops.
+    pub(crate) buffered: Signal,
     /// Raised when the log stops. Interrupts the pauses of the background threads.
     pub(crate) stopping: Signal,
 }
@@ -24,6 +26,7 @@ impl ThreadSignals {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.background.raise();
         self.segment_started.raise();
+        self.buffered.raise();
         self.stopping.raise();
     }
 

@@ -157,6 +157,7 @@ impl State {
         // The writer has already rolled back, so its end is the first refused LSN.
         self.lowest_refused_lsn = self.lowest_refused_lsn.min(self.writer.end_lsn());
         self.last_refusal_error = Some(error.clone());
+        finished.add_failure(error.clone());
 
         for commit in commits {
             finished.add(commit, Err(error.clone()));

@@ -1,8 +1,8 @@
 //! Keeps async callers from blocking their executor: worker threads do their disk I/O, and calls
 //! that complete immediately yield periodically.
 //!
-//! Threads: at most [`WORKERS_MAX`] for each log. They start on demand, and exit when they are
-//! idle. A log without threads has none: the caller does the work.
+//! Threads: at most [`WORKERS_MAX`] for each log, and one for a close. They start on demand, and
+//! exit when they are idle. A log without threads has none: the caller does the work.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -117,9 +117,24 @@ impl<T> Offloaded<T> {
         self.done.poll(context).map(|_| self.take())
     }
 
+    /// Waits until the work is done, without taking its result.
+    pub(crate) async fn until_done(&self) {
+        let _ = poll_fn(|context| self.done.poll(context)).await;
+    }
+
+    /// Blocks until the work is done, without taking its result.
+    pub(crate) fn block_until_done(&self) {
+        self.done.wait();
+    }
+
+    /// Waits until the work is done, and returns its result.
+    pub(crate) async fn finish(&self) -> T {
+        poll_fn(|context| self.poll(context)).await
+    }
+
     /// Blocks until the work is done, and returns its result.
     pub(crate) fn wait(&self) -> T {
-        self.done.wait();
+        self.block_until_done();
         self.take()
     }
 
@@ -135,13 +150,9 @@ impl<T> fmt::Debug for Offloaded<T> {
     }
 }
 
-impl LogShared {
-    /// Starts work that uses the disk, on behalf of a task. `work` must not own a clone of the
-    /// [`Log`](super::Log): that would keep the directory locked after the program has dropped it.
-    pub(crate) fn offload<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Offloaded<T> {
+impl<T: Send + 'static> Offloaded<T> {
+    /// A handle, and the job that does `work` and completes the handle.
+    fn with_job(work: impl FnOnce() -> T + Send + 'static) -> (Offloaded<T>, Job) {
         let offloaded = Offloaded { done: Arc::default(), result: Arc::default() };
         let done = Arc::clone(&offloaded.done);
         let result = Arc::clone(&offloaded.result);
@@ -150,13 +161,43 @@ impl LogShared {
             *result.lock() = Some(returned);
             done.finish(Ok(()));
         };
+        (offloaded, Box::new(job))
+    }
+}
 
+/// Starts work on a thread of its own, so that it waits for no other job.
+pub(crate) fn offload_alone<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Offloaded<T> {
+    let (offloaded, job) = Offloaded::with_job(work);
+    Arc::new(Workers::default()).add(job);
+    offloaded
+}
+
+impl LogShared {
+    /// Starts work that uses the disk, on behalf of a task. If `work` owns a clone of the
+    /// [`Log`](super::Log), the directory stays locked until the work is done, even if the program
+    /// has dropped the log and the task.
+    pub(crate) fn offload<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Offloaded<T> {
+        let (offloaded, job) = Offloaded::with_job(work);
         if self.has_threads && self.process.is_current() {
-            self.tasks.workers.add(Box::new(job));
+            self.tasks.workers.add(job);
         } else {
             job();
         }
         offloaded
+    }
+
+    /// Runs a close for a task. It gets a thread of its own: all workers may be waiting for a
+    /// stalled disk, and a close must end at the stall deadline.
+    pub(crate) async fn close_in_task<T: Send + 'static>(
+        &self,
+        close: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        if self.has_threads { offload_alone(close).finish().await } else { close() }
     }
 
     /// Yields once every [`READY_IN_A_ROW_MAX`] calls. Async methods that may complete immediately

@@ -46,6 +46,7 @@ use super::maintenance::Maintenance;
 use super::open::{Opening, RecoveryCause};
 use super::shared::LogShared;
 use crate::directory::superblock::SuperblockStore;
+use crate::events::event;
 use crate::format::batch::{record_byte_ranges, runs_within};
 use crate::format::checkpoint::Kind;
 use crate::format::{BatchHeader, Cut, Restore, Superblock, Truncations, to_usize};
@@ -229,6 +230,7 @@ impl LogShared {
         drop(maintenance);
         self.finish_truncation().map_err(|error| self.handle_unfinished_truncation(error))?;
         self.threads.background.raise();
+        event!(WARN, self.disk, "truncated the log", lsn = lsn, end_lsn = end_lsn);
         Ok(Truncated { given_up: lsn..end_lsn, fork })
     }
 

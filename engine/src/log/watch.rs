@@ -16,6 +16,7 @@
 use std::io;
 use std::time::Duration;
 
+use super::flush::FlushTimer;
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
 use crate::IoFailure;
@@ -43,12 +44,16 @@ pub(crate) struct DiskWatch {
 }
 
 impl LogShared {
-    /// The watching thread. Runs until the log stops.
-    pub(super) fn run_watch_thread(&self, watch_interval: Duration) {
+    /// The watching thread, which is also the timer for buffered records. Runs until the log stops.
+    pub(super) fn run_watch_thread(&self) {
         let _guard = self.poison_on_panic();
+        let watch_interval = self.watch_interval();
+        let mut flush_timer = FlushTimer::default();
         while !self.threads.is_stopping() {
-            self.threads.stopping.wait_timeout(watch_interval);
-            self.check_stall();
+            self.wait_and_flush(&mut flush_timer, watch_interval.unwrap_or(WATCH_INTERVAL_MAX));
+            if watch_interval.is_some() {
+                self.check_stall();
+            }
         }
     }
 

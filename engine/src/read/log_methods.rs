@@ -9,6 +9,7 @@
 use std::ops::{Bound, RangeBounds};
 
 use super::records::Records;
+use super::reverse::ReverseRecords;
 use super::tail::{Tail, Waiter};
 use super::view::{LogItem, View};
 use crate::error::ReadError;
@@ -56,6 +57,42 @@ impl Log {
         let view = View::Live(Arc::clone(&self.shared));
         let range = range_of(&range, view.first_lsn());
         Records::new(view, range)
+    }
+
+    /// Iterates over the durable records of a range, from the newest to the oldest. Records that
+    /// are appended later are not returned. If the range has no start, the iteration ends at the
+    /// oldest record that the log still has.
+    ///
+    /// ```
+    /// # use cairnlog_engine::Log;
+    /// # fn example(log: &Log) -> Result<(), cairnlog_engine::EngineError> {
+    /// for record in log.iter_rev(..)?.take(10) {
+    ///     println!("{}", String::from_utf8_lossy(record?.bytes()));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Log::iter`].
+    pub fn iter_rev(&self, range: impl RangeBounds<Lsn>) -> Result<ReverseRecords, ReadError> {
+        ReverseRecords::new(View::Live(Arc::clone(&self.shared)), &range)
+    }
+
+    /// The newest durable record; `None` if the log has no records.
+    ///
+    /// # Errors
+    /// The record cannot be read, or a repair has discarded it.
+    pub fn last_record(&self) -> Result<Option<Record>, ReadError> {
+        loop {
+            match self.iter_rev(..)?.next().transpose() {
+                // Another record is the last one now.
+                Err(ReadError::Truncated { .. }) => {}
+                // Retention has dropped the record, so there are later ones.
+                Ok(None) if self.first_lsn() < self.durable_lsn() => {}
+                result => return result,
+            }
+        }
     }
 
     /// Iterates over the records from an LSN on, and waits for new ones.

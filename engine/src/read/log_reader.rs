@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use super::log_methods::range_of;
 use super::records::Records;
+use super::reverse::ReverseRecords;
 use super::view::View;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
@@ -207,6 +208,18 @@ impl LogReader {
         let view = View::Snapshot(Arc::clone(&self.snapshot));
         let range = range_of(&range, view.first_lsn());
         Records::new(view, range)
+    }
+
+    /// Like [`LogReader::iter`], from the newest record to the oldest.
+    ///
+    /// # Errors
+    /// As for [`LogReader::iter`], and [`ReadError::Io`] if it cannot be confirmed that the newest
+    /// records are durable.
+    pub fn iter_rev(
+        &self,
+        range: impl std::ops::RangeBounds<Lsn>,
+    ) -> Result<ReverseRecords, ReadError> {
+        ReverseRecords::new(View::Snapshot(Arc::clone(&self.snapshot)), &range)
     }
 
     /// The first record whose batch was closed at or after `time_ms`, in milliseconds since 1970.

@@ -2,6 +2,7 @@
 //!
 //! - `view`: what a reader reads from, which is an open log or the snapshot of a directory.
 //! - `records`: the iterator. `log_methods` has the methods of `Log` that create it.
+//! - `reverse`: the iterator from the newest record to the oldest.
 //! - `tail`: waits for new records. `task_reader` keeps disk I/O out of async tasks.
 //! - `log_reader`: a log that another process may be writing.
 //! - `truncation_plan`: what a truncation of such a log would do.
@@ -11,6 +12,7 @@ mod fork_replay;
 mod log_methods;
 mod log_reader;
 mod records;
+mod reverse;
 mod tail;
 mod task_reader;
 mod truncation_plan;
@@ -19,6 +21,7 @@ mod view;
 pub(crate) use log_reader::KnownEnd;
 pub use log_reader::LogReader;
 pub use records::Records;
+pub use reverse::ReverseRecords;
 pub use tail::Tail;
 pub(crate) use tail::Waiter;
 pub(crate) use task_reader::{NextRecord, READ_AHEAD_BYTES, Reader, TaskReader};

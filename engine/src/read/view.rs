@@ -125,6 +125,18 @@ impl View {
         (current.count > snapshot.superblock.truncations.count).then_some(current.last_lsn)
     }
 
+    /// Like [`View::cut_since_snapshot`], for the lowest cut. After several truncations that is
+    /// unknown, and the result is [`Lsn::FIRST`].
+    pub(super) fn lowest_cut_since_snapshot(&self) -> Option<Lsn> {
+        let View::Snapshot(snapshot) = self else { return None };
+        let current = read_superblock(&*snapshot.disk).ok()?.truncations;
+        match current.count.saturating_sub(snapshot.superblock.truncations.count) {
+            0 => None,
+            1 => Some(current.last_lsn),
+            _ => Some(Lsn::FIRST),
+        }
+    }
+
     /// Like [`View::range`], but rereads the start of a snapshot's log from the disk, because the
     /// writing process may have trimmed the log since.
     pub(crate) fn current_range(&self) -> LsnRange {

@@ -20,6 +20,7 @@ use crate::directory::file_names::SCRUB_SUFFIX;
 use crate::directory::files::NewFile;
 use crate::disk::{Aligned, DiskFile};
 use crate::error::none_if_missing_or_damaged;
+use crate::events::event;
 use crate::format::parity::{self, Layout, UNIT_BYTES};
 use crate::format::{Digest, file_name, pieces, to_u64};
 use crate::log::shared::LogShared;
@@ -85,6 +86,7 @@ impl LogShared {
             self.counters.lock().units_damaged += damaged_units;
             self.replace_damaged(segment, &file, &parity)?;
             self.counters.lock().units_mended += damaged_units;
+            event!(WARN, self.disk, "repaired damage from parity", segment = segment.number());
         }
 
         if !parity.is_intact() {

@@ -309,6 +309,19 @@ impl<S: StateMachine + 'static> StateLog<S> {
         }
         Ok(log.close()?)
     }
+
+    /// Like [`StateLog::close`], for async code. If the future is dropped after its first poll, the
+    /// log is still closed, and its directory stays locked until then.
+    ///
+    /// # Errors
+    /// As for [`Log::close`].
+    pub async fn close_async(self) -> Result<(), StateError>
+    where
+        S: Send + Sync + 'static,
+    {
+        let shared = Arc::clone(self.shared.log.shared());
+        shared.close_in_task(move || self.close()).await
+    }
 }
 
 /// Nothing is trimmed before there are two checkpoints.

@@ -39,6 +39,7 @@
 //! index finds the records of one stream (`index`). It is derived from the log, and never synced.
 
 mod append;
+mod async_api;
 mod background;
 mod batch;
 mod changes;

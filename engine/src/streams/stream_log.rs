@@ -51,6 +51,14 @@ use crate::{Config, Log, Lsn, RecoveryReport};
 /// the undo log.
 const UNSETTLED_MAX: usize = 1024;
 
+/// Which thread writes the records of an append.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Writing {
+    /// The caller waits for the records next, and writes them unless another thread does.
+    ByCaller,
+    ByCommitThread,
+}
+
 /// A directory with many named streams of records. One process writes to it, from any number of
 /// threads and tasks.
 ///
@@ -221,6 +229,22 @@ impl StreamLog {
     /// # Errors
     /// The error of the first stream that refuses its part, such as [`StreamError::Unexpected`].
     pub fn append_all(&self, appends: &[StreamAppend<'_>]) -> Result<Vec<Range<u64>>, StreamError> {
+        let positions = match self.admit_all(appends, Writing::ByCaller)? {
+            Admitted::Appended { ticket, positions } => {
+                self.wait_for_commit(&ticket.commit)?;
+                positions
+            }
+            Admitted::Noop { positions } => positions,
+        };
+        Ok(positions.into_iter().map(|position| position.sequences).collect())
+    }
+
+    /// Passes an append to the log. If it changes nothing, waits until that result is final.
+    pub(super) fn admit_all(
+        &self,
+        appends: &[StreamAppend<'_>],
+        writing: Writing,
+    ) -> Result<Admitted, StreamError> {
         let shared = self.log().shared();
         shared.check_process().map_err(AppendError::Poisoned)?;
         if appends.iter().any(StreamAppend::may_begin_streams) {
@@ -231,26 +255,21 @@ impl StreamLog {
             self.streams.prepare(appends.to_mut())?;
         }
 
-        let positions = loop {
-            let refusals = shared.lock_state().refusal_count();
-            let admitted = self.retry_until_admitted(|live| {
-                admit_append(live, shared, &appends, None, LogShared::try_append)
-            })?;
-            match admitted {
-                Admitted::Appended { ticket, positions } => {
-                    self.wait_for_commit(&ticket.commit)?;
-                    break positions;
-                }
-                Admitted::Noop { positions } => {
-                    // For a duplicate, the original append may not be durable yet, and could still
-                    // be rolled back. Wait for it, and plan again if there was a rollback.
-                    if self.wait_until_durable(Lsn::MAX, refusals)? {
-                        break positions;
-                    }
-                }
-            }
+        let enqueue: Enqueue<Cow<'_, [u8]>> = match writing {
+            Writing::ByCaller => LogShared::try_append,
+            Writing::ByCommitThread => LogShared::try_submit,
         };
-        Ok(positions.into_iter().map(|position| position.sequences).collect())
+        loop {
+            let refusals = shared.lock_state().refusal_count();
+            let admitted = self
+                .retry_until_admitted(|live| admit_append(live, shared, &appends, None, enqueue))?;
+            // For a duplicate, the original append may not be durable yet, and could still be
+            // rolled back. Wait for it, and plan again if there was a rollback.
+            let is_noop = matches!(admitted, Admitted::Noop { .. });
+            if !is_noop || self.wait_until_durable(Lsn::MAX, refusals)? {
+                return Ok(admitted);
+            }
+        }
     }
 
     /// Closes a stream: it accepts no more records, and its tails end after its last record.

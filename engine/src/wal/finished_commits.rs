@@ -6,6 +6,8 @@
 use super::commit::Commit;
 use super::progress::PendingWakers;
 use super::replication_buffer::{LogEvent, ReplicationBuffer};
+use crate::disk::Disk;
+use crate::events::report_failure;
 use crate::sync::Arc;
 use crate::{AppendError, IoFailure};
 
@@ -14,7 +16,10 @@ use crate::{AppendError, IoFailure};
 /// the writing thread panics.
 pub(crate) struct FinishedCommits<'a> {
     replication_buffer: &'a ReplicationBuffer,
+    disk: &'a dyn Disk,
     outcomes: Vec<Outcome>,
+    /// The failures to report as events. That comes last, because a subscriber may block.
+    failures: Vec<AppendError>,
     /// The event for readers of the replication buffer, sent after the commits are finished.
     event: Option<LogEvent>,
     wakers: PendingWakers,
@@ -26,10 +31,15 @@ struct Outcome {
 }
 
 impl<'a> FinishedCommits<'a> {
-    pub(crate) fn new(replication_buffer: &'a ReplicationBuffer) -> FinishedCommits<'a> {
+    pub(crate) fn new(
+        replication_buffer: &'a ReplicationBuffer,
+        disk: &'a dyn Disk,
+    ) -> FinishedCommits<'a> {
         FinishedCommits {
             replication_buffer,
+            disk,
             outcomes: Vec::new(),
+            failures: Vec::new(),
             event: None,
             wakers: PendingWakers::default(),
         }
@@ -46,6 +56,11 @@ impl<'a> FinishedCommits<'a> {
         if self.event != Some(LogEvent::Failed) {
             self.event = Some(event);
         }
+    }
+
+    /// Adds the error that has poisoned the log, or with which records were refused.
+    pub(crate) fn add_failure(&mut self, error: AppendError) {
+        self.failures.push(error);
     }
 
     /// Adds tasks to wake after the commits are finished.
@@ -68,6 +83,9 @@ impl<'a> FinishedCommits<'a> {
         }
         // Dropping the wakers wakes their tasks.
         drop(std::mem::take(&mut self.wakers));
+        for error in std::mem::take(&mut self.failures) {
+            report_failure(self.disk, &error);
+        }
     }
 }
 

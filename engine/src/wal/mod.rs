@@ -14,6 +14,7 @@
 
 pub(crate) mod commit;
 pub(crate) mod finished_commits;
+pub(crate) mod payload;
 pub(crate) mod progress;
 pub(crate) mod raw;
 pub(crate) mod replication_buffer;

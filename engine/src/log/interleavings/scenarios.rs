@@ -33,6 +33,7 @@ fn config() -> Config {
     config.scrub_bytes_per_second = 0;
     // No stall detection: a lost wake-up must show up as a deadlock.
     config.stall_deadline_ms = 0;
+    config.flush_interval_ms = None;
     config
 }
 

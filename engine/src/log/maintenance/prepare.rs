@@ -15,6 +15,7 @@ use crate::directory::file_names::spare_name;
 use crate::directory::files::NewFile;
 use crate::disk::{Access, Aligned};
 use crate::error::is_full;
+use crate::events::event;
 use crate::format::file_name;
 use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
@@ -134,7 +135,14 @@ impl LogShared {
         };
         let made =
             made.map_err(|error| IoFailure::new("prepare", &file_name(wanted.number), error));
-        self.lacks_space.store(made.as_ref().is_err_and(IoFailure::is_full), Ordering::Release);
+        let lacks_space = made.as_ref().is_err_and(IoFailure::is_full);
+        match (self.lacks_space.swap(lacks_space, Ordering::AcqRel), &made) {
+            (false, Err(failure)) if lacks_space => {
+                event!(WARN, self.disk, "the disk has no space for a segment", error = failure);
+            }
+            (true, Ok(_)) => event!(INFO, self.disk, "the disk has space again"),
+            _ => {}
+        }
         let segment = made?;
 
         let mut state = self.lock_state();

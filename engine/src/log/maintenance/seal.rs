@@ -11,6 +11,7 @@ use std::io;
 
 use super::Maintenance;
 use crate::disk::{Aligned, DiskFile};
+use crate::events::event;
 use crate::format::{SegmentHeader, file_name, pieces, to_u64, to_usize};
 use crate::log::shared::LogShared;
 use crate::recovery::{OldFile, renew};
@@ -65,6 +66,7 @@ impl LogShared {
             Err(error) => return Err(error),
         }
         self.segments.handle_sealed(segment, trailer);
+        event!(DEBUG, self.disk, "sealed a segment", segment = segment.number());
         Ok(())
     }
 }

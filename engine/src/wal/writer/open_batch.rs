@@ -16,6 +16,7 @@ use crate::format::bytes::to_u32;
 use crate::format::stream_runs::{StreamRun, is_stream_run, resolve_stream_id};
 use crate::format::{BatchHeader, EpochStart, ProducerRun, to_usize};
 use crate::wal::commit::Commit;
+use crate::wal::payload::Payload;
 use crate::wal::steps::{ActiveSegment, DiscardedBatch, NoSegment, Push};
 
 /// No batch starts in the last eighth of a buffer. Otherwise the end of the buffer would often
@@ -98,7 +99,7 @@ fn is_continued_by(earlier: &ProducerRun, next: &ProducerRun) -> bool {
 impl Writer {
     /// Adds records and their runs to the open batch, atomically. The record indexes in `runs` are
     /// relative to `records`. The caller has checked the size limits of records and batches.
-    pub(crate) fn push<R: AsRef<[u8]>>(&mut self, records: &[R], runs: &[ProducerRun]) -> Push {
+    pub(crate) fn push<R: Payload>(&mut self, records: &[R], runs: &[ProducerRun]) -> Push {
         // An upper bound: it assumes that no run is merged into an earlier one.
         let added_bytes = payload_bytes(records) + runs.len() * ProducerRun::BYTES;
         let payload = self.open_payload_bytes() + added_bytes;
@@ -125,9 +126,10 @@ impl Writer {
         let first_lsn = self.end_lsn();
         let open = self.open.as_mut().expect("a batch is open");
         for record in records {
-            let record = record.as_ref();
-            self.buffer.push(&to_u32(record.len()).to_le_bytes());
-            self.buffer.push(record);
+            self.buffer.push(&to_u32(record.length()).to_le_bytes());
+            for slice in record.slices() {
+                self.buffer.push(slice);
+            }
         }
         open.add_runs(runs, first_lsn);
         open.streams = streams;
@@ -146,11 +148,10 @@ impl Writer {
     }
 
     /// Marks the open batch as containing buffered records, whose appender does not wait for the
-    /// commit.
-    pub(crate) fn mark_buffered(&mut self) {
-        if let Some(open) = &mut self.open {
-            open.has_buffered_records = true;
-        }
+    /// commit. Returns whether the batch had no such records before.
+    pub(crate) fn mark_buffered(&mut self) -> bool {
+        let Some(open) = &mut self.open else { return false };
+        !std::mem::replace(&mut open.has_buffered_records, true)
     }
 
     /// Closes the open batch, if there is one, and assigns its position, so that the next batch can
@@ -260,6 +261,6 @@ impl Writer {
 }
 
 /// The encoded size of the records in a batch, including their length prefixes.
-pub(crate) fn payload_bytes<R: AsRef<[u8]>>(records: &[R]) -> usize {
-    records.iter().map(|record| RECORD_PREFIX_BYTES + record.as_ref().len()).sum()
+pub(crate) fn payload_bytes<R: Payload>(records: &[R]) -> usize {
+    records.iter().map(|record| RECORD_PREFIX_BYTES + record.length()).sum()
 }
