@@ -1,0 +1,79 @@
+# The section "Kubernetes" of cli/INSTALLING.md has the commands that make the image and the secrets.
+
+image:
+  # Required: an image built from cli/packaging/Containerfile, in a registry of yours.
+  repository: ""
+  # Required. It may end with a digest: 0.1.2@sha256:...
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of secrets.
+  pullSecrets: []
+
+# Required: the name of a secret with the keys ca.pem, and node-N-cert.pem and node-N-key.pem for each node.
+tlsSecret: ""
+# The name of a secret with the key tokens.toml, made by `cairnlog token`. Without it, other pods get only /livez,
+# /readyz, /status and /metrics over HTTP.
+tokenSecret: ""
+
+# 3 or 5. It cannot change after the installation.
+nodes: 3
+
+# The volume of each node. These values cannot change after the installation.
+storage:
+  size: 10Gi
+  # Empty for the default storage class.
+  className: ""
+
+# Settings of `cairnlog serve`, with the keys of its configuration file. values.schema.json lists those that the chart
+# supports. Without retention, the log grows until the volume is full.
+settings: {}
+#  retain_bytes: 8GB
+#  log_format: json
+#  backup_to: s3://bucket/prefix
+
+# Further variables of the server, as in a container. For example the keys of the bucket in `backup_to`.
+env: []
+envFrom: []
+
+# With the default settings, a server with one log needs up to 640 MiB, and 0.5 KiB for each stream.
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+
+# The service for HTTP. Everyone who reaches it sees /status and /metrics.
+service:
+  type: ClusterIP
+  port: 7480
+  annotations: {}
+
+antiAffinity:
+  # With `false`, pods may share a machine. The failure of that machine can then stop the cluster.
+  required: true
+  # topology.kubernetes.io/zone puts each pod into another zone.
+  topologyKey: kubernetes.io/hostname
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+
+# The user and group of the image. The group makes the volume writable, and the keys readable.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 7400
+  runAsGroup: 7400
+  fsGroup: 7400
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+# The pause between two pods of a rolling restart. A new pod has a new address, and DNS caches keep the old one for
+# 30 s by default.
+minReadySeconds: 30
+# A leader hands over and flushes before it stops.
+terminationGracePeriodSeconds: 60
+
+clusterDomain: cluster.local
+# Set it if the primary addresses of pods are IPv6 addresses.
+ipv6: false
