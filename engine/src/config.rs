@@ -52,9 +52,8 @@ pub struct Config {
     /// Wait this long before writing a batch, so that more records join it. Default: 0.
     pub commit_delay_us: u32,
     /// Start to write a buffered record at most this long after its append, or when the write in
-    /// flight at that time has ended. `None`: it waits for a
-    /// sync, a durable append, or more records. A log without threads has no timer, and ignores
-    /// this. Default: 1000.
+    /// flight at that time has ended. `None`: it waits for a sync, a durable append, or more
+    /// records. A log without threads has no timer, and ignores this. Default: 1000.
     pub flush_interval_ms: Option<u32>,
     /// Shortest time between two updates of the watermark, the file that stores the durable LSN.
     /// Default: 25.

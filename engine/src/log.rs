@@ -183,10 +183,9 @@ impl Log {
     /// copied only once, into the log's own buffer.
     ///
     /// ```
-    /// # use cairnlog_engine::Log;
-    /// # fn example(log: &Log, key: &[u8], value: &[u8]) -> Result<(),
-    /// cairnlog_engine::EngineError> { log.append_vectored(&[&key.len().to_le_bytes(), key,
-    /// value])?;
+    /// # use cairnlog_engine::{EngineError, Log};
+    /// # fn example(log: &Log, key: &[u8], value: &[u8]) -> Result<(), EngineError> {
+    /// log.append_vectored(&[&key.len().to_le_bytes(), key, value])?;
     /// # Ok(())
     /// # }
     /// ```

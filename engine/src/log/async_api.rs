@@ -3,8 +3,7 @@
 //!
 //! Invariants
 //!  ASYNC-1. A loop of async calls lets other tasks run, even if each call completes immediately.
-//!           Test:
-//!      `loops_of_calls_yield`.
+//!           Test: `loops_of_calls_yield`.
 
 use super::{Buffered, DropReason, Log, Ticket};
 use crate::sync::Arc;
