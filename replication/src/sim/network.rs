@@ -36,6 +36,15 @@ impl Weather {
         }
     }
 
+    /// The same weather without reordering, and with a tenth of the losses.
+    pub(super) fn calmed(self) -> Weather {
+        Weather {
+            delay_ms_min: self.delay_ms_min,
+            delay_ms_max: self.delay_ms_min,
+            loss_per_mille: self.loss_per_mille / 10,
+        }
+    }
+
     fn pick_delay_ms(&self, random: &mut Random) -> u64 {
         self.delay_ms_min + random.below(self.delay_ms_max - self.delay_ms_min + 1)
     }

@@ -72,10 +72,14 @@ const LEASE_MS: u64 = 250;
 const SEED_WITH_LULLS: u64 = 3;
 const SEEDS_PER_RUN_WITH_LULLS: u64 = 7;
 /// In some runs, a *lull* begins each time this period has passed. It lets the log become idle.
-const LULL_PERIOD_MS: u64 = 5000;
-/// For how long a lull has no faults, and for how long it has no appends.
-const LULL_WITHOUT_FAULTS_MS: u64 = 2000;
-const LULL_WITHOUT_APPENDS_MS: u64 = 2500;
+const LULL_PERIOD_MS: u64 = 7000;
+/// For how long a lull has no faults, and for how long it has no appends. The cluster first needs
+/// up to two seconds to recover from the earlier faults.
+const LULL_WITHOUT_FAULTS_MS: u64 = 4500;
+const LULL_WITHOUT_APPENDS_MS: u64 = 4700;
+/// The share of runs with lulls whose network is calm. Nodes rarely agree on a pause otherwise,
+/// because an offer must arrive, and must not overtake its heartbeat.
+const CALM_PER_MILLE: u64 = 750;
 /// The share of runs with automatic elections. In the other runs, an operator promotes the leader.
 const AUTOMATIC_PER_MILLE: u64 = 500;
 
@@ -236,13 +240,18 @@ impl World {
         } else {
             Clients::without_streams(&mut random)
         };
+        let has_lulls = seed % SEEDS_PER_RUN_WITH_LULLS == SEED_WITH_LULLS;
+        let mut weather = Weather::pick(&mut random);
+        if has_lulls && random.per_mille(CALM_PER_MILLE) {
+            weather = weather.calmed();
+        }
 
         let mut world = World {
             now_ms: 0,
             events: BTreeMap::new(),
             last_event_number: 0,
             last_process_number: 0,
-            network: Network::new(Weather::pick(&mut random)),
+            network: Network::new(weather),
             register: random.per_mille(AUTOMATIC_PER_MILLE).then(Register::default),
             clients,
             checker: Checker::default(),
@@ -251,7 +260,7 @@ impl World {
             listener: None,
             fault_interval_ms_max: random.pick(&[800, 300, 100]),
             append_interval_ms_max,
-            has_lulls: seed % SEEDS_PER_RUN_WITH_LULLS == SEED_WITH_LULLS,
+            has_lulls,
             promotions_per_mille: random.pick(&[150, 400]),
             window_bytes,
             log_settings,

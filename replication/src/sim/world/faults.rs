@@ -99,7 +99,7 @@ impl World {
         let next_ms = self.now_ms + 1 + self.random.below(self.fault_interval_ms_max);
         self.schedule(next_ms, Event::Fault);
         if self.is_in_lull(LULL_WITHOUT_FAULTS_MS) {
-            return Ok(());
+            return self.let_log_become_idle();
         }
 
         let ids = self.node_ids();
@@ -126,6 +126,16 @@ impl World {
         }
         self.apply_fault(id, fault);
         Ok(())
+    }
+
+    /// Only a log that has a leader and connected nodes becomes idle.
+    fn let_log_become_idle(&mut self) -> Result<(), Broken> {
+        self.network.heal();
+        if self.register.is_some() || self.leader().is_some() {
+            return Ok(());
+        }
+        let id = self.random.pick(&self.node_ids());
+        self.promote(id)
     }
 
     fn apply_fault(&mut self, id: NodeId, fault: Fault) {
