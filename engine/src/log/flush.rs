@@ -37,7 +37,8 @@ impl LogShared {
 
         let now = Instant::now();
         if now < due_at {
-            return self.threads.stopping.wait_timeout(timeout.min(due_at - now));
+            let remaining = due_at.saturating_duration_since(now);
+            return self.threads.stopping.wait_timeout(timeout.min(remaining));
         }
         timer.due_at = None;
         // The write covers all records so far. A later one raises the signal again.
