@@ -34,7 +34,6 @@ use super::maintenance::Maintenance;
 use super::shared::LogShared;
 use crate::checkpoint;
 use crate::config::CHECKPOINTS_KEPT_MIN;
-use crate::directory::file_names::RESERVE_FILE_NAME;
 use crate::directory::files::{DirectoryInDoubt, remove_if_exists};
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::{CheckpointHeader, table};
@@ -324,9 +323,8 @@ impl LogShared {
             // Segments cannot be dropped until a checkpoint succeeds. To make space for the next
             // attempt, delete the reserve, and the checkpoints that are kept only for a rollback.
             let until_ms = self.disk.elapsed_ms() + RESERVE_LOAN_MS;
-            self.scrub.reserve_in_use_until_ms.fetch_max(until_ms, Ordering::SeqCst);
-            let _ = remove_if_exists(&*self.disk, RESERVE_FILE_NAME);
             let mut maintenance = self.lock_maintenance();
+            let _ = self.lend_reserve(&mut maintenance, until_ms);
             let needed_lsn = self.first_lsn_for_restore(&maintenance);
             self.remove_checkpoints_before(&mut maintenance, needed_lsn);
         }

@@ -29,7 +29,6 @@ use std::io;
 use zstd::bulk::Compressor;
 
 use super::{Outcome, PIECE_BYTES};
-use crate::directory::file_names::RESERVE_FILE_NAME;
 use crate::directory::files::remove_if_exists;
 use crate::disk::{Aligned, DiskFile};
 use crate::error::{is_full, none_if_missing_or_damaged};
@@ -220,13 +219,12 @@ impl LogShared {
             // file that preallocates space for saving truncated records, and try again. Maintenance
             // recreates the reserve from the space that the old file frees.
             Err(error) if is_full(&error) && self.config.fork_reserve_bytes > 0 => {
-                // Keep maintenance from taking the freed space during the second attempt.
-                self.scrub.reserve_in_use_until_ms.store(u64::MAX, Ordering::SeqCst);
-                let replaced =
-                    remove_if_exists(&*self.disk, RESERVE_FILE_NAME).and_then(|()| replace());
+                let mut maintenance =
+                    self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
+                let lent = self.lend_reserve(&mut maintenance, u64::MAX);
+                drop(maintenance);
+                let replaced = lent.and_then(|()| replace());
                 self.scrub.reserve_in_use_until_ms.store(0, Ordering::SeqCst);
-                let maintenance = self.lock_maintenance_with_timeout();
-                maintenance.map_err(io::Error::other)?.reserve_pending = true;
                 replaced
             }
             replaced => replaced,

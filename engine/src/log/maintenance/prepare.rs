@@ -206,7 +206,6 @@ impl LogShared {
         } else if can_recycle && let Some(spare) = maintenance.spares.pop() {
             self.recycle_spare(maintenance, &spare_name(spare), wanted)?
         } else {
-            self.make_reserve_for_packing()?;
             self.create_segment(maintenance, wanted)?
         };
         // Any other unused file was replaced, or belongs to a segment that is not the next one.
@@ -250,6 +249,7 @@ impl LogShared {
         maintenance: &mut Maintenance,
         wanted: UnusedSegment,
     ) -> io::Result<PreparedSegment> {
+        self.make_reserve_for_packing()?;
         let UnusedSegment { number, bytes } = wanted;
         let file = NewFile::create(&*self.disk, &file_name(number), bytes)?;
         let written_end = self.prewrite_new_segment(maintenance, &**file, bytes)?;

@@ -2,10 +2,17 @@
 //!
 //! A truncation saves the records that it removes in the reserve. Packing (compressing) a segment
 //! and writing a checkpoint delete the reserve, to use its space for a while.
+//!
+//! Invariants
+//!  RESERVE-1. The reserve is deleted under the maintenance lock. Otherwise a segment that is being
+//!      prepared could take its space, and packing could never free the disk. Test:
+//!      `the_reserve_is_not_lent_during_maintenance`.
 
 use std::io;
 
 use super::Maintenance;
+use crate::directory::file_names::RESERVE_FILE_NAME;
+use crate::directory::files::remove_if_exists;
 use crate::log::shared::LogShared;
 use crate::segment::fork;
 use crate::segment_lengths::SegmentLengths;
@@ -60,6 +67,18 @@ impl LogShared {
         Ok(())
     }
 
+    /// Deletes the reserve, and keeps maintenance from using its space until `until_ms`, on the
+    /// clock of `Disk::elapsed_ms`.
+    pub(crate) fn lend_reserve(
+        &self,
+        maintenance: &mut Maintenance,
+        until_ms: u64,
+    ) -> io::Result<()> {
+        self.scrub.reserve_in_use_until_ms.fetch_max(until_ms, Ordering::SeqCst);
+        maintenance.reserve_pending = self.config.fork_reserve_bytes > 0;
+        remove_if_exists(&*self.disk, RESERVE_FILE_NAME)
+    }
+
     /// The length that the reserve should have. While the segments are short, the length of the log
     /// suffices: a truncation cannot remove more, and no segment to pack is longer.
     fn reserve_bytes(&self) -> u64 {
@@ -76,5 +95,43 @@ impl LogShared {
     /// checkpoint. It must not be recreated meanwhile.
     pub(super) fn is_reserve_in_use(&self) -> bool {
         self.disk.elapsed_ms() < self.scrub.reserve_in_use_until_ms.load(Ordering::SeqCst)
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use std::thread;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::sync::Arc;
+    use crate::{Config, Log};
+
+    /// RESERVE-1.
+    #[test]
+    fn the_reserve_is_not_lent_during_maintenance() {
+        let disk = SimDisk::new(1);
+        let mut config = Config::with_segment_bytes(256 << 10);
+        config.pack = true;
+        config.scrub_bytes_per_second = 0;
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
+        while log.stats().segments < 4 {
+            log.append(&[7; 4000]).unwrap();
+        }
+        log.shared.scrub_all();
+        disk.set_free_bytes(Some(0));
+
+        let has_reserve = || disk.files().iter().any(|name| name == RESERVE_FILE_NAME);
+        thread::scope(|scope| {
+            let maintenance = log.shared.lock_maintenance();
+            scope.spawn(|| log.shared.pack_next_segment());
+            thread::sleep(Duration::from_millis(300));
+            assert!(has_reserve(), "a new segment could take its space now");
+            drop(maintenance);
+        });
+        assert_eq!(log.archive().packed, 1, "{:?}", log.archive());
+        log.shared.run_maintenance();
+        assert!(has_reserve());
     }
 }
