@@ -76,14 +76,14 @@ pub(crate) fn format_bytes(bytes: u64) -> String {
 
 /// Whether standard output is a pipe whose read end has been closed.
 pub(crate) fn is_stdout_closed() -> bool {
-    has_event(&io::stdout(), PollFlags::ERR)
+    let closed = if cfg!(target_os = "linux") { PollFlags::ERR } else { PollFlags::HUP };
+    has_event(&io::stdout(), PollFlags::OUT, closed)
 }
 
 /// Whether `poll` reports `event`, without blocking. `ERR` and `HUP` mean that the other end of a
-/// pipe is closed.
-pub(crate) fn has_event(file: &impl AsFd, event: PollFlags) -> bool {
-    // `poll` always reports `ERR` and `HUP`, so no events need to be requested.
-    let mut descriptors = [PollFd::new(file, PollFlags::empty())];
+/// pipe is closed. macOS reports them only if the `direction` of the pipe is requested.
+pub(crate) fn has_event(file: &impl AsFd, direction: PollFlags, event: PollFlags) -> bool {
+    let mut descriptors = [PollFd::new(file, direction)];
     let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
     poll(&mut descriptors, Some(&no_wait)).is_ok_and(|ready| ready > 0)
         && descriptors[0].revents().contains(event)

@@ -139,11 +139,11 @@ fn a_log_works_on_sectors_of_16_kib() {
     assert!(String::from_utf8(checked).unwrap().contains("\"direct\":false"));
     let log = mounted.folder().join("log");
     let lines = format!("{}\n", "s".repeat(700)).repeat(300);
-    for backend in ["auto", "blocking"] {
+    for backend in ["auto", "blocking", "portable"] {
         let mut append = cairnlog("append", &log);
         append.args(["--segment-bytes", "64KiB", "--backend", backend]);
         assert_code(&feed(&mut append, lines.as_bytes()), 0);
     }
     answer(&mut cairnlog("verify", &log));
-    assert!(answer(&mut cairnlog("read", &log)) == lines.repeat(2).as_bytes());
+    assert!(answer(&mut cairnlog("read", &log)) == lines.repeat(3).as_bytes());
 }

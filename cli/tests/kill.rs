@@ -72,6 +72,11 @@ fn printed_lsns_survive_with_the_blocking_driver() {
     printed_lsns_survive("blocking");
 }
 
+#[test]
+fn printed_lsns_survive_with_the_portable_driver() {
+    printed_lsns_survive("portable");
+}
+
 fn printed_lsns_survive(backend: &str) {
     let scratch = Scratch::new();
     let log = scratch.log();

@@ -71,8 +71,8 @@ pub struct Config {
     /// many sealed segments are waiting for parity or compression. 0 turns the scrub and parity
     /// off. Default: 64 MiB.
     pub scrub_bytes_per_second: u64,
-    /// Time between two scrubs of all sealed segments, and between the open and the first one.
-    /// Default: one day.
+    /// Time between two scrubs of all sealed segments. The first one starts at a random time in the
+    /// last quarter of this interval after the open. Default: one day.
     pub scrub_interval_seconds: u64,
     /// The maximum size of the batches that a truncation may remove. The batches are first copied
     /// to a file beside the log. Default: 1 GiB.
@@ -144,6 +144,10 @@ pub struct Config {
     pub is_only_copy: bool,
     /// The driver for concurrent writes. Default: io_uring if the kernel allows it.
     pub backend: BackendChoice,
+    /// Use the portable driver also on Linux: blocking writes through the page cache, each followed
+    /// by a sync. It gives the same guarantees, and ignores `durable_write`. macOS and Windows
+    /// always use it. Default: false.
+    pub portable_driver: bool,
     /// How writes become durable. `None` measures both ways when the log is opened and uses the
     /// faster one. On file systems that are not known to honor a per-write sync flag, every write
     /// is followed by an explicit sync. Default: `None`.
@@ -206,6 +210,7 @@ impl Default for Config {
             gives_up_damage: false,
             is_only_copy: false,
             backend: BackendChoice::Auto,
+            portable_driver: false,
             durable_write: None,
         }
     }
@@ -285,6 +290,10 @@ impl Config {
         if !segment_bytes_are_possible(self.segment_bytes, self.block_bytes) {
             let reason = "64 KiB to 4 GiB, in whole blocks, at least 8 blocks";
             return Err(ConfigError::new("segment_bytes", reason));
+        }
+        if self.portable_driver && self.backend == BackendChoice::Uring {
+            let reason = "io_uring is required, but `portable_driver` does not use it";
+            return Err(ConfigError::new("backend", reason));
         }
         if self.record_bytes_max > RECORD_BYTES_MAX {
             return Err(ConfigError::new("record_bytes_max", "at most 16 MiB"));

@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::config::ConfigError;
+use crate::disk::{is_medium_error, is_process_error};
 use crate::epoch::Epoch;
 use crate::format::version::Fault;
 use crate::{Lsn, LsnRange};
@@ -86,9 +87,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 /// Whether a read error is attributed to the file itself. That is every error except a lack of
 /// permissions, file descriptors or memory.
 pub(crate) fn is_file_content_error(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    let process_errors = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::ACCESS, Errno::PERM];
-    !process_errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+    !is_process_error(error)
 }
 
 /// Turns an error that concerns the content of the file into `None`. Returns other errors
@@ -103,9 +102,7 @@ pub(crate) fn if_readable<T>(read: io::Result<T>) -> io::Result<Option<T>> {
 /// Whether the device could not read or write the data: a bad sector, or failed integrity data.
 #[must_use]
 pub fn is_of_the_medium(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    let medium_errors = [Errno::IO, Errno::NODATA, Errno::ILSEQ];
-    medium_errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+    is_medium_error(error)
 }
 
 /// Why a log could not be opened. Nothing was acknowledged, and no file that is not part of the log
@@ -550,10 +547,10 @@ pub struct RecoveryReport {
     pub segments_scanned: u64,
     /// Number of batches read in the unsealed segments.
     pub batches_scanned: u64,
-    /// The I/O backend for submitted (non-blocking) appends: `io_uring` or `blocking`. Consider
-    /// logging it in your application.
+    /// The I/O backend for submitted (non-blocking) appends: `io_uring`, `blocking` or `portable`.
+    /// Consider logging it in your application.
     pub backend: &'static str,
-    /// Why the backend is not io_uring. Empty if it is, or if `blocking` was configured.
+    /// Why the backend is not io_uring. Empty unless the log had to fall back from io_uring.
     pub backend_reason: String,
     /// Other files in the directory. They were left alone.
     pub foreign: Vec<String>,
@@ -561,6 +558,7 @@ pub struct RecoveryReport {
     pub notes: Vec<String>,
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use rustix::io::Errno;

@@ -167,12 +167,15 @@ pub mod answers {
 /// | [`SegmentLengths`](internals::SegmentLengths) | the distance between two positions |
 /// | [`has_deletion`](internals::has_deletion) | finding a deleted stream in a log |
 /// | [`leaves_directory_empty`] | files that a log ignores |
+/// | [`sync_directory`](internals::sync_directory) and others | calls that differ by system |
 ///
 /// The same holds for what this documentation hides: some methods of public types, the macros
 /// `layout!` and `setters!`, and the submodules of [`mod@format`].
 pub mod internals {
     pub use crate::checkpoint::CheckpointSchedule;
     pub use crate::directory::file_names::leaves_directory_empty;
+    pub use crate::disk::os::{free_bytes, sync_directory};
+    pub use crate::disk::priority::set_thread_nice;
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
         DueOperation, FolderRecord, ReplicaStreams, SavedStreams, StreamChange, StreamSubmission,

@@ -5,9 +5,9 @@
 //! records. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A
 //! segment that has both is *protected*. To *pack* a segment is to compress it.
 //!
-//! This file holds the scrub thread and its *rounds*, each of which checks all sealed segments.
-//! `segment` scrubs one segment, and `pace` limits the rate. `offline::repair` works on logs that
-//! no process has open.
+//! This file holds the *rounds* of the scrub, each of which checks all sealed segments. `thread`
+//! decides when to scrub, `segment` scrubs one segment, and `pace` limits the rate.
+//! `offline::repair` works on logs that no process has open.
 //!
 //! Invariants
 //!  SCRUB-1. Parity is computed only from batches that were verified in the same pass, so parity
@@ -30,10 +30,11 @@
 mod pace;
 mod packing;
 mod segment;
+mod thread;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::disk::{Access, DiskFile};
 use crate::error::is_file_content_error;
@@ -45,59 +46,26 @@ use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, MutexGuard};
 use crate::{ChangeError, Corruption, Fault, IoFailure, Log, Lsn, ReadError};
 
-/// The lowest priority, so that the scrub does not delay other threads.
-const NICE: i32 = 19;
 /// The size of each read (a *piece*).
 const PIECE_BYTES: usize = 32 << 10;
+/// The pause before the scrub retries what has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long the scrub yields when a repair or a truncation is waiting for the turn.
 const YIELD_PAUSE: Duration = Duration::from_millis(10);
-/// Pause between two checks for work.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval between checks for missing segment files. Listing the 32,768 files of a log of 1
-/// TiB takes about 20 ms.
-const LIST_INTERVAL_MS: u64 = 10_000;
 
 impl LogShared {
-    /// The scrub thread. Runs until the log stops.
-    pub(crate) fn run_scrub_thread(&self) {
-        let _guard = self.poison_on_panic();
-        // On Linux, `nice` affects only the calling thread. A failure is ignored: the scrub then
-        // merely competes with appends for the CPU.
-        let _ = rustix::process::nice(NICE);
-        let interval = Duration::from_secs(self.config.scrub_interval_seconds);
-        let mut last_round_ended_at = Instant::now();
-        let mut next_listing_ms = 0;
-        while !self.threads.is_stopping() {
-            self.protect_sealed_segments();
-            let now_ms = self.disk.elapsed_ms();
-            if now_ms >= next_listing_ms {
-                self.detect_missing_files();
-                // After an error, the previous estimate stays.
-                let _ = self.estimate_packing();
-                next_listing_ms = now_ms + LIST_INTERVAL_MS;
-            }
-            if last_round_ended_at.elapsed() >= interval {
-                self.scrub_all();
-                last_round_ended_at = Instant::now();
-            }
-            if self.pack_next_segment() {
-                continue;
-            }
-            // Sleep until there is new work or the interval has passed, then clear the signal.
-            self.scrub.signal.wait_timeout(POLL_INTERVAL);
-            self.scrub.signal.take();
-        }
+    /// Whether an unprotected segment can be protected now. Known damage prevents that. On a full
+    /// disk, no parity is written, and digests are computed only if packing needs them.
+    fn can_protect(&self, segment: &Segment) -> bool {
+        let is_known_damaged = self.scrub.damage.lock().contains_key(&segment.number());
+        let has_free_space = !self.lacks_space.load(Ordering::Acquire);
+        !is_known_damaged && (has_free_space || (self.config.pack && segment.digest().is_none()))
     }
 
-    /// Protects every sealed segment that is not protected yet, except those with known damage. On
-    /// a full disk, no parity is written, and digests are computed only if packing needs them.
+    /// Protects every sealed segment that is not protected yet, as far as that is possible.
     pub(crate) fn protect_sealed_segments(&self) {
         for segment in self.segments.unprotected() {
-            let is_known_damaged = self.scrub.damage.lock().contains_key(&segment.number());
-            let has_free_space = !self.lacks_space.load(Ordering::Acquire);
-            if !is_known_damaged
-                && (has_free_space || (self.config.pack && segment.digest().is_none()))
-            {
+            if self.can_protect(&segment) {
                 self.scrub_segment(&segment);
             }
             if self.threads.is_stopping() {

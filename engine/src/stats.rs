@@ -73,7 +73,7 @@ pub struct Stats {
     pub segments_spliced: u64,
     /// Bytes that other replicas supplied for these repairs.
     pub spliced_bytes: u64,
-    /// The I/O backend in use: `io_uring` or `blocking`.
+    /// The I/O backend in use: `io_uring`, `blocking` or `portable`.
     pub backend: &'static str,
 }
 

@@ -44,12 +44,14 @@ fn the_engine_turns_on_only_known_features_of_other_crates() {
                 .extend(texts(&dependency["features"]).map(|feature| format!("{name}/{feature}")));
         }
     }
-    // Those of rustix only add modules.
-    always.retain(|feature| !feature.starts_with("rustix/"));
+    // Those of rustix and windows-sys only add modules.
+    always
+        .retain(|feature| !feature.starts_with("rustix/") && !feature.starts_with("windows-sys/"));
     always.sort();
     always.dedup();
     let expected = [
         "blake3/std",
+        "getrandom/std",
         "openraft/serde",
         "openraft/storage-v2",
         "serde/derive",

@@ -3,7 +3,6 @@
 
 mod held_zeros;
 
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use cairnlog_engine::errors::AppendError;
@@ -75,7 +74,7 @@ fn a_log_with_one_record_takes_at_most_8_mib() {
         log.close().unwrap();
     }
     let files = std::fs::read_dir(&directory.0).unwrap();
-    let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().blocks() * 512).sum();
+    let bytes: u64 = files.map(|file| allocated_bytes(&file.unwrap().metadata().unwrap())).sum();
     assert!(bytes <= 8 * MIB, "{bytes}");
 
     // Without threads, all background work is done when the append returns.
@@ -367,4 +366,14 @@ fn batches_that_overtake_the_zeros_are_kept() {
         let (log, _) = Log::open_on(sim(&simulated), config.clone()).unwrap();
         assert_reopens_with(log, &simulated, config, &records);
     });
+}
+
+#[cfg(unix)]
+fn allocated_bytes(file: &std::fs::Metadata) -> u64 {
+    std::os::unix::fs::MetadataExt::blocks(file) * 512
+}
+
+#[cfg(windows)]
+fn allocated_bytes(file: &std::fs::Metadata) -> u64 {
+    file.len()
 }

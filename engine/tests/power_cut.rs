@@ -105,7 +105,7 @@ enum Reads {
 
 /// A process ends after a write that was not synced, and the next process finds the bytes. It must
 /// make them durable before it acknowledges records after them.
-fn appends_after_recovered_records(reads: Reads) {
+fn appends_after_recovered_records(reads: Reads, free_bytes: Option<u64>) {
     let direct_reads = reads == Reads::Direct;
     let mut kept = 0;
     for seed in 0..40 {
@@ -117,6 +117,7 @@ fn appends_after_recovered_records(reads: Reads) {
         assert!(log.append(b"in doubt").is_err());
         // A poisoned log writes nothing when it is dropped.
         drop(log);
+        disk.set_free_bytes(free_bytes);
         let (log, report) = Log::open_on(Arc::new(disk.clone()), config()).expect("it recovers");
         kept += u64::from(report.end_lsn > Lsn::new(2));
         let last = log.append(b"on top of it").expect("a repaired log takes records");
@@ -131,14 +132,19 @@ fn appends_after_recovered_records(reads: Reads) {
 
 #[test]
 fn recovered_records_are_synced_before_new_ones() {
-    appends_after_recovered_records(Reads::Direct);
+    appends_after_recovered_records(Reads::Direct, None);
 }
 
 /// Like the previous test, on a disk without direct reads. After a failed write-back, the cache
 /// shows bytes that are not on the medium and that no sync writes.
 #[test]
 fn records_only_in_the_cache_are_rewritten() {
-    appends_after_recovered_records(Reads::Cached);
+    appends_after_recovered_records(Reads::Cached, None);
+}
+
+#[test]
+fn a_full_disk_has_them_rewritten_in_place() {
+    appends_after_recovered_records(Reads::Cached, Some(0));
 }
 
 /// A disk whose process ended with several writes in flight. One batch is only in the cache. With
@@ -201,9 +207,14 @@ fn a_power_cut_while_the_tail_is_rewritten() {
             let mut model = Model::default();
             let _ = model.run(&disk, &config);
             disk.restart(cut);
+            // On a full disk, the end of the log is rewritten in place.
+            disk.set_free_bytes(cut.is_multiple_of(2).then_some(0));
             disk.cut_at(disk.operations() + second);
-            let was_cut = Log::open_on(Arc::new(disk.clone()), config.clone()).is_err();
+            let opened = Log::open_on(Arc::new(disk.clone()), config.clone());
+            let was_cut = !matches!(opened, Ok(_) | Err(cairnlog_engine::OpenError::Full(_)));
+            drop(opened);
             disk.restart(cut + second);
+            disk.set_free_bytes(None);
             model.check(&disk, &config);
             if !was_cut {
                 break;

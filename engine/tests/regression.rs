@@ -354,6 +354,7 @@ fn a_trim_during_an_open_of_a_reader_is_not_damage() {
 
 /// A reader in another process marks a file after the writer checked it, and before the writer
 /// recycles it.
+#[cfg(unix)]
 #[test]
 fn a_file_marked_by_a_reader_is_not_recycled() {
     let path = scratch("recycle");

@@ -23,7 +23,7 @@ use std::path::Path;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
-use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::internals::{ReplicaStreams, sync_directory};
 use cairnlog_engine::offline::{ForkError, Inspected, inspect};
 use cairnlog_engine::replica::{Identity, NewLineage, PromiseError, Replica};
 use cairnlog_engine::{Config, Lsn};
@@ -224,7 +224,7 @@ fn clear_directory(directory: &Path) -> io::Result<()> {
             std::fs::remove_file(entry.path())?;
         }
     }
-    std::fs::File::open(directory)?.sync_all()
+    sync_directory(directory)
 }
 
 /// The number of other voting members, according to the directory's newest superblock. Works even

@@ -139,7 +139,7 @@ pub(crate) struct ServeArgs {
     /// appended, it uses 1/32 of the rate, and more if many segments wait. 0 turns both off. [default: 64MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) scrub_bytes_per_second: Option<u64>,
-    /// Time between two scrubs of all sealed segments, and before the first one, 1 to 315360000 (10 years).
+    /// Time between two scrubs of all sealed segments, 1 to 315360000 (10 years). The first one is up to a quarter earlier.
     /// [default: 86400, a day]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=315_360_000))]
     pub(crate) scrub_interval_seconds: Option<u64>,

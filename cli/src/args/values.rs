@@ -97,18 +97,32 @@ pub(crate) fn ack_of_directory(requested: Option<Ack>) -> Ack {
     }
 }
 
-const BACKENDS: &[Choice<BackendChoice>] = &[
+/// The values of `--backend`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DiskDriver {
+    Auto,
+    Uring,
+    Blocking,
+    Portable,
+}
+
+const BACKENDS: &[Choice<DiskDriver>] = &[
     Choice {
         name: "auto",
         help: "io_uring if the kernel allows it, otherwise blocking, with a message that says why",
-        value: BackendChoice::Auto,
+        value: DiskDriver::Auto,
     },
     Choice {
         name: "uring",
         help: "io_uring only: fail if the kernel refuses it",
-        value: BackendChoice::Uring,
+        value: DiskDriver::Uring,
     },
-    Choice { name: "blocking", help: "Blocking system calls", value: BackendChoice::Blocking },
+    Choice { name: "blocking", help: "Blocking system calls", value: DiskDriver::Blocking },
+    Choice {
+        name: "portable",
+        help: "Blocking system calls without direct I/O. macOS always uses this driver",
+        value: DiskDriver::Portable,
+    },
 ];
 
 pub(super) const LEVELS: &[Choice<Level>] = &[
@@ -126,7 +140,18 @@ pub(super) const LEVELS: &[Choice<Level>] = &[
 pub(crate) struct BackendArgs {
     /// Driver for disk writes.
     #[arg(long, value_parser = one_of(BACKENDS), default_value = "auto", env = "CAIRNLOG_BACKEND")]
-    pub(crate) backend: BackendChoice,
+    backend: DiskDriver,
+}
+
+impl BackendArgs {
+    pub(crate) fn apply_to(&self, config: &mut Config) {
+        config.portable_driver = self.backend == DiskDriver::Portable;
+        config.backend = match self.backend {
+            DiskDriver::Auto => BackendChoice::Auto,
+            DiskDriver::Uring => BackendChoice::Uring,
+            DiskDriver::Blocking | DiskDriver::Portable => BackendChoice::Blocking,
+        };
+    }
 }
 
 /// Limits of an open log.
@@ -158,7 +183,7 @@ impl Limits {
         config.retain_bytes = self.retain_bytes;
         config.retain_seconds = self.retain_seconds;
         config.parity = self.parity.is_on();
-        config.backend = self.driver.backend;
+        self.driver.apply_to(&mut config);
         config
     }
 }

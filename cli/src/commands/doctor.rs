@@ -5,17 +5,17 @@
 //! write.
 
 mod durable_writes;
-pub(super) mod file_system;
+mod file_system;
 
 use std::fs::{File, ReadDir, read_dir};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::disk::{
-    Backend, BackendChoice, DurableWrite, OsDisk, check_locks, has_copies,
+    Backend, BackendChoice, Disk, DurableWrite, OsDisk, check_locks, has_copies,
 };
 use cairnlog_engine::errors::OpenError;
-use cairnlog_engine::internals::leaves_directory_empty;
+use cairnlog_engine::internals::{free_bytes, leaves_directory_empty};
 use cairnlog_engine::{Config, LogReader, Verdict};
 use indicatif::BinaryBytes;
 use rustix::process::{Resource, getrlimit};
@@ -26,7 +26,7 @@ use crate::args::Directory;
 use crate::exit::{Exit, Failure};
 use crate::output;
 use durable_writes::WriteTimes;
-use file_system::{free_bytes, type_of};
+use file_system::type_of;
 
 /// A median durable write slower than this produces a warning.
 const SLOW_WRITE_US: f64 = 5000.0;
@@ -36,8 +36,8 @@ const OPEN_FILES_MIN: u64 = 256;
 /// File systems that lose everything at a power cut.
 const VOLATILE_FILE_SYSTEMS: [&str; 2] = ["tmpfs", "ramfs"];
 /// File systems whose durability depends on another machine or program.
-const REMOTE_FILE_SYSTEMS: [&str; 8] =
-    ["nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "fuse", "virtiofs"];
+const REMOTE_FILE_SYSTEMS: [&str; 11] =
+    ["nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "fuse", "virtiofs", "smbfs", "afpfs", "macfuse"];
 
 pub(crate) fn run(directory: &Directory) -> Result<(), Failure> {
     report_uncovered_logs(&directory.path, LeftOut::UseDirectory);
@@ -206,8 +206,9 @@ impl Report {
             _ => write_sync_us,
         };
         let dsync = dsync_us.map_or("not supported".to_owned(), |us| format!("{us} µs"));
+        let sync = if cfg!(target_os = "macos") { "F_FULLFSYNC" } else { "fdatasync" };
         let text =
-            format!("RWF_DSYNC {dsync}, write and fdatasync {write_sync_us} µs (medians, 4 KiB)");
+            format!("RWF_DSYNC {dsync}, write and {sync} {write_sync_us} µs (medians, 4 KiB)");
         let rating = if best_us > SLOW_WRITE_US { Rating::Warn } else { Rating::Ok };
         self.add_finding(rating, "durable write", text);
     }
@@ -226,8 +227,10 @@ impl Report {
             self.add_value("backend", "io_uring");
             self.add_finding(Rating::Ok, "backend", "io_uring");
         } else {
-            self.add_value("backend", "blocking");
-            self.add_finding(Rating::Warn, "backend", format!("blocking: {reason}"));
+            let name = disk.backend_name();
+            let reason = if reason.is_empty() { "use Linux in production" } else { reason };
+            self.add_value("backend", name);
+            self.add_finding(Rating::Warn, "backend", format!("{name}: {reason}"));
         }
         self.add_value("backend_reason", reason);
     }

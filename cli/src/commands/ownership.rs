@@ -1,13 +1,10 @@
 //! Chooses the owner of the files that a command creates when root runs it.
 
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, absolute};
 
 use rustix::process::{Gid, Uid, geteuid};
-use rustix::thread::{
-    CapabilitiesSecureBits, capabilities_secure_bits, set_capabilities_secure_bits,
-    set_thread_res_gid, set_thread_res_uid,
-};
 
 /// When running as root, switches this thread to the user and group that own `path` (or its nearest
 /// existing ancestor), so that new files belong to them. Otherwise the server, which runs as that
@@ -22,15 +19,27 @@ pub(super) fn switch_to_owner_of(path: &Path) {
         return;
     }
 
-    // Some containers forbid these calls. Errors are ignored, and the files then belong to root.
-    if keep_capabilities().is_ok() {
-        let _ = set_thread_res_gid(None, Some(Gid::from_raw(metadata.gid())), None);
-        let _ = set_thread_res_uid(None, Some(Uid::from_raw(metadata.uid())), None);
-    }
+    // Some containers forbid the switch. Errors are ignored, and the files then belong to root.
+    let _ = switch_to(Uid::from_raw(metadata.uid()), Gid::from_raw(metadata.gid()));
 }
 
-/// Prevents the kernel from dropping the capabilities of root when the user id changes.
-fn keep_capabilities() -> rustix::io::Result<()> {
+#[cfg(target_os = "linux")]
+fn switch_to(user: Uid, group: Gid) -> io::Result<()> {
+    use rustix::thread::{
+        CapabilitiesSecureBits, capabilities_secure_bits, set_capabilities_secure_bits,
+        set_thread_res_gid, set_thread_res_uid,
+    };
+
+    // This keeps the kernel from dropping the capabilities of root when the user id changes.
     let bits = capabilities_secure_bits()?;
-    set_capabilities_secure_bits(bits | CapabilitiesSecureBits::NO_SETUID_FIXUP)
+    set_capabilities_secure_bits(bits | CapabilitiesSecureBits::NO_SETUID_FIXUP)?;
+    let switched_group = set_thread_res_gid(None, Some(group), None);
+    set_thread_res_uid(None, Some(user), None)?;
+    Ok(switched_group?)
+}
+
+/// Other systems cannot change the user and keep the capabilities of root.
+#[cfg(not(target_os = "linux"))]
+fn switch_to(_user: Uid, _group: Gid) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
 }

@@ -9,13 +9,13 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use cairnlog_engine::errors::ChangeError;
+use cairnlog_engine::internals::free_bytes;
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::{LogReader, Lsn, Verdict};
 use cairnlog_replication::lineage::{self, LineageError, RolledBack};
 use indicatif::BinaryBytes;
 use serde_json::json;
 
-use super::doctor::file_system::free_bytes;
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
 use super::stream::print_paused_expiry;

@@ -6,12 +6,12 @@ use std::path::Path;
 use cairnlog_engine::Log;
 use cairnlog_engine::answers::Archive;
 use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::internals::free_bytes;
 use cairnlog_engine::replica::Replica;
 use cairnlog_replication::backup::directories;
 use indicatif::BinaryBytes;
 use serde_json::json;
 
-use super::doctor::file_system::free_bytes;
 use super::location::of_all_logs;
 use super::ownership::switch_to_owner_of;
 use super::trim::segment_bytes;

@@ -30,6 +30,7 @@ mod output;
 mod processing;
 mod results;
 mod run;
+mod signal_watch;
 mod stop;
 pub(crate) mod supervisor;
 

@@ -37,12 +37,12 @@ pub(crate) fn cairnlog(command: &str, directory: &Path) -> Command {
     cairnlog
 }
 
-/// `cairnlog COMMAND`, with pipes and without `CAIRNLOG_*` variables. The command may have several
-/// words.
+/// `cairnlog COMMAND`, with pipes and without `CAIRNLOG_*` variables, except the one that
+/// selects the disk driver. The command may have several words.
 pub(crate) fn bare(command: &str) -> Command {
     let mut cairnlog = Command::new(env!("CARGO_BIN_EXE_cairnlog"));
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("CAIRNLOG_") {
+        if name.to_string_lossy().starts_with("CAIRNLOG_") && name != "CAIRNLOG_BACKEND" {
             cairnlog.env_remove(name);
         }
     }

@@ -4,22 +4,20 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cairnlog_engine::disk::BackendChoice;
-
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{answer, assert_code, bare, cairnlog, feed};
+use crate::fuse::backend::Backend;
 use crate::fuse::faults::{Faults, Unreadable};
 use crate::fuse::filesystem::Way;
-use crate::fuse::mount::{Mount, under_both_drivers};
-use crate::fuse::program::flag;
+use crate::fuse::mount::{Mount, under_each_driver};
 use crate::fuse::store::Store;
 use crate::load::{Load, check, rate};
 use crate::replicas::{Cluster, Loopback, newest_batches};
 
 /// Three nodes. The log of node 1 is on this file system. On a busy machine, short heartbeats would
 /// come too late, and another node would lead before the fault has an effect.
-fn cluster_on(mount: &Mount, backend: BackendChoice) -> Cluster<Loopback> {
-    let flags = ["--segment-bytes", "64KiB", "--heartbeat-ms", "200", "--backend", flag(backend)];
+fn cluster_on(mount: &Mount, backend: Backend) -> Cluster<Loopback> {
+    let flags = ["--segment-bytes", "64KiB", "--heartbeat-ms", "200", "--backend", backend.flag()];
     let mut cluster = Cluster::prepared(Loopback, &flags);
     std::os::unix::fs::symlink(mount.log(), cluster.directory(1)).unwrap();
     std::fs::create_dir(mount.log()).unwrap();
@@ -30,7 +28,7 @@ fn cluster_on(mount: &Mount, backend: BackendChoice) -> Cluster<Loopback> {
 /// Node 1 leads until its disk has this fault. It must report the event `said`, and another node
 /// must lead. Appends go on, and acknowledged records are kept.
 fn is_replaced_with(fault: impl Fn(&Mount), said: &str) {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         let cluster = cluster_on(&mount, backend);
         cluster.promote(1);
@@ -67,7 +65,7 @@ fn d18_a_leader_on_a_slow_disk_is_replaced() {
 /// another node.
 #[test]
 fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         let cluster = cluster_on(&mount, backend);
         cluster.promote(2);
@@ -89,7 +87,7 @@ fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
 /// from the leader.
 #[test]
 fn d4_a_node_with_an_unreadable_sector_recovers() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         let mut cluster = cluster_on(&mount, backend);
         cluster.promote(2);
@@ -101,7 +99,7 @@ fn d4_a_node_with_an_unreadable_sector_recovers() {
         let (segment, batches) = newest_batches(&mount.log());
         let inode = segment.metadata().unwrap().ino();
         // Without its first batch, the segment keeps only its header.
-        let index = if backend == BackendChoice::Blocking { 0 } else { batches.len() / 2 };
+        let index = if backend == Backend::Blocking { 0 } else { batches.len() / 2 };
         let at = batches[index];
         mount
             .device
@@ -125,7 +123,7 @@ fn d4_a_node_with_an_unreadable_sector_recovers() {
 /// fail.
 #[test]
 fn d4_a_voter_with_an_unreadable_sector_recovers() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         let mut cluster = cluster_on(&mount, backend);
         cluster.promote(2);
@@ -155,9 +153,9 @@ fn d4_a_voter_with_an_unreadable_sector_recovers() {
 /// Each write and each sync takes 100 ms, on all nodes.
 #[test]
 fn d18_nodes_on_slow_disks_elect_a_leader() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mounts = [(); 3].map(|()| Mount::that_hangs(Way::Cached));
-        let flags = ["--segment-bytes", "64KiB", "--backend", flag(backend)];
+        let flags = ["--segment-bytes", "64KiB", "--backend", backend.flag()];
         let mut cluster = Cluster::prepared(Loopback, &flags);
         for (number, mount) in (1..).zip(&mounts) {
             std::os::unix::fs::symlink(mount.log(), cluster.directory(number)).unwrap();
@@ -181,7 +179,7 @@ fn d18_nodes_on_slow_disks_elect_a_leader() {
 #[test]
 #[ignore = "for measurements, with CAIRNLOG_ROUNDS"]
 fn a_second_disk_doubles_the_rate() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let disks = [(), ()].map(|()| Mount::new(Store::default(), Way::Direct));
         let directory = disks[0].log();
         let second = directory.join("logs/2");
@@ -190,7 +188,7 @@ fn a_second_disk_doubles_the_rate() {
         let mut serve = cairnlog("serve", &directory);
         serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
         serve.args(["--segment-bytes", "16MiB", "--retain-bytes", "64MiB", "--backend"]);
-        let server = Node::start(serve.arg(flag(backend)));
+        let server = Node::start(serve.arg(backend.flag()));
         let client = |command: &str| {
             let mut client = bare(command);
             client.args(["--server", &server.quic]);

@@ -1,15 +1,16 @@
 //! Single disk errors and their exact results: failed writes, syncs and reads, short writes, and a
 //! file system that turns read-only.
 
-use cairnlog_engine::disk::{BackendChoice, DurableWrite};
+use cairnlog_engine::disk::DurableWrite;
 use cairnlog_engine::errors::{AppendError, OpenError, ReadError, is_of_the_medium};
 use cairnlog_engine::{Log, LogReader, Lsn, Record, Verdict};
 use fuser::Errno;
 
 use crate::common::{Random, answer, assert_code, cairnlog};
+use crate::fuse::backend::Backend;
 use crate::fuse::faults::{Effect, Faults, Operation};
 use crate::fuse::filesystem::Way;
-use crate::fuse::mount::{Mount, under_both_drivers};
+use crate::fuse::mount::{Mount, under_each_driver};
 use crate::fuse::program::{append_lines, assert_refused, line, lines_in, lsns};
 use crate::fuse::store::{Lost, Store};
 use crate::fuse::workload::{Model, config};
@@ -22,7 +23,7 @@ fn lines(count: u64) -> Vec<String> {
 
 /// Fails one operation below the binary. The exit code must match the error, and every printed LSN
 /// must survive a power cut. Returns the exit code, or `None` if the run had fewer operations.
-fn program_meets(backend: BackendChoice, operation: Operation, nth: u64) -> Option<i32> {
+fn program_meets(backend: Backend, operation: Operation, nth: u64) -> Option<i32> {
     let mount = Mount::new(Store::default(), Way::Cached);
     let first = lines(10);
     assert_code(&append_lines(&mount.log(), backend, &first), 0);
@@ -51,7 +52,7 @@ fn program_meets(backend: BackendChoice, operation: Operation, nth: u64) -> Opti
 }
 
 fn program_is_poisoned(operation: Operation) {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         // The first ten operations may belong to the self-test of a segment, which is then
         // repeated.
         let nths = (1..40).step_by(4);
@@ -88,7 +89,7 @@ fn wait_until_quiet(mount: &Mount) {
 
 #[test]
 fn d3_eio_on_fsync_is_final() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         for together in [1, 4] {
             let mount = Mount::new(Store::default(), Way::Direct);
             let config = config(backend, DurableWrite::WriteThenSync);
@@ -114,8 +115,8 @@ fn d3_eio_on_fsync_is_final() {
 
 #[test]
 fn d1_short_write_is_completed() {
-    under_both_drivers(|backend| {
-        let uring = backend == BackendChoice::Uring;
+    under_each_driver(|backend| {
+        let uring = backend == Backend::Uring;
         let mount = Mount::new(Store::default(), if uring { Way::Cached } else { Way::Direct });
         if uring {
             // Not every write, because FUSE cannot handle that: see `cases_nth`.
@@ -143,7 +144,7 @@ struct SegmentedLog {
 }
 
 /// Makes a log with several segments.
-fn segments(backend: BackendChoice) -> SegmentedLog {
+fn segments(backend: Backend) -> SegmentedLog {
     let mount = Mount::new(Store::default(), Way::Cached);
     let mut model = Model::default();
     let (log, _) = Log::open(mount.log(), config(backend, DurableWrite::Dsync)).unwrap();
@@ -181,7 +182,7 @@ fn read_on(
 
 #[test]
 fn d4_eio_on_read_of_a_sealed_segment() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let SegmentedLog { mount, mut model, starts } = segments(backend);
         let name = "00000000000000000002.seg";
         let (log, _) = Log::open(mount.log(), config(backend, DurableWrite::Dsync)).unwrap();
@@ -229,7 +230,7 @@ fn d4_eio_on_read_of_a_sealed_segment() {
 
 #[test]
 fn d4_eio_at_the_end_of_the_log_is_no_torn_tail() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let SegmentedLog { mount, mut model, .. } = segments(backend);
         let config = config(backend, DurableWrite::Dsync);
         let last = "00000000000000000005.seg";
@@ -246,7 +247,7 @@ fn d4_eio_at_the_end_of_the_log_is_no_torn_tail() {
 
 #[test]
 fn d20_read_only_remount() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         for durable_write in [DurableWrite::Dsync, DurableWrite::WriteThenSync] {
             let SegmentedLog { mount, mut model, .. } = segments(backend);
             let config = config(backend, durable_write);

@@ -9,8 +9,8 @@ use crate::common::serving::{Node, eventually};
 use crate::common::{Random, assert_code, bare, cairnlog, feed, lines_of};
 use crate::fuse::faults::Faults;
 use crate::fuse::filesystem::Way;
-use crate::fuse::mount::{Mount, under_both_drivers};
-use crate::fuse::program::{append, append_lines, assert_refused, flag, line, lines_in, lsns};
+use crate::fuse::mount::{Mount, under_each_driver};
+use crate::fuse::program::{append, append_lines, assert_refused, line, lines_in, lsns};
 use crate::fuse::store::{Lost, Store};
 use crate::fuse::workload::{Model, Stop, config};
 use cairnlog_engine::Log;
@@ -22,7 +22,7 @@ const DESCRIPTORS_MAX: u32 = 60;
 
 #[test]
 fn d5_enospc_is_retryable_and_appends_resume() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         for durable_write in [DurableWrite::Dsync, DurableWrite::WriteThenSync] {
             let mount = Mount::new(Store::default(), Way::Cached);
             let config = config(backend, durable_write);
@@ -55,7 +55,7 @@ fn d5_enospc_is_retryable_and_appends_resume() {
 
 #[test]
 fn d5_a_log_on_a_full_disk_opens_and_reads() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Direct);
         let config = config(backend, DurableWrite::Dsync);
         let mut model = Model::default();
@@ -84,7 +84,7 @@ fn d5_a_log_on_a_full_disk_opens_and_reads() {
 
 #[test]
 fn d5_the_program_reports_a_full_disk() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         mount.device.faults(|faults| faults.bytes_max = Some(300 << 10));
         let all: Vec<String> = (0..1500).map(|number| line(0, number)).collect();
@@ -105,7 +105,7 @@ fn d5_the_program_reports_a_full_disk() {
 /// next run, which continues after the last stored line, would leave a gap.
 #[test]
 fn d5_a_repeated_import_leaves_no_gap() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let input: Vec<String> = (0..2500).map(|number| line(0, number)).collect();
         let mount = Mount::new(Store::default(), Way::Direct);
         let done = AtomicBool::new(false);
@@ -152,7 +152,7 @@ impl Drop for Raise<'_> {
 
 #[test]
 fn d5_ordered_tickets_leave_no_gap() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Direct);
         let (log, _) = Log::open(mount.log(), config(backend, DurableWrite::Dsync)).unwrap();
         // The first segment is full, and there is no room for another one.
@@ -184,7 +184,7 @@ fn d5_ordered_tickets_leave_no_gap() {
 /// Runs with 4 descriptors, then 5, and so on, until they are enough.
 #[test]
 fn d21_emfile() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         let mut there = Vec::new();
         for (refused, descriptors) in (4..DESCRIPTORS_MAX).enumerate() {
@@ -220,7 +220,7 @@ fn d21_emfile() {
 /// Commands that only read must not report damage when they cannot open a file.
 #[test]
 fn d21_emfile_is_no_damage() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         let all: Vec<String> = (0..400).map(|number| line(0, number)).collect();
         assert_code(&append_lines(&mount.log(), backend, &all), 0);
@@ -265,7 +265,7 @@ fn look(mount: &Mount, there: Vec<String>, new: &[String], printed: &[usize]) ->
 
 #[test]
 fn s6_a_second_process_is_refused_until_the_first_one_dies() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         let writer = crate::fuse::program::Writer::start(&mount.log(), backend, 0, 1);
         writer.wait_for_first_lsn();
@@ -281,10 +281,10 @@ fn s6_a_second_process_is_refused_until_the_first_one_dies() {
 /// then.
 #[test]
 fn d5_a_server_on_a_full_disk_reports_it_and_resumes() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
         let mut serve = cairnlog("serve", &mount.log());
-        serve.args(["--segment-bytes", "64KiB", "--backend", flag(backend)]);
+        serve.args(["--segment-bytes", "64KiB", "--backend", backend.flag()]);
         serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
         let node = Node::start(&mut serve);
         node.wait_until_ready();

@@ -6,13 +6,14 @@
 //! and accept appends.
 
 use cairnlog_engine::Verdict;
-use cairnlog_engine::disk::{BackendChoice, DurableWrite};
+use cairnlog_engine::disk::DurableWrite;
 use fuser::Errno;
 
 use crate::common::Random;
+use crate::fuse::backend::Backend;
 use crate::fuse::faults::{Effect, Operation};
 use crate::fuse::filesystem::Way;
-use crate::fuse::mount::{Mount, under_both_drivers};
+use crate::fuse::mount::{Mount, under_each_driver};
 use crate::fuse::store::{Lost, Store};
 use crate::fuse::workload::{Model, Stop, config};
 
@@ -32,7 +33,7 @@ const UNTOUCHED_MAX: u64 = 4;
 struct Each {
     operation: Operation,
     effect: Effect,
-    backend: BackendChoice,
+    backend: Backend,
     ways: [Way; 2],
     durable_writes: [DurableWrite; 2],
     /// 1 tries every operation, 3 every third one. Odd, so that all modes are used.
@@ -51,7 +52,7 @@ struct Ends {
 }
 
 impl Each {
-    fn new(operation: Operation, effect: Effect, backend: BackendChoice) -> Each {
+    fn new(operation: Operation, effect: Effect, backend: Backend) -> Each {
         let ways = WAYS;
         let durable_writes = DURABLE_WRITES;
         Each { operation, effect, backend, ways, durable_writes, step: 1 }
@@ -104,14 +105,14 @@ impl Each {
 }
 
 fn fail_each(operation: Operation, effect: Effect) {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         assert!(Each::new(operation, effect, backend).run().struck > 0);
     });
 }
 
 #[test]
 fn d2_each_write_fails() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let ends = Each::new(Operation::Write, EIO, backend).run();
         assert!(ends.poisoned > 20 && ends.torn > 0, "{ends:?}");
     });
@@ -119,7 +120,7 @@ fn d2_each_write_fails() {
 
 #[test]
 fn d5_writes_find_no_room() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mut each = Each::new(Operation::Write, ENOSPC, backend);
         each.step = 3;
         each.run();
@@ -132,10 +133,10 @@ fn d5_writes_find_no_room() {
 /// reports success. No program could detect that.
 #[test]
 fn d1_short_writes_are_completed() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mut each = Each::new(Operation::Write, Effect::Short, backend);
         each.step = 3;
-        if backend == BackendChoice::Uring {
+        if backend == Backend::Uring {
             each.ways = [Way::Cached; 2];
         }
         let ends = each.run();
@@ -145,7 +146,7 @@ fn d1_short_writes_are_completed() {
 
 #[test]
 fn d3_each_sync_fails() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mut each = Each::new(Operation::Sync, EIO, backend);
         each.durable_writes = [DurableWrite::WriteThenSync; 2];
         let ends = each.run();
@@ -160,7 +161,7 @@ fn d3_c7_each_sync_of_the_directory_fails() {
 
 #[test]
 fn d4_reads_fail() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mut each = Each::new(Operation::Read, EIO, backend);
         each.step = 3;
         assert!(each.run().struck > 5);
@@ -169,7 +170,7 @@ fn d4_reads_fail() {
 
 #[test]
 fn d4_opens_fail() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mut each = Each::new(Operation::Open, EIO, backend);
         each.step = 3;
         assert!(each.run().struck > 5);
@@ -208,7 +209,7 @@ fn d2_each_unlink_fails() {
 
 #[test]
 fn c2_c4_the_power_goes_in_each_write() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         // Chance decides which bytes remain. Rarely, no batch is torn.
         let torn =
             (0..5).any(|_| Each::new(Operation::Write, Effect::PowerOff, backend).run().torn > 0);
@@ -219,7 +220,7 @@ fn c2_c4_the_power_goes_in_each_write() {
 /// Row C6.
 #[test]
 fn c2_c3_the_power_goes_in_syncs() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mut each = Each::new(Operation::Sync, Effect::PowerOff, backend);
         each.step = 3;
         each.durable_writes = [DurableWrite::WriteThenSync; 2];
@@ -229,7 +230,7 @@ fn c2_c3_the_power_goes_in_syncs() {
 
 #[test]
 fn c5_c7_c9_the_power_goes_in_each_directory_change() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         for operation in [
             Operation::Create,
             Operation::Rename,

@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use cairnlog_engine::Log;
-use cairnlog_engine::disk::{BackendChoice, DurableWrite};
+use cairnlog_engine::disk::DurableWrite;
 
 use crate::common::Random;
+use crate::fuse::backend::Backend;
 use crate::fuse::faults::{Effect, Operation};
 use crate::fuse::filesystem::Way;
-use crate::fuse::mount::{Mount, under_both_drivers};
+use crate::fuse::mount::{Mount, under_each_driver};
 use crate::fuse::program::{Writer, line, lines_in};
 use crate::fuse::store::{Lost, Store};
 use crate::fuse::workload::{Model, config};
@@ -52,7 +53,7 @@ impl Known {
 }
 
 /// Each round appends until the process is killed. If `cut` returns a value, the power is cut too.
-fn rounds(backend: BackendChoice, cut: fn(u64) -> Option<Lost>) {
+fn rounds(backend: Backend, cut: fn(u64) -> Option<Lost>) {
     let mut random = Random::new();
     let mut mount = Mount::new(Store::default(), Way::Cached);
     let mut known = Known { lines: Vec::new(), acknowledged: 0 };
@@ -82,17 +83,17 @@ fn rounds(backend: BackendChoice, cut: fn(u64) -> Option<Lost>) {
 
 #[test]
 fn c1_kill_9_loses_nothing_acknowledged() {
-    under_both_drivers(|backend| rounds(backend, |_| None));
+    under_each_driver(|backend| rounds(backend, |_| None));
 }
 
 #[test]
 fn c2_power_cut_loses_only_what_was_not_acknowledged() {
-    under_both_drivers(|backend| rounds(backend, |_| Some(Lost::All)));
+    under_each_driver(|backend| rounds(backend, |_| Some(Lost::All)));
 }
 
 #[test]
 fn c3_power_cut_keeps_any_sectors_and_kills_come_between() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         rounds(backend, |round| (!round.is_multiple_of(3)).then_some(Lost::Some));
     });
 }
@@ -100,7 +101,7 @@ fn c3_power_cut_keeps_any_sectors_and_kills_come_between() {
 /// Row D1. The disk ignores `RWF_DSYNC` without saying so. The self-test of the log must notice it.
 #[test]
 fn d1_records_are_synced_if_the_disk_ignores_dsync() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Direct);
         mount.device.ignore_dsync();
         let mut config = config(backend, DurableWrite::Dsync);
@@ -119,7 +120,7 @@ fn d1_records_are_synced_if_the_disk_ignores_dsync() {
 
 #[test]
 fn c7_directory_sync_before_ack() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         for way in [Way::Cached, Way::Direct] {
             let mut random = Random::new();
             let mount = Mount::new(Store::default(), way);
@@ -148,7 +149,7 @@ fn c7_directory_sync_before_ack() {
 }
 
 /// Cuts the power in the middle of a write.
-fn torn(backend: BackendChoice, nth: u64, random: &mut Random, model: &mut Model) -> Mount {
+fn torn(backend: Backend, nth: u64, random: &mut Random, model: &mut Model) -> Mount {
     let mount = Mount::new(Store::default(), Way::Cached);
     mount.device.faults(|f| f.arm(Operation::Write, "", nth, Effect::PowerOff));
     let ended = model.run(&mount.log(), &config(backend, DurableWrite::WriteThenSync));
@@ -158,7 +159,7 @@ fn torn(backend: BackendChoice, nth: u64, random: &mut Random, model: &mut Model
 
 #[test]
 fn c8_power_cuts_during_recovery() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mut random = Random::new();
         let config = config(backend, DurableWrite::WriteThenSync);
         for (turn, operation) in

@@ -17,8 +17,8 @@ use crate::common::serving::{Node, eventually};
 use crate::common::{Random, Running, Scratch, assert_code, bare, cairnlog, feed, lines_of};
 use crate::fuse::faults::{Faults, Operation};
 use crate::fuse::filesystem::Way;
-use crate::fuse::mount::{Mount, under_both_drivers};
-use crate::fuse::program::{append, flag, lines_in};
+use crate::fuse::mount::{Mount, under_each_driver};
+use crate::fuse::program::{append, lines_in};
 use crate::fuse::store::{Lost, Store};
 use crate::fuse::workload::{Model, config};
 
@@ -27,7 +27,7 @@ const A_WHILE: Duration = Duration::from_millis(250);
 
 #[test]
 fn d18_slow_disk_stays_bounded() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::new(Store::default(), Way::Direct);
         let mut config = config(backend, DurableWrite::Dsync);
         config.segment_bytes = 1 << 20;
@@ -58,7 +58,7 @@ fn d18_slow_disk_stays_bounded() {
 
 #[test]
 fn d19_a_hung_disk_acknowledges_nothing_until_it_answers() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
         let config = config(backend, DurableWrite::WriteThenSync);
         let (log, _) = Log::open(mount.log(), config.clone()).unwrap();
@@ -91,7 +91,7 @@ fn d19_a_hung_disk_acknowledges_nothing_until_it_answers() {
 
 #[test]
 fn d19_a_deadline_turns_a_hung_disk_into_an_error() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
         let mut config = config(backend, DurableWrite::Dsync);
         config.stall_deadline_ms = 2000;
@@ -124,7 +124,7 @@ fn d19_a_deadline_turns_a_hung_disk_into_an_error() {
 
 #[test]
 fn d19_a_log_on_a_hung_disk_can_be_closed() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
         let mut config = config(backend, DurableWrite::Dsync);
         config.stall_deadline_ms = 2000;
@@ -156,7 +156,7 @@ fn d19_a_log_on_a_hung_disk_can_be_closed() {
 
 #[test]
 fn d19_a_hung_disk_that_dies_poisons_the_log() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Cached);
         let config = config(backend, DurableWrite::Dsync);
         let (log, _) = Log::open(mount.log(), config.clone()).unwrap();
@@ -178,7 +178,7 @@ fn d19_a_hung_disk_that_dies_poisons_the_log() {
 
 #[test]
 fn d19_a_hung_read_delays_no_append() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
         let config = config(backend, DurableWrite::Dsync);
         let mut model = Model::default();
@@ -202,7 +202,7 @@ fn d19_a_hung_read_delays_no_append() {
 
 #[test]
 fn d19_hung_disk_under_the_program() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Cached);
         let mut running = Running::start(&mut append(&mount.log(), backend));
         running.write("one\n");
@@ -229,10 +229,10 @@ fn d19_hung_disk_under_the_program() {
 /// requests meanwhile, and stores the records when the disk answers.
 #[test]
 fn d19_a_server_on_a_hung_disk_goes_on() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
         let mut serve = cairnlog("serve", &mount.log());
-        serve.args(["--segment-bytes", "64KiB", "--backend", flag(backend)]);
+        serve.args(["--segment-bytes", "64KiB", "--backend", backend.flag()]);
         serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]);
         let node = Node::start(&mut serve);
         node.wait_until_ready();
@@ -267,7 +267,7 @@ fn d19_a_server_on_a_hung_disk_goes_on() {
 /// The disk of log 2 hangs. Log 1 goes on, and the server still stops in order.
 #[test]
 fn d19_a_hung_second_disk_stops_one_log() {
-    under_both_drivers(|backend| {
+    under_each_driver(|backend| {
         let mount = Mount::that_hangs(Way::Direct);
         let scratch = Scratch::new();
         let logs = scratch.log().join("logs");
@@ -275,7 +275,7 @@ fn d19_a_hung_second_disk_stops_one_log() {
         std::fs::create_dir(mount.log()).unwrap();
         std::os::unix::fs::symlink(mount.log(), logs.join("2")).unwrap();
         let mut serve = cairnlog("serve", &scratch.log());
-        serve.args(["--segment-bytes", "64KiB", "--backend", flag(backend)]);
+        serve.args(["--segment-bytes", "64KiB", "--backend", backend.flag()]);
         let node = Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));
         node.wait_until_ready();
         let ask = |command: &str, args: &[&str]| {

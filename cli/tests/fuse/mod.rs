@@ -4,6 +4,7 @@
 //! The name of a test starts with its row in `FAULTS.md`. The tests need root and `/dev/fuse`;
 //! otherwise they print a message and pass.
 
+mod backend;
 mod cases_clusters;
 mod cases_errors;
 mod cases_limits;

@@ -21,13 +21,13 @@ use std::sync::{Arc, Once, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cairnlog_engine::disk::BackendChoice;
 use fuser::{Session, SessionACL};
 use rustix::io::ReadWriteFlags;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use rustix::thread::UnshareFlags;
 
 use crate::common::Random;
+use crate::fuse::backend::Backend;
 use crate::fuse::faults::Operation;
 use crate::fuse::filesystem::{CachedDsync, Device, Served, Way};
 use crate::fuse::store::{Lost, Store};
@@ -134,9 +134,9 @@ impl Drop for Mount {
     }
 }
 
-/// Runs a test with both disk drivers, or prints why it is skipped.
-pub(crate) fn under_both_drivers(case: impl Fn(BackendChoice)) {
-    for backend in [BackendChoice::Blocking, BackendChoice::Uring] {
+/// Runs a test with each disk driver, or prints why it is skipped.
+pub(crate) fn under_each_driver(case: impl Fn(Backend)) {
+    for backend in Backend::selected() {
         if let Some(_guard) = guarded() {
             case(backend);
         }

@@ -7,28 +7,18 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cairnlog_engine::disk::BackendChoice;
-
 use crate::common::{SEGMENT, answer, assert_code, cairnlog, feed};
-
-/// The value for `--backend`.
-pub(crate) fn flag(backend: BackendChoice) -> &'static str {
-    match backend {
-        BackendChoice::Auto => "auto",
-        BackendChoice::Uring => "uring",
-        BackendChoice::Blocking => "blocking",
-    }
-}
+use crate::fuse::backend::Backend;
 
 /// `cairnlog append --print-lsn` with short segments and this disk driver.
-pub(crate) fn append(log: &Path, backend: BackendChoice) -> Command {
+pub(crate) fn append(log: &Path, backend: Backend) -> Command {
     let mut command = cairnlog("append", log);
-    command.args(SEGMENT).args(["--print-lsn", "--backend", flag(backend)]);
+    command.args(SEGMENT).args(["--print-lsn", "--backend", backend.flag()]);
     command
 }
 
 /// Appends lines. The command may fail.
-pub(crate) fn append_lines(log: &Path, backend: BackendChoice, lines: &[String]) -> Output {
+pub(crate) fn append_lines(log: &Path, backend: Backend, lines: &[String]) -> Output {
     feed(&mut append(log, backend), (lines.join("\n") + "\n").as_bytes())
 }
 
@@ -71,7 +61,7 @@ pub(crate) fn line(round: u64, number: u64) -> String {
 
 impl Writer {
     /// Starts the command, and feeds it `at_once` lines at a time.
-    pub(crate) fn start(log: &Path, backend: BackendChoice, round: u64, at_once: u64) -> Writer {
+    pub(crate) fn start(log: &Path, backend: Backend, round: u64, at_once: u64) -> Writer {
         let mut command = append(log, backend);
         let mut child = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();

@@ -9,15 +9,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use cairnlog_engine::disk::{BackendChoice, DurableWrite};
+use cairnlog_engine::disk::DurableWrite;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
 use cairnlog_engine::offline::verify;
 use cairnlog_engine::{Config, Log, LogReader, Lsn, Record, Ticket, Verdict};
 
+use crate::fuse::backend::Backend;
+
 /// Short segments, few spares, and no records in memory, so that every operation uses the files.
-pub(crate) fn config(backend: BackendChoice, durable_write: DurableWrite) -> Config {
+pub(crate) fn config(backend: Backend, durable_write: DurableWrite) -> Config {
     let mut config = Config::with_segment_bytes(64 << 10);
-    config.backend = backend;
+    backend.apply_to(&mut config);
     config.durable_write = Some(durable_write);
     config.hot_bytes_max = 0;
     config.spare_segments_max = 1;

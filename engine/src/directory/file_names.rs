@@ -109,11 +109,12 @@ pub(crate) fn is_unknown(name: &str) -> bool {
 
 /// Whether a directory with only this file counts as empty.
 ///
-/// `lost+found` belongs to the file system. The list of backups is ignored because a running server
-/// recreates it, even while an operator is emptying the directory.
+/// `lost+found` belongs to the file system, and `.DS_Store` to the Finder of macOS. The list of
+/// backups is ignored because a running server recreates it, even while an operator is emptying the
+/// directory.
 #[must_use]
 pub fn leaves_directory_empty(name: &str) -> bool {
-    name == "lost+found" || is_backup_list(name)
+    name == "lost+found" || name == ".DS_Store" || is_backup_list(name)
 }
 
 /// Whether this is the list of a server's backups, or an unfinished version of it.

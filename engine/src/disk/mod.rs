@@ -7,8 +7,10 @@
 
 mod backend;
 mod buffer;
+mod error_codes;
 mod filesystem;
-mod os;
+pub(crate) mod os;
+pub(crate) mod priority;
 mod process;
 mod running;
 #[cfg(feature = "sim")]
@@ -22,6 +24,7 @@ pub(crate) use backend::BlockingQueue;
 pub use backend::{Backend, BackendChoice};
 pub(crate) use buffer::release_maps_unused_for;
 pub use buffer::{ALIGNMENT, Aligned, Appendable, Pool, Shared};
+pub(crate) use error_codes::{device_error, is_medium_error, is_process_error};
 pub use filesystem::{check_locks, direct_block_bytes, has_copies};
 pub use os::{CONTROL_DIRECTORY, DurableWrite, LOGS_DIRECTORY, OsDisk, Probe};
 pub(crate) use process::Process;

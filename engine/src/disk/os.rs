@@ -1,7 +1,9 @@
 //! The real disk: one directory, accessed by system calls.
 //!
-//! It uses O_DIRECT if the file system supports it, chooses between io_uring and blocking calls,
-//! and measures which method of durable writes is faster.
+//! On Linux it uses O_DIRECT if the file system supports it, chooses between io_uring and blocking
+//! calls, and measures which method of durable writes is faster. The *portable driver* does none of
+//! that: it writes through the page cache, and then syncs. It is the only driver on macOS and
+//! Windows. `unix` and `windows` hold the calls that differ between the systems.
 //!
 //! Invariants
 //!  OS-1. A file is synced only through the descriptor that wrote it, because a new descriptor does
@@ -16,29 +18,36 @@
 //!  OS-5. Names are resolved in the directory that was opened, even if it was moved since.
 //!      `is_in_place` reports the move. Test: `a_moved_directory_stays_the_same_log`.
 
+#[cfg_attr(not(target_os = "linux"), path = "os/no_direct.rs")]
+mod direct;
 mod file;
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
 
 pub(super) use file::OsFile;
 #[cfg(all(target_os = "linux", feature = "uring"))]
 pub(super) use file::into_fatal_sync_error;
+pub use system::{free_bytes, sync_directory};
+#[cfg(unix)]
+use unix as system;
+#[cfg(windows)]
+use windows as system;
 
 use std::any::Any;
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io;
-
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{AtFlags, Dir, FallocateFlags, FileType, Mode, OFlags, stat, statat};
-use rustix::io::Errno;
-
 use super::backend::{Backend, BackendChoice, BlockingQueue, choose_backend, new_uring_queue};
-use super::filesystem::{check_locks, choose_copy_on_write, is_same_file, supports_dsync};
+use super::filesystem::choose_copy_on_write;
 use super::running::running_ms;
 use super::{ALIGNMENT, Access, Aligned, Disk, DiskFile, Entry, EntryKind, WriteQueue};
+use system::Directory;
 
 /// A subdirectory for the application, which the engine ignores. Servers keep their coordination
 /// state there.
@@ -49,9 +58,6 @@ const UNLISTED_DIRECTORIES: [&str; 4] = [".", "..", CONTROL_DIRECTORY, LOGS_DIRE
 const LOCK_NAME: &str = "lock";
 /// Rounds of the self-test: enough for a median that ignores one slow flush.
 const SELF_TEST_ROUNDS: usize = 5;
-/// Maximum number of `fallocate` attempts. On some file systems a signal interrupts it and undoes
-/// its work.
-const ALLOCATE_TRIES: u32 = 4;
 
 /// How bytes are made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +84,37 @@ pub struct Probe {
     pub backend_reason: String,
 }
 
+/// How a file is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OpenMode {
+    Read,
+    Write,
+    /// For reading and writing. The file must not exist.
+    CreateNew,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LockMode {
+    Shared,
+    Exclusive,
+}
+
+/// What a name in the directory refers to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FileKind {
+    /// A regular file of this many bytes.
+    File(u64),
+    Directory,
+    Other,
+}
+
+/// Which system calls a disk uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Driver {
+    Linux(BackendChoice),
+    Portable,
+}
+
 /// One directory of this machine.
 #[derive(Debug)]
 pub struct OsDisk {
@@ -85,15 +122,11 @@ pub struct OsDisk {
     /// The path as it was given, with symbolic links unresolved. The next open will use this path,
     /// so `is_in_place` checks it.
     given_path: PathBuf,
-    /// The root directory of the process at open, to detect a `chroot`. After a `chroot`,
-    /// `given_path` no longer refers to the same directory.
-    root: Option<FileId>,
-    directory: File,
+    directory: Directory,
+    driver: Driver,
     probe: Probe,
     /// Whether the file system is known to honour `RWF_DSYNC`.
     supports_dsync: bool,
-    /// Whether to fall back to blocking calls if a ring cannot be created.
-    may_fall_back: bool,
     /// Why blocking calls are in use although the probe found io_uring.
     ring_failure: OnceLock<String>,
     /// True for `DurableWrite::WriteThenSync`. Shared with every open file.
@@ -101,33 +134,52 @@ pub struct OsDisk {
 }
 
 impl OsDisk {
-    /// Opens a directory. With `create`, a missing directory is created durably.
+    /// Opens a directory. With `create`, a missing directory is created durably. On macOS and
+    /// Windows, the disk uses the portable driver.
     ///
     /// # Errors
     /// `Unsupported` if io_uring is required but not available, or an error of opening the
     /// directory.
     pub fn open(path: &Path, create: bool, choice: BackendChoice) -> io::Result<OsDisk> {
+        if direct::IS_AVAILABLE {
+            OsDisk::open_with(path, create, Driver::Linux(choice))
+        } else if choice == BackendChoice::Uring {
+            Err(io::Error::new(io::ErrorKind::Unsupported, "io_uring is available only on Linux"))
+        } else {
+            OsDisk::open_portable(path, create)
+        }
+    }
+
+    /// Like [`OsDisk::open`], with the portable driver also on Linux: blocking writes through the
+    /// page cache, each followed by a sync.
+    ///
+    /// # Errors
+    /// The directory could not be created or opened.
+    pub fn open_portable(path: &Path, create: bool) -> io::Result<OsDisk> {
+        OsDisk::open_with(path, create, Driver::Portable)
+    }
+
+    fn open_with(path: &Path, create: bool, driver: Driver) -> io::Result<OsDisk> {
         if create && !path.exists() {
             create_directory(path)?;
         }
 
         let given_path = std::path::absolute(path)?;
         let path = path.canonicalize()?;
-        let root = root_id();
-        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let open = || rustix::fs::open(&path, flags, Mode::empty());
-        let directory = File::from(rustix::io::retry_on_intr(open)?);
+        let directory = Directory::open(&path)?;
 
-        let (backend, backend_reason) = choose_backend(choice)?;
-        let supports_dsync = supports_dsync(&directory);
+        let (backend, backend_reason) = match driver {
+            Driver::Linux(choice) => choose_backend(choice)?,
+            Driver::Portable => (Backend::Blocking, String::new()),
+        };
+        let supports_dsync = driver != Driver::Portable && direct::supports_dsync(&directory);
         Ok(OsDisk {
             path,
             given_path,
-            root,
             directory,
+            driver,
             probe: Probe { backend, backend_reason },
             supports_dsync,
-            may_fall_back: choice != BackendChoice::Uring,
             ring_failure: OnceLock::new(),
             write_then_sync: Arc::new(AtomicBool::new(!supports_dsync)),
         })
@@ -146,35 +198,20 @@ impl OsDisk {
     }
 
     /// Sets the method of durable writes, whatever the file system supports. A later self-test can
-    /// change it.
+    /// change it. The portable driver always writes and then syncs.
     pub fn set_durable_write(&self, durable_write: DurableWrite) {
-        let write_then_sync = durable_write == DurableWrite::WriteThenSync;
+        let write_then_sync =
+            durable_write == DurableWrite::WriteThenSync || self.driver == Driver::Portable;
         self.write_then_sync.store(write_then_sync, Ordering::Relaxed);
     }
 
-    fn open_file(&self, name: &str, flags: OFlags) -> io::Result<OsFile> {
-        let cached = self.open_at(name, flags)?;
-        if !cached.metadata()?.is_file() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
-        }
-
-        // The file exists now. Open a second descriptor for direct I/O.
-        let flags = flags.difference(OFlags::CREATE | OFlags::EXCL);
-        let direct = match self.open_at(name, flags | OFlags::DIRECT) {
-            Ok(file) => Some(file),
-            // The file system does not support O_DIRECT.
-            Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => None,
-            Err(error) => return Err(error),
+    fn open_file(&self, name: &str, mode: OpenMode) -> io::Result<OsFile> {
+        let cached = self.directory.open_file(name, mode)?;
+        let direct = match self.driver {
+            Driver::Linux(_) => direct::open(&self.directory, name, mode)?,
+            Driver::Portable => None,
         };
-        OsFile::new(cached, direct, Arc::clone(&self.write_then_sync))
-    }
-
-    fn open_at(&self, name: &str, flags: OFlags) -> io::Result<File> {
-        // `NONBLOCK` keeps the call from hanging if the name is a FIFO.
-        let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
-        let mode = Mode::from_raw_mode(0o640);
-        let open = || rustix::fs::openat(&self.directory, name, flags, mode);
-        Ok(File::from(rustix::io::retry_on_intr(open)?))
+        Ok(OsFile::new(cached, direct, mode, Arc::clone(&self.write_then_sync)))
     }
 
     /// Returns `ring`, or a blocking queue if the ring could not be created and falling back is
@@ -184,48 +221,22 @@ impl OsDisk {
         ring: io::Result<Box<dyn WriteQueue>>,
     ) -> io::Result<Box<dyn WriteQueue>> {
         match ring {
-            Err(error) if self.may_fall_back => {
+            Err(error) if self.driver != Driver::Linux(BackendChoice::Uring) => {
                 let _ = self.ring_failure.set(format!("io_uring is not available: {error}"));
                 Ok(Box::new(BlockingQueue::default()))
             }
             ring => ring,
         }
     }
+}
 
-    fn open_lock_file(&self, flags: OFlags) -> io::Result<File> {
-        let file = self.open_at(LOCK_NAME, flags)?;
-        if file.metadata()?.is_file() {
-            Ok(file)
-        } else {
-            Err(io::Error::new(io::ErrorKind::InvalidInput, "the lock is not a regular file"))
-        }
+/// OS-3.
+fn require_regular_file(file: &File) -> io::Result<()> {
+    if file.metadata()?.is_file() {
+        Ok(())
+    } else {
+        Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"))
     }
-}
-
-/// Identifies a file or directory on this machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct FileId {
-    device: u64,
-    inode: u64,
-}
-
-/// The root directory of this process.
-fn root_id() -> Option<FileId> {
-    let root = std::fs::metadata("/").ok()?;
-    Some(FileId { device: root.dev(), inode: root.ino() })
-}
-
-/// Sets the length of a new file, and preallocates its space if the file system supports that.
-fn allocate(file: &File, bytes: u64) -> io::Result<()> {
-    for _ in 0..ALLOCATE_TRIES {
-        match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
-            Err(Errno::INTR) => {}
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => break,
-            result => return Ok(result?),
-        }
-    }
-    // The file system cannot preallocate, or signals interrupted every try, as they can on tmpfs.
-    file.set_len(bytes)
 }
 
 fn median(mut nanos: [u128; SELF_TEST_ROUNDS]) -> u128 {
@@ -255,61 +266,31 @@ fn create_directory(path: &Path) -> io::Result<()> {
             other => other?,
         }
         let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
+        sync_directory(parent.unwrap_or(Path::new(".")))?;
     }
     Ok(())
 }
 
 impl Disk for OsDisk {
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        check_locks(&self.directory)?;
-        let file = self.open_lock_file(OFlags::RDWR | OFlags::CREATE)?;
-        file.try_lock()?;
-
-        // If the lock file is removed while it is held, the lock on the directory still excludes a
-        // second writer.
-        let directory = self.open_at(".", OFlags::DIRECTORY)?;
-        match directory.try_lock() {
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            // If the file system cannot lock a directory, the lock file has to suffice.
-            Ok(()) | Err(TryLockError::Error(_)) => Ok(Box::new((file, directory))),
-        }
+        self.directory.lock()
     }
 
     fn is_locked(&self) -> io::Result<bool> {
-        // A shared lock, so that two readers that check at once do not mistake each other for a
-        // writer.
-        let directory = self.open_at(".", OFlags::DIRECTORY)?;
-        if matches!(directory.try_lock_shared(), Err(TryLockError::WouldBlock)) {
-            return Ok(true);
-        }
-
-        let file = match self.open_lock_file(OFlags::RDONLY) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            other => other?,
-        };
-        match file.try_lock_shared() {
-            Ok(()) => Ok(false),
-            Err(TryLockError::WouldBlock) => Ok(true),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        self.directory.is_locked()
     }
 
     fn list(&self) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
-        for entry in Dir::read_from(&self.directory)? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let status = match statat(&self.directory, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
-            {
+        for raw_name in self.directory.names()? {
+            let name = raw_name.to_string_lossy().into_owned();
+            let kind = match self.directory.kind_of(&raw_name) {
+                Ok(FileKind::File(bytes)) => EntryKind::File(bytes),
+                Ok(FileKind::Directory) if UNLISTED_DIRECTORIES.contains(&&*name) => continue,
+                Ok(FileKind::Directory | FileKind::Other) => EntryKind::Other,
                 // Removed since it was listed.
-                Err(Errno::NOENT) => continue,
-                other => other?,
-            };
-            let kind = match FileType::from_raw_mode(status.st_mode) {
-                FileType::Directory if UNLISTED_DIRECTORIES.contains(&&*name) => continue,
-                FileType::RegularFile => EntryKind::File(status.st_size.try_into().unwrap_or(0)),
-                _ => EntryKind::Other,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                Err(error) => return Err(error),
             };
             if name != LOCK_NAME {
                 entries.push(Entry { name, kind });
@@ -319,17 +300,14 @@ impl Disk for OsDisk {
     }
 
     fn names(&self) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in Dir::read_from(&self.directory)? {
-            names.push(entry?.file_name().to_string_lossy().into_owned());
-        }
-        Ok(names)
+        let names = self.directory.names()?;
+        Ok(names.iter().map(|name| name.to_string_lossy().into_owned()).collect())
     }
 
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
-        let file = self.open_file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
-        choose_copy_on_write(file.cached());
-        if let Err(error) = allocate(file.cached(), bytes) {
+        let file = self.open_file(name, OpenMode::CreateNew)?;
+        choose_copy_on_write(file.writer());
+        if let Err(error) = system::allocate(file.writer(), bytes) {
             // Best effort: the file has a temporary name, so opening the log ignores it.
             let _ = self.remove(name);
             return Err(error);
@@ -338,58 +316,43 @@ impl Disk for OsDisk {
     }
 
     fn open(&self, name: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        let flags = if access == Access::Write { OFlags::RDWR } else { OFlags::RDONLY };
-        Ok(Arc::new(self.open_file(name, flags)?))
+        let mode = if access == Access::Write { OpenMode::Write } else { OpenMode::Read };
+        Ok(Arc::new(self.open_file(name, mode)?))
     }
 
-    /// `fallocate` changes nothing in a range that is allocated, but it first waits for direct
-    /// writes in flight. On ext4 and XFS it waits for all writes to the file (`inode_dio_wait`),
-    /// and on btrfs for those to the range.
+    /// Also with the portable driver, because the dead process may have used direct I/O.
     fn wait_for_writes(&self, name: &str) {
-        let Ok(file) = self.open_at(name, OFlags::RDWR) else { return };
-        let Ok(metadata) = file.metadata() else { return };
-        if metadata.is_file() && metadata.len() > 0 {
-            let _ = rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, metadata.len());
-        }
+        direct::wait_for_writes(&self.directory, name);
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        Ok(rustix::fs::renameat(&self.directory, from, &self.directory, to)?)
+        self.directory.rename(from, to)
     }
 
     fn link(&self, name: &str, other: &str) -> io::Result<()> {
-        Ok(rustix::fs::linkat(&self.directory, name, &self.directory, other, AtFlags::empty())?)
+        self.directory.link(name, other)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        Ok(rustix::fs::unlinkat(&self.directory, name, AtFlags::empty())?)
+        self.directory.remove(name)
     }
 
     fn sync_directory(&self) -> io::Result<()> {
-        self.directory.sync_all()
+        self.directory.sync()
     }
 
     fn sync_own_name(&self) -> io::Result<()> {
-        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let parent = rustix::fs::openat(&self.directory, "..", flags, Mode::empty());
-        match parent.and_then(rustix::fs::fsync) {
-            // The parent is not readable for this user, is read-only, or its file system does not
-            // sync directories.
-            Err(Errno::ACCESS | Errno::INVAL | Errno::ROFS) => Ok(()),
-            other => Ok(other?),
-        }
+        self.directory.sync_parent()
     }
 
     fn is_in_place(&self) -> bool {
-        // After a `chroot`, the path cannot be checked.
-        self.root != root_id() || is_same_file(stat(&self.given_path), &self.directory)
+        self.directory.is_at(&self.given_path)
     }
 
     fn has_file(&self, name: &str, file: &dyn DiskFile) -> bool {
-        let found = statat(&self.directory, name, AtFlags::SYMLINK_NOFOLLOW);
         let file = file.as_any().downcast_ref::<OsFile>();
         // A file from another kind of disk cannot be checked, so it counts as present.
-        file.is_none_or(|file| is_same_file(found, file.cached()))
+        file.is_none_or(|file| self.directory.has_file(name, file.writer()))
     }
 
     fn write_queue(&self) -> io::Result<Box<dyn WriteQueue>> {
@@ -441,11 +404,7 @@ impl Disk for OsDisk {
 
     fn random_id(&self) -> io::Result<u128> {
         let mut bytes = [0; 16];
-        let mut filled = 0;
-        while filled < bytes.len() {
-            let flags = rustix::rand::GetRandomFlags::empty();
-            filled += rustix::rand::getrandom(&mut bytes[filled..], flags)?;
-        }
+        getrandom::fill(&mut bytes)?;
         Ok(u128::from_le_bytes(bytes))
     }
 
@@ -456,6 +415,7 @@ impl Disk for OsDisk {
     fn backend_name(&self) -> &'static str {
         match self.probe.backend {
             Backend::Uring if self.ring_failure.get().is_none() => "io_uring",
+            _ if self.driver == Driver::Portable => "portable",
             _ => "blocking",
         }
     }

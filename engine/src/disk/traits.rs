@@ -189,7 +189,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// The path of the directory, for messages.
     fn describe(&self) -> String;
 
-    /// The name of the backend in use (`io_uring`, `blocking`, `sim`), for messages.
+    /// The name of the backend in use (`io_uring`, `blocking`, `portable`, `sim`), for messages.
     fn backend_name(&self) -> &'static str;
 
     /// Why the preferred backend is not in use. Empty if it is.

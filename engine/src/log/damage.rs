@@ -20,12 +20,10 @@
 
 use std::time::Duration;
 
-use rustix::io::Errno;
-
 use super::open::Opening;
 use crate::directory::file_names::{Name, classify};
 use crate::directory::superblock::SuperblockStore;
-use crate::disk::Entry;
+use crate::disk::{Entry, device_error};
 use crate::format::checkpoint::Kind;
 use crate::format::{Cut, CutKind, Missing, Superblock, Truncations, file_name};
 use crate::recovery::{Examined, verdict_of};
@@ -57,7 +55,7 @@ impl Opening {
             }
             if now_ms.saturating_sub(started_ms) >= READ_RETRY_TIMEOUT_MS {
                 let name = file_name(found.end.segment);
-                return Err(IoFailure::new("read", &name, Errno::IO.into()).into());
+                return Err(IoFailure::new("read", &name, device_error()).into());
             }
 
             disk.pause(READ_RETRY_PAUSE);

@@ -39,7 +39,7 @@ use crate::directory::{consumer_files, watermark};
 use crate::format::Watermark;
 use crate::format::superblock::CELL_BYTES_MAX;
 use crate::sync::atomic::Ordering;
-use crate::sync::{Instant, MutexGuard};
+use crate::sync::{Arc, Instant, MutexGuard};
 use crate::{ChangeError, IoFailure, Lsn};
 
 /// Pause between two rounds while appends continue. The pause ends early when the writer starts a
@@ -120,14 +120,19 @@ impl StoredWatermark {
 
 impl LogShared {
     /// The background thread. Runs until the log stops.
-    pub(crate) fn run_background_thread(&self) {
+    pub(crate) fn run_background_thread(self: &Arc<Self>) {
         let _guard = self.poison_on_panic();
         let idle_pause = self.watch_interval().unwrap_or(IDLE_PAUSE_MAX).min(IDLE_PAUSE_MAX);
         while !self.threads.is_stopping() {
             // Rounds continue while nothing is appended: records expire, files may be removed, and
             // space may be freed on a full disk.
             self.threads.background.wait_and_clear(idle_pause);
-            while !self.threads.is_stopping() && self.run_maintenance() {
+            while !self.threads.is_stopping() {
+                let needs_another_round = self.run_maintenance();
+                self.start_scrub_thread_if_needed();
+                if !needs_another_round {
+                    break;
+                }
                 self.threads.segment_started.wait_and_clear(ROUND_PAUSE);
             }
             self.release_idle_buffers();

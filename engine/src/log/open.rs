@@ -72,7 +72,12 @@ pub(super) enum Threading {
 
 pub(super) fn open(directory: &Path, config: Config) -> Result<(Log, RecoveryReport), OpenError> {
     config.check()?;
-    let disk = OsDisk::open(directory, config.create, config.backend).map_err(|error| {
+    let disk = if config.portable_driver {
+        OsDisk::open_portable(directory, config.create)
+    } else {
+        OsDisk::open(directory, config.create, config.backend)
+    };
+    let disk = disk.map_err(|error| {
         if config.create {
             IoFailure::new("make or open", &directory.display().to_string(), error).into()
         } else {
@@ -334,12 +339,10 @@ fn start(shared: LogShared) -> Result<Log, OpenError> {
 
     shared.commit_waker.set(queue.waker());
     owner.spawn_thread("cairnlog-commit", move |shared| shared.run_commit_thread(&mut *queue))?;
+    shared.schedule_first_scrub_round();
     owner.spawn_thread("cairnlog-background", LogShared::run_background_thread)?;
-    if shared.config.scrub_bytes_per_second > 0 {
-        owner.spawn_thread("cairnlog-scrub", LogShared::run_scrub_thread)?;
-    }
     if shared.watch_interval().is_some() || shared.flush_interval().is_some() {
-        owner.spawn_thread("cairnlog-watch", LogShared::run_watch_thread)?;
+        owner.spawn_thread("cairnlog-watch", |shared| shared.run_watch_thread())?;
     }
     shared.threads.background.raise();
     Ok(log)

@@ -38,7 +38,7 @@ impl Owner {
     pub(super) fn spawn_thread(
         &self,
         name: &str,
-        run: impl FnOnce(&LogShared) + Send + 'static,
+        run: impl FnOnce(&Arc<LogShared>) + Send + 'static,
     ) -> Result<(), IoFailure> {
         let shared = Arc::clone(&self.shared);
         let spawned = thread::Builder::new().name(name.to_owned()).spawn(move || run(&shared));
@@ -128,7 +128,19 @@ impl Owner {
         for thread in threads {
             self.shared.join_with_stall_timeout(thread, requested_ms, || false)?;
         }
-        Ok(())
+        // The maintenance thread has ended, so no further scrub thread starts.
+        let scrub_thread = self.shared.scrub.thread.lock().take();
+        scrub_thread.map_or(Ok(()), |thread| {
+            self.shared.join_with_stall_timeout(thread, requested_ms, || false)
+        })
+    }
+
+    /// Whether the caller is one of the threads that the shutdown joins.
+    fn is_on_log_thread(&self) -> bool {
+        let current_id = thread::current().id();
+        let is_current = |thread: &JoinHandle<()>| thread.thread().id() == current_id;
+        self.threads.lock().iter().any(is_current)
+            || self.shared.scrub.thread.lock().iter().any(is_current)
     }
 }
 
@@ -138,10 +150,7 @@ impl Drop for Owner {
             return self.abandon();
         }
 
-        let current_id = thread::current().id();
-        let is_log_thread =
-            self.threads.lock().iter().any(|thread| thread.thread().id() == current_id);
-        if is_log_thread {
+        if self.is_on_log_thread() {
             // The last clone was dropped by a waker that runs on one of the log's own threads. A
             // thread cannot join itself, so a new thread performs the shutdown.
             let successor = Owner::new(Arc::clone(&self.shared));

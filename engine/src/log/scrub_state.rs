@@ -7,17 +7,25 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::time::Instant;
 
 use super::signals::Signal;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
+use crate::sync::thread::JoinHandle;
 use crate::{Corruption, Fault};
 
 /// State of the scrub of an open log.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
-    /// Wakes the scrub thread.
+    /// The newest scrub thread, which may have ended.
+    pub(crate) thread: Mutex<Option<JoinHandle<()>>>,
+    /// Wakes the scrub thread from its pause between two attempts.
     pub(crate) signal: Signal,
+    /// When the next round is due. `None` if there will be none.
+    pub(crate) next_round_at: Mutex<Option<Instant>>,
+    /// When to check next for missing segment files, on the clock of `Disk::elapsed_ms`.
+    pub(crate) next_listing_ms: AtomicU64,
     /// Held while a segment is scrubbed. Two scrubs at once would write the same temporary file,
     /// and one would rename that file while the other is still writing it.
     pub(crate) turn: Mutex<()>,

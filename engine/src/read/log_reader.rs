@@ -273,7 +273,7 @@ fn observe_and_lock_unsealed(disk: &dyn Disk) -> Result<DirectoryState, OpenErro
             .found
             .segments
             .iter()
-            .all(|segment| segment.lock_unsealed_against_reuse(&*disk).is_ok());
+            .all(|segment| segment.lock_unsealed_against_reuse(disk).is_ok());
         if all_locked || !state.writer_lives {
             return Ok(state);
         }

@@ -7,14 +7,16 @@
 //! disk cannot read or write one of its blocks. Without `O_DIRECT`, opening the log rewrites all
 //! unsealed segments (RECOVERY.md, the last assumption): after a failed write-back, the page cache
 //! may hold bytes that look clean and are not on disk, and a sync does not report that. Only bytes
-//! that are written again and synced are known to be durable.
+//! that are written again and synced are known to be durable. If the disk has no space for a fresh
+//! file, they are written again in place: a full log must open, so that it can be trimmed.
 //!
 //! Invariants
 //!  RENEW-1. The fresh file replaces the old one only after all batches have been copied, synced
 //!      and read back. Checked in `Rewriter::copy` and `Rewriter::finish`. A failure is an error
 //!      rather than a panic, because it depends on what the disk returns.
 //!
-//! Crash: leaves either the old or the new file under the segment's name.
+//! Crash: leaves either the old or the new file under the segment's name. A rewrite in place changes
+//! no byte of a batch, so it does not matter which of its sectors are stored.
 
 use std::io;
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use super::{Examined, verdict_of};
 use crate::IoFailure;
 use crate::directory::files::{NewFile, preserve_original};
 use crate::disk::{Disk, DiskFile};
+use crate::error::is_full;
 use crate::format::{Cut, file_name};
 use crate::segment::ReadPath;
 use crate::segment::Segment;
@@ -42,8 +45,16 @@ pub(crate) enum OldFile {
 /// returned stale content.
 pub(crate) fn renew_tail(disk: &dyn Disk, examined: &mut Examined) -> Result<(), IoFailure> {
     assert!(!verdict_of(examined).is_loss(), "RECOVERY-3: a damaged log is not rewritten");
-    renew_selected(disk, examined, OldFile::Discard, |_, file| {
-        !file.reads_medium() || file.may_read_old_copies()
+    let is_selected =
+        |_: &Segment, file: &dyn DiskFile| !file.reads_medium() || file.may_read_old_copies();
+    renew_selected(disk, examined, is_selected, |segment, file, name| {
+        match renew(disk, segment, Arc::clone(&file), name, OldFile::Discard, &|| ()) {
+            // Only a fresh file gets the checksums that tell old copies from the current one.
+            Err(error) if is_full(&error) && !file.may_read_old_copies() => {
+                rewrite(segment, Arc::clone(&file), Arc::clone(&file), &|| ()).map(|()| file)
+            }
+            renewed => renewed,
+        }
     })
 }
 
@@ -54,15 +65,19 @@ pub(super) fn renew_last(
     old_file: OldFile,
 ) -> Result<(), IoFailure> {
     let last = examined.segments.last().map(Segment::number);
-    renew_selected(disk, examined, old_file, |segment, _| Some(segment.number()) == last)
+    let is_last = |segment: &Segment, _: &dyn DiskFile| Some(segment.number()) == last;
+    renew_selected(disk, examined, is_last, |segment, file, name| {
+        renew(disk, segment, file, name, old_file, &|| ())
+    })
 }
 
-/// Rewrites the unsealed segments that `is_selected` chooses.
+/// Rewrites the unsealed segments that `is_selected` chooses. `renew_one` gets each with its file
+/// and its name, and returns the file to use from now on.
 fn renew_selected(
     disk: &dyn Disk,
     examined: &mut Examined,
-    old_file: OldFile,
     is_selected: impl Fn(&Segment, &dyn DiskFile) -> bool,
+    renew_one: impl Fn(&Segment, Arc<dyn DiskFile>, &str) -> io::Result<Arc<dyn DiskFile>>,
 ) -> Result<(), IoFailure> {
     let mut has_renamed = false;
     for segment in std::mem::take(&mut examined.segments) {
@@ -71,7 +86,7 @@ fn renew_selected(
             continue;
         };
         let name = file_name(segment.number());
-        let fresh = renew(disk, &segment, file, &name, old_file, &|| ())
+        let fresh = renew_one(&segment, file, &name)
             .map_err(|error| IoFailure::new("renew", &name, error))?;
         examined.segments.push(segment.with_file(fresh));
         has_renamed = true;
@@ -92,21 +107,31 @@ pub(crate) fn renew(
     old_file: OldFile,
     progress: &dyn Fn(),
 ) -> io::Result<Arc<dyn DiskFile>> {
-    let header = &segment.header;
-    let fresh = NewFile::create(disk, name, header.segment_bytes)?;
-    let mut rewriter = Rewriter::new(Arc::clone(&fresh), header, Cut::default());
-
-    // Read the way recovery did: the page cache may differ from the disk.
-    let read_path = if file.reads_medium() { ReadPath::Direct } else { ReadPath::PageCache };
-    let mut source = Window::with_path(file, read_path);
-    rewriter.copy(&mut source, segment.extent().end_offset, &|_| {
-        progress();
-        Ok(())
-    })?;
-    rewriter.finish(header, Sealing::Unsealed, &|_| progress())?;
-
+    let fresh = NewFile::create(disk, name, segment.header.segment_bytes)?;
+    rewrite(segment, file, Arc::clone(&fresh), progress)?;
     if old_file == OldFile::Keep {
         preserve_original(disk, name)?;
     }
     fresh.rename()
+}
+
+/// Writes the header and the batches of an unsealed segment to `target`, followed by zeros. Syncs
+/// them and reads them back. `target` may be the same file as `source`.
+fn rewrite(
+    segment: &Segment,
+    source: Arc<dyn DiskFile>,
+    target: Arc<dyn DiskFile>,
+    progress: &dyn Fn(),
+) -> io::Result<()> {
+    let header = &segment.header;
+    let mut rewriter = Rewriter::new(target, header, Cut::default());
+
+    // Read the way recovery did: the page cache may differ from the disk.
+    let read_path = if source.reads_medium() { ReadPath::Direct } else { ReadPath::PageCache };
+    let mut source = Window::with_path(source, read_path);
+    rewriter.copy(&mut source, segment.extent().end_offset, &|_| {
+        progress();
+        Ok(())
+    })?;
+    rewriter.finish(header, Sealing::Unsealed, &|_| progress())
 }

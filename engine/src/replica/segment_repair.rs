@@ -422,7 +422,7 @@ impl SegmentRepair {
         counters.segments_spliced += 1;
         counters.spliced_bytes += self.fetched_bytes;
         drop(counters);
-        shared.scrub.signal.raise();
+        shared.threads.background.raise();
         Ok(())
     }
 }

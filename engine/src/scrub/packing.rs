@@ -121,21 +121,22 @@ impl LogShared {
         failed_recently || self.scrub.fault_of(segment.number()).is_some()
     }
 
-    /// Packs the oldest segment that is ready. Returns false if there is none, if packing is off,
-    /// or if it was interrupted.
-    pub(crate) fn pack_next_segment(&self) -> bool {
+    /// The oldest segment that is ready for packing and not postponed. `None` if packing is off.
+    pub(super) fn next_segment_to_pack(&self) -> Option<Arc<Segment>> {
         if !self.config.pack || self.check_health().is_err() {
-            return false;
+            return None;
         }
         let now_ms = self.disk.elapsed_ms();
 
         let waiting = self.unpacked();
         self.scrub.waiting.store(to_u64(waiting.len()), Ordering::Relaxed);
-        let Some(segment) =
-            waiting.into_iter().find(|segment| !self.is_packing_postponed(segment, now_ms))
-        else {
-            return false;
-        };
+        waiting.into_iter().find(|segment| !self.is_packing_postponed(segment, now_ms))
+    }
+
+    /// Packs the oldest segment that is ready. Returns false if there is none, if packing is off,
+    /// or if it was interrupted.
+    pub(crate) fn pack_next_segment(&self) -> bool {
+        let Some(segment) = self.next_segment_to_pack() else { return false };
 
         let packed = self.pack(&segment);
         match &packed {

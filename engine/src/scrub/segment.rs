@@ -13,7 +13,7 @@
 use std::io;
 
 use super::pace::PacedFile;
-use super::{Outcome, PIECE_BYTES, POLL_INTERVAL};
+use super::{Outcome, PIECE_BYTES, RETRY_PAUSE};
 use crate::Corruption;
 use crate::Fault;
 use crate::directory::file_names::SCRUB_SUFFIX;
@@ -193,7 +193,7 @@ impl LogShared {
         for (offset, bytes) in (0..layout.slabs()).flat_map(|slab| slab_pieces(layout, slab)) {
             if paced.read(&mut piece, offset).is_err() {
                 // Retry once: the path to the disk may be failing over.
-                self.disk.pause(POLL_INTERVAL);
+                self.disk.pause(RETRY_PAUSE);
                 if paced.read(&mut piece, offset).is_err() {
                     return Ok(Scan::Damaged(assembler.damage(Fault::Unreadable)));
                 }

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use cairnlog_engine::disk::BackendChoice;
 use cairnlog_engine::offline::verify;
-use cairnlog_engine::{Log, LogReader, Lsn, Tail, Ticket, Verdict};
+use cairnlog_engine::{Config, Log, LogReader, Lsn, Tail, Ticket, Verdict};
 
 use super::{LOAD, SILENCE, Scratch, block_on, config, origin, record};
 
@@ -106,11 +106,14 @@ fn follow_reader(directory: &Path, ended: &AtomicBool) -> Vec<(u32, u64)> {
     }
 }
 
-fn mixed_load(backend: BackendChoice, name: &str) {
+/// `name` is that of the backend, or `auto`.
+fn mixed_load(config: &Config, name: &str) {
     let scratch = Scratch::new(name);
-    let (log, _) = Log::open(&scratch.0, config(backend)).expect("an empty directory opens");
-    if backend == BackendChoice::Blocking {
-        assert_eq!(log.stats().backend, "blocking");
+    let (log, _) = Log::open(&scratch.0, config.clone()).expect("an empty directory opens");
+    if !cfg!(target_os = "linux") {
+        assert_eq!(log.stats().backend, "portable");
+    } else if name != "auto" {
+        assert_eq!(log.stats().backend, name);
     }
     let first = log.append(&record(WRITERS, 0)).expect("nothing fails");
     let ended = Arc::new(AtomicBool::new(false));
@@ -141,7 +144,7 @@ fn mixed_load(backend: BackendChoice, name: &str) {
     for tail in tails {
         assert!(tail.join().expect("the tail does not fail") == expected);
     }
-    let (log, report) = Log::open(&scratch.0, config(backend)).expect("nothing is damaged");
+    let (log, report) = Log::open(&scratch.0, config.clone()).expect("nothing is damaged");
     assert_eq!(report.verdict, Verdict::Clean);
     let records = log.iter(..).expect("the range is the log's own");
     let records: Vec<_> = records.map(|r| origin(r.expect("nothing is damaged").bytes())).collect();
@@ -167,12 +170,19 @@ fn by_lsn(written: &[Vec<Lsn>]) -> Vec<(u32, u64)> {
 
 #[test]
 fn a_mixed_load_with_the_blocking_backend() {
-    mixed_load(BackendChoice::Blocking, "blocking");
+    mixed_load(&config(BackendChoice::Blocking), "blocking");
 }
 
 #[test]
 fn a_mixed_load_with_the_best_backend() {
-    mixed_load(BackendChoice::Auto, "auto");
+    mixed_load(&config(BackendChoice::Auto), "auto");
+}
+
+#[test]
+fn a_mixed_load_with_the_portable_driver() {
+    let mut config = config(BackendChoice::Auto);
+    config.portable_driver = true;
+    mixed_load(&config, "portable");
 }
 
 /// A reader that was opened on an empty log finds the first record.

@@ -24,12 +24,11 @@
 mod build;
 mod select;
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use cairnlog_engine::internals::leaves_directory_empty;
+use cairnlog_engine::internals::{leaves_directory_empty, sync_directory};
 use cairnlog_engine::streams::{LogList, StreamReader};
 use cairnlog_engine::{LogReader, Lsn, LsnRange};
 
@@ -182,7 +181,7 @@ pub fn restore(
             }
         }
         std::fs::rename(&unfinished, &finished)?;
-        File::open(directory)?.sync_all()?;
+        sync_directory(directory)?;
     }
     move_into_place(&finished, directory)?;
 
@@ -325,12 +324,12 @@ fn move_into_place(finished: &Path, directory: &Path) -> io::Result<()> {
     names.sort_by_key(|name| name == SUPERBLOCK);
     for name in names {
         if name == SUPERBLOCK {
-            File::open(directory)?.sync_all()?;
+            sync_directory(directory)?;
         }
         std::fs::rename(finished.join(&name), directory.join(&name))?;
     }
     std::fs::remove_dir(finished)?;
-    File::open(directory)?.sync_all()
+    sync_directory(directory)
 }
 
 /// The records that are marked as lost, and those that are missing before `end_lsn`.

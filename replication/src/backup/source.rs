@@ -6,7 +6,6 @@
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
-use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::answers::CheckpointReader;
@@ -14,7 +13,6 @@ use cairnlog_engine::errors::{OpenError, ReadError};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::replica::{DirectoryReader, Identity, LogPosition, LogStart, RawReader};
 use cairnlog_engine::{Lsn, Verdict};
-use rustix::fs::{Advice, fadvise};
 
 use super::pieces::intact_batches;
 use crate::driver::cluster_state;
@@ -217,8 +215,11 @@ impl DirectorySource {
 
     /// Asks the kernel to prefetch twice `bytes`, in this segment and the next, so that reading
     /// overlaps with uploading. This is only a hint, so errors are ignored.
+    #[cfg(target_os = "linux")]
     fn read_ahead(&self, from: LogPosition, bytes: usize) {
-        let length = NonZeroU64::new(2 * bytes as u64);
+        use rustix::fs::{Advice, fadvise};
+
+        let length = std::num::NonZeroU64::new(2 * bytes as u64);
         for (segment, offset) in [(from.segment, from.offset), (from.segment + 1, 0)] {
             if let Ok(file) = File::open(self.directory.join(file_name(segment))) {
                 let _ = fadvise(&file, offset, length, Advice::WillNeed);
@@ -278,6 +279,7 @@ impl Source for DirectorySource {
         from: LogPosition,
         bytes_max: usize,
     ) -> Result<Option<Vec<u8>>, SourceError> {
+        #[cfg(target_os = "linux")]
         self.read_ahead(from, bytes_max);
         if let Some(bytes) = self.read_sealed(from, bytes_max) {
             return Ok(Some(bytes));

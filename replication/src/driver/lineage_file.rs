@@ -16,6 +16,8 @@ use std::io;
 use std::io::Write;
 use std::path::Path;
 
+use cairnlog_engine::internals::sync_directory;
+
 use crate::layout::{Decoder, put};
 use crate::protocol::lineages::Lineages;
 
@@ -57,7 +59,7 @@ pub(crate) fn save(directory: &Path, lineages: &Lineages) -> io::Result<()> {
     file.sync_all()?;
     std::fs::rename(temporary, directory.join(NAME))?;
     // Fsync the directory to make the rename durable.
-    File::open(directory)?.sync_all()
+    sync_directory(directory)
 }
 
 #[cfg(test)]

@@ -11,12 +11,12 @@
 //! Crash: every file is complete or absent. The CA's folder is renamed to `ca` last, so an
 //! interrupted run can be retried.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use cairnlog_engine::internals::sync_directory;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,
@@ -258,7 +258,12 @@ fn write_file(file: &Path, text: &str, mode: u32) -> Result<(), TransportError> 
             return Err(error);
         }
         let mut options = OpenOptions::new();
-        let mut opened = options.write(true).create_new(true).mode(mode).open(&temporary_path)?;
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
+        // On Windows, the file inherits the permissions of its directory.
+        #[cfg(windows)]
+        let _ = mode;
+        let mut opened = options.write(true).create_new(true).open(&temporary_path)?;
         opened.write_all(text.as_bytes())?;
         opened.sync_all()?;
         fs::rename(&temporary_path, file)
@@ -268,9 +273,7 @@ fn write_file(file: &Path, text: &str, mode: u32) -> Result<(), TransportError> 
 }
 
 fn sync_folder(folder: &Path) -> Result<(), TransportError> {
-    File::open(folder)
-        .and_then(|opened| opened.sync_all())
-        .map_err(|error| file_error(folder, error))
+    sync_directory(folder).map_err(|error| file_error(folder, error))
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ use super::peer::PeerConnection;
 use super::security::{
     CERTIFICATE_FILE, CLIENT_PROTOCOL, PEER_PROTOCOL, Security, Verification, protocol_of,
 };
-use super::udp::{self, QuicSocket};
+use super::udp;
 use super::validity::CertificateStatus;
 use crate::protocol::node_id::NodeId;
 
@@ -169,7 +169,7 @@ impl Endpoint {
         }
         config.max_udp_payload_size(PACKET_BYTES_MAX).expect("the size is above QUIC's minimum");
 
-        let socket = Arc::new(QuicSocket::new(socket).map_err(bind_error)?);
+        let socket = udp::register(socket).map_err(bind_error)?;
         let runtime = Arc::new(TokioRuntime);
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)
             .map_err(bind_error)?;

@@ -92,7 +92,7 @@ impl Source {
     pub(super) fn is_open(&self) -> bool {
         (self.is_pipe || self.is_interactive())
             && !self.has_ended.load(Ordering::Relaxed)
-            && !has_event(&self.file, PollFlags::HUP)
+            && !has_event(&self.file, PollFlags::IN, PollFlags::HUP)
     }
 
     /// Records that a read has reached the end of the input, or has failed.

@@ -35,7 +35,7 @@ const MARKER_PREFIX: &str = "cairnlog bench up to";
 pub(super) fn run(args: &BenchArgs, directory: &Path) -> Result<(), Failure> {
     let ack = ack_of_directory(args.ack);
     let mut config = config_for(args.segment_bytes);
-    config.backend = args.driver.backend;
+    args.driver.apply_to(&mut config);
     let record_bytes = record_bytes(args, config.record_bytes_max)?;
     let fill_bytes = FILL_RECORD_BYTES.min(config.record_bytes_max);
 

@@ -2,12 +2,11 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::{ALIGNMENT, Aligned, direct_block_bytes};
-use rustix::fs::{OFlags, fcntl_setfl};
-use rustix::io::{Errno, ReadWriteFlags};
 
 /// The file is first filled with this many blocks, so that the measured writes change no metadata.
 const BLOCKS: u64 = 128;
@@ -28,12 +27,11 @@ pub(super) struct WriteTimes {
 pub(super) fn measure(directory: &Path) -> io::Result<WriteTimes> {
     let file = tempfile::tempfile_in(directory)?;
     // Use O_DIRECT only where a log would: elsewhere it could make these writes fail.
-    let is_direct =
-        direct_block_bytes(&file).is_some() && fcntl_setfl(&file, OFlags::DIRECT).is_ok();
+    let is_direct = direct_block_bytes(&file).is_some() && use_direct_io(&file).is_ok();
     let block = Aligned::zeroed(ALIGNMENT);
     let block_bytes = block.len() as u64;
     for number in 0..BLOCKS {
-        write(&file, &block, number * block_bytes, ReadWriteFlags::empty())?;
+        file.write_all_at(&block, number * block_bytes)?;
     }
     file.sync_all()?;
 
@@ -49,8 +47,8 @@ pub(super) fn measure(directory: &Path) -> io::Result<WriteTimes> {
         let offset = 2 * round * block_bytes;
         let start = Instant::now();
         if let Some(times) = &mut dsync_times {
-            match write(&file, &block, offset, ReadWriteFlags::DSYNC) {
-                Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => {
+            match write_with_dsync(&file, &block, offset) {
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                     dsync_times = None;
                 }
                 Err(error) => return Err(error),
@@ -58,7 +56,7 @@ pub(super) fn measure(directory: &Path) -> io::Result<WriteTimes> {
             }
         }
         let start = Instant::now();
-        write(&file, &block, offset + block_bytes, ReadWriteFlags::empty())?;
+        file.write_all_at(&block, offset + block_bytes)?;
         file.sync_data()?;
         write_sync_times.push(start.elapsed());
     }
@@ -69,9 +67,31 @@ pub(super) fn measure(directory: &Path) -> io::Result<WriteTimes> {
     })
 }
 
-fn write(file: &File, block: &[u8], offset: u64, flags: ReadWriteFlags) -> io::Result<()> {
-    let written = rustix::io::pwritev2(file, &[io::IoSlice::new(block)], offset, flags)?;
-    if written == block.len() { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
+#[cfg(target_os = "linux")]
+fn use_direct_io(file: &File) -> io::Result<()> {
+    Ok(rustix::fs::fcntl_setfl(file, rustix::fs::OFlags::DIRECT)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn use_direct_io(_file: &File) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(target_os = "linux")]
+fn write_with_dsync(file: &File, block: &[u8], offset: u64) -> io::Result<()> {
+    use rustix::io::{Errno, ReadWriteFlags, pwritev2};
+
+    match pwritev2(file, &[io::IoSlice::new(block)], offset, ReadWriteFlags::DSYNC) {
+        Ok(written) if written == block.len() => Ok(()),
+        Ok(_) => Err(io::ErrorKind::WriteZero.into()),
+        Err(Errno::OPNOTSUPP) => Err(io::ErrorKind::Unsupported.into()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn write_with_dsync(_file: &File, _block: &[u8], _offset: u64) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// The median in microseconds, rounded to one decimal.

@@ -1,15 +1,12 @@
-//! The type and the free space of the file system that holds a directory.
+//! The type of the file system that holds a directory.
 
 use std::io;
-use std::path::{Path, PathBuf};
-
-/// Free bytes for an unprivileged process.
-pub(in crate::commands) fn free_bytes(directory: &Path) -> io::Result<u64> {
-    let file_system = rustix::fs::statvfs(directory)?;
-    Ok(file_system.f_bavail.saturating_mul(file_system.f_frsize))
-}
+use std::path::Path;
+#[cfg(target_os = "linux")]
+use std::path::PathBuf;
 
 /// The type of the directory's file system, from the kernel's list of mounts.
+#[cfg(target_os = "linux")]
 pub(super) fn type_of(directory: &Path) -> io::Result<String> {
     let directory = directory.canonicalize()?;
     let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
@@ -23,7 +20,16 @@ pub(super) fn type_of(directory: &Path) -> io::Result<String> {
     Ok(mount.map_or("unknown", |(_, kind)| kind).to_owned())
 }
 
+/// The type of the directory's file system, such as `apfs`.
+#[cfg(target_os = "macos")]
+pub(super) fn type_of(directory: &Path) -> io::Result<String> {
+    let name = rustix::fs::statfs(directory)?.f_fstypename;
+    let letters = name.iter().take_while(|byte| **byte != 0);
+    Ok(letters.map(|byte| char::from(byte.cast_unsigned())).collect())
+}
+
 /// Parses the mount point and file system type from a `mountinfo` line. See proc(5).
+#[cfg(target_os = "linux")]
 fn parse_mount(line: &str) -> Option<(PathBuf, &str)> {
     let (front, back) = line.split_once(" - ")?;
     let point = front.split(' ').nth(4)?;
@@ -36,6 +42,7 @@ fn parse_mount(line: &str) -> Option<(PathBuf, &str)> {
 mod tests {
     use super::*;
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn mounts_are_parsed() {
         let line =

@@ -5,7 +5,6 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ fn send(socket_name: &OsStr, message: &str) -> io::Result<usize> {
 /// with a leading `@`.
 fn address_of(socket_name: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
-    if let Some(abstract_name) = socket_name.as_bytes().strip_prefix(b"@") {
+    if let Some(abstract_name) = socket_name.as_encoded_bytes().strip_prefix(b"@") {
         use std::os::linux::net::SocketAddrExt;
         return SocketAddr::from_abstract_name(abstract_name);
     }

@@ -80,7 +80,14 @@ pub(super) fn signal_outside_of_group(supervisor: Pid, group: Pid, signal: Signa
 
 /// Whether a process is in a group. This reads `/proc`, because rustix's `getpgid` panics for a
 /// group outside of this PID namespace.
+#[cfg(target_os = "linux")]
 pub(super) fn is_in_group(pid: Pid, group: Pid) -> bool {
     proc_matches_pid_namespace()
         && Process::read(pid).is_some_and(|process| process.group == group.as_raw_pid())
+}
+
+/// Whether a process is in a group.
+#[cfg(not(target_os = "linux"))]
+pub(super) fn is_in_group(pid: Pid, group: Pid) -> bool {
+    rustix::process::getpgid(Some(pid)) == Ok(group)
 }

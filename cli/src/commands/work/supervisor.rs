@@ -27,11 +27,9 @@ use serde::{Deserialize, Serialize};
 use signal_hook::consts::{
     SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTTIN, SIGTTOU, SIGUSR1, SIGUSR2,
 };
-use signal_hook::iterator::SignalsInfo;
-use signal_hook::iterator::exfiltrator::WithOrigin;
-use signal_hook::low_level::siginfo::Origin;
 
 use super::descendants::{is_in_group, signal_outside_of_group};
+use super::signal_watch::{Received, SignalWatch};
 use crate::exit::{Context, Failure};
 use crate::signals::is_ignored;
 
@@ -83,7 +81,7 @@ fn supervise(command: &[OsString]) -> io::Result<()> {
         .into_iter()
         .chain(TERMINAL_SIGNALS)
         .filter(|signal| !is_ignored(*signal));
-    let mut signals = SignalsInfo::<WithOrigin>::new(watched.chain([SIGCHLD]))?;
+    let mut signals = SignalWatch::new(watched.chain([SIGCHLD]))?;
     let [input, output] = receive_files(&worker)?;
     // Adopt orphaned descendants, so that they can still be found and killed. Best effort.
     #[cfg(target_os = "linux")]
@@ -134,7 +132,7 @@ fn start(command: &[OsString], input: OwnedFd, output: OwnedFd) -> io::Result<Pi
 }
 
 /// Reports on the command, and kills its group if the worker dies.
-fn watch(worker: &UnixStream, group: Pid, signals: &mut SignalsInfo<WithOrigin>) -> io::Result<()> {
+fn watch(worker: &UnixStream, group: Pid, signals: &mut SignalWatch) -> io::Result<()> {
     let mut worker_socket = worker.try_clone()?;
     let watchdog = thread::Builder::new().spawn(move || {
         // The worker sends nothing more, so this returns when its end of the socket closes.
@@ -152,13 +150,9 @@ fn watch(worker: &UnixStream, group: Pid, signals: &mut SignalsInfo<WithOrigin>)
 }
 
 /// Waits until the command exits, and records the signals that its group receives meanwhile.
-fn wait_for_end(
-    worker: &UnixStream,
-    group: Pid,
-    signals: &mut SignalsInfo<WithOrigin>,
-) -> io::Result<Ended> {
+fn wait_for_end(worker: &UnixStream, group: Pid, signals: &mut SignalWatch) -> io::Result<Ended> {
     let mut ended = Ended::default();
-    let mut received: Vec<Origin> = Vec::new();
+    let mut received: Vec<Received> = Vec::new();
     loop {
         let status = match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
             Err(Errno::INTR) => continue,
@@ -172,11 +166,11 @@ fn wait_for_end(
         let mut needs_terminal =
             stopped_by.is_some_and(|signal| TERMINAL_SIGNALS.contains(&signal));
         let mut has_child_changed = false;
-        for origin in received.drain(..) {
-            match origin.signal {
+        for Received { signal, sender } in received.drain(..) {
+            match signal {
                 SIGCHLD => has_child_changed = true,
                 signal if TERMINAL_SIGNALS.contains(&signal) => needs_terminal = true,
-                signal if is_sent_by_group(group, &origin) => {
+                signal if is_sent_by_group(group, sender) => {
                     ended.signal_from_inside = Some(signal)
                 }
                 signal => ended.signal_from_outside = Some(signal),
@@ -200,8 +194,7 @@ fn wait_for_end(
 }
 
 /// Whether a member of the group has sent a signal.
-fn is_sent_by_group(group: Pid, origin: &Origin) -> bool {
-    let sender = origin.process.and_then(|process| Pid::from_raw(process.pid));
+fn is_sent_by_group(group: Pid, sender: Option<Pid>) -> bool {
     sender.is_some_and(|sender| sender == group || is_in_group(sender, group))
 }
 

@@ -15,7 +15,6 @@ use futures_util::FutureExt;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -30,6 +29,7 @@ use super::{Handler, Limits};
 const HEAD_BYTES_MAX: u16 = 16 << 10;
 /// Limits the unsent bytes that the kernel buffers. Writes then complete in small steps, so a slow
 /// client is seen to make progress and does not hit the write timeout.
+#[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -74,7 +74,8 @@ impl<H: Handler> Connection<H> {
         let Ok(local_address) = socket.local_addr() else { return };
         // Errors are ignored, because these socket options only improve performance.
         let _ = socket.set_nodelay(true);
-        let _ = SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 
         let Ok(Ok(protocol)) = timeout(self.limits.handshake, detect_protocol(&socket)).await
         else {

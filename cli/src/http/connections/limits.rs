@@ -11,6 +11,8 @@ const CONNECTIONS_MIN: usize = 128;
 const CONNECTIONS_MAX: usize = 16 << 10;
 /// `cairnlog serve` warns if the process may open fewer files than this.
 const OPEN_FILES_MIN: u64 = 4096;
+/// `OPEN_MAX` of macOS, the highest limit that its setrlimit(2) is documented to accept.
+const MACOS_OPEN_MAX: u64 = 10_240;
 /// A new connection must send the head of its first request within this many sweeps.
 pub(super) const FIRST_HEAD_SWEEPS: u32 = 5;
 
@@ -65,8 +67,12 @@ impl Default for Limits {
 /// result is below [`OPEN_FILES_MIN`].
 pub(crate) fn raise_open_files() -> Option<String> {
     let limit = getrlimit(Resource::Nofile);
-    // An error is ignored: some systems reject "unlimited", and the limit then stays unchanged.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+    let set_limit = |current| setrlimit(Resource::Nofile, Rlimit { current, ..limit });
+    let is_low = limit.current.is_some_and(|files| files < MACOS_OPEN_MAX);
+    if set_limit(limit.maximum).is_err() && is_low {
+        // macOS rejects its own hard limit, "unlimited". After an error the limit is unchanged.
+        let _ = set_limit(Some(MACOS_OPEN_MAX));
+    }
 
     // `None` means unlimited, which needs no warning.
     let files = getrlimit(Resource::Nofile).current?;

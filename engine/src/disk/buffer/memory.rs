@@ -25,7 +25,7 @@ use std::ops::Range;
 use std::ptr::NonNull;
 use std::time::{Duration, Instant};
 
-use memmap2::{Advice, MmapMut, MmapRaw, RemapOptions};
+use memmap2::{MmapMut, MmapRaw};
 
 use super::ALIGNMENT;
 use crate::sync::plain::Mutex;
@@ -196,18 +196,26 @@ impl Map {
         let address = raw.as_ptr().addr();
         let offset = address.next_multiple_of(HUGE_PAGE_BYTES) - address;
         // This is only a hint. It fails if the kernel was built without huge pages.
-        let _ = raw.advise_range(Advice::HugePage, offset, shape.bytes);
+        #[cfg(target_os = "linux")]
+        let _ = raw.advise_range(memmap2::Advice::HugePage, offset, shape.bytes);
         Ok(Map { raw, offset, shape })
     }
 
     /// Changes the length of a map with normal pages. The pages that remain need no new faults.
+    #[cfg(target_os = "linux")]
     fn resize(mut self, bytes: usize) -> std::io::Result<Map> {
         assert_eq!(self.shape.pages, Pages::Normal, "a move would misalign huge pages");
         // SAFETY: the map is anonymous, so all of its new length is valid. No pointer into the map
         // exists, because a `Memory` owns the map that it points into.
-        unsafe { self.raw.remap(bytes, RemapOptions::new().may_move(true)) }?;
+        unsafe { self.raw.remap(bytes, memmap2::RemapOptions::new().may_move(true)) }?;
         self.shape.bytes = bytes;
         Ok(self)
+    }
+
+    /// Replaces the map, because only Linux can change its length.
+    #[cfg(not(target_os = "linux"))]
+    fn resize(self, bytes: usize) -> std::io::Result<Map> {
+        Map::new(Shape { bytes, ..self.shape })
     }
 
     fn start(&self) -> NonNull<u8> {

@@ -1,98 +1,119 @@
-//! An open file of the real disk. It has two descriptors: one for reads through the page cache, and
-//! one with `O_DIRECT` for writes and direct reads. The invariants of the parent module apply.
+//! An open file of the real disk. The invariants of the parent module apply.
+//!
+//! With direct I/O, reads through the page cache need a second descriptor. A file that is open for
+//! writing gets it at the first such read, so the files that an idle log keeps open have only one.
 
 use std::any::Any;
-use std::fs::{File, TryLockError};
+use std::fs::File;
 use std::io;
-use std::num::NonZeroU64;
-use std::os::unix::fs::{FileExt, MetadataExt};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use rustix::fs::OFlags;
-use rustix::io::{Errno, ReadWriteFlags};
-
-use super::DurableWrite;
-use crate::disk::filesystem::{direct_block_bytes, may_read_old_copies};
+use super::system::{self, FileLock};
+use super::{DurableWrite, LockMode, OpenMode, direct};
+use crate::disk::filesystem::may_read_old_copies;
 use crate::disk::{ALIGNMENT, Aligned, DiskFile};
 
-/// The unit in which `stat` counts the allocated space, on every file system.
-const STAT_BLOCK_BYTES: u64 = 512;
+/// A positional write, which may be short.
+type WriteCall = fn(&File, &[u8], u64) -> io::Result<usize>;
 
 /// An open file of an [`OsDisk`](super::OsDisk).
 #[derive(Debug)]
 pub(in crate::disk) struct OsFile {
-    /// The descriptor that reads through the page cache, and holds the locks.
-    cached: File,
-    /// The descriptor with `O_DIRECT`; `None` if the file system does not support that.
-    direct: Option<File>,
-    direct_block_bytes: usize,
+    /// The descriptor that writes, syncs and holds the lock. It has `O_DIRECT` if `direct` is set.
+    file: File,
+    direct: Option<Direct>,
+    mode: OpenMode,
+    lock: FileLock,
     may_read_old_copies: bool,
     /// True for `DurableWrite::WriteThenSync`, false for `DurableWrite::Dsync`. Shared with the
     /// disk.
     write_then_sync: Arc<AtomicBool>,
 }
 
+/// The state of a file with direct I/O.
+#[derive(Debug)]
+struct Direct {
+    /// The smallest direct read.
+    block_bytes: usize,
+    /// The descriptor that reads through the page cache.
+    cached: OnceLock<File>,
+}
+
 impl OsFile {
-    /// Wraps two descriptors of the same file. `direct` was opened with `O_DIRECT`.
+    /// Wraps the descriptors of one file. `direct` is the result of `direct::open`.
     pub(super) fn new(
         cached: File,
-        mut direct: Option<File>,
+        direct: Option<(File, usize)>,
+        mode: OpenMode,
         write_then_sync: Arc<AtomicBool>,
-    ) -> io::Result<OsFile> {
-        let block_bytes = direct.as_ref().and_then(direct_block_bytes);
-        if block_bytes.is_none() {
-            // An open with `O_DIRECT` also succeeds on some files that are then read through the
-            // page cache, or that need a larger alignment than the engine uses.
-            direct = None;
-        }
+    ) -> OsFile {
         let may_read_old_copies = may_read_old_copies(&cached);
-
-        clear_nonblock(&cached)?;
-        if let Some(direct) = &direct {
-            clear_nonblock(direct)?;
-        }
-        Ok(OsFile {
-            cached,
-            direct,
-            direct_block_bytes: block_bytes.unwrap_or(ALIGNMENT),
-            may_read_old_copies,
-            write_then_sync,
-        })
-    }
-
-    pub(super) fn cached(&self) -> &File {
-        &self.cached
+        let (file, direct) = match direct {
+            None => (cached, None),
+            Some((file, block_bytes)) => {
+                let cached = if mode == OpenMode::Read { cached.into() } else { OnceLock::new() };
+                (file, Some(Direct { block_bytes, cached }))
+            }
+        };
+        let lock = FileLock::default();
+        OsFile { file, direct, mode, lock, may_read_old_copies, write_then_sync }
     }
 
     /// The descriptor that writes and syncs.
     pub(in crate::disk) fn writer(&self) -> &File {
-        self.direct.as_ref().unwrap_or(&self.cached)
+        &self.file
     }
 
     pub(in crate::disk) fn durable_write(&self) -> DurableWrite {
         DurableWrite::from_flag(&self.write_then_sync)
     }
 
-    fn write_all(
-        &self,
-        mut bytes: &[u8],
-        mut offset: u64,
-        flags: ReadWriteFlags,
-    ) -> io::Result<()> {
+    /// The descriptor that reads through the page cache. `None` if it cannot be opened, for example
+    /// without `/proc`.
+    fn cached(&self) -> Option<&File> {
+        let Some(Direct { cached, .. }) = &self.direct else { return Some(&self.file) };
+        if cached.get().is_none() {
+            // If another thread was faster, this descriptor is closed again.
+            let _ = cached.set(direct::reopen_cached(&self.file).ok()?);
+        }
+        cached.get()
+    }
+
+    /// Reads any range with direct I/O, by reading the whole blocks around it.
+    pub(super) fn read_unaligned_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        if bytes.is_empty() {
+            return Ok(0);
+        }
+        let skipped = offset % u64::try_from(ALIGNMENT).expect("ALIGNMENT fits in u64");
+        let start = usize::try_from(skipped).expect("it is below ALIGNMENT");
+        let mut blocks = Aligned::zeroed((start + bytes.len()).next_multiple_of(ALIGNMENT));
+        let filled = read_all(&self.file, &mut blocks, offset - skipped)?;
+
+        let length = filled.saturating_sub(start).min(bytes.len());
+        bytes[..length].copy_from_slice(&blocks[start..start + length]);
+        Ok(length)
+    }
+
+    fn write_all(&self, mut bytes: &[u8], mut offset: u64, write: WriteCall) -> io::Result<()> {
         while !bytes.is_empty() {
-            let slices = [io::IoSlice::new(bytes)];
-            match rustix::io::pwritev2(self.writer(), &slices, offset, flags) {
+            match write(&self.file, bytes, offset) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     bytes = &bytes[written..];
                     offset += u64::try_from(written).expect("a write is below 2 GiB");
                 }
-                Err(Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(())
+    }
+}
+
+impl Drop for OsFile {
+    fn drop(&mut self) {
+        self.lock.release_before_close(&self.file);
     }
 }
 
@@ -113,7 +134,7 @@ fn read_all(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
     let mut filled = 0;
     while filled < bytes.len() {
         let position = offset + u64::try_from(filled).expect("a buffer fits in 64 bits");
-        match file.read_at(&mut bytes[filled..], position) {
+        match system::read_at(file, &mut bytes[filled..], position) {
             Ok(0) => break,
             Ok(read) => filled += read,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -129,11 +150,14 @@ impl DiskFile for OsFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.cached.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        read_all(&self.cached, bytes, offset)
+        match self.cached() {
+            Some(cached) => read_all(cached, bytes, offset),
+            None => self.read_unaligned_at(bytes, offset),
+        }
     }
 
     fn reads_medium(&self) -> bool {
@@ -141,7 +165,7 @@ impl DiskFile for OsFile {
     }
 
     fn direct_block_bytes(&self) -> usize {
-        self.direct_block_bytes
+        self.direct.as_ref().map_or(ALIGNMENT, |direct| direct.block_bytes)
     }
 
     fn may_read_old_copies(&self) -> bool {
@@ -149,55 +173,50 @@ impl DiskFile for OsFile {
     }
 
     fn is_preallocated(&self) -> bool {
-        self.cached.metadata().is_ok_and(|file| file.blocks() * STAT_BLOCK_BYTES >= file.len())
+        system::is_preallocated(&self.file)
     }
 
     fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize> {
-        match &self.direct {
-            Some(direct) => read_all(direct, bytes, offset),
-            None => {
-                // Without O_DIRECT, drop the clean pages from the cache and read again.
-                let advice = rustix::fs::Advice::DontNeed;
-                rustix::fs::fadvise(&self.cached, offset, None, advice)?;
-                read_all(&self.cached, bytes, offset)
-            }
+        if self.direct.is_none() {
+            direct::drop_cached_pages(&self.file, offset)?;
         }
+        read_all(&self.file, bytes, offset)
     }
 
     fn write_durable_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         if self.durable_write() == DurableWrite::Dsync {
-            match self.write_all(bytes, offset, ReadWriteFlags::DSYNC) {
-                // Some sandboxes reject the flag, without having written anything.
-                Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => {
+            match self.write_all(bytes, offset, direct::write_dsync_at) {
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                     self.write_then_sync.store(true, Ordering::Relaxed);
                 }
                 written => return written,
             }
         }
-        self.write_all(bytes, offset, ReadWriteFlags::empty())?;
+        self.write_at(bytes, offset)?;
         self.sync().map_err(into_fatal_sync_error)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.write_all(bytes, offset, ReadWriteFlags::empty())
+        self.write_all(bytes, offset, system::write_at)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.writer().sync_data()
+        system::sync(&self.file, self.mode)
     }
 
     fn prefetch(&self, offset: u64, bytes: u64) {
-        // This is only a hint. A real I/O error is reported when the range is read.
-        let advice = rustix::fs::Advice::WillNeed;
-        let _ = rustix::fs::fadvise(&self.cached, offset, NonZeroU64::new(bytes), advice);
+        if let Some(cached) = self.cached() {
+            direct::prefetch(cached, offset, bytes);
+        }
     }
 
     fn lock_shared(&self) -> io::Result<()> {
-        self.cached.try_lock_shared().map_err(io::Error::from)
+        let is_locked = self.lock.try_lock(&self.file, LockMode::Shared)?;
+        if is_locked { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
     }
 
     fn try_lock_exclusive(&self) -> io::Result<bool> {
-        if self.cached.metadata()?.nlink() > 1 {
+        if system::link_count(&self.file)? > 1 {
             // The file has another hard link, perhaps from a backup, so it must not be recycled.
             return Ok(false);
         }
@@ -205,22 +224,10 @@ impl DiskFile for OsFile {
     }
 
     fn try_lock(&self) -> io::Result<bool> {
-        match self.cached.try_lock() {
-            Ok(()) => Ok(true),
-            Err(TryLockError::WouldBlock) => Ok(false),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
+        self.lock.try_lock(&self.file, LockMode::Exclusive)
     }
 
     fn unlock(&self) -> io::Result<()> {
-        self.cached.unlock()
+        self.lock.unlock(&self.file)
     }
-}
-
-/// Clears `O_NONBLOCK`, which `open_at` sets so that opening a pipe does not block. With the flag
-/// set, writes from io_uring fail on devices without non-blocking writes (zram, dm-crypt) before
-/// Linux 6.4.
-fn clear_nonblock(file: &File) -> io::Result<()> {
-    let flags = rustix::fs::fcntl_getfl(file)?;
-    Ok(rustix::fs::fcntl_setfl(file, flags.difference(OFlags::NONBLOCK))?)
 }

@@ -19,6 +19,7 @@ impl Drop for Scratch {
 }
 
 /// Row S5 of FAULTS.md.
+#[cfg(unix)]
 #[test]
 fn links_are_refused() {
     let scratch = Scratch::new("links");
@@ -35,6 +36,7 @@ fn links_are_refused() {
 }
 
 /// The directories `control` and `logs` are not listed. Files and links of these names are.
+#[cfg(unix)]
 #[test]
 fn directories_of_the_application_are_not_listed() {
     let scratch = Scratch::new("control");
@@ -55,9 +57,11 @@ fn directories_of_the_application_are_not_listed() {
 fn pipes_are_refused_and_linked_files_not_recycled() {
     let scratch = Scratch::new("names");
     let disk = OsDisk::open(&scratch.0, true, BackendChoice::Blocking).unwrap();
-    let made = std::process::Command::new("mkfifo").arg(scratch.0.join("pipe")).status();
-    assert!(made.unwrap().success());
-    assert!(disk.open("pipe", Access::Read).is_err());
+    if cfg!(unix) {
+        let made = std::process::Command::new("mkfifo").arg(scratch.0.join("pipe")).status();
+        assert!(made.unwrap().success());
+        assert!(disk.open("pipe", Access::Read).is_err());
+    }
     let file = disk.create("file", 4096).unwrap();
     assert!(file.try_lock_exclusive().unwrap());
     file.unlock().unwrap();
@@ -66,6 +70,7 @@ fn pipes_are_refused_and_linked_files_not_recycled() {
 }
 
 /// The directory of a running process is moved away, and a copy takes its place.
+#[cfg(unix)]
 #[test]
 fn a_moved_directory_stays_the_same_log() {
     let scratch = Scratch::new("moved");
@@ -88,6 +93,7 @@ fn a_moved_directory_stays_the_same_log() {
 }
 
 /// D13. Each way to lose the name of a directory that is in use.
+#[cfg(unix)]
 #[test]
 fn a_directory_without_its_name_is_not_in_place() {
     let scratch = Scratch::new("place");
@@ -149,6 +155,7 @@ fn the_lock_excludes_a_second_writer() {
 }
 
 /// Row S6 of FAULTS.md. The lock file is removed while a writer holds it.
+#[cfg(unix)]
 #[test]
 fn the_lock_outlives_its_file() {
     let scratch = Scratch::new("unlocked");
@@ -195,17 +202,119 @@ fn a_mapping_has_the_whole_file() {
 }
 
 /// The first ring was only a probe.
+#[cfg(target_os = "linux")]
 #[test]
 fn blocking_calls_replace_a_ring_that_cannot_be_made() {
     let scratch = Scratch::new("ring");
     let mut disk = OsDisk::open(&scratch.0, true, BackendChoice::Auto).unwrap();
     disk.probe = Probe { backend: Backend::Uring, backend_reason: String::new() };
-    disk.ring_or_fallback_queue(Err(Errno::NOMEM.into())).unwrap();
+    disk.ring_or_fallback_queue(Err(io::ErrorKind::OutOfMemory.into())).unwrap();
     assert_eq!(disk.backend_name(), "blocking");
     assert!(disk.backend_reason().contains("io_uring"), "{}", disk.backend_reason());
-    disk.may_fall_back = false;
+    disk.driver = Driver::Linux(BackendChoice::Uring);
     assert!(
-        disk.ring_or_fallback_queue(Err(Errno::NOMEM.into())).is_err(),
+        disk.ring_or_fallback_queue(Err(io::ErrorKind::OutOfMemory.into())).is_err(),
         "io_uring was requested"
     );
+}
+
+#[test]
+fn the_portable_driver_syncs_after_each_write() {
+    let scratch = Scratch::new("portable");
+    let disk = OsDisk::open_portable(&scratch.0, true).unwrap();
+    disk.set_durable_write(DurableWrite::Dsync);
+    let file = disk.create("file", 64 << 10).unwrap();
+    disk.self_test(&*file, 64 << 10).unwrap();
+    assert_eq!(disk.durable_write(), DurableWrite::WriteThenSync);
+    assert_eq!((disk.backend_name(), disk.backend_reason()), ("portable", ""));
+    assert!(!file.reads_medium(), "recovery must not trust the page cache");
+
+    // A reader syncs what a dead writer has left.
+    disk.open("file", Access::Read).unwrap().sync().unwrap();
+    disk.sync_directory().unwrap();
+    disk.sync_own_name().unwrap();
+    assert!(free_bytes(&scratch.0).unwrap() > 0);
+}
+
+/// The locks of Windows would block writes, and would stack.
+#[test]
+fn locks_of_files_are_advisory_and_do_not_stack() {
+    let scratch = Scratch::new("advisory");
+    let disk = OsDisk::open_portable(&scratch.0, true).unwrap();
+    let writer = disk.create("file", 4096).unwrap();
+    let reader = disk.open("file", Access::Read).unwrap();
+    reader.lock_shared().unwrap();
+    reader.lock_shared().unwrap();
+    writer.write_durable_at(&Aligned::zeroed(4096), 0).unwrap();
+    assert!(!writer.try_lock_exclusive().unwrap());
+
+    reader.unlock().unwrap();
+    writer.lock_shared().unwrap();
+    assert!(writer.try_lock_exclusive().unwrap(), "its own lock is converted");
+    assert_eq!(reader.lock_shared().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    assert_eq!(reader.read_at(&mut [1; 8192], 0).unwrap(), 4096);
+    drop(writer);
+    reader.lock_shared().unwrap();
+}
+
+/// Packing, repairs and recovery replace files that readers still use.
+#[test]
+fn an_open_file_outlives_its_name() {
+    let scratch = Scratch::new("replaced");
+    let disk = OsDisk::open(&scratch.0, true, BackendChoice::Blocking).unwrap();
+    let old = disk.create("file", 4096).unwrap();
+    let new = disk.create("new", 8192).unwrap();
+    disk.rename("new", "file").unwrap();
+    assert!(disk.has_file("file", &*new) && !disk.has_file("file", &*old));
+    disk.remove("file").unwrap();
+    assert_eq!(disk.list().unwrap(), []);
+    disk.create("file", 4096).unwrap();
+    assert_eq!(old.read_at(&mut [1; 9000], 0).unwrap(), 4096);
+    assert_eq!(new.read_at(&mut [1; 9000], 0).unwrap(), 8192);
+}
+
+/// The way to read a file that is open for writing if `/proc` is not mounted.
+#[test]
+fn direct_reads_serve_any_range() {
+    let scratch = Scratch::new("unaligned");
+    let disk = OsDisk::open(&scratch.0, true, BackendChoice::Blocking).unwrap();
+    let content: Vec<u8> = (0..=250).cycle().take(3 * 4096).collect();
+    std::fs::write(scratch.0.join("file"), &content).unwrap();
+    let file = disk.open_file("file", OpenMode::Write).unwrap();
+    for (start, length) in [(0, 0), (0, 4096), (1, 1), (4000, 5000), (12_000, 999), (20_000, 9)] {
+        let mut bytes = vec![0; length];
+        let read = file.read_unaligned_at(&mut bytes, start.try_into().unwrap()).unwrap();
+        let expected: Vec<u8> = content.iter().copied().skip(start).take(length).collect();
+        assert_eq!(bytes[..read], expected, "{length} bytes at {start}");
+    }
+}
+
+/// OS-5.
+#[cfg(windows)]
+#[test]
+fn a_locked_directory_cannot_lose_its_lock_file() {
+    let scratch = Scratch::new("pinned");
+    let disk = OsDisk::open_portable(&scratch.0, true).unwrap();
+    let held = disk.lock().unwrap();
+    assert!(std::fs::remove_file(scratch.0.join(LOCK_NAME)).is_err());
+    assert!(disk.is_locked().unwrap() && disk.is_in_place());
+    drop(held);
+    std::fs::remove_dir_all(&scratch.0).unwrap();
+    assert!(!disk.is_in_place());
+}
+
+#[cfg(windows)]
+#[test]
+fn a_rename_waits_for_a_virus_scanner() {
+    use std::os::windows::fs::OpenOptionsExt;
+
+    let scratch = Scratch::new("scanned");
+    let disk = OsDisk::open_portable(&scratch.0, true).unwrap();
+    drop(disk.create("new", 4096).unwrap());
+    let scanned = File::options().read(true).share_mode(0).open(scratch.0.join("new")).unwrap();
+    std::thread::spawn(move || {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        drop(scanned);
+    });
+    disk.rename("new", "file").unwrap();
 }

@@ -15,12 +15,10 @@ use std::fmt;
 use std::io;
 use std::ops::Range;
 
-use rustix::io::Errno;
-
 use super::image::{Durability, Image, SECTOR_BYTES, View};
 use super::outcome::Outcome;
 use super::state::{OperationKind, READ_ONLY, Shared, State, Step};
-use crate::disk::{Access, Aligned, DiskFile};
+use crate::disk::{Access, Aligned, DiskFile, device_error};
 use crate::sync::{Arc, Mutex, MutexGuard};
 
 const FILE_BYTES_MAX: u64 = 4 << 30;
@@ -121,7 +119,7 @@ impl SimFile {
         let range = self.writable_range(bytes, offset)?;
         let (mut state, step) = self.begin(OperationKind::Write)?;
         if !self.inode.image().is_writable(range.clone()) {
-            return Err(Errno::IO.into());
+            return Err(device_error());
         }
 
         state.trace.add_number(offset);
@@ -211,7 +209,7 @@ fn aligned_range(len: usize, offset: u64, block_bytes: usize) -> io::Result<Rang
 }
 
 fn check_readable(image: &Image, range: Range<usize>, elapsed_ms: u64) -> io::Result<()> {
-    if image.is_readable(range, elapsed_ms) { Ok(()) } else { Err(Errno::IO.into()) }
+    if image.is_readable(range, elapsed_ms) { Ok(()) } else { Err(device_error()) }
 }
 
 fn invalid_call_error(kind: io::ErrorKind, reason: &'static str) -> io::Error {

@@ -18,12 +18,10 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rustix::io::Errno;
-
 use super::file::{Inode, SimFile, StartedWrite, WriteMode, end_write};
 use super::image::Durability;
 use super::state::{OperationKind, Shared, State, Step};
-use crate::disk::{Completion, Shared as Bytes, Waker, Write, WriteQueue};
+use crate::disk::{Completion, Shared as Bytes, Waker, Write, WriteQueue, device_error};
 use crate::sync::{Arc, MutexGuard};
 
 /// A queue of durable writes, which complete in a random order.
@@ -134,7 +132,7 @@ impl WriteQueue for SimQueue {
             return Err(io::Error::other("the write queue is full"));
         }
         if !inode.image().is_writable(range.clone()) {
-            return Err(Errno::IO.into());
+            return Err(device_error());
         }
 
         let number = state.next_number();

@@ -22,11 +22,9 @@
 
 use std::io;
 
-use rustix::io::Errno;
-
 use super::{Examination, Examiner};
 use crate::directory::files::{is_all_zeros, read_blocks};
-use crate::disk::DiskFile;
+use crate::disk::{DiskFile, device_error};
 use crate::format::{file_name, to_usize};
 use crate::recovery::{BlockAddress, decide};
 use crate::segment::Segment;
@@ -137,7 +135,7 @@ impl Examiner<'_> {
             return Ok(());
         }
 
-        let error = self.unreadable.error.take().unwrap_or_else(|| Errno::IO.into());
+        let error = self.unreadable.error.take().unwrap_or_else(device_error);
         // The block may hide records. That is damage if a replica can fetch them, and otherwise an
         // I/O error.
         if let Err(error) = self.end_before_unreadable(segment, offset, error) {

@@ -141,7 +141,7 @@ fn change_streams(log: &StreamLog, random: &mut Random) {
         6..=9 => {
             // These appends share batches.
             let names = [name, other, name, other];
-            let tickets = names.map(|name| log.submit(name, &[&text, "x"]));
+            let tickets = names.map(|name| log.submit(name, &[text.as_str(), "x"]));
             for ticket in tickets.into_iter().flatten() {
                 ticket.wait().unwrap();
             }

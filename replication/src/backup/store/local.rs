@@ -5,10 +5,12 @@
 //!
 //! Crash: a temporary file (`.tmp`) may be left. Nothing reads it.
 
-use std::fs::{File, TryLockError};
+use std::fs::{File, Metadata, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+
+use cairnlog_engine::internals::sync_directory;
 
 use super::{LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
 use crate::backup::manifest::digest;
@@ -50,7 +52,7 @@ impl LocalStore {
             let _ = std::fs::remove_file(&temporary);
             return Err(error);
         }
-        File::open(folder)?.sync_all()
+        sync_directory(folder)
     }
 
     /// Compare-and-swap. Returns the new version, or `None` if the object does not have the
@@ -117,6 +119,19 @@ fn lock_with_timeout(lock: &File) -> io::Result<()> {
     }
 }
 
+/// A version that changes when the file is written or replaced.
+#[cfg(unix)]
+fn version_of(file: &Metadata) -> Version {
+    use std::os::unix::fs::MetadataExt;
+    Version(format!("{}.{}-{}", file.ctime(), file.ctime_nsec(), file.ino()))
+}
+
+#[cfg(windows)]
+fn version_of(file: &Metadata) -> Version {
+    use std::os::windows::fs::MetadataExt;
+    Version(format!("{}-{}", file.last_write_time(), file.creation_time()))
+}
+
 /// Creates a directory and its parents, and fsyncs each new directory entry.
 fn create_dir_all_durably(folder: &Path) -> io::Result<()> {
     if folder.is_dir() || folder.as_os_str().is_empty() {
@@ -129,7 +144,7 @@ fn create_dir_all_durably(folder: &Path) -> io::Result<()> {
         created => created?,
     }
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-    File::open(parent)?.sync_all()
+    sync_directory(parent)
 }
 
 impl Store for LocalStore {
@@ -141,18 +156,13 @@ impl Store for LocalStore {
         }))
     }
 
-    /// To avoid reading the file, the version is built from its change time and inode. It is not
-    /// comparable with the content digest that `get` returns.
+    /// To avoid reading the file, the version is built from its metadata. It is not comparable with
+    /// the content digest that `get` returns.
     fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError> {
-        use std::os::unix::fs::MetadataExt;
         match std::fs::metadata(self.root.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(self.error("read", name)(error)),
-            Ok(metadata) => {
-                let version =
-                    format!("{}.{}-{}", metadata.ctime(), metadata.ctime_nsec(), metadata.ino());
-                Ok(Some((metadata.len(), Version(version))))
-            }
+            Ok(metadata) => Ok(Some((metadata.len(), version_of(&metadata)))),
         }
     }
 

@@ -20,6 +20,7 @@ use std::io::{self, Cursor, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairnlog_engine::internals::sync_directory;
 use openraft::storage::RaftStateMachine;
 use openraft::{
     AnyError, Entry, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot,
@@ -125,7 +126,7 @@ fn write_snapshot_file(folder: &Path, saved: &SnapshotFile) -> io::Result<()> {
     file.write_all(&serde_json::to_vec(saved)?)?;
     file.sync_all()?;
     std::fs::rename(folder.join(TEMPORARY_NAME), folder.join(FILE_NAME))?;
-    File::open(folder)?.sync_all()
+    sync_directory(folder)
 }
 
 impl MachineState {

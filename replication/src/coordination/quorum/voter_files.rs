@@ -14,7 +14,6 @@
 //!
 //! Crash: leaves an empty folder or a complete one. The folder of a retired voter is kept.
 
-use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,6 +21,7 @@ use std::path::{Path, PathBuf};
 use cairnlog_engine::Config;
 use cairnlog_engine::errors::{OpenError, ReadError, is_of_the_medium};
 use cairnlog_engine::format::version::Fault::Unreadable;
+use cairnlog_engine::internals::sync_directory;
 use cairnlog_engine::raft_log::{RaftLog, RaftLogError};
 
 use super::machine::Machine;
@@ -97,7 +97,7 @@ fn make_folder(folder: &Path) -> io::Result<()> {
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
+    path.parent().map_or(Ok(()), sync_directory)
 }
 
 /// Size of a segment of the voter's log. The log contains a few hundred bytes for each change of

@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use cairnlog_engine::{Config, OpenError, RecoveryReport, Replica, Verdict};
-use rustix::fs::statvfs;
+use cairnlog_engine::{Config, OpenError, RecoveryReport, Replica, Verdict, internals};
 
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
@@ -22,8 +21,7 @@ pub(super) struct NewLog {
 /// The free bytes on the file system of `directory` or, if it does not exist yet, of its nearest
 /// existing ancestor. Returns 0 if no file system can be queried.
 pub(crate) fn free_bytes(directory: &Path) -> u64 {
-    let disk = directory.ancestors().find_map(|path| statvfs(path).ok());
-    disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    directory.ancestors().find_map(|path| internals::free_bytes(path).ok()).unwrap_or(0)
 }
 
 /// Opens the log in the directory. If there is no log, creates one if this is a single node and

@@ -25,7 +25,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::LogPosition;
-use rustix::process::setpriority_process;
+use cairnlog_engine::internals::set_thread_nice;
 
 use crate::backup::{
     BackupError, BackupPlace, BackupUrl, CachedRawReader, Copied, Copier, LogStore, Source,
@@ -96,9 +96,8 @@ struct StepInput {
 
 impl BackupThread {
     fn run(mut self) {
-        // Lower the priority, so that copying does not slow down appends on a busy machine. The
-        // backup also works if this fails.
-        let _ = setpriority_process(None, NICE);
+        // Lower the priority, so that copying does not slow down appends on a busy machine.
+        set_thread_nice(NICE);
         let mut due = Instant::now();
         let mut led_at_last_step = false;
         loop {

@@ -1,0 +1,94 @@
+//! The scrub thread, which exists only while it has work.
+//!
+//! The maintenance thread starts it when a segment has to be protected or packed, or when a
+//! periodic check is due. An idle log therefore has no scrub thread.
+//!
+//! Threads: at most one scrub thread for each log. `log::owner` joins it.
+
+use std::time::{Duration, Instant};
+
+use super::RETRY_PAUSE;
+use crate::disk::priority::set_thread_nice;
+use crate::log::shared::LogShared;
+use crate::sync::atomic::Ordering;
+use crate::sync::{Arc, has_ended, thread};
+
+/// The lowest priority, so that the scrub does not delay other threads.
+const NICE: i32 = 19;
+/// The interval between checks for missing segment files. Listing the 32,768 files of a log of 1
+/// TiB takes about 20 ms.
+const LIST_INTERVAL_MS: u64 = 10_000;
+
+impl LogShared {
+    /// Schedules the first round at a random time in the last quarter of the interval, so that logs
+    /// which were opened together do not all scrub at once.
+    pub(crate) fn schedule_first_scrub_round(&self) {
+        let interval = Duration::from_secs(self.config.scrub_interval_seconds);
+        let random_byte = u32::from(self.nonce.to_le_bytes()[0]);
+        self.schedule_scrub_round(interval - interval / 4 / 256 * random_byte);
+    }
+
+    fn schedule_scrub_round(&self, delay: Duration) {
+        *self.scrub.next_round_at.lock() = Instant::now().checked_add(delay);
+    }
+
+    /// Starts the scrub thread if it has work and does not run.
+    pub(crate) fn start_scrub_thread_if_needed(self: &Arc<Self>) {
+        let is_running = self.scrub.thread.lock().as_ref().is_some_and(|thread| !has_ended(thread));
+        if self.config.scrub_bytes_per_second == 0 || is_running || !self.has_scrub_work() {
+            return;
+        }
+
+        let shared = Arc::clone(self);
+        let builder = thread::Builder::new().name("cairnlog-scrub".to_owned());
+        let mut slot = self.scrub.thread.lock();
+        match builder.spawn(move || shared.run_scrub_thread()) {
+            Ok(thread) => *slot = Some(thread),
+            // The next round of maintenance tries again.
+            Err(_) => self.counters.lock().scrub_failures += 1,
+        }
+    }
+
+    fn has_scrub_work(&self) -> bool {
+        self.is_listing_due()
+            || self.is_scrub_round_due()
+            || self.segments.unprotected().iter().any(|segment| self.can_protect(segment))
+            || self.next_segment_to_pack().is_some()
+    }
+
+    fn is_listing_due(&self) -> bool {
+        self.disk.elapsed_ms() >= self.scrub.next_listing_ms.load(Ordering::Relaxed)
+    }
+
+    fn is_scrub_round_due(&self) -> bool {
+        self.scrub.next_round_at.lock().is_some_and(|due_at| Instant::now() >= due_at)
+    }
+
+    /// The scrub thread. Runs until no work is left, or the log stops.
+    fn run_scrub_thread(&self) {
+        let _guard = self.poison_on_panic();
+        set_thread_nice(NICE);
+        while !self.threads.is_stopping() {
+            self.protect_sealed_segments();
+            if self.is_listing_due() {
+                let next_listing_ms = self.disk.elapsed_ms() + LIST_INTERVAL_MS;
+                self.scrub.next_listing_ms.store(next_listing_ms, Ordering::Relaxed);
+                self.detect_missing_files();
+                // After an error, the previous estimate stays.
+                let _ = self.estimate_packing();
+            }
+            if self.is_scrub_round_due() {
+                self.scrub_all();
+                self.schedule_scrub_round(Duration::from_secs(self.config.scrub_interval_seconds));
+            }
+            if self.pack_next_segment() {
+                continue;
+            }
+            if !self.has_scrub_work() {
+                return;
+            }
+            // The remaining work is new, or has just failed.
+            self.scrub.signal.wait_and_clear(RETRY_PAUSE);
+        }
+    }
+}

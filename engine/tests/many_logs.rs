@@ -1,0 +1,98 @@
+//! What an open log costs. This test is a program of its own, because it counts the descriptors and
+//! threads of its process.
+#![cfg(target_os = "linux")]
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
+use cairnlog_engine::{Config, Log, Lsn};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+const LOGS: usize = 100;
+const DESCRIPTORS_PER_LOG: usize = 9;
+const THREADS_PER_LOG: usize = 3;
+static RECORD: [u8; 20_000] = [7; 20_000];
+
+fn descriptors() -> usize {
+    fs::read_dir("/proc/self/fd").unwrap().count()
+}
+
+/// The threads of this process, without the kernel's workers for io_uring.
+fn threads() -> usize {
+    let tasks = fs::read_dir("/proc/self/task").unwrap().flatten();
+    let names = tasks.filter_map(|task| fs::read_to_string(task.path().join("comm")).ok());
+    names.filter(|name| !name.starts_with("iou-")).count()
+}
+
+fn wait_until(what: &str, is_true: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !is_true() {
+        let counts = format!("{} descriptors, {} threads", descriptors(), threads());
+        assert!(Instant::now() < deadline, "not within 60 s: {what} ({counts})");
+        sleep(Duration::from_millis(10));
+    }
+}
+
+fn config() -> Config {
+    Config::with_segment_bytes(64 << 10)
+}
+
+/// Appends in both ways until the log has sealed segments, and reads all records.
+fn use_log(log: &Log) {
+    for _ in 0..3 {
+        log.append(&RECORD).unwrap();
+        log.submit(&RECORD).unwrap().wait().unwrap();
+    }
+    let records = log.iter(..).unwrap().filter(|read| read.as_ref().unwrap().bytes() == RECORD);
+    assert_eq!(records.count() as u64, log.end_lsn().since(Lsn::FIRST));
+}
+
+#[test]
+fn idle_logs_are_cheap_and_independent() {
+    let limit = Rlimit { current: Some(1024), ..getrlimit(Resource::Nofile) };
+    setrlimit(Resource::Nofile, limit).unwrap();
+    let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("many-{}", std::process::id()));
+    let descriptors_before = descriptors();
+    let threads_before = threads();
+
+    // The second round opens existing logs.
+    let mut logs = Vec::new();
+    for _ in 0..2 {
+        logs.clear();
+        assert_eq!(descriptors(), descriptors_before, "closed logs keep descriptors");
+        for number in 0..LOGS {
+            let (log, _) = Log::open(root.join(number.to_string()), config()).unwrap();
+            use_log(&log);
+            logs.push(log);
+            // Each log with unfinished background work needs a few more descriptors.
+            wait_until("at most 20 logs are busy", || {
+                logs.iter().filter(|log| log.stats().segments_unprotected > 0).count() <= 20
+            });
+        }
+        wait_until("the logs are idle", || {
+            descriptors() <= descriptors_before + LOGS * DESCRIPTORS_PER_LOG
+                && threads() <= threads_before + LOGS * THREADS_PER_LOG
+        });
+    }
+
+    // One more log hangs in its disk. The other logs continue their background work.
+    let disk = SimDisk::new(1);
+    let (stalled, _) = Log::open_with_threads_on(Arc::new(disk.clone()), config()).unwrap();
+    disk.hang_nth(OperationKind::Write, 1);
+    thread::spawn(move || stalled.append(&RECORD));
+    wait_until("the disk hangs", || !disk.hung_threads().is_empty());
+    for log in &logs[..10] {
+        use_log(log);
+    }
+    wait_until("sealed segments have parity", || {
+        logs.iter().all(|log| log.stats().segments_unprotected == 0)
+    });
+
+    logs.clear();
+    fs::remove_dir_all(root).unwrap();
+}
