@@ -1,0 +1,70 @@
+# Runs the tests on Linux, macOS and Windows. For a tag, it also makes the archives and attaches them to a draft release.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  linux:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The test of an upgrade builds the last release.
+          fetch-depth: 0
+          persist-credentials: false
+      # Tests with mounts and network namespaces need root.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+
+  portable:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-15, windows-2025]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Engine
+        run: cargo test --locked --no-fail-fast -p cairnlog-engine --lib --test all
+      - name: Client and server over QUIC
+        run: cargo test --locked --no-fail-fast -p cairnlog-replication --test quic
+      - name: A cluster that loses its leader
+        if: runner.os == 'macOS'
+        run: cargo run --locked -p cairnlog -- demo
+
+  archives:
+    if: github.ref_type == 'tag'
+    needs: linux
+    # The oldest runner, because the programs need the glibc that they were built with.
+    runs-on: ubuntu-22.04
+    timeout-minutes: 60
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Cross compiler
+        run: |
+          sudo apt-get update
+          sudo apt-get install -y gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+          rustup target add aarch64-unknown-linux-gnu
+      - run: cli/packaging/archive
+      - name: The unpacked program works
+        run: |
+          tar -x -f target/archives/*-x86_64-*.tar.gz -C "$RUNNER_TEMP" --strip-components 1
+          "$RUNNER_TEMP/bin/cairnlog" demo
+      - name: Draft release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes target/archives/*
