@@ -108,7 +108,8 @@ impl ServerOptions {
         };
         path.canonicalize().map_err(|error| {
             let path = path.display();
-            format!("{path}: {error}; build it with `cargo build --release -p cairnlog`").into()
+            format!("{path}: {error}; build it with `cargo build --profile dist -p cairnlog`")
+                .into()
         })
     }
 }
