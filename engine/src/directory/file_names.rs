@@ -44,6 +44,8 @@ pub(crate) const SUPERBLOCK_FILE_NAME: &str = "superblock";
 pub(crate) const WATERMARK_FILE_NAME: &str = "watermark";
 /// The file that reserves space for a fork.
 pub(crate) const RESERVE_FILE_NAME: &str = "fork.reserve";
+/// The Finder of macOS creates this file in the directories that it shows.
+const FINDER_FILE_NAME: &str = ".DS_Store";
 /// The file in which a server records the log's lineages (a forced promotion starts a new one).
 const LINEAGES_FILE_NAME: &str = "lineages";
 /// The file in which a server records the addresses of its backups.
@@ -104,7 +106,10 @@ pub(crate) fn classify(name: &str) -> Name {
 /// own files are classified as [`Name::Foreign`] too, but are expected.
 pub(crate) fn is_unknown(name: &str) -> bool {
     let is_lineages = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name) == LINEAGES_FILE_NAME;
-    classify(name) == Name::Foreign && !is_lineages && !is_backup_list(name)
+    classify(name) == Name::Foreign
+        && !is_lineages
+        && !is_backup_list(name)
+        && name != FINDER_FILE_NAME
 }
 
 /// Whether a directory with only this file counts as empty.
@@ -114,7 +119,7 @@ pub(crate) fn is_unknown(name: &str) -> bool {
 /// directory.
 #[must_use]
 pub fn leaves_directory_empty(name: &str) -> bool {
-    name == "lost+found" || name == ".DS_Store" || is_backup_list(name)
+    name == "lost+found" || name == FINDER_FILE_NAME || is_backup_list(name)
 }
 
 /// Whether this is the list of a server's backups, or an unfinished version of it.

@@ -129,7 +129,7 @@ impl LogShared {
             self.threads.background.wait_and_clear(idle_pause);
             while !self.threads.is_stopping() {
                 let needs_another_round = self.run_maintenance();
-                self.start_scrub_thread_if_needed();
+                self.supervise_scrub();
                 if !needs_another_round {
                     break;
                 }

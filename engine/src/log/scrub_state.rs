@@ -46,6 +46,8 @@ pub(crate) struct Scrub {
     /// The latest estimate of what packing saves, made by compressing samples of a segment:
     /// (segment number, saving).
     pub(crate) estimate: Mutex<Option<(u64, u64)>>,
+    /// The scrub thread should renew `estimate`.
+    pub(crate) is_estimate_due: AtomicBool,
     /// A segment is being repaired with data from other replicas.
     pub(crate) is_splicing: AtomicBool,
 }

@@ -154,12 +154,15 @@ impl LogShared {
         true
     }
 
+    /// The newest segment that is ready, unless the current estimate was made from it.
+    pub(super) fn segment_to_estimate(&self) -> Option<Arc<Segment>> {
+        let estimated = self.scrub.estimate.lock().map(|(number, _)| number);
+        self.unpacked().pop().filter(|segment| estimated != Some(segment.number()))
+    }
+
     /// Estimates what packing saves, from the newest segment that is ready. Writes nothing.
     pub(super) fn estimate_packing(&self) -> io::Result<()> {
-        let Some(segment) = self.unpacked().pop() else { return Ok(()) };
-        if self.scrub.estimate.lock().is_some_and(|(number, _)| number == segment.number()) {
-            return Ok(());
-        }
+        let Some(segment) = self.segment_to_estimate() else { return Ok(()) };
         let saved = self.estimate_saved_bytes(&segment)?;
         *self.scrub.estimate.lock() = Some((segment.number(), saved));
         Ok(())

@@ -1,7 +1,7 @@
 //! The scrub thread, which exists only while it has work.
 //!
-//! The maintenance thread starts it when a segment has to be protected or packed, or when a
-//! periodic check is due. An idle log therefore has no scrub thread.
+//! The maintenance thread starts it when a segment has to be protected, packed or sampled, or
+//! when a round is due. Between two rounds, an idle log therefore has no scrub thread.
 //!
 //! Threads: at most one scrub thread for each log. `log::owner` joins it.
 
@@ -15,8 +15,8 @@ use crate::sync::{Arc, has_ended, thread};
 
 /// The lowest priority, so that the scrub does not delay other threads.
 const NICE: i32 = 19;
-/// The interval between checks for missing segment files. Listing the 32,768 files of a log of 1
-/// TiB takes about 20 ms.
+/// The interval between checks for missing segment files, and between estimates of what packing
+/// saves. Listing the 32,768 files of a log of 1 TiB takes about 20 ms.
 const LIST_INTERVAL_MS: u64 = 10_000;
 
 impl LogShared {
@@ -32,13 +32,27 @@ impl LogShared {
         *self.scrub.next_round_at.lock() = Instant::now().checked_add(delay);
     }
 
-    /// Starts the scrub thread if it has work and does not run.
-    pub(crate) fn start_scrub_thread_if_needed(self: &Arc<Self>) {
-        let is_running = self.scrub.thread.lock().as_ref().is_some_and(|thread| !has_ended(thread));
-        if self.config.scrub_bytes_per_second == 0 || is_running || !self.has_scrub_work() {
+    /// Checks for missing files if that is due, and starts the scrub thread if it has work. The
+    /// maintenance thread calls this after each of its rounds.
+    pub(crate) fn supervise_scrub(self: &Arc<Self>) {
+        if self.config.scrub_bytes_per_second == 0 {
             return;
         }
+        let now_ms = self.disk.elapsed_ms();
+        if now_ms >= self.scrub.next_listing_ms.load(Ordering::Relaxed) {
+            self.scrub.next_listing_ms.store(now_ms + LIST_INTERVAL_MS, Ordering::Relaxed);
+            self.detect_missing_files();
+            let is_estimate_due = self.segment_to_estimate().is_some();
+            self.scrub.is_estimate_due.store(is_estimate_due, Ordering::Relaxed);
+        }
 
+        let is_running = self.scrub.thread.lock().as_ref().is_some_and(|thread| !has_ended(thread));
+        if !is_running && self.has_scrub_work() {
+            self.start_scrub_thread();
+        }
+    }
+
+    fn start_scrub_thread(self: &Arc<Self>) {
         let shared = Arc::clone(self);
         let builder = thread::Builder::new().name("cairnlog-scrub".to_owned());
         let mut slot = self.scrub.thread.lock();
@@ -50,14 +64,10 @@ impl LogShared {
     }
 
     fn has_scrub_work(&self) -> bool {
-        self.is_listing_due()
+        self.scrub.is_estimate_due.load(Ordering::Relaxed)
             || self.is_scrub_round_due()
             || self.segments.unprotected().iter().any(|segment| self.can_protect(segment))
             || self.next_segment_to_pack().is_some()
-    }
-
-    fn is_listing_due(&self) -> bool {
-        self.disk.elapsed_ms() >= self.scrub.next_listing_ms.load(Ordering::Relaxed)
     }
 
     fn is_scrub_round_due(&self) -> bool {
@@ -70,10 +80,7 @@ impl LogShared {
         set_thread_nice(NICE);
         while !self.threads.is_stopping() {
             self.protect_sealed_segments();
-            if self.is_listing_due() {
-                let next_listing_ms = self.disk.elapsed_ms() + LIST_INTERVAL_MS;
-                self.scrub.next_listing_ms.store(next_listing_ms, Ordering::Relaxed);
-                self.detect_missing_files();
+            if self.scrub.is_estimate_due.swap(false, Ordering::Relaxed) {
                 // After an error, the previous estimate stays.
                 let _ = self.estimate_packing();
             }

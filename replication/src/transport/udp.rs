@@ -13,6 +13,9 @@ use std::sync::Arc;
 use quinn::AsyncUdpSocket;
 use socket2::{Domain, Protocol, Socket, Type};
 
+/// A buffer size that every system grants.
+const BUFFER_BYTES_MIN: usize = 64 << 10;
+
 /// Opens a socket on an address. Also returns warnings, for example if its buffers are too small.
 pub(super) fn open(
     address: SocketAddr,
@@ -23,10 +26,10 @@ pub(super) fn open(
     if address.is_ipv6() && address.ip().is_unspecified() && socket.set_only_v6(false).is_err() {
         warnings.push("the socket takes no IPv4".to_owned());
     }
-    if let Err(error) = socket.set_recv_buffer_size(buffer_bytes) {
+    if let Err(error) = set_largest(buffer_bytes, |bytes| socket.set_recv_buffer_size(bytes)) {
         warnings.push(format!("the buffer for receiving could not be set: {error}"));
     }
-    if let Err(error) = socket.set_send_buffer_size(buffer_bytes) {
+    if let Err(error) = set_largest(buffer_bytes, |bytes| socket.set_send_buffer_size(bytes)) {
         warnings.push(format!("the buffer for sending could not be set: {error}"));
     }
     let granted = socket.recv_buffer_size()?.min(socket.send_buffer_size()?);
@@ -48,6 +51,17 @@ pub(super) fn open(
     }
     socket.bind(&address.into())?;
     Ok((socket.into(), warnings))
+}
+
+/// Sets the size of a buffer, and halves it while the system refuses it. Linux lowers a size above
+/// its limit by itself, but macOS may return an error.
+fn set_largest(mut bytes: usize, set: impl Fn(usize) -> io::Result<()>) -> io::Result<()> {
+    loop {
+        match set(bytes) {
+            Err(_) if bytes / 2 >= BUFFER_BYTES_MIN => bytes /= 2,
+            result => return result,
+        }
+    }
 }
 
 /// Registers a socket with the current tokio runtime.

@@ -310,11 +310,14 @@ fn a_rename_waits_for_a_virus_scanner() {
 
     let scratch = Scratch::new("scanned");
     let disk = OsDisk::open_portable(&scratch.0, true).unwrap();
-    drop(disk.create("new", 4096).unwrap());
-    let scanned = File::options().read(true).share_mode(0).open(scratch.0.join("new")).unwrap();
-    std::thread::spawn(move || {
-        std::thread::sleep(std::time::Duration::from_millis(100));
-        drop(scanned);
-    });
-    disk.rename("new", "file").unwrap();
+    for scanned_name in ["new", "file"] {
+        drop(disk.create("new", 4096).unwrap());
+        let scanned = File::options().read(true).share_mode(0).open(scratch.0.join(scanned_name));
+        let scanned = scanned.unwrap();
+        std::thread::spawn(move || {
+            std::thread::sleep(std::time::Duration::from_millis(300));
+            drop(scanned);
+        });
+        disk.rename("new", "file").unwrap();
+    }
 }

@@ -228,6 +228,8 @@ pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
         match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
             Err(Errno::INTR) => {}
             Err(errno) if UNSUPPORTED.contains(&errno) => break,
+            // Some versions of APFS refuse to preallocate a file that was just created.
+            Err(Errno::INVAL) if cfg!(target_os = "macos") => break,
             result => return Ok(result?),
         }
     }

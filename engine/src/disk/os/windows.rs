@@ -26,12 +26,12 @@ use std::ptr::null_mut;
 use std::time::Duration;
 
 use windows_sys::Win32::Foundation::{
-    ERROR_SHARING_VIOLATION, GENERIC_WRITE, INVALID_HANDLE_VALUE,
+    ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION, GENERIC_WRITE, INVALID_HANDLE_VALUE,
 };
 use windows_sys::Win32::Storage::FileSystem::{
-    BY_HANDLE_FILE_INFORMATION, FILE_ATTRIBUTE_REPARSE_POINT, FILE_FLAG_BACKUP_SEMANTICS,
-    FILE_FLAG_OPEN_REPARSE_POINT, FILE_SHARE_DELETE, FILE_SHARE_READ, FILE_SHARE_WRITE,
-    GetDiskFreeSpaceExW, GetFileInformationByHandle, ReOpenFile,
+    BY_HANDLE_FILE_INFORMATION, FILE_ADD_SUBDIRECTORY, FILE_ATTRIBUTE_REPARSE_POINT,
+    FILE_FLAG_BACKUP_SEMANTICS, FILE_FLAG_OPEN_REPARSE_POINT, FILE_SHARE_DELETE, FILE_SHARE_READ,
+    FILE_SHARE_WRITE, GetDiskFreeSpaceExW, GetFileInformationByHandle, ReOpenFile,
 };
 
 use super::{FileKind, LOCK_NAME, LockMode, OpenMode, require_regular_file};
@@ -41,7 +41,10 @@ const OPEN_ANY_ENTRY: u32 = FILE_FLAG_OPEN_REPARSE_POINT | FILE_FLAG_BACKUP_SEMA
 /// Virus scanners and indexers briefly open new files without sharing them. A call that collides
 /// with one is retried for 2 s in total.
 const SHARING_RETRIES: u32 = 200;
-const SHARING_RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// Access to a file is denied while it is being deleted. A call is retried for 50 ms in total, after
+/// which it finds the file missing.
+const DELETION_RETRIES: u32 = 5;
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// A directory. It holds no handle, which would keep programs from removing a closed log.
 #[derive(Debug)]
@@ -105,7 +108,7 @@ impl Directory {
 
     /// Asks the file itself, because a listing shows outdated lengths of open files.
     pub(super) fn kind_of(&self, name: &OsStr) -> io::Result<FileKind> {
-        let metadata = fs::symlink_metadata(self.path.join(name))?;
+        let metadata = retry_while_in_use(|| fs::symlink_metadata(self.path.join(name)))?;
         Ok(if metadata.is_file() {
             FileKind::File(metadata.len())
         } else if metadata.is_dir() {
@@ -116,7 +119,8 @@ impl Directory {
     }
 
     pub(super) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        retry_while_in_use(|| fs::rename(self.path.join(from), self.path.join(to)))
+        // If another program holds the target, Windows reports that access is denied.
+        retry(SHARING_RETRIES, || fs::rename(self.path.join(from), self.path.join(to)))
     }
 
     pub(super) fn link(&self, name: &str, other: &str) -> io::Result<()> {
@@ -171,18 +175,29 @@ impl Drop for LockedFile {
     }
 }
 
-/// Retries a call that fails because another program has the file open without sharing it. Such a
-/// call has changed nothing.
-fn retry_while_in_use<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    for _ in 0..SHARING_RETRIES {
-        match call() {
-            Err(error) if error.raw_os_error() == Some(ERROR_SHARING_VIOLATION.cast_signed()) => {
-                std::thread::sleep(SHARING_RETRY_PAUSE);
-            }
-            result => return result,
+/// Retries a call that fails because the file is in use, or is being deleted.
+fn retry_while_in_use<T>(call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    retry(DELETION_RETRIES, call)
+}
+
+/// Retries a call after a sharing violation, and up to `denied_retries` times after access was
+/// denied. Such a call has changed nothing.
+fn retry<T>(denied_retries: u32, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let mut retries = 0;
+    loop {
+        let result = call();
+        let code = result.as_ref().err().and_then(io::Error::raw_os_error);
+        let retries_max = match code.map(i32::cast_unsigned) {
+            Some(ERROR_SHARING_VIOLATION) => SHARING_RETRIES,
+            Some(ERROR_ACCESS_DENIED) => denied_retries,
+            _ => 0,
+        };
+        if retries >= retries_max {
+            return result;
         }
+        retries += 1;
+        std::thread::sleep(RETRY_PAUSE);
     }
-    call()
 }
 
 /// Opens an entry without access to its content, which no other handle can prevent.
@@ -233,7 +248,8 @@ fn check(has_succeeded: i32) -> io::Result<()> {
 /// The directory could not be opened for writing, or not be synced.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
-    options.write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
+    // The least right that allows a flush. Ordinary users have no other in the root of a drive.
+    options.access_mode(FILE_ADD_SUBDIRECTORY).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
     retry_while_in_use(|| options.open(path))?.sync_all()
 }
 
