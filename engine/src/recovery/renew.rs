@@ -24,7 +24,7 @@ use std::sync::Arc;
 use super::{Examined, verdict_of};
 use crate::IoFailure;
 use crate::directory::files::{NewFile, preserve_original};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Access, Disk, DiskFile};
 use crate::error::is_full;
 use crate::format::{Cut, file_name};
 use crate::segment::ReadPath;
@@ -48,9 +48,11 @@ pub(crate) fn renew_tail(disk: &dyn Disk, examined: &mut Examined) -> Result<(),
     let is_selected =
         |_: &Segment, file: &dyn DiskFile| !file.reads_medium() || file.may_read_old_copies();
     renew_selected(disk, examined, is_selected, |segment, file, name| {
-        match renew(disk, segment, Arc::clone(&file), name, OldFile::Discard, &|| ()) {
-            // Only a fresh file gets the checksums that tell old copies from the current one.
-            Err(error) if is_full(&error) && !file.may_read_old_copies() => {
+        // Only a fresh file gets the checksums that tell old copies from the current one.
+        let needs_fresh_file = file.may_read_old_copies();
+        match renew(disk, segment, file, name, OldFile::Discard, &|| ()) {
+            Err(error) if is_full(&error) && !needs_fresh_file => {
+                let file = disk.open(name, Access::Write)?;
                 rewrite(segment, Arc::clone(&file), Arc::clone(&file), &|| ()).map(|()| file)
             }
             renewed => renewed,
@@ -85,6 +87,8 @@ fn renew_selected(
             examined.segments.push(segment);
             continue;
         };
+        // Close the old file before the rename: not every system can replace an open file.
+        segment.release();
         let name = file_name(segment.number());
         let fresh = renew_one(&segment, file, &name)
             .map_err(|error| IoFailure::new("renew", &name, error))?;

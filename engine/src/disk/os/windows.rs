@@ -145,13 +145,15 @@ impl Directory {
 
     /// Whether `path` refers to this directory. True if that cannot be checked.
     pub(super) fn is_at(&self, path: &Path) -> bool {
-        may_have_id(open_for_metadata(path, FILE_FLAG_BACKUP_SEMANTICS), self.id)
+        may_match(open_for_metadata(path, FILE_FLAG_BACKUP_SEMANTICS), |found| found == self.id)
     }
 
     /// Whether `name` refers to `file`. True if that cannot be checked.
     pub(super) fn has_file(&self, name: &str, file: &File) -> bool {
         let Ok(id) = FileId::of(file) else { return true };
-        may_have_id(open_for_metadata(&self.path.join(name), OPEN_ANY_ENTRY), id)
+        // Both are on the volume of this directory. Wine reports no volume for a renamed file.
+        let found = open_for_metadata(&self.path.join(name), OPEN_ANY_ENTRY);
+        may_match(found, |found| found.index == id.index)
     }
 }
 
@@ -221,11 +223,11 @@ impl FileId {
     }
 }
 
-/// Whether `found`, the result of opening a path, has this id. Returns true if the open failed for
-/// another reason than a missing path, because such an error proves nothing.
-fn may_have_id(found: io::Result<File>, id: FileId) -> bool {
+/// Whether `found`, the result of opening a path, has the expected id. Returns true if the open
+/// failed for another reason than a missing path, because such an error proves nothing.
+fn may_match(found: io::Result<File>, is_expected: impl Fn(FileId) -> bool) -> bool {
     match found.and_then(|file| FileId::of(&file)) {
-        Ok(found_id) => found_id == id,
+        Ok(id) => is_expected(id),
         Err(error) => error.kind() != io::ErrorKind::NotFound,
     }
 }
