@@ -15,8 +15,8 @@
 //!      and read back. Checked in `Rewriter::copy` and `Rewriter::finish`. A failure is an error
 //!      rather than a panic, because it depends on what the disk returns.
 //!
-//! Crash: leaves either the old or the new file under the segment's name. A rewrite in place changes
-//! no byte of a batch, so it does not matter which of its sectors are stored.
+//! Crash: leaves either the old or the new file under the segment's name. A rewrite in place
+//! changes no byte of a batch, so it does not matter which of its sectors are stored.
 
 use std::io;
 use std::sync::Arc;

@@ -41,8 +41,8 @@ const OPEN_ANY_ENTRY: u32 = FILE_FLAG_OPEN_REPARSE_POINT | FILE_FLAG_BACKUP_SEMA
 /// Virus scanners and indexers briefly open new files without sharing them. A call that collides
 /// with one is retried for 2 s in total.
 const SHARING_RETRIES: u32 = 200;
-/// Access to a file is denied while it is being deleted. A call is retried for 50 ms in total, after
-/// which it finds the file missing.
+/// Access to a file is denied while it is being deleted. A call is retried for 50 ms in total,
+/// after which it finds the file missing.
 const DELETION_RETRIES: u32 = 5;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
