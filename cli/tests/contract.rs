@@ -1,4 +1,4 @@
-//! `OBSERVING.md` lists exactly the events, status fields and metrics of a server.
+//! `MONITORING.md` lists exactly the events, status fields and metrics of a server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use cairnlog_replication::events::EventKind;
 use cairnlog_replication::{BackupStatus, CertificateStatus, MismatchStatus, Role, Status};
 use serde_json::Value;
 
-const PAGE: &str = include_str!("../OBSERVING.md");
+const PAGE: &str = include_str!("../MONITORING.md");
 
 /// The table under a headline: its rows, each a list of cells. The first cell is without
 /// backquotes.

@@ -8,7 +8,7 @@
 //! found. A *cut* is a truncation point, which the superblock records until the truncation is
 //! finished. Old data after the cut is *void*: it is ignored even if its checksums are valid.
 //!
-//! This file holds the decision table ([`decide`], RECOVERY.md), which yields the verdict.
+//! This file holds the decision table ([`decide`], DURABILITY.md), which yields the verdict.
 //! `recovery::examine` reads the directory, and `recovery::cut` removes what follows the end of the
 //! log. `log::open` calls them in this order.
 //!
@@ -188,7 +188,7 @@ pub(crate) fn verdict_of(examined: &Examined) -> Verdict {
     verdict
 }
 
-/// The decision table, with the labels of RECOVERY.md. Its columns say whether records after the
+/// The decision table, with the labels of DURABILITY.md. Its columns say whether records after the
 /// end were durable, whether headers were recognized there, and whether all of these headers are
 /// within `inflight_bytes_max` of the end.
 ///

@@ -91,7 +91,7 @@ fn check_roots(disk: &SimDisk, report: &RecoveryReport) -> Result<(), String> {
     if one.cut.is_pending() { Err(format!("unfinished: {:?}", one.cut)) } else { Ok(()) }
 }
 
-/// RECOVERY.md, "Truncate": after a cut, no block starts with an old header of the log. An open
+/// DURABILITY.md, "Truncate": after a cut, no block starts with an old header of the log. An open
 /// that finishes a truncation has appended records there, in its own epoch.
 fn check_cut(disk: &SimDisk, report: &RecoveryReport) -> Result<(), String> {
     let Verdict::TornTail { segment, offset, .. } = report.verdict else { return Ok(()) };
@@ -112,8 +112,8 @@ fn check_cut(disk: &SimDisk, report: &RecoveryReport) -> Result<(), String> {
     Ok(())
 }
 
-/// RECOVERY.md, "Append": a file gets the name of a segment only after its header block is zero or
-/// belongs to that segment.
+/// DURABILITY.md, "Append": a file gets the name of a segment only after its header block is zero
+/// or belongs to that segment.
 fn check_headers(disk: &SimDisk) -> Result<(), String> {
     for name in disk.files() {
         let Some(number) = parse_file_name(&name) else { continue };

@@ -225,7 +225,7 @@ fn a_lost_log_is_restored_alone() {
     node.stop();
 }
 
-/// The steps of LOGS.md.
+/// The steps of SHARDING.md.
 #[test]
 fn a_cluster_gets_a_lost_log_back_from_the_backup() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);

@@ -1,4 +1,4 @@
-#![doc = "[RECOVERY.md]: ../struct.Log.html#method.open"]
+#![doc = "[DURABILITY.md]: ../struct.Log.html#method.open"]
 #![doc = include_str!("../../FORMAT.md")]
 
 pub mod batch;

@@ -1,7 +1,7 @@
 //! Removes the newest records of an open log, for example because they have diverged from the
 //! leader's.
 //!
-//! The order is that of RECOVERY.md, "Truncate": pause appends (`pause`), find the cut
+//! The order is that of DURABILITY.md, "Truncate": pause appends (`pause`), find the cut
 //! (`cut_point`), copy the removed records to a fork (`save_fork`), record the cut, and then let
 //! recovery finish it as after a crash. The in-memory state is rebuilt from the result of recovery.
 //!

@@ -6,7 +6,7 @@
 //! log that start with a header of this log. A *sealed* segment is complete and has a footer, whose
 //! last block is the *trailer*. To *renew* a segment is to copy it to a fresh file.
 //!
-//! This module performs steps 2 and 3 of a truncation (RECOVERY.md, "Truncate"): record the cut,
+//! This module performs steps 2 and 3 of a truncation (DURABILITY.md, "Truncate"): record the cut,
 //! remove files, zero blocks, sync. `log::open` records that the cut is finished with its next
 //! change of the superblock. `recovery` decides whether a tail is torn, and `segment::fork` saves
 //! the discarded records.
