@@ -25,6 +25,7 @@ mod kill;
 mod lineage;
 #[path = "common/load.rs"]
 mod load;
+mod manual;
 mod memory;
 #[path = "common/moto.rs"]
 mod moto;

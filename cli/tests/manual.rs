@@ -1,0 +1,195 @@
+//! Runs the examples of the manual and of `--help` as they are printed.
+//!
+//! Each page has a script in `tests/manual`. The script prepares what the page assumes, runs the
+//! page's examples with the functions of `tests/manual/examples.sh`, and checks their effects. A
+//! test fails if its script leaves out an example. The examples of `--help` are those of
+//! REFERENCE.md, which is generated from the same texts.
+//!
+//! A script has its own network, mounts and processes, so examples use their real addresses and
+//! paths. Where `unshare` is not allowed, the tests are skipped, and print that.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::common::Scratch;
+
+/// The longest time for the script of a page, on a machine that runs other tests too.
+const SCRIPT_SECONDS_MAX: &str = "600";
+
+/// Pages whose commands run tests or measurements themselves, and take minutes to hours.
+const PAGES_OF_CHECKS: [&str; 4] =
+    [".github/CONTRIBUTING.md", "benches/README.md", "cli/tests/FAULTS.md", "fuzz/README.md"];
+
+/// Declares a test for each page. The test's name is also that of its script.
+macro_rules! pages {
+    ($($name:ident: $page:literal,)*) => {
+        const PAGES: &[&str] = &[$($page),*];
+        $(
+            #[test]
+            fn $name() {
+                run_examples($page, stringify!($name));
+            }
+        )*
+    };
+}
+
+pages! {
+    readme: "README.md",
+    streams: "cli/STREAMS.md",
+    queues: "cli/QUEUES.md",
+    http: "cli/HTTP.md",
+    clients: "cli/CLIENTS.md",
+    installing: "cli/INSTALLING.md",
+    cluster: "cli/CLUSTER.md",
+    sharding: "cli/SHARDING.md",
+    storage: "cli/STORAGE.md",
+    security: "cli/SECURITY.md",
+    upgrading: "cli/UPGRADING.md",
+    backups: "cli/BACKUPS.md",
+    monitoring: "cli/MONITORING.md",
+    troubleshooting: "cli/TROUBLESHOOTING.md",
+    reference: "cli/REFERENCE.md",
+    rust_client: "replication/README.md",
+    engine: "engine/README.md",
+    engine_testing: "engine/TESTING.md",
+    format: "engine/FORMAT.md",
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize().unwrap()
+}
+
+/// A fenced block of a page that a reader may run or copy.
+struct Example {
+    /// The anchor of its section, a dot, and its number in that section: `add-a-node.1`.
+    name: String,
+    language: String,
+    code: String,
+    /// The `text` block that follows it in the same section.
+    output: Option<String>,
+}
+
+/// The anchor by which a link finds the section with this heading.
+fn anchor(heading: &str) -> String {
+    let title = heading.trim_start_matches('#').trim().to_lowercase();
+    let is_kept = |c: &char| c.is_alphanumeric() || [' ', '-', '_'].contains(c);
+    title.chars().filter(is_kept).collect::<String>().replace(' ', "-")
+}
+
+fn examples_of(page: &str) -> Vec<Example> {
+    let mut examples: Vec<Example> = Vec::new();
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    let mut section = String::new();
+    let mut awaits_output = false;
+    let mut lines = page.lines();
+    while let Some(line) = lines.next() {
+        if line.starts_with('#') {
+            section = anchor(line);
+            awaits_output = false;
+        }
+        let Some(label) = line.trim_start().strip_prefix("```") else { continue };
+        let indentation = line.len() - line.trim_start().len();
+        let mut code = String::new();
+        for line in lines.by_ref().take_while(|line| line.trim() != "```") {
+            code += line.get(indentation..).unwrap_or_default();
+            code.push('\n');
+        }
+        match label.split(',').next().unwrap_or_default() {
+            "" => panic!("a block in the section {section} has no language"),
+            "mermaid" => {}
+            "text" if awaits_output => {
+                examples.last_mut().unwrap().output = Some(code);
+                awaits_output = false;
+            }
+            "text" => {}
+            language => {
+                let count = counts.entry(section.clone()).or_default();
+                *count += 1;
+                let name = format!("{section}.{count}");
+                examples.push(Example { name, language: language.to_owned(), code, output: None });
+                awaits_output = true;
+            }
+        }
+    }
+    examples
+}
+
+/// `unshare` with the flags for a private network, mounts and processes.
+fn isolated() -> Command {
+    let mut unshare = Command::new("unshare");
+    if !rustix::process::geteuid().is_root() {
+        unshare.arg("--map-root-user");
+    }
+    unshare.args(["--net", "--mount", "--pid", "--mount-proc", "--kill-child"]);
+    unshare
+}
+
+fn can_isolate() -> bool {
+    let mut probe = isolated();
+    probe.args(["sh", "-c", "ip link set lo up && command -v curl jq"]);
+    probe.output().is_ok_and(|output| output.status.success())
+}
+
+fn run_examples(page: &str, script: &str) {
+    if !can_isolate() {
+        eprintln!("skipped: the examples need `unshare`, `ip`, `curl` and `jq`");
+        return;
+    }
+    let examples = examples_of(&fs::read_to_string(root().join(page)).unwrap());
+    let scratch = Scratch::new();
+    let files = scratch.path().join("examples");
+    let work = scratch.path().join("work");
+    fs::create_dir(&files).unwrap();
+    fs::create_dir(&work).unwrap();
+    for example in &examples {
+        let file = |ending: &str| files.join(format!("{}.{ending}", example.name));
+        fs::write(file("code"), &example.code).unwrap();
+        fs::write(file("language"), &example.language).unwrap();
+        if let Some(output) = &example.output {
+            fs::write(file("expected"), output).unwrap();
+        }
+    }
+
+    let scripts = root().join("cli/tests/manual");
+    let transcript_path = scratch.path().join("transcript");
+    let transcript = fs::File::create(&transcript_path).unwrap();
+    let mut bash = isolated();
+    bash.args(["timeout", SCRIPT_SECONDS_MAX, "bash", "-c", r#"source "$0" && source "$1""#]);
+    bash.arg(scripts.join("examples.sh")).arg(scripts.join(format!("{script}.sh")));
+    bash.current_dir(work).env("EXAMPLES", &files).env("CLONE", root());
+    bash.env("PROGRAM", env!("CARGO_BIN_EXE_cairnlog"));
+    bash.env("TEST_PROGRAM", std::env::current_exe().unwrap());
+    bash.stdin(Stdio::null()).stdout(transcript.try_clone().unwrap()).stderr(transcript);
+    let status = bash.status().unwrap();
+    let transcript = String::from_utf8_lossy(&fs::read(transcript_path).unwrap()).into_owned();
+    assert!(status.success(), "{script}.sh ended with {status}:\n{transcript}");
+    for line in transcript.lines().filter(|line| line.starts_with("skipped: ")) {
+        eprintln!("{line}");
+    }
+
+    let was_used = |example: &&Example| files.join(format!("{}.used", example.name)).exists();
+    let unused = examples.iter().filter(|example| !was_used(example));
+    let unused: Vec<&str> = unused.map(|example| example.name.as_str()).collect();
+    assert!(unused.is_empty(), "{script}.sh does not run these examples of {page}: {unused:?}");
+}
+
+#[test]
+fn every_page_with_examples_has_a_script() {
+    let mut pages = vec!["README.md".to_owned()];
+    for folder in [".github", "benches", "cli", "cli/tests", "engine", "fuzz", "replication"] {
+        for entry in fs::read_dir(root().join(folder)).unwrap() {
+            let name = entry.unwrap().file_name().display().to_string();
+            if name.ends_with(".md") {
+                pages.push(format!("{folder}/{name}"));
+            }
+        }
+    }
+    assert!(pages.len() > PAGES.len(), "the pages were found");
+    for page in pages {
+        let has_examples = !examples_of(&fs::read_to_string(root().join(&page)).unwrap()).is_empty();
+        let is_listed = PAGES.contains(&&*page) || PAGES_OF_CHECKS.contains(&&*page);
+        assert!(is_listed || !has_examples, "no script runs the examples of {page}");
+    }
+}
