@@ -188,7 +188,8 @@ fn every_page_with_examples_has_a_script() {
     }
     assert!(pages.len() > PAGES.len(), "the pages were found");
     for page in pages {
-        let has_examples = !examples_of(&fs::read_to_string(root().join(&page)).unwrap()).is_empty();
+        let has_examples =
+            !examples_of(&fs::read_to_string(root().join(&page)).unwrap()).is_empty();
         let is_listed = PAGES.contains(&&*page) || PAGES_OF_CHECKS.contains(&&*page);
         assert!(is_listed || !has_examples, "no script runs the examples of {page}");
     }
