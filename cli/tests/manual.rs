@@ -8,6 +8,8 @@
 //! A script has its own network, mounts and processes, so examples use their real addresses and
 //! paths. Where `unshare` is not allowed, the tests are skipped, and print that.
 
+mod programs;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,9 +46,7 @@ pages! {
     installing: "cli/INSTALLING.md",
     cluster: "cli/CLUSTER.md",
     sharding: "cli/SHARDING.md",
-    storage: "cli/STORAGE.md",
     security: "cli/SECURITY.md",
-    upgrading: "cli/UPGRADING.md",
     backups: "cli/BACKUPS.md",
     monitoring: "cli/MONITORING.md",
     troubleshooting: "cli/TROUBLESHOOTING.md",

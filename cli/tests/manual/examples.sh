@@ -120,3 +120,13 @@ run() {
         || fail "$1 had the exit codes '${example_exits[*]}' instead of '${EXITS:-}':"$'\n'"$(cat "$example_files.actual")"
     compare_output "$example_files"
 }
+
+# run_rust EXAMPLE MODULE: runs a Rust example, which that module of programs.rs must contain.
+run_rust() {
+    local files
+    files=$(example_files "$1")
+    [[ $(tr -d '[:space:]' <"$CLONE/cli/tests/manual/programs.rs") == *"mod$2{$(tr -d '[:space:]' <"$files.code")"* ]] \
+        || fail "the module $2 of programs.rs does not begin with the example $1"
+    "$TEST_PROGRAM" --ignored --nocapture --exact "manual::programs::$2::run" | tee "$files.actual"
+    grep -q ' 1 passed' "$files.actual"
+}

@@ -1,0 +1,22 @@
+# shellcheck shell=bash
+# The examples of cli/SECURITY.md.
+
+run access-tokens
+kill %1 && wait %1
+
+# A node serves HTTPS with the certificate of another CA.
+mkdir own && cd own || exit
+run certificates
+cairnlog serve --dir log --tls-dir . 2>server.log &
+eventually cairnlog ready
+curl -sf -o /dev/null --cacert ca.pem --resolve node-1.cairnlog:7480:127.0.0.1 https://node-1.cairnlog:7480/readyz
+cd ..
+
+elsewhere reverse-proxies.1 cli/tests/clients/routes.rs
+elsewhere reverse-proxies.2 cli/tests/clients/routes.rs
+
+run tamper-evident-digests.1
+cairnlog verify --dir log --against payments.txt
+cairnlog stream delete payments --dir log
+echo 'pay 100 to Eve' | cairnlog append --dir log --stream payments --create
+EXITS=1 run tamper-evident-digests.2
