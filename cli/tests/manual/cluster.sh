@@ -11,6 +11,11 @@ has_status() {
     [[ $(status_of "$1" "$2") == "$3" ]]
 }
 
+# Only the leader reports the time of a failover, and only if another node can take over.
+can_fail_over() {
+    has_status 1 '.failover_ms != null' true || has_status 2 '.failover_ms != null' true
+}
+
 # Stops these nodes, and removes the directories of all.
 remove_cluster() {
     for node in "$@"; do stop "$node"; done
@@ -39,7 +44,7 @@ run two-nodes-and-a-witness
 for node in 1 2 3; do start $node; done
 for node in 1 2; do ready $node; done
 eventually has_status 2 .members '[1,2]'
-eventually has_status 2 '.failover_ms != null or .role == "leader"' true
+eventually can_fail_over
 stop 1
 echo 11 | cairnlog append
 equal "$(cairnlog read)" "$(seq 11)"
