@@ -98,7 +98,7 @@ fn compare(place: &[&str], files: &[&Path], flags: &[&str]) -> (i32, String) {
 
 /// What the program in the manual says about each line of a file.
 fn checked(log: &Path, stream: &str, file: &Path) -> Vec<String> {
-    let manual = include_str!("../DIGESTS.md");
+    let manual = include_str!("../../engine/FORMAT.md");
     let program = manual.split("```python\n").nth(1).unwrap().split("```").next().unwrap();
     let mut read = cairnlog("read", log);
     let named = (!stream.is_empty()).then_some(["--stream", stream]);

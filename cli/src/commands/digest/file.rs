@@ -1,7 +1,7 @@
 //! Parses and writes digest files, which `cairnlog digest` creates to make tampering detectable.
 //!
-//! After a header, each line holds the SHA-256 hash of a range of records. cli/DIGESTS.md specifies
-//! the format.
+//! After a header, each line holds the SHA-256 hash of a range of records. Layout:
+//! engine/FORMAT.md, "Digest files".
 
 use std::fs;
 use std::ops::Range;
