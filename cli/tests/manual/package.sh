@@ -72,17 +72,21 @@ unconfigure() {
     sed -i "/^$1 = /d" /etc/cairnlog/serve.toml
 }
 
-# Runs the server as the unit does, and writes its exit code to a file. Its own mounts keep the directories of its machine.
-run_service() {
-    local code=0
+# Replaces this process by the server, started as the unit does. Its own mounts keep the directories of its machine.
+exec_server() {
     # shellcheck disable=SC2016
-    env -i PATH="$PATH" CAIRNLOG_HTTP="$CAIRNLOG_HTTP" ${CAIRNLOG_BACKEND:+CAIRNLOG_BACKEND="$CAIRNLOG_BACKEND"} \
+    exec env -i PATH="$PATH" CAIRNLOG_HTTP="$CAIRNLOG_HTTP" ${CAIRNLOG_BACKEND:+CAIRNLOG_BACKEND="$CAIRNLOG_BACKEND"} \
         unshare --mount bash -ec '
             echo $$ >"$0/pid"
             mount --bind "$0/program" /var/lib/cairnlog-program
             cd / && umask 027
             exec setpriv --reuid cairnlog --regid cairnlog --keep-groups /var/lib/cairnlog-program serve --config /etc/cairnlog/serve.toml
-        ' "$machine" || code=$?
+        ' "$machine"
+}
+
+run_service() {
+    local code=0
+    (exec_server) || code=$?
     echo $code >"$machine/exit"
 }
 
@@ -132,11 +136,11 @@ join_cluster() {
 }
 
 # start_cluster NODES ['KEY = VALUE'...]: starts a cluster with these settings, waits until it is ready, and selects machine 1.
-# It creates the certificates in `tls`, and exports the variables with which commands find the cluster.
+# It creates missing certificates in `tls`, and exports the variables with which commands find the cluster.
 start_cluster() {
     local nodes=$1 node peers=() servers=()
     shift
-    cairnlog cert dev --out tls --nodes "$nodes" >/dev/null
+    [[ -d tls/node-$nodes ]] || cairnlog cert dev --out tls --nodes "$nodes"
     for node in $(seq "$nodes"); do
         peers+=("\"$node=10.0.0.$node:7400\"")
         servers+=("10.0.0.$node:7400")
@@ -152,4 +156,24 @@ start_cluster() {
         on "$node"
         eventually cairnlog ready --all-logs
     done
+}
+
+# remove_all_logs: stops the servers of all machines, and resets their directories and settings, so that a new cluster can start.
+remove_all_logs() {
+    local directory
+    for directory in "$machines"/[0-9]*; do
+        on "${directory##*/}"
+        systemctl kill cairnlog
+        rm -rf "${machine:?}"/lib/*
+        cp "$CLONE/cli/packaging/serve.toml" "$machine/etc/serve.toml"
+    done
+}
+
+# set_local_time HH:MM: selects a time zone in which that minute begins now, for examples with a time of day.
+# Records that were appended before the call are earlier than that time, and records that are appended after it are not.
+set_local_time() {
+    local start=$(($(date +%s) + 1)) offset
+    until (($(date +%s) >= start)); do sleep 0.1; done
+    offset=$(($(date --utc --date "$1" +%s) - start))
+    TZ=$(date --utc --date "@$(((offset + 86400) % 86400))" +LOCAL-%T)
 }
