@@ -1,0 +1,37 @@
+# shellcheck shell=bash
+# Runs the examples of INSTALLING.md that need no build, container or Kubernetes.
+
+# shellcheck source=cli/tests/manual/package.sh
+source "$CLONE/cli/tests/manual/package.sh"
+
+code cargo.1 >/dev/null
+echo "skipped: cargo.1: \`cargo install\` needs the network, and builds for minutes"
+
+HOME=$PWD/home run cargo.2
+test -s home/.cargo/share/man/man1/cairnlog-serve.1
+# shellcheck source=/dev/null
+source home/.local/share/bash-completion/completions/cairnlog
+complete -p cairnlog
+
+# .ci/install runs the equivalent commands with apt-get and Podman. .ci/chart reads its commands from the page.
+elsewhere debian-package .ci/install
+elsewhere containers .ci/install
+for section in install-the-chart change-settings-or-the-image replace-a-lost-volume renew-certificates; do
+    elsewhere $section .ci/chart
+done
+
+# An archive with the name and layout of cli/packaging/archive. It links to the program, because compressing that takes long.
+name=cairnlog-0.1.2-$(uname -m)-unknown-linux-gnu
+mkdir -p "$name/bin" local/bin
+ln -s "$PROGRAM" "$name/bin/cairnlog"
+tar --create --gzip --file "$name.tar.gz" "$name"
+sha256sum "$name.tar.gz" >SHA256SUMS
+echo "$(printf '%064d' 0)  cairnlog-0.1.2-another-machine.tar.gz" >>SHA256SUMS
+chmod 775 local/bin
+mount --bind local /usr/local
+# The script already runs as root.
+sudo() { "$@"; }
+run archive
+umount /usr/local
+equal "$(local/bin/cairnlog --version)" "$(cairnlog --version)"
+equal "$(stat --format %a local/bin)" 775
