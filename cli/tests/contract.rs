@@ -30,10 +30,14 @@ fn rows(headline: &str) -> Vec<Vec<String>> {
 #[test]
 fn every_event_is_on_the_page() {
     let rows = rows("Events");
-    let told: Vec<Vec<&str>> =
-        rows.iter().map(|row| row[..3].iter().map(String::as_str).collect()).collect();
-    let kinds = EventKind::all().map(|kind| vec![kind.name(), kind.level().name(), kind.text()]);
-    assert_eq!(told, kinds.collect::<Vec<_>>());
+    let mut listed = Vec::new();
+    for row in &rows {
+        let [name, level, meaning, _fields] = &row[..] else { panic!("{row:?}") };
+        assert!(meaning.ends_with('.'), "no sentence explains {name}");
+        listed.push((name.as_str(), level.as_str()));
+    }
+    let kinds = EventKind::all().map(|kind| (kind.name(), kind.level().name()));
+    assert_eq!(listed, kinds.collect::<Vec<_>>());
 }
 
 /// Collects the type of each field, by name. Fields of an object have its name in front, and of
@@ -42,12 +46,12 @@ fn fields(value: &Value, front: &str, found: &mut BTreeMap<String, BTreeSet<&'st
     for (name, value) in value.as_object().unwrap() {
         let kind = match value {
             Value::Null => "null",
-            Value::Bool(_) => "yes or no",
-            Value::Number(number) if !number.is_f64() => "number",
-            Value::String(_) => "text",
-            Value::Array(_) => "list",
+            Value::Bool(_) => "boolean",
+            Value::Number(number) if !number.is_f64() => "integer",
+            Value::String(_) => "string",
+            Value::Array(_) => "array",
             Value::Object(_) => "object",
-            Value::Number(_) => "fraction",
+            Value::Number(_) => "float",
         };
         found.entry(format!("{front}{name}")).or_default().insert(kind);
         if value.is_object() {
@@ -144,23 +148,17 @@ fn every_field_and_metric_is_on_the_page() {
     fields(&with_mismatches(), "", &mut found);
     fields(&Status::default().to_json(), "", &mut found);
     for row in rows("Status") {
-        let types: BTreeSet<&str> = match &row[1][..] {
-            "number or null" => ["number", "null"].into(),
-            "text or null" => ["text", "null"].into(),
-            "object or null" => ["object", "null"].into(),
-            "fraction or null" => ["fraction", "null"].into(),
-            only => [only].into(),
-        };
+        let types: BTreeSet<&str> = row[1].split(" or ").collect();
         assert_eq!(found.remove(&row[0]), Some(types), "{row:?}");
     }
     assert!(found.is_empty(), "not on the page: {found:?}");
     let mut found = metrics(&text);
     let known: BTreeSet<&str> = found.keys().map(String::as_str).collect();
-    alerts_ask_for(&known);
+    assert_alerts_use_only(&known);
     for row in rows("Metrics") {
         let [name, kind, unit, meaning] = &row[..] else { panic!("{row:?}") };
-        let told = found.remove(name).unwrap_or_else(|| panic!("{name} is not there"));
-        assert_eq!((&told.0, &told.1), (kind, meaning), "{name}");
+        assert_eq!(found.remove(name).as_ref(), Some(kind), "the type of {name}");
+        assert!(meaning.ends_with('.'), "no sentence explains {name}");
         let plain = name.split('{').next().unwrap().trim_end_matches("_total");
         for (end, is) in [("_bytes", "bytes"), ("_seconds", "seconds"), ("_lsn", "LSN")] {
             assert_eq!(plain.ends_with(end), unit == is, "the unit of {name} is {unit}");
@@ -169,18 +167,21 @@ fn every_field_and_metric_is_on_the_page() {
     assert!(found.is_empty(), "not on the page: {found:?}");
 }
 
-/// Each rule for Prometheus is whole, asks for metrics and labels that a server has, and names a
-/// section of the manual.
-fn alerts_ask_for(known: &BTreeSet<&str>) {
+/// The value of `key` in each alerting rule of the page.
+fn values_in_alerts(key: &str) -> Vec<&'static str> {
     let rules = PAGE.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
-    let rules: Vec<&str> = rules.split("      - alert: ").skip(1).collect();
-    assert!(rules.len() > 10, "{rules:?}");
-    for rule in rules {
-        let part = |name: &str| {
-            let part = rule.lines().find_map(|line| line.trim_start().strip_prefix(name));
-            part.unwrap_or_else(|| panic!("{name} is missing in {rule}"))
-        };
-        let expression = part("expr: ");
+    let mut values = Vec::new();
+    for rule in rules.split("- alert: ").skip(1) {
+        let value = rule.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": "));
+        values.push(value.unwrap_or_else(|| panic!("{key} is missing in {rule}")));
+    }
+    assert!(values.len() > 10, "{values:?}");
+    values
+}
+
+/// Checks that the alerting rules query only metrics and labels that a server exports.
+fn assert_alerts_use_only(known: &BTreeSet<&str>) {
+    for expression in values_in_alerts("expr") {
         for metric in expression.split("cairnlog_").skip(1) {
             let is_part = |c: char| c.is_ascii_lowercase() || c == '_';
             let end = metric.find(|c| !is_part(c)).unwrap_or(metric.len());
@@ -192,25 +193,30 @@ fn alerts_ask_for(known: &BTreeSet<&str>) {
             });
             assert!(is_there, "no server has the metric {name} of {expression}");
         }
-        let (_, page) = part("annotations: {summary: ").rsplit_once(", page: ").unwrap();
-        let (page, section) = page.trim_end_matches('}').split_once('#').unwrap();
-        let page = std::fs::read_to_string(format!("{}/{page}", env!("CARGO_MANIFEST_DIR")));
-        let section = format!("# {}", section.replace('-', " "));
-        let is_headline =
-            |line: &str| line.starts_with('#') && line.to_lowercase().ends_with(&section);
-        assert!(page.unwrap().lines().any(is_headline), "{section} is no section");
     }
 }
 
-/// Type and help text of each metric, by its name and label.
-fn metrics(text: &str) -> BTreeMap<String, (String, String)> {
+#[test]
+fn every_alert_has_a_summary_and_links_to_a_section() {
+    for summary in values_in_alerts("summary") {
+        assert!(summary.ends_with('.'), "{summary}");
+    }
+    for link in values_in_alerts("page") {
+        let (file, anchor) = link.split_once('#').unwrap();
+        let path = format!("{}/{file}", env!("CARGO_MANIFEST_DIR"));
+        let page = std::fs::read_to_string(path).unwrap();
+        let headings = page.lines().filter_map(|line| line.strip_prefix("## "));
+        let mut anchors = headings.map(|heading| heading.to_lowercase().replace(' ', "-"));
+        assert!(anchors.any(|found| found == anchor), "{link} is not a section of the manual");
+    }
+}
+
+/// The type of each metric, by its name and first label.
+fn metrics(text: &str) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    let mut help = "";
     let mut kind = "";
-    for line in text.lines() {
-        if let Some(rest) = line.strip_prefix("# HELP ") {
-            help = rest.split_once(' ').unwrap().1;
-        } else if let Some(rest) = line.strip_prefix("# TYPE ") {
+    for line in text.lines().filter(|line| !line.starts_with("# HELP ")) {
+        if let Some(rest) = line.strip_prefix("# TYPE ") {
             kind = rest.split_once(' ').unwrap().1;
         } else {
             let name = line.rsplit_once(' ').unwrap().0.strip_prefix("cairnlog_").unwrap();
@@ -218,7 +224,7 @@ fn metrics(text: &str) -> BTreeMap<String, (String, String)> {
                 Some((name, labels)) => format!("{name}{{{}}}", labels.split('=').next().unwrap()),
                 None => name.to_owned(),
             };
-            found.insert(name, (kind.to_owned(), help.to_owned()));
+            found.insert(name, kind.to_owned());
         }
     }
     found

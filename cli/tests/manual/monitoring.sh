@@ -1,0 +1,24 @@
+# shellcheck shell=bash
+# Runs the examples of MONITORING.md. tests/contract.rs checks the metrics and links in the alerting rules.
+
+code alerts >alerts.yaml
+if command -v promtool >/dev/null; then
+    promtool check rules alerts.yaml
+else
+    echo "skipped: the syntax of the alerting rules: promtool is not installed"
+fi
+
+cairnlog serve --dir log 2>events &
+eventually cairnlog ready
+export CAIRNLOG_SERVER=127.0.0.1:7400
+seq 100 | cairnlog append --stream orders --create
+cairnlog stream commit orders --consumer mailer --next 60
+
+has_metric() {
+    curl -s http://127.0.0.1:7480/metrics >metrics && grep -qx "$1" metrics
+}
+eventually has_metric 'cairnlog_consumers_lag_records 40'
+run consumer-lag
+
+# `log_bytes` counts the whole first segment, although its records are much smaller.
+has_metric "cairnlog_log_bytes $(stat --format %s log/00000000000000000001.seg)"
