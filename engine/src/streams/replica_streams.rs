@@ -3,7 +3,7 @@
 //!
 //! This file defines [`ReplicaStreams`], its transitions between follower and leader, and its
 //! queries. Its other methods are in `append`, `changes`, `checkpoint`, `expiry`, `prefix`,
-//! `reclaim` and `summary`.
+//! `ranking`, `reclaim` and `summary`.
 //!
 //! A follower applies only committed records to its table, so a truncation does not affect the
 //! table. A leader applies all records up to the end of the log, because the leader checks appends
