@@ -135,7 +135,7 @@ impl NodeStreams {
 
 /// Returns the prefix that matches exactly the names that begin with both `first` and `second`.
 /// `None` if no name can begin with both.
-fn intersect_prefixes<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
+pub(super) fn intersect_prefixes<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
     if first.starts_with(second) {
         Some(first)
     } else if second.starts_with(first) {
@@ -193,7 +193,7 @@ impl LogHandle {
     }
 
     /// Lists the streams of this log, with all records before `horizon`.
-    async fn list(
+    pub(super) async fn list(
         &self,
         horizon: Lsn,
         prefix: &str,

@@ -55,6 +55,8 @@ pub(super) struct LogHandle {
     pub(super) appends: AppendState,
     /// One permit for each read of the log.
     pub(super) read_permits: Arc<Semaphore>,
+    /// The only permit for a scan of all streams, which competes with appends for their table.
+    pub(super) scan_permit: Arc<Semaphore>,
     pub(super) workers: WaitingWorkers,
     pending_reads: Mutex<PendingReads>,
     /// Locked while a request for the commit LSN is in flight.
@@ -104,6 +106,7 @@ impl LogHandle {
             client: node.client().clone(),
             appends: AppendState::new(),
             read_permits: Arc::new(Semaphore::new(READS_MAX)),
+            scan_permit: Arc::new(Semaphore::new(1)),
             workers: WaitingWorkers::new(),
             pending_reads: Mutex::default(),
             last_response: tokio::sync::Mutex::default(),

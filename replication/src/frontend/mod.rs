@@ -10,7 +10,8 @@
 //!
 //! - **Every node serves every operation.** A node uses its own copy of the log if it can: for
 //!   appends and claims if it leads, and for reads if it has the records. Otherwise it forwards the
-//!   operation to another node. An operation is retried for 10 s while the leader changes.
+//!   operation to another node. An operation is retried for 10 s while the leader changes. Only
+//!   [`rank_consumers`] is never forwarded.
 //! - **An append is atomic and is stored once,** even if the leader changes in the meantime. If it
 //!   fails, [`ClientError::outcome`](crate::ClientError::outcome) reports whether it may have been
 //!   stored.
@@ -30,6 +31,8 @@
 //! | --- | --- | --- |
 //! | append, create, delete | [`append_with_receipt`], [`append`] | [`Receipt`] |
 //! | describe streams | [`look`], [`look_again`], [`list`] | [`StreamUse`] |
+//! | list one level of the tree of prefixes | [`list_tree`] | [`TreeEntry`] |
+//! | list consumers by their lag | [`rank_consumers`] | [`ConsumerQuery`], [`ConsumerPage`] |
 //! | read a stream | [`read_records`] | [`ReadCursor`], [`RecordView`] |
 //! | wait for records | [`wait_for_records`], [`watch`] | [`StreamWatch`] |
 //! | read all streams of a prefix | [`open_prefix`] | [`PrefixReader`] |
@@ -91,9 +94,11 @@
 //! [`claim_with_records`]: NodeStreams::claim_with_records
 //! [`keep_claim`]: NodeStreams::keep_claim
 //! [`list`]: NodeStreams::list
+//! [`list_tree`]: NodeStreams::list_tree
 //! [`look`]: NodeStreams::look
 //! [`look_again`]: NodeStreams::look_again
 //! [`open_prefix`]: NodeStreams::open_prefix
+//! [`rank_consumers`]: NodeStreams::rank_consumers
 //! [`read_records`]: NodeStreams::read_records
 //! [`wait_for_records`]: NodeStreams::wait_for_records
 //! [`watch`]: NodeStreams::watch
@@ -102,6 +107,7 @@ mod access;
 mod append;
 mod chunks;
 mod claims;
+mod consumers;
 mod describe;
 mod horizon;
 mod live;
@@ -118,8 +124,11 @@ mod resources;
 mod route;
 mod session;
 mod tokens;
+mod tree;
 
-pub use cairnlog_engine::streams::StreamUse;
+pub use cairnlog_engine::streams::{
+    ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer, StreamUse,
+};
 
 #[doc(inline)]
 pub use crate::events::now_ms;
@@ -143,3 +152,4 @@ pub use receipt::{PartReceipt, Receipt, Tail};
 pub use resources::Resources;
 pub use session::{Delivered, ReadSession, SessionLimits, SessionStep};
 pub use tokens::{InvalidTokens, RandomUnavailable, Token, TokenFileError, Tokens};
+pub use tree::TreeEntry;

@@ -1,0 +1,89 @@
+//! Lists the consumers of all logs, with the greatest lag first.
+//!
+//! A node ranks the consumers in its own *copy* (replica) of each log, so the work does not fall
+//! on the leaders, and the other nodes may have any version.
+//!
+//! Bounds: one scan of each log at a time.
+
+use std::sync::Arc;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{ConsumerPage, ConsumerQuery};
+
+use super::log_handle::{LogHandle, shutting_down};
+use super::route::{Need, local_log, with_time_limit};
+use super::{NodeStreams, Permissions};
+use crate::client::error::ClientError;
+use crate::client::logs::log_numbers_for_prefix;
+
+impl NodeStreams {
+    /// Returns a page of the consumers of all streams that `permissions` allow to read, with the
+    /// greatest lag first. Consumers of a whole log require the permission to read all streams.
+    ///
+    /// Each call scans all streams, and includes the commits that were acknowledged before it. A
+    /// consumer whose lag changes between two calls may appear on two pages, or on none.
+    ///
+    /// # Errors
+    /// A log that may have a readable stream has no leader before the deadline, or this node has
+    /// no current copy of that log, as on a witness.
+    pub async fn rank_consumers(
+        &self,
+        permissions: &Permissions,
+        query: &ConsumerQuery,
+    ) -> Result<ConsumerPage, ClientError> {
+        let prefixes = permissions.readable_prefixes();
+        let mut page = ConsumerPage::default();
+        let mut ranked_logs = Vec::new();
+        for prefix in &prefixes {
+            let horizon = self.horizon(prefix).await?;
+            for number in log_numbers_for_prefix(horizon.logs(), prefix) {
+                // One scan of a log covers all prefixes.
+                if ranked_logs.contains(&number) {
+                    continue;
+                }
+                ranked_logs.push(number);
+                let log = self.log(number)?;
+                let ranked = log.rank_consumers(horizon.lsn_of(number), &prefixes, query);
+                page.merge(with_time_limit(ranked).await?, query.max);
+            }
+        }
+        Ok(page)
+    }
+}
+
+impl LogHandle {
+    /// Ranks the consumers in this node's copy, which must have all records before `horizon`.
+    async fn rank_consumers(
+        &self,
+        horizon: Lsn,
+        prefixes: &[String],
+        query: &ConsumerQuery,
+    ) -> Result<ConsumerPage, ClientError> {
+        let node = self.node()?;
+        let Some(copy) = local_log(&node, Need::RecordsBefore(horizon)) else {
+            return Err(no_current_copy());
+        };
+        if !copy.has_streams() {
+            return Ok(ConsumerPage::default());
+        }
+
+        let permit = Arc::clone(&self.scan_permit).acquire_owned().await;
+        let permit = permit.map_err(|_| shutting_down())?;
+        let number = copy.number();
+        let prefixes = prefixes.to_vec();
+        let query = query.clone();
+        let ranked = copy.committed_view(move |streams| {
+            // The scan continues if its caller is cancelled, so the scan itself holds the permit.
+            let _permit = permit;
+            streams.rank_consumers(number, &prefixes, &query)
+        });
+        ranked.await?.ok_or_else(no_current_copy)
+    }
+}
+
+fn no_current_copy() -> ClientError {
+    ClientError::retryable(
+        "this node cannot list consumers, because it is a witness or its replica lags: use \
+         another node",
+    )
+}
