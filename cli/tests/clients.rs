@@ -12,6 +12,8 @@ mod replicas;
 mod routes;
 #[path = "clients/visits.rs"]
 mod visits;
+#[path = "clients/web_ui.rs"]
+mod web_ui;
 
 use std::fs;
 use std::io::Read;

@@ -69,7 +69,7 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
 fn describe_problems(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> Vec<String> {
     let mut sentences = Vec::new();
     for (node_id, reason) in unreachable {
-        sentences.push(format!("Node {node_id} does not answer: {reason}"));
+        sentences.push(format!("Node {node_id} is unreachable: {reason}"));
     }
 
     let has_one_log = health.logs().len() == 1;
@@ -120,7 +120,7 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         Some(role) if is_ready => role.to_owned(),
         Some(role) => format!("{role}, not ready"),
         None if node.is_some() => "not open".to_owned(),
-        None => "no answer".to_owned(),
+        None => "unreachable".to_owned(),
     };
 
     // For a closed replica, the progress that the leader last saw may be stale, so it is not shown.
@@ -132,6 +132,10 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         _ => None,
     };
 
+    let mut problems = node.map(|node| health.problems(node)).unwrap_or_default();
+    problems.retain(|problem| problem.log == log);
+    let problems: Vec<String> = problems.into_iter().map(|problem| problem.text).collect();
+
     let member = health.addresses().into_iter().find(|member| member.node_id == node_id);
     json!({
         "node_id": node_id,
@@ -139,6 +143,8 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         "address": member.map(|member| member.address),
         "state": state,
         "ready": is_ready,
+        "problems": problems,
+        "version": node.map(|node| &node["version"]),
         "behind_bytes": progress.map(|progress| progress.behind_bytes),
         "behind_ms": progress.map(|progress| progress.behind_ms),
         "durable_lsn": own_durable_lsn.or(durable_lsn_at_leader),

@@ -1,0 +1,109 @@
+//! The routes of the web UI that describe streams and consumers.
+//!
+//! Bounds: a page has at most [`PAGE_ROWS`] rows.
+
+use axum::http::Uri;
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::frontend::{ConsumerQuery, Permission, StreamUse, TreeEntry};
+use serde_json::{Value, json};
+
+use crate::http::common::request::query_pairs;
+use crate::http::common::{Context, HttpError};
+
+const PAGE_ROWS: usize = 50;
+
+/// The value of a query parameter. `None` if it is absent or empty.
+fn parameter(uri: &Uri, name: &str) -> Option<String> {
+    let (_, value) = query_pairs(uri).find(|(key, _)| key == name)?;
+    (!value.is_empty()).then_some(value)
+}
+
+/// A page of one level of the tree of prefixes. `next` is the parameter `after` of the next page.
+pub(super) async fn list_tree(context: &Context<'_>, uri: &Uri) -> Result<Value, HttpError> {
+    let prefix = parameter(uri, "prefix").unwrap_or_default();
+    let after = parameter(uri, "after");
+
+    // One additional entry shows whether there is a next page.
+    let listed =
+        context.streams.list_tree(context.permissions, &prefix, after.as_deref(), PAGE_ROWS + 1);
+    let entries = listed.await?;
+    let next = (entries.len() > PAGE_ROWS).then(|| entries[PAGE_ROWS - 1].name());
+
+    let mut rows = Vec::new();
+    for entry in entries.iter().take(PAGE_ROWS) {
+        let stream = match entry {
+            TreeEntry::Prefix(_) => Value::Null,
+            TreeEntry::Stream(info) => summarize(info),
+        };
+        rows.push(json!({"name": entry.name(), "stream": stream}));
+    }
+    Ok(json!({"entries": rows, "next": next}))
+}
+
+fn summarize(info: &StreamInfo) -> Value {
+    json!({
+        "log": info.log,
+        "records": info.sequences.end - info.sequences.start,
+        "bytes": info.bytes,
+        "created_ms": info.created_ms,
+        "closed": info.is_closed,
+        "content_type": info.settings.content_type,
+        "consumers": info.consumers.len(),
+        "lag_max": info.consumers.iter().map(|consumer| consumer.lag).max(),
+    })
+}
+
+/// A page of all consumers, with the greatest lag first. `next` is the parameter `after` of the
+/// next page.
+pub(super) async fn rank_consumers(context: &Context<'_>, uri: &Uri) -> Result<Value, HttpError> {
+    let mut query = ConsumerQuery::default();
+    query.search = parameter(uri, "search").unwrap_or_default();
+    // One additional consumer shows whether there is a next page.
+    query.max = PAGE_ROWS + 1;
+    if let Some(after) = parameter(uri, "after") {
+        query.after = serde_json::from_str(&after).map_err(|error| {
+            HttpError::bad_request(format!("after: the cursor is not valid: {error}"))
+        })?;
+    }
+
+    let page = context.streams.rank_consumers(context.permissions, &query).await?;
+    let has_more = page.consumers.len() > PAGE_ROWS;
+    let last = page.consumers.keys().nth(PAGE_ROWS - 1);
+    let next = has_more.then(|| json!(last).to_string());
+
+    let mut rows = Vec::new();
+    for (rank, consumer) in page.consumers.iter().take(PAGE_ROWS) {
+        rows.push(json!({
+            "name": rank.consumer,
+            "stream": rank.stream,
+            "log": rank.log,
+            "lag": consumer.lag(),
+            "next": consumer.next,
+            "first": consumer.retained.start,
+            "end": consumer.retained.end,
+            "time_ms": consumer.time_ms,
+        }));
+    }
+    Ok(json!({"consumers": rows, "total": page.total, "next": next}))
+}
+
+/// Describes a stream: its log, its settings, its consumers, and their claims, which are the ranges
+/// of records that are currently leased to workers.
+pub(super) async fn describe(context: &Context<'_>, uri: &Uri) -> Result<Value, HttpError> {
+    let name = parameter(uri, "stream").unwrap_or_default();
+    context.permissions.check(Permission::Read, &name)?;
+
+    let info = context.streams.look(&name, StreamUse::Look).await?;
+    let claims = context.streams.claims_of(&info).await?;
+    let claims: Value = claims.iter().map(|open| json!([open.claim, open.left_ms])).collect();
+    Ok(json!({
+        "log": info.log,
+        "first": info.sequences.start,
+        "end": info.sequences.end,
+        "settings": info.settings,
+        "overruled": info.overruled,
+        "branch_offset": info.branch.map(|branch| branch.next_sequence),
+        "consumers": info.consumers,
+        "claims": claims,
+    }))
+}

@@ -1,0 +1,231 @@
+//! The private routes of the web UI: the tree of prefixes, the consumers by lag, and the details of
+//! a stream.
+
+use std::io::{Write, read_to_string};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use crate::common::serving::{Node, TIMEOUT, eventually};
+use crate::common::{Scratch, answer, bare, cairnlog};
+use crate::replicas::{Cluster, Loopback};
+
+const ANY_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+
+/// An HTTP client of one node.
+struct Browser<'a> {
+    node: &'a Node,
+    token: Option<&'a str>,
+}
+
+impl Browser<'_> {
+    fn of(node: &Node) -> Browser<'_> {
+        Browser { node, token: None }
+    }
+
+    /// Returns the status and the body of the response.
+    fn send(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+        let mut stream = TcpStream::connect(&self.node.http).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let authorization = self.token.map(|token| format!("Authorization: Bearer {token}\r\n"));
+        let request = format!(
+            "{method} {path} HTTP/1.0\r\nHost: localhost\r\n{}Content-Length: {}\r\n\r\n{body}",
+            authorization.unwrap_or_default(),
+            body.len()
+        );
+        stream.write_all(request.as_bytes()).unwrap();
+        let response = read_to_string(stream).unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+    }
+
+    /// Retries a request while the cluster is unavailable, and returns the JSON of its response.
+    fn succeed(&self, method: &str, path: &str, body: &str) -> Value {
+        eventually(path, || match self.send(method, path, body) {
+            (200, body) => Ok(serde_json::from_str(&body).unwrap()),
+            (503, reason) => Err(reason),
+            response => panic!("{path}: {response:?}"),
+        })
+    }
+
+    fn get(&self, route: &str, query: &[(&str, &str)]) -> Value {
+        let encode = |(name, value): &(&str, &str)| {
+            format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC))
+        };
+        let query: Vec<String> = query.iter().map(encode).collect();
+        self.succeed("GET", &format!("/page/api/{route}?{}", query.join("&")), "")
+    }
+
+    fn append(&self, parts: &Value) {
+        self.succeed("POST", "/v1/log/append", &parts.to_string());
+    }
+
+    /// Creates a stream, whose consumer `mailer` has processed one record and lags by `lag`.
+    fn create(&self, stream: &str, lag: usize) {
+        let records = vec![json!({"body": "a plum"}); lag + 1];
+        self.append(&json!([{"stream": stream, "create": true, "records": records}]));
+        self.append(&json!([{"stream": stream, "consumer": "mailer", "from": 0, "to": 1}]));
+    }
+
+    /// The field `field` of the rows of all pages.
+    fn column(&self, route: &str, query: (&str, &str), list: &str, field: &str) -> Value {
+        let mut values = Vec::new();
+        let mut after = String::new();
+        loop {
+            let page = self.get(route, &[query, ("after", &after)]);
+            let rows = page[list].as_array().unwrap();
+            assert!(rows.len() <= 50, "{page}");
+            values.extend(rows.iter().map(|row| row[field].clone()));
+            let Some(next) = page["next"].as_str() else { return Value::Array(values) };
+            next.clone_into(&mut after);
+        }
+    }
+
+    fn tree(&self, prefix: &str) -> Value {
+        self.column("tree", ("prefix", prefix), "entries", "name")
+    }
+
+    fn consumers(&self, search: &str, field: &str) -> Value {
+        self.column("lag", ("search", search), "consumers", field)
+    }
+}
+
+fn serve(scratch: &Scratch, flags: &[&str]) -> Node {
+    let node = Node::start(cairnlog("serve", &scratch.log()).args(ANY_PORTS).args(flags));
+    node.wait_until_ready();
+    node
+}
+
+fn token(file: &Path, arguments: &[&str]) -> String {
+    let secret = answer(bare("token").args(arguments).arg("--file").arg(file));
+    String::from_utf8(secret).unwrap().trim().to_owned()
+}
+
+#[test]
+fn every_node_pages_through_two_logs() {
+    let cluster = Cluster::automatic(Loopback, &[]);
+    let writer = Browser::of(&cluster.nodes[&cluster.leader()]);
+    assert_eq!(writer.tree(""), json!([]));
+    assert_eq!(writer.consumers("", "lag"), json!([]));
+
+    // Pairs of streams have the same lag. The first of each pair is in log 1, the second in log 2.
+    let prefixes: Vec<String> = (0..60).map(|number| format!("shop/{number:02}/")).collect();
+    let streams: Vec<String> = prefixes.iter().map(|prefix| format!("{prefix}orders")).collect();
+    for (number, pair) in streams.chunks(2).enumerate() {
+        writer.create(&pair[0], 30 - number);
+    }
+    cluster.add_log(2, "shop/");
+    for (number, pair) in streams.chunks(2).enumerate() {
+        writer.create(&pair[1], 30 - number);
+    }
+
+    for node in cluster.nodes.values() {
+        let browser = Browser::of(node);
+        assert_eq!(browser.tree(""), json!(["shop/"]));
+        assert_eq!(browser.tree("shop/"), json!(prefixes));
+        assert_eq!(browser.consumers("", "stream"), json!(streams));
+        assert_eq!(browser.consumers("59/", "lag"), json!([1]));
+        let page = browser.get("lag", &[("search", "mail")]);
+        assert_eq!(page["total"], 60);
+        assert_eq!(page["consumers"][1]["log"], 2);
+
+        let leaf = browser.get("tree", &[("prefix", "shop/01/")]);
+        assert_eq!(leaf["entries"][0]["stream"]["log"], 2);
+        assert_eq!(leaf["entries"][0]["stream"]["lag_max"], 30);
+        assert_eq!(browser.get("consumers", &[("stream", "shop/01/orders")])["log"], 2);
+    }
+}
+
+#[test]
+fn a_prefix_hides_only_its_own_streams() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let browser = Browser::of(&node);
+    let last = format!("a/{}z", char::MAX.to_string().repeat(255));
+    for stream in ["/", "a", "a.", "a/", "a//b", &last, "a0", "é/é"] {
+        browser.create(stream, 0);
+    }
+    assert_eq!(browser.tree(""), json!(["/", "a", "a.", "a/", "a0", "é/"]));
+    assert_eq!(browser.tree("a"), json!(["a", "a.", "a/", "a0"]));
+    assert_eq!(browser.tree("a/"), json!(["a/", "a//", last]));
+
+    // The length of the prefix falls inside the first character of `after`.
+    assert_eq!(browser.get("tree", &[("prefix", "a"), ("after", "é/")])["entries"], json!([]));
+    assert_eq!(browser.send("GET", "/page/api/lag?after=7", "").0, 400);
+    node.stop();
+}
+
+#[test]
+fn a_token_sees_only_its_prefixes() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("tokens.toml");
+    let admin = token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);
+    let narrow = token(&file, &["narrow", "--read", "shop/eu/", "--read", "shop/us/o"]);
+    let blind = token(&file, &["blind", "--append", ""]);
+    let node = serve(&scratch, &["--token-file", file.to_str().unwrap()]);
+    let admin = Browser { node: &node, token: Some(&admin) };
+    let streams =
+        ["secrets/a", "shop/asia/orders", "shop/eu/orders", "shop/us/orders", "shop/us/x"];
+    for (lag, stream) in streams.iter().enumerate() {
+        admin.create(stream, lag);
+    }
+    let mut commit = bare("stream");
+    commit.args(["commit-log", "--consumer", "archiver", "--next", "1", "--server", &node.quic]);
+    answer(&mut commit);
+    assert_eq!(admin.consumers("archiver", "stream"), json!([null]));
+
+    let narrow = Browser { node: &node, token: Some(&narrow) };
+    assert_eq!(narrow.tree(""), json!(["shop/"]));
+    assert_eq!(narrow.tree("shop/"), json!(["shop/eu/", "shop/us/"]));
+    assert_eq!(narrow.tree("shop/us/"), json!(["shop/us/orders"]));
+    assert_eq!(narrow.tree("secrets/"), json!([]));
+    assert_eq!(narrow.consumers("", "stream"), json!(["shop/us/orders", "shop/eu/orders"]));
+    assert_eq!(narrow.get("lag", &[])["total"], 2);
+    assert_eq!(narrow.send("GET", "/page/api/consumers?stream=secrets/a", "").0, 403);
+
+    let blind = Browser { node: &node, token: Some(&blind) };
+    assert_eq!(blind.tree(""), json!([]));
+    assert_eq!(blind.get("lag", &[])["total"], 0);
+    for path in ["/page/api/tree", "/page/api/lag"] {
+        assert_eq!(Browser::of(&node).send("GET", path, "").0, 401);
+    }
+    node.stop();
+}
+
+#[test]
+fn lag_excludes_records_that_the_retention_of_the_log_has_removed() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &["--segment-bytes", "1MiB", "--retain-bytes", "4MiB"]);
+    let browser = Browser::of(&node);
+    browser.create("scans", 0);
+    for _ in 0..80 {
+        browser.append(&json!([{"stream": "scans", "records": [{"body": "s".repeat(100_000)}]}]));
+    }
+    eventually("a lag without the removed records", || {
+        let page = browser.get("lag", &[]);
+        let consumer = &page["consumers"][0];
+        let first = consumer["first"].as_u64().unwrap();
+        if first > 1 && consumer["lag"] == 81 - first { Ok(()) } else { Err(page.to_string()) }
+    });
+    node.stop();
+}
+
+/// With `RELEASED_CAIRNLOG`, the nodes that store the log run the last release.
+#[test]
+fn a_witness_lists_the_tree_and_refers_to_other_nodes_for_consumers() {
+    let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
+    if let Some(released) = std::env::var_os("RELEASED_CAIRNLOG").map(PathBuf::from) {
+        cluster.programs = [(1, released.clone()), (2, released)].into();
+    }
+    cluster.start_all();
+    let writer = Browser::of(&cluster.nodes[&cluster.leader()]);
+    for stream in ["a/1", "a/2", "b"] {
+        writer.create(stream, 1);
+    }
+    let witness = Browser::of(&cluster.nodes[&3]);
+    assert_eq!(witness.tree(""), json!(["a/", "b"]));
+    let (status, reason) = witness.send("GET", "/page/api/lag", "");
+    assert!(status == 503 && reason.contains("use another node"), "{status} {reason}");
+}
