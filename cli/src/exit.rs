@@ -62,7 +62,7 @@ impl Failure {
         if error.kind() == io::ErrorKind::BrokenPipe {
             return Exit::Done.into();
         }
-        format!("standard output: {error}").into()
+        format!("cannot write to standard output: {error}").into()
     }
 
     /// The failure for a log that cannot be opened.
@@ -73,9 +73,12 @@ impl Failure {
             OpenError::Io(_) | OpenError::Full(_) | OpenError::NotAFile(_) => {
                 format!("{}: {error}", directory.display()).into()
             }
-            OpenError::Damaged { report, .. } if may_be_copy(&report.verdict) => failure
-                .with_repair_hint(directory)
-                .with_note("if this is a copy, made while its log was written, add --copy"),
+            OpenError::Damaged { report, .. } if may_be_copy(&report.verdict) => {
+                failure.with_repair_hint(directory).with_note(
+                    "if this directory is a file copy of a log that was in use, run the repair \
+                     with --copy",
+                )
+            }
             OpenError::Damaged { .. } | OpenError::Superblock { .. } => {
                 failure.with_repair_hint(directory)
             }

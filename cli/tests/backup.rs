@@ -161,7 +161,7 @@ fn wrong_usage_says_what_to_do() {
     assert!(said.contains("is not empty: restore to a new directory"), "{said}");
     for (flag, value, expected) in [
         ("--to-lsn", "7", "it can end at LSN 1 to 6"),
-        ("--to-time", "2099-01-01", "the backup has all records only up to 20"),
+        ("--to-time", "2099-01-01", "the backup is complete only up to 20"),
     ] {
         let new = scratch.path().join("new");
         let output = restore(&new, url).args([flag, value]).output().unwrap();

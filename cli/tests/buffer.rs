@@ -195,14 +195,14 @@ fn assert_only_reported_lines_are_lost(output: &Output, all: &str, stored: &str)
     assert_code(output, 1);
     let said = said(output);
     let mut expected: Vec<Option<&str>> = all.lines().map(Some).collect();
-    for report in said.lines().filter_map(|line| line.split_once("before they were sent: lines ")) {
+    for report in said.lines().filter_map(|line| line.split_once("is corrupt: lines ")) {
         let numbers: Vec<usize> =
             report.1.split(' ').filter_map(|word| word.parse().ok()).collect();
         expected[numbers[0] - 1..numbers[1]].fill(None);
     }
     let lost = expected.iter().filter(|line| line.is_none()).count();
     assert!((1..=1536).contains(&lost), "{said}");
-    assert!(said.contains(&format!("{lost} lines were lost")), "{said}");
+    assert!(said.contains(&format!("{lost} unsent lines were lost")), "{said}");
     assert!(stored.lines().eq(expected.into_iter().flatten()), "{said}");
 }
 
@@ -253,7 +253,7 @@ fn a_buffer_without_its_superblock_sends_its_lines() {
     std::fs::write(&superblock, vec![0; std::fs::read(&superblock).unwrap().len()]).unwrap();
     let output = feed(&mut target.append(&buffer), lines("line", 50..60).as_bytes());
     assert_code(&output, 0);
-    assert!(said(&output).contains("may store some of them twice"), "{output:?}");
+    assert!(said(&output).contains("may store duplicates"), "{output:?}");
     assert_eq!(target.stored(), lines("line", 0..60));
     target.node.stop();
 }
@@ -347,7 +347,7 @@ fn another_input_under_a_used_name_is_refused() {
         assert_code(&feed(&mut command("append"), lines("other", 0..3000).as_bytes()), 0);
         let refused = import(lines("tuesday", 0..900));
         assert_code(&refused, 2);
-        assert!(said(&refused).contains("line 700 of this input differs"), "{refused:?}");
+        assert!(said(&refused).contains("line 700 of the input differs"), "{refused:?}");
         assert_code(&import(lines("monday", 0..710)), 0);
         let parts = [lines("monday", 0..700), lines("other", 0..3000), lines("monday", 700..710)];
         assert!(answer(&mut command("read")) == parts.concat().as_bytes());

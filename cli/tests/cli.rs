@@ -81,7 +81,7 @@ fn a_named_input_is_stored_once() {
     assert_code(&output, 2);
     let talk = String::from_utf8(output.stderr).unwrap();
     assert!(
-        talk.contains("the log holds 6002 lines under this name, and this input has only 10"),
+        talk.contains("has 6002 lines from this --producer, but the input has only 10"),
         "{talk}"
     );
     let mut other = cairnlog("append", &scratch.log());
@@ -328,7 +328,10 @@ fn trim_drops_what_is_before_an_lsn() {
     // Nothing is left to delete, because only the segment of this record is before it.
     let output = trim(&(first + 1).to_string());
     assert_eq!(output.stdout, said.as_bytes());
-    assert!(complaint(&output).contains("nothing deleted: only whole segments"), "{output:?}");
+    assert!(
+        complaint(&output).contains("nothing was deleted: trim deletes only whole segments"),
+        "{output:?}"
+    );
     answer(&mut cairnlog("verify", &scratch.log()));
 }
 
@@ -370,7 +373,7 @@ fn config_is_what_serve_reads() {
     assert_code(&check(&["--config", file.to_str().unwrap()]), 0);
     assert_code(&check(&["--dir", "/srv/log", "--peer", "1=127.0.0.1:1"]), 0);
     for (flags, because) in [
-        (["--peer", "2=127.0.0.1:1"], "has no node 1"),
+        (["--peer", "2=127.0.0.1:1"], "does not list this node (node 1)"),
         (["--coordination", "etcd"], "use --etcd URL"),
         (["--token-file", "/nowhere/tokens.toml"], "/nowhere/tokens.toml"),
         (["--window-bytes", "1KiB"], "the window is below"),
@@ -418,7 +421,9 @@ fn a_long_line_is_skipped() {
     assert_code(&output, 2);
     assert_eq!(output.stdout, b"1\n2\n3\n");
     let said = String::from_utf8(output.stderr).unwrap();
-    for part in ["line 3 is skipped: it is over the limit of ", "line 5 is ", "2 lines were "] {
+    for part in
+        ["line 3 is skipped: its length exceeds the limit of ", "line 5 is ", "2 lines were "]
+    {
         assert!(said.contains(part) && said.len() < 1000, "{said}");
     }
     assert_eq!(read(&scratch.log()), b"one\ntwo\nthree\n");

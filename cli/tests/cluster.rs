@@ -208,7 +208,7 @@ fn a_named_input_is_stored_once_after_crashes() {
     cluster.promote(3);
     let said = append(&cluster).output().unwrap();
     assert!(
-        String::from_utf8_lossy(&said.stderr).contains("150000 lines are in the log"),
+        String::from_utf8_lossy(&said.stderr).contains("150000 lines from this --producer"),
         "{said:?}"
     );
     text(said);
@@ -308,7 +308,7 @@ fn k2_a_follower_too_far_behind_replaces_its_log() {
     for (input, producer) in [(&away, "import"), (&first, "early")] {
         let said = append_named(&cluster, &[3, 2], input, producer);
         let count = input.lines().count();
-        assert!(said.contains(&format!("{count} lines are in the log")), "{said}");
+        assert!(said.contains(&format!("{count} lines from this --producer")), "{said}");
     }
     assert_eq!(number(&cluster.status(3), "end_lsn"), end_lsn, "all of it is there");
     append_named(&cluster, &[3, 2], "and more\n", "later");
@@ -448,7 +448,7 @@ fn d7_a_damaged_node_fetches_lost_records() {
         cluster.kill(others[1]);
         append_named(&cluster, &[others[0], damaged], "one more\n", "other");
         let said = append_named(&cluster, &[others[0], damaged], &lines, "load");
-        assert!(said.contains("150 lines are in the log"), "{said}");
+        assert!(said.contains("150 lines from this --producer"), "{said}");
         cluster.start(others[1]);
         assert!(cluster.stop_and_compare(others[0]) >= 1);
     }

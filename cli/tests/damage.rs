@@ -362,7 +362,7 @@ fn a_copy_of_a_log_in_use_has_all_earlier_records() {
     });
     assert!(appending.wait().unwrap().success());
     let refused = complaint(&feed(&mut cairnlog("append", &copy), b"more\n"));
-    assert!(refused.contains("add --copy"), "{refused}");
+    assert!(refused.contains("with --copy"), "{refused}");
     answer(cairnlog("repair", &copy).args(["--copy", "--confirm"]));
     answer(&mut cairnlog("verify", &copy));
     let records = answer(&mut cairnlog("read", &copy));

@@ -112,7 +112,7 @@ fn a_second_disk_that_fills_up_after_a_start_is_named() {
     cluster.nodes[&3].wait_for_log(&["storage_refuses", "log=2"]);
     // The leader reports this after 10 s without progress, so the follower has come to rest.
     let status = || String::from_utf8(cluster.client("status", &[1]).output().unwrap().stdout);
-    wait_for_text(&["node 3 does not keep up"], || status().unwrap());
+    wait_for_text(&["node 3 is lagging"], || status().unwrap());
     for flags in [&[][..], &["--all-logs"]] {
         let parts = ["log 2", "the disk is full"];
         wait_for_text(&parts, || stderr(&ready(&cluster.nodes[&3], flags)));
@@ -185,7 +185,11 @@ fn streams_are_listed_while_a_log_is_down() {
     let partial = list(&node, &[]);
     assert_code(&partial, 2);
     assert_eq!(names(&partial), ["billing", "hot/1"]);
-    for part in ["log 2 is not open on this node", "Mount its disk", "lacks streams of log 2:"] {
+    for part in [
+        "log 2 is not open on this node",
+        "Mount its disk",
+        "the streams of log 2 could not be listed",
+    ] {
         assert!(stderr(&partial).contains(part), "{partial:?}");
     }
     let unaffected = list(&node, &["--prefix", "hot/"]);
@@ -198,7 +202,7 @@ fn streams_are_listed_while_a_log_is_down() {
 
 #[test]
 fn commands_for_one_log_name_the_others() {
-    const NOTE: &str = "this covers only log 1, not logs 2, 3";
+    const NOTE: &str = "this command covers only log 1, not logs 2, 3";
     let scratch = Scratch::new();
     let node = serve_three_logs(&scratch);
     for command in ["read", "stream log-consumers", "promote --dry-run"] {
@@ -215,7 +219,7 @@ fn commands_for_one_log_name_the_others() {
     answer(&mut cairnlog("stream info hot/1", &scratch.log()));
     fs::remove_dir_all(scratch.log().join("logs/2")).unwrap();
     let unpacked = cairnlog("unpack", &scratch.log()).output().unwrap();
-    assert!(stderr(&unpacked).contains("log 2 is left out"), "{unpacked:?}");
+    assert!(stderr(&unpacked).contains("log 2 is skipped"), "{unpacked:?}");
     assert!(text(unpacked).contains("versions with only one still refuse it"));
     let resumed = cairnlog("stream resume-expiry", &scratch.log()).output().unwrap();
     assert_code(&resumed, 2);

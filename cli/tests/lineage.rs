@@ -203,7 +203,7 @@ fn a_continued_log_says_that_streams_do_not_expire() {
     });
     assert!(node.get("/metrics").unwrap().1.contains("\ncairnlog_stream_expiry_paused 1\n"));
     let status = text(bare("status").args(["--server", &node.quic]).output().unwrap());
-    assert!(status.contains("streams do not expire: "), "{status}");
+    assert!(status.contains("stream expiry is paused: "), "{status}");
     stream(&node, &["resume-expiry"]);
     node.stop();
     let node = serve_alone(&scratch.log());

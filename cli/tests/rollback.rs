@@ -63,7 +63,7 @@ fn a_directory_goes_back() {
     assert_eq!(read(log), lines_of(1..6));
     assert_eq!(roll_back(log, &["--to-time", "now"])["removed_records"], 0);
     assert!(refusal(log, &["--to-lsn", "7"]).contains("end of the log, LSN 6"));
-    assert!(refusal(log, &["--to-checkpoint", "3"]).ends_with("It has: none"));
+    assert!(refusal(log, &["--to-checkpoint", "3"]).ends_with("available checkpoints: none"));
 }
 
 #[test]
@@ -73,7 +73,10 @@ fn a_trimmed_log_says_how_far_it_goes_back() {
     append(log, lines_of(1..30_001));
     answer(cairnlog("trim", log).args(["--before", "20000"]));
     let said = refusal(log, &["--to-lsn", "2"]);
-    assert!(said.contains("LSN 2: it begins with LSN") && said.contains("were trimmed"), "{said}");
+    assert!(
+        said.contains("LSN 2: the log begins with LSN") && said.contains("were trimmed"),
+        "{said}"
+    );
     let said = refusal(log, &["--to-time", "2020-01-01T00:00:00Z"]);
     assert!(said.contains("2020-01-01T00:00:00Z: older records were trimmed"), "{said}");
     assert_eq!(roll_back(log, &["--to-lsn", "25000"])["removed_records"], 5001);
@@ -160,7 +163,7 @@ fn digests_show_replaced_records() {
     let refused = refused.args(place).args(["--stream", "payments", "--file"]).arg(&payments);
     let refused = refused.output().unwrap();
     assert_code(&refused, 1);
-    assert!(complaint(&refused).contains("covers record 2, which the log has lost"));
+    assert!(complaint(&refused).contains("covers record 2, which is missing from the log"));
     pay(b"2: 900 to Ada\n3: 7 to Eve\n");
     let (code, said) = compare(&place, &[&payments], &[]);
     assert!(code == 1 && said.starts_with("verdict   changed\n"), "{said}");
@@ -200,7 +203,10 @@ fn digests_of_a_server_are_those_of_its_directory() {
     assert_eq!(compare(&place, &[&stream], &["--since", "yesterday"]).0, 1);
     let mut refused = bare("digest");
     let refused = refused.args(place).arg("--file").arg(scratch.path().join("plain"));
-    assert!(complaint(&refused.output().unwrap()).contains("use --dir, or --stream"));
+    assert!(
+        complaint(&refused.output().unwrap())
+            .contains("use --dir, or digest one stream with --stream")
+    );
     node.stop();
     let place = ["--dir", log.to_str().unwrap()];
     assert_eq!(compare(&place, &[&stream], &[]).0, 0);
@@ -235,7 +241,7 @@ fn a_server_knows_the_producers_of_that_moment() {
     assert!(complaint(&busy).contains("another writer holds"), "{busy:?}");
     node.stop();
     let checkpoints = refusal(log, &["--to-checkpoint", "4"]);
-    assert!(checkpoints.contains("It has: 9"), "{checkpoints}");
+    assert!(checkpoints.contains("available checkpoints: 9"), "{checkpoints}");
     let done = roll_back(log, &["--to-lsn", "4"]);
     assert_eq!((&done["node_id"], &done["removed_records"]), (&1.into(), &5.into()));
     let node = serve();
@@ -301,7 +307,7 @@ fn a_rollback_is_undone_with_its_streams() {
     let restored = restore.output().unwrap();
     assert_code(&restored, 0);
     let said = String::from_utf8(restored.stderr).unwrap();
-    assert!(said.contains("from LSN 2 to") && said.contains("stream resume-expiry"), "{said}");
+    assert!(said.contains("from LSN 2 up to") && said.contains("stream resume-expiry"), "{said}");
     assert_eq!(records_of(log), before);
     to("visits", "emil\n");
     let read = |stream| text(cairnlog("read", log).args(["--stream", stream]).output().unwrap());

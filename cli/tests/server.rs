@@ -77,7 +77,7 @@ fn a_named_input_gets_its_lsns_again() {
     let output = import(lines_of(1..11));
     assert_code(&output, 2);
     let talk = String::from_utf8(output.stderr).unwrap();
-    assert!(talk.contains("this input has only 10"), "{talk}");
+    assert!(talk.contains("the input has only 10"), "{talk}");
     assert_eq!(status_of(&node)["end_lsn"], 1401);
     node.stop();
 }

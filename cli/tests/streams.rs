@@ -57,27 +57,33 @@ fn consumers_hear_what_they_miss(place: &[&str]) {
         read
     };
     let new = said(&mut read("malier"));
-    assert!(new.contains("\"malier\" is new here") && new.contains("\"mailer\""), "{new}");
+    assert!(
+        new.contains("\"malier\" has no committed offset") && new.contains("\"mailer\""),
+        "{new}"
+    );
     let refused =
         refused(&mut at("commit", "orders/eu", "--consumer mailer --next 7 --forward"), 1);
     assert!(refused.contains("come to 2995, and does not go back to 7"), "{refused}");
     let back = said(&mut at("commit", "orders/eu", "--consumer mailer --next 7"));
-    assert!(back.contains("\"mailer\" goes back from 2995 to 7"), "{back}");
+    assert!(back.contains("\"mailer\" moved backward from 2995 to 7"), "{back}");
     let missed = said(&mut read("mailer"));
-    assert!(missed.contains("2983 records were removed") && missed.contains(": 7 to 2989"));
+    assert!(missed.contains("2983 records were deleted") && missed.contains(": offsets 7 to 2989"));
     let again = said(&mut at("trim", "orders/eu", "--before 2991"));
-    assert!(again.contains(": 7 to 2990"), "{again}");
+    assert!(again.contains(": offsets 7 to 2990"), "{again}");
     assert_eq!(text(read("mailer").output().unwrap()), lines_of(2991..3000));
     answer(&mut at("commit", "orders/eu", "--consumer mailer --next 2995 --forward"));
 
     let new = said(&mut at("commit-log", "", "--consumer archive --next 9"));
-    assert!(new.contains("is new here"), "{new}");
+    assert!(new.contains("is new"), "{new}");
     let listed = || text(stream("log-consumers", "", place).output().unwrap());
     assert!(listed().starts_with("archive 9 "), "{}", listed());
     let back = said(&mut at("commit-log", "", "--consumer archive --next 3"));
     assert!(back.contains("from 9 to 3"), "{back}");
     let unknown = said(&mut at("remove-consumer", "", "--consumer mailer"));
-    assert!(unknown.contains("no position here; others: \"archive\""), "{unknown}");
+    assert!(
+        unknown.contains("no committed offset to delete; other consumers: \"archive\""),
+        "{unknown}"
+    );
     answer(&mut at("remove-consumer", "", "--consumer archive"));
     assert_eq!(listed(), "");
 }
@@ -96,7 +102,7 @@ fn settings_stay_unless_they_are_named(place: &[&str]) {
     answer(&mut set("orders/eu", &["--keep-bytes", "none", "--expire-at", "none"]));
     assert_eq!(settings(), r#"{"content_type":"application/json","retain_seconds":691200}"#);
     let unfit = refused(&mut set("orders/us", &["--content-type", "application/json"]), 1);
-    assert!(unfit.contains("does not fit record 0"), "{unfit}");
+    assert!(unfit.contains("the record at offset 0 is not valid JSON"), "{unfit}");
     answer(&mut set("orders/us", &["--content-type", "text/plain"]));
     answer(&mut set("orders/eu", &["--content-type", "none", "--keep-for", "7d"]));
     assert_eq!(settings(), r#"{"retain_seconds":604800}"#);
@@ -160,7 +166,7 @@ fn streams_work(place: &[&str]) {
     let past = [place, &["--expire-at", "2000-01-01"]].concat();
     let output = stream("create", "old", &past).output().unwrap();
     assert_code(&output, 2);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("has passed"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("is in the past"));
     let strange = refused(&mut stream("create", "a\nb", place), 1);
     assert!(strange.contains("no name for a stream"), "{strange}");
 }
@@ -184,7 +190,8 @@ fn a_bad_line_costs_no_other_one(place: &[&str]) {
     let output = feed(&mut append, input.as_bytes());
     assert_code(&output, 1);
     let said = String::from_utf8(output.stderr).unwrap();
-    let first = "line 10 is skipped: it is no JSON (expected value): \"plain \\u{1b}[31mtext\"\n";
+    let first =
+        "line 10 is skipped: it is not valid JSON (expected value): \"plain \\u{1b}[31mtext\"\n";
     assert!(said.contains(first) && said.contains("line 702 is skipped"), "{said}");
     assert!(said.ends_with("2 lines were skipped; lines stored: 700\n"), "{said}");
     assert_eq!(answer(on("read", place).args(["--stream", "app"])), good.concat().as_bytes());

@@ -90,8 +90,8 @@ fn records_in(directory: &Path) -> usize {
 fn typed_lines_are_explained_and_counted() {
     let scratch = Scratch::new();
     let mut typing = Typing::start(cairnlog("append", &scratch.log()));
-    typing.read_until("cairnlog: each line is a record; Ctrl-D ends\r\n");
-    assert!(typing.said.contains(&format!("made a new log in {}\r\n", scratch.log().display())));
+    typing.read_until("cairnlog: type one record per line, and press Ctrl-D to finish\r\n");
+    assert!(typing.said.contains(&format!("created a new log in {}\r\n", scratch.log().display())));
     typing.write("one\ntwo\n\x04");
     let (status, said) = typing.end();
     assert!(status.success());
@@ -124,7 +124,7 @@ fn an_ignored_ctrl_c_stays_ignored() {
     shell.args(["-c", "trap '' INT; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_cairnlog")]);
     shell.args(["append", "--dir"]).arg(scratch.log());
     let mut typing = Typing::start(shell);
-    typing.read_until("Ctrl-D ends");
+    typing.read_until("Ctrl-D to finish");
     typing.signal(Signal::INT);
     typing.write("one\n\x04");
     let (status, said) = typing.end();
@@ -138,7 +138,7 @@ fn ctrl_c_says_how_many_records_are_stored() {
     // Typed lines.
     let mut typing = Typing::start(cairnlog("append", &scratch.log()));
     typing.write("one\ntwo\nthr");
-    typing.read_until("Ctrl-D ends");
+    typing.read_until("Ctrl-D to finish");
     while records_in(&scratch.log()) < 2 {
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -157,7 +157,7 @@ fn ctrl_c_says_how_many_records_are_stored() {
     let mut command = cairnlog("append", &log);
     command.args(SEGMENT).arg("--input").arg(&input);
     let mut typing = Typing::start(command);
-    typing.read_until("made a new log");
+    typing.read_until("created a new log");
     typing.signal(Signal::STOP);
     std::thread::sleep(Duration::from_millis(1100));
     typing.signal(Signal::CONT);
@@ -180,12 +180,12 @@ fn ctrl_c_counts_on_servers_too() {
         command
     };
     let mut typing = Typing::start(append());
-    typing.read_until("Ctrl-D ends");
+    typing.read_until("Ctrl-D to finish");
     typing.write("one\ntwo\n\x04");
     assert!(typing.end().1.ends_with("cairnlog: 2 records stored, LSN 1 to 2\r\n"));
     let mut typing = Typing::start(append());
     typing.write("three\n");
-    typing.read_until("Ctrl-D ends");
+    typing.read_until("Ctrl-D to finish");
     while records_in(&scratch.log()) < 3 {
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -195,14 +195,14 @@ fn ctrl_c_counts_on_servers_too() {
     assert!(said.ends_with("cairnlog: interrupted: 1 record stored, LSN 3\r\n"), "{said}");
     // A server that does not answer delays the end by 2 s.
     let mut typing = Typing::start(append());
-    typing.read_until("Ctrl-D ends");
+    typing.read_until("Ctrl-D to finish");
     node.signal(Signal::STOP);
     typing.write("four\n");
     std::thread::sleep(Duration::from_millis(200));
     typing.signal(Signal::INT);
     let (_, said) = typing.end();
     assert!(
-        said.contains("interrupted: 0 records stored; the last lines have no answer"),
+        said.contains("interrupted: 0 records stored; the last lines were not acknowledged"),
         "{said}"
     );
     node.signal(Signal::CONT);
@@ -330,7 +330,7 @@ fn a_service_outlives_an_outage() {
     node.kill();
     for (place, service) in &mut services {
         service.write(&lines_for(place, 1..2000));
-        service.wait_for("no server has taken lines for ");
+        service.wait_for("no server has accepted appends for ");
     }
     // Longer than the time limit, which holds only for input that has ended.
     std::thread::sleep(Duration::from_millis(1500));
@@ -338,7 +338,7 @@ fn a_service_outlives_an_outage() {
     let node = serve(&scratch.log(), &address);
     for (place, mut service) in services {
         service.write(&lines_for(place, 2000..3000));
-        service.wait_for("the servers take lines again");
+        service.wait_for("the servers accept appends again");
         assert_eq!(service.end().code(), Some(0));
         assert!(lines_at(place, &address) == lines_for(place, 0..3000), "each one once");
     }
@@ -381,7 +381,7 @@ fn a_buffer_survives_its_command() {
         let output = feed(&mut append(place), lines_for(place, 13_000..13_010).as_bytes());
         assert_code(&output, 2);
         let said = String::from_utf8(output.stderr).unwrap();
-        assert!(said.contains("3010 lines are kept for the next start"), "{said}");
+        assert!(said.contains("3010 unsent lines remain in the buffer"), "{said}");
     }
     let node = serve(&scratch.log(), &address);
     for (place, stored) in PLACES.into_iter().zip(stored) {
@@ -398,12 +398,12 @@ fn a_buffer_survives_its_command() {
         assert_code(&feed(&mut append(place), new.as_bytes()), 0);
         assert_eq!(lines_at(place, &address), new);
     }
-    // A log that is no buffer stays as it is.
+    // A log that is not a buffer stays as it is.
     let own = scratch.path().join("own");
     assert_code(&feed(&mut cairnlog("append", &own), b"of another program\n"), 0);
     let output = feed(to(&address, "append", &["--buffer"]).arg(own), b"x\n");
     assert_code(&output, 2);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("is no buffer"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("is not a buffer"), "{output:?}");
     node.stop();
 }
 
@@ -433,7 +433,7 @@ fn a_lasting_error_ends_a_command_with_a_buffer() {
     answer(close.args(["close", "audit", "--server", &node.quic]));
     piped.write("two\n");
     let said = ends(piped, "is closed after 1 records");
-    assert!(said.contains("1 lines are kept for the next start"), "{said}");
+    assert!(said.contains("1 unsent lines remain in the buffer"), "{said}");
     node.stop();
 }
 
@@ -495,7 +495,7 @@ fn a_line_over_the_limit_of_the_servers_is_skipped() {
         let output = feed(&mut append, input.as_bytes());
         assert_code(&output, 2);
         let said = String::from_utf8(output.stderr).unwrap();
-        assert!(said.contains("line 251 is skipped: it is over the limit of "), "{said}");
+        assert!(said.contains("line 251 is skipped: its length exceeds the limit of "), "{said}");
         let skipped = std::fs::read_to_string(&rejected).unwrap();
         assert!(skipped.starts_with(&[line(most + 1), line(100_000)].concat()), "{said}");
         assert!(skipped.ends_with(&line(2 << 20)), "{said}");

@@ -140,7 +140,7 @@ fn an_old_server_takes_what_it_can() {
         let output = feed(&mut append, (first.clone() + &line("long", 70_000) + &last).as_bytes());
         assert_code(&output, 2);
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(said.contains("line 2 is skipped: it is over the limit of "), "{said}");
+        assert!(said.contains("line 2 is skipped: its length exceeds the limit of "), "{said}");
         assert!(said.contains("1 line was skipped"), "{said}");
         assert_code(&feed(&mut append, b""), 0);
         let all = String::from_utf8(answer(&mut to("read", place))).unwrap();

@@ -201,7 +201,7 @@ impl TypedValueParser for UrlParser {
         arg: Option<&Arg>,
         value: &OsStr,
     ) -> Result<BackupUrl, Error> {
-        let parsed = value.to_str().ok_or_else(|| "expected UTF-8".to_owned());
+        let parsed = value.to_str().ok_or_else(|| "the URL is not valid UTF-8".to_owned());
         parsed.and_then(str::parse).map_err(|reason| {
             let flag = arg.map(ToString::to_string).unwrap_or_default();
             let text = format!("invalid value for '{flag}': {reason}\n");

@@ -93,7 +93,7 @@ impl FromArgMatches for Location {
         let has_servers = !flags.cluster.servers.is_empty();
         let directory = match flags.directory {
             None if !has_servers => {
-                let text = "no log given: use --dir DIR or --server ADDR";
+                let text = "the location of the log is missing: use --dir DIR or --server ADDR";
                 return Err(Error::raw(ErrorKind::MissingRequiredArgument, text));
             }
             // Both are set, so the one on the command line wins over the one in the environment.
@@ -101,7 +101,7 @@ impl FromArgMatches for Location {
                 if is_on_command_line(matches, "directory")
                     == is_on_command_line(matches, "servers")
                 {
-                    let text = "use either --dir or --server, not both";
+                    let text = "both --dir and --server are set: use only one of them";
                     return Err(Error::raw(ErrorKind::ArgumentConflict, text));
                 }
                 is_on_command_line(matches, "directory").then_some(directory)
@@ -166,7 +166,7 @@ impl WhichLog {
         let Some(log @ 2..) = self.number else { return Ok(root.to_owned()) };
         let path = root.join(LOGS_DIRECTORY).join(log.to_string());
         if !path.is_dir() {
-            return Err(format!("there is no log {log} in {}", root.display()));
+            return Err(format!("log {log} does not exist in {}", root.display()));
         }
         Ok(path)
     }

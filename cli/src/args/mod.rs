@@ -279,8 +279,11 @@ mod tests {
             ("node_id = [1, 2]", "one value"),
             ("peer = ['1']", "1"),
             ("dir", "line 1"),
-            ("dir = n2", "line 1: text needs quotes: dir = \"n2\""),
-            ("adopt = true\nlisten = a:1 # all", "line 2: text needs quotes: listen = \"a:1\""),
+            ("dir = n2", "line 1: the value is a string without quotes; write dir = \"n2\""),
+            (
+                "adopt = true\nlisten = a:1 # all",
+                "line 2: the value is a string without quotes; write listen = \"a:1\"",
+            ),
             ("retain_seconds = 7d", "retain_seconds = \"7d\""),
             ("dir = \"n2", "line 1: invalid"),
             ("node_id = 1\nnode_id = 2", "line 2: duplicate key"),

@@ -22,7 +22,7 @@ pub(super) type PeerList = Arc<[Peer]>;
 
 pub(super) fn parse_node(text: &str) -> Result<NodeId, String> {
     let number = text.parse().ok().and_then(NodeId::new);
-    number.ok_or_else(|| "expected the number of a node: a whole number, 1 or greater".to_owned())
+    number.ok_or_else(|| "expected a node ID: a whole number, 1 or greater".to_owned())
 }
 
 pub(super) fn parse_peers(text: &str) -> Result<PeerList, String> {
@@ -51,14 +51,16 @@ pub(super) fn split_peers(text: &str) -> Vec<String> {
 
 fn parse_peer(text: &str) -> Result<Peer, String> {
     let Some((node, addresses)) = text.split_once('=') else {
-        let text = "expected a node and its addresses, for example 2=10.0.0.2:7400,host:7400";
+        let text = "expected a node ID and its addresses, for example 2=10.0.0.2:7400,host:7400";
         return Err(text.to_owned());
     };
     let node = parse_node(node)?;
     let addresses = addresses.split(',').map(parse_address).collect::<Result<Vec<_>, _>>()?;
     if addresses.len() > ADDRESSES_MAX {
         let count = addresses.len();
-        return Err(format!("{count} addresses given; the limit is {ADDRESSES_MAX}"));
+        return Err(format!(
+            "node {node} has {count} addresses, which exceeds the limit of {ADDRESSES_MAX}"
+        ));
     }
     Ok(Peer { node, addresses })
 }

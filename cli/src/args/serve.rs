@@ -229,28 +229,32 @@ impl ServeArgs {
     }
 
     pub(crate) fn directory(&self) -> Result<&Path, String> {
-        self.dir.as_deref().ok_or_else(|| "no log given: use --dir DIR".to_owned())
+        let text =
+            "the data directory is missing: use --dir DIR, or set `dir` in the --config file";
+        self.dir.as_deref().ok_or_else(|| text.to_owned())
     }
 
     /// All nodes with their addresses, this one included; empty for a single server.
     pub(crate) fn members(&self) -> Result<BTreeMap<NodeId, Vec<String>>, String> {
         let count = self.peers().count();
         if count > MEMBERS_MAX {
-            return Err(format!("--peer: {count} nodes given; the limit is {MEMBERS_MAX}"));
+            return Err(format!(
+                "--peer lists {count} nodes, which exceeds the limit of {MEMBERS_MAX}"
+            ));
         }
         let mut members = BTreeMap::new();
         for Peer { node, addresses } in self.peers() {
             if members.insert(*node, addresses.clone()).is_some() {
                 return Err(format!(
-                    "--peer names node {node} twice: give all its addresses at once, separated by \
-                     commas"
+                    "--peer lists node {node} twice: give all its addresses in one entry, \
+                     separated by commas"
                 ));
             }
         }
         if !members.is_empty() && !members.contains_key(&self.node_id) {
             return Err(format!(
-                "--peer has no node {}, which is this node: give one --peer for each node, this \
-                 one included",
+                "--peer does not list this node (node {}): add an entry for it, or correct \
+                 --node-id",
                 self.node_id
             ));
         }
@@ -378,7 +382,7 @@ mod tests {
         let twice = serve(&["--peer", "1=a:1", "--peer", "1=b:1"]).unwrap().members();
         assert!(twice.unwrap_err().contains("twice"));
         let without = serve(&["--peer", "2=a:1"]).unwrap().members();
-        assert!(without.unwrap_err().contains("no node 1"));
+        assert!(without.unwrap_err().contains("does not list this node (node 1)"));
         for arguments in [
             ["--node-id", "0"],
             ["--heartbeat-ms", "0"],

@@ -110,7 +110,8 @@ pub(super) fn with_file_as_defaults(
     // `build` adds the arguments that clap generates, such as `help`.
     let mut built = command.clone();
     built.build();
-    let subcommand = built.find_subcommand(name).ok_or_else(|| format!("no command {name}"))?;
+    let subcommand =
+        built.find_subcommand(name).ok_or_else(|| format!("unknown command `{name}`"))?;
     for (key, value) in table {
         let arg =
             find_argument(subcommand, &key).ok_or_else(|| unknown_key_error(subcommand, &key))?;
@@ -159,7 +160,7 @@ fn key_of(arg: &Arg) -> Option<String> {
 fn to_flag_values(arg: &Arg, key: &str, value: Value) -> Result<Vec<OsStr>, String> {
     let values = match value {
         Value::Array(values) if matches!(arg.get_action(), ArgAction::Append) => values,
-        Value::Array(_) => return Err(format!("`{key}` takes one value, not a list")),
+        Value::Array(_) => return Err(format!("`{key}` is a list, but accepts only one value")),
         value => vec![value],
     };
     // Some flags take `on` and `off`, others `true` and `false`. A file may use either.
@@ -169,7 +170,10 @@ fn to_flag_values(arg: &Arg, key: &str, value: Value) -> Result<Vec<OsStr>, Stri
         Value::Integer(number) => Ok(OsStr::from(number.to_string())),
         Value::Boolean(is_on) if is_switch => Ok(OsStr::from(if is_on { "on" } else { "off" })),
         Value::Boolean(boolean) => Ok(OsStr::from(boolean.to_string())),
-        _ => Err(format!("`{key}` must be a string, a whole number, true or false")),
+        _ => Err(format!(
+            "`{key}` has a value of an unsupported type: use a string, a whole number, true or \
+             false"
+        )),
     };
     values.into_iter().map(text_of).collect()
 }
@@ -179,7 +183,7 @@ fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
     let start = error.span().map_or(0, |span| span.start.min(text.len()));
     let line = text.as_bytes()[..start].iter().filter(|byte| **byte == b'\n').count() + 1;
     if let Some(corrected) = text.lines().nth(line - 1).and_then(with_quotes) {
-        return format!("line {line}: text needs quotes: {corrected}");
+        return format!("line {line}: the value is a string without quotes; write {corrected}");
     }
     let message = error.message().replace('\n', ", ");
     format!("line {line}: {message}")

@@ -166,7 +166,10 @@ pub(crate) struct StreamSettingArgs {
 
 fn parse_size_limit(text: &str) -> Result<u64, String> {
     match parse_bytes(text)? {
-        0 => Err("at least 1 byte; leave the flag out to keep everything".to_owned()),
+        0 => Err(
+            "a size limit of 0 is not allowed: use 1 byte or more, or `none` to keep everything"
+                .to_owned(),
+        ),
         bytes => Ok(bytes),
     }
 }
@@ -175,7 +178,9 @@ fn parse_size_limit(text: &str) -> Result<u64, String> {
 fn parse_future(text: &str) -> Result<u64, String> {
     let time_ms = parse_moment(text)?.ms();
     if time_ms <= now_ms() {
-        return Err("this time has passed".to_owned());
+        return Err(
+            "the expiry time is in the past: specify a future time, with its date".to_owned()
+        );
     }
     Ok(time_ms)
 }

@@ -29,10 +29,11 @@ pub(super) fn parse_bytes(text: &str) -> Result<u64, String> {
         && let Some(factor) = factor_of(&SIZE_UNITS, quantity.unit)
     {
         let bytes = quantity.number.checked_mul(factor);
-        return bytes.ok_or_else(|| "too large: the limit is 2^64 - 1 bytes".to_owned());
+        return bytes
+            .ok_or_else(|| "the size is too large: the limit is 2^64 - 1 bytes".to_owned());
     }
-    let text = "expected a number of bytes, or one with kB, MB, GB, TB, KiB, MiB, GiB or TiB, for \
-                example 64MiB";
+    let text = "expected a size in bytes, optionally with the unit kB, MB, GB, TB, KiB, MiB, GiB \
+                or TiB, for example 64MiB";
     Err(text.to_owned())
 }
 
@@ -90,7 +91,8 @@ fn parse_time(
 
 fn expected_time_error(unit: &str) -> String {
     format!(
-        "expected a number of {unit}, or a time with ms, s, m, h or d, for example 90s, 2h30m or 7d"
+        "expected a number of {unit}, or a duration with the unit ms, s, m, h or d, for example \
+         90s, 2h30m or 7d"
     )
 }
 

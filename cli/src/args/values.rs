@@ -194,8 +194,9 @@ pub(crate) fn config_for(segment_bytes: Option<u64>) -> Config {
 }
 
 pub(super) fn parse_lsn(text: &str) -> Result<Lsn, String> {
-    let number: u64 =
-        text.parse().map_err(|_| "expected a whole number, 1 or greater".to_owned())?;
+    let number: u64 = text
+        .parse()
+        .map_err(|_| "expected an LSN or an offset: a whole number, not negative".to_owned())?;
     Ok(Lsn::new(number))
 }
 

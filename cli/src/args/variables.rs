@@ -40,7 +40,7 @@ fn warnings_for_unknown(variables: impl Iterator<Item = (String, String)>) -> Ve
             Some(similar) => format!(": did you mean {similar}?"),
             None => String::new(),
         };
-        warnings.push(format!("no command reads the variable {name}{advice}"));
+        warnings.push(format!("unknown environment variable {name} is ignored{advice}"));
     }
     warnings
 }
@@ -103,7 +103,9 @@ pub(crate) fn add_variables_note(failure: Failure, args: &ServeArgs) -> Failure 
         return failure;
     }
     let names = names.join(", ");
-    failure.with_note(&format!("these variables override the file and the defaults: {names}"))
+    failure.with_note(&format!(
+        "these environment variables override the configuration file and the defaults: {names}"
+    ))
 }
 
 #[cfg(test)]
@@ -122,10 +124,14 @@ mod tests {
             ("CAIRNLOG_NODEID", "CAIRNLOG_NODE_ID"),
             ("CAIRNLOG_SERVERS", "CAIRNLOG_SERVER"),
         ] {
-            let expected = format!("no command reads the variable {name}: did you mean {right}?");
+            let expected =
+                format!("unknown environment variable {name} is ignored: did you mean {right}?");
             assert_eq!(warnings(name, "1"), [expected]);
         }
-        assert_eq!(warnings("CAIRNLOG_XYZ", "1"), ["no command reads the variable CAIRNLOG_XYZ"]);
+        assert_eq!(
+            warnings("CAIRNLOG_XYZ", "1"),
+            ["unknown environment variable CAIRNLOG_XYZ is ignored"]
+        );
         for (name, value) in [
             ("CAIRNLOG_PEER", "1=a:1"),
             // Only `append` and `read` use it.

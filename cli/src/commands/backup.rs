@@ -37,7 +37,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
         Some(BackupCommand::Prune(args)) => run_prune(args),
         None => match (&args.source.location, &args.to) {
             (Some(location), Some(url)) => copy_all_logs(args, location, url),
-            _ => Err("no backup given: use --to URL".into()),
+            _ => Err("the backup destination is missing: use --to URL".into()),
         },
     }
 }
@@ -58,7 +58,7 @@ fn copy_all_logs(args: &BackupArgs, location: &Location, url: &BackupUrl) -> Res
             Err(failure) if logs.len() == 1 => return Err(failure),
             Err(failure) => {
                 let reason = failure.message.unwrap_or_default();
-                let text = format!("log {} was not copied: {reason}", log.number);
+                let text = format!("the backup of log {} failed: {reason}", log.number);
                 first_failure.get_or_insert(Failure::new(failure.exit, text));
                 json!({ "error": reason })
             }
@@ -231,7 +231,9 @@ fn run_prune(args: &BackupPruneArgs) -> Result<(), Failure> {
     }
     facts::print(&report, args.format)?;
     if !args.confirm && !pruned.objects.is_empty() {
-        print_message("nothing was deleted: run the command again with --confirm");
+        print_message(
+            "nothing was deleted: to delete these objects, run the command again with --confirm",
+        );
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ pub(crate) fn run(command: &CertCommand) -> Result<(), Failure> {
 
     let names: Vec<String> = new_nodes.iter().map(|node| format!("node-{node}")).collect();
     print_message(format_args!(
-        "made certificates in {0}: {1}; for clients: {0}/client",
+        "created certificates in {0}: {1}; for clients: {0}/client",
         out.display(),
         names.join(", ")
     ));
@@ -34,11 +34,14 @@ fn print_hosts(directory: &Path, node: NodeId) -> Result<(), Failure> {
     let hosts = development_hosts(directory, node).context(directory.display())?;
     if hosts.is_empty() {
         print_message(format_args!(
-            "node-{node}: https works only for localhost. If clients use another name, \
-             delete this certificate, and make it again with --host"
+            "node-{node}: the certificate is valid for HTTPS only on localhost. If clients use \
+             another host name, delete the certificate, and create it again with --host"
         ));
     } else {
-        print_message(format_args!("node-{node} keeps its hosts: {}", hosts.join(", ")));
+        print_message(format_args!(
+            "node-{node}: the new certificate is valid for the same hosts as the previous one: {}",
+            hosts.join(", ")
+        ));
     }
     Ok(())
 }

@@ -107,7 +107,8 @@ pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure
         }
         if is_refused && !has_certificates {
             return failure.with_note(
-                "if the server uses certificates, give --tls-dir DIR (the directory `client`)",
+                "if the server uses certificates, add --tls-dir with the directory of the client \
+                 certificate",
             );
         }
         failure
@@ -137,5 +138,5 @@ pub(super) fn deadline_for(config: &ClientConfig, deadline: Duration) -> Duratio
 
 /// Parses the response of a server.
 pub(super) fn parse_json(text: &str) -> Result<Value, Failure> {
-    serde_json::from_str(text).context("the server's answer is not valid JSON")
+    serde_json::from_str(text).context("the server's response is not valid JSON")
 }

@@ -44,7 +44,7 @@ pub(crate) fn run(input: Option<&Path>) -> Result<(), Failure> {
         let mut nodes = Nodes::start()?;
         select! {
             result = run_steps(&mut nodes, &lines, started_at) => result,
-            () = signals.next() => Err("interrupted".into()),
+            () = signals.next() => Err("the demo was interrupted".into()),
         }
     })
 }
@@ -57,7 +57,7 @@ fn read_lines(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
     // A trailing newline produces an empty last element, which is not a line.
     lines.pop_if(|last| last.is_empty());
     if lines.is_empty() || lines.iter().any(|line| line.len() > bytes_max) {
-        let text = format!("the file is empty, or a line is over the limit of {bytes_max} bytes");
+        let text = format!("the file is empty, or a line exceeds the limit of {bytes_max} bytes");
         return Err(format!("{name}: {text}").into());
     }
     Ok(lines)
@@ -184,7 +184,9 @@ async fn verify_node(
     while let Some(stored) = reader.next().await? {
         if stored.data != record(lines, found_records) {
             let lsn = stored.lsn;
-            return Err(Failure::no(format!("node {node} has a different record at LSN {lsn}")));
+            return Err(Failure::no(format!(
+                "the record at LSN {lsn} on node {node} differs from the acknowledged one"
+            )));
         }
         found_records += 1;
     }

@@ -112,13 +112,18 @@ fn parse_and_check(content: &[u8], subject: &Subject<'_>) -> Result<DigestFile, 
         DigestFile::parse(content)?
     };
     if file.stream() != subject.stream() {
-        return Err(format!("this file is for {}", file.subject_name()));
+        return Err(format!(
+            "this digest file was written for different records ({}): check --stream, or use \
+             another --file",
+            file.subject_name()
+        ));
     }
     subject.check_log_id(&file)?;
     if file.end() > subject.numbers().end {
         return Err(format!(
-            "it covers record {}, which the log has lost. `cairnlog verify --against` compares the \
-             others. Begin a new file for later records",
+            "the digest file covers record {}, which is missing from the log, for example after a \
+             rollback. Check the remaining records with `cairnlog verify --against`, and start a \
+             new file for later records",
             file.end() - 1
         ));
     }
@@ -137,7 +142,7 @@ fn new_line(
     let lost = subject.for_each_record(numbers, |number, record| hasher.add(number, record))?;
     if !lost.is_empty() {
         let lost = format_ranges(&lost);
-        print_message(format_args!("the new line is without records {lost}: they are lost"));
+        print_message(format_args!("the new digest omits records {lost}, because they are lost"));
     }
     Ok(format!("{fields}{}\n", hasher.finish()))
 }

@@ -42,7 +42,8 @@ pub(crate) fn run(args: &ForkArgs) -> Result<(), Failure> {
     }
     match &epochs[..] {
         [] => Err(Failure::no(format!(
-            "no fork begins at LSN {lsn}: list all forks with `cairnlog fork` without --lsn"
+            "no fork file starts at LSN {lsn}: run `cairnlog fork` without --lsn to list all fork \
+             files"
         ))),
         // Printing defaults to the newest fork, but a restore requires an unambiguous choice.
         [.., newest] if !args.restore => print(directory, lsn, *newest, args.format),
@@ -50,7 +51,7 @@ pub(crate) fn run(args: &ForkArgs) -> Result<(), Failure> {
         _ => {
             let epochs: Vec<String> = epochs.iter().map(Epoch::to_string).collect();
             let choices = epochs.join(" or ");
-            Err(format!("several forks begin at LSN {lsn}: name one with --epoch, {choices}")
+            Err(format!("several fork files start at LSN {lsn}: select one with --epoch {choices}")
                 .into())
         }
     }
@@ -120,9 +121,13 @@ fn restore(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<(), Failure> {
         error => format!("{}: {error}", directory.display()).into(),
     });
     let Range { start, end } = undone?;
-    print_message(format_args!("the log has its records from LSN {start} to {end} again"));
+    print_message(format_args!(
+        "restored the records from LSN {start} up to, not including, {end}"
+    ));
     if other_members > 0 {
-        print_message("start this node first, and every other node once with `serve --adopt`");
+        print_message(
+            "next, start this node, and then start every other node once with `serve --adopt`",
+        );
     }
     print_paused_expiry(directory);
     Ok(())

@@ -33,8 +33,8 @@ pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     match &args.target.location {
         Location::Directory(directory) if args.force => start_new_cluster(directory, args),
         Location::Directory(_) => {
-            Err("name the server that should lead with --server. To continue \
-                                    without the other nodes, use --force"
+            Err("`promote --dir` requires --force, which starts a new cluster without the other \
+                 nodes. To make a running server the leader, use --server instead"
                 .into())
         }
         Location::Servers(cluster) => match &cluster.servers[..] {
@@ -44,7 +44,11 @@ pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
                 left_out::connect_and_report(cluster);
                 Ok(())
             }
-            _ => Err("only one server can lead: name only that one with --server".into()),
+            _ => {
+                Err("--server lists several servers: specify only the one that should become the \
+                     leader"
+                    .into())
+            }
         },
     }
 }
@@ -59,7 +63,7 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
     let survivor = match continue_log(directory, args.node_id, args.dry_run) {
         Err(LineageError::Open(error)) => return Err(Failure::open(directory, &error)),
         Err(error @ LineageError::Nameless) => {
-            return Err(format!("{error}: give its number with --node-id").into());
+            return Err(format!("{error}: specify its node ID with --node-id").into());
         }
         survivor => survivor.context(directory.display())?,
     };
@@ -119,7 +123,7 @@ fn request_promotion(
     facts::print(&response, format)?;
     if response["leads"] == false {
         let reason = response["because"].as_str().unwrap_or("no reason given");
-        return Err(Failure::no(format!("{server} is not the leader: {reason}")));
+        return Err(Failure::no(format!("{server} did not become the leader: {reason}")));
     }
     // `would_lead` is the result of a dry run. A missing field counts as success.
     if response["would_lead"] != false { Ok(()) } else { Err(Exit::No.into()) }
@@ -162,7 +166,7 @@ pub(crate) fn hand_over(args: &HandoverArgs) -> Result<(), Failure> {
     }
 
     let successor = choose_successor(&statuses, args.to).map_err(Failure::no)?;
-    print_message(format_args!("asking node {} to lead", successor.node_id));
+    print_message(format_args!("transferring leadership to node {}", successor.node_id));
     request_promotion(&cluster, &successor.address, Mode::Promote, args.servers.format)
 }
 
@@ -180,7 +184,10 @@ fn choose_successor(statuses: &[Value], to: Option<u64>) -> Result<Successor, St
         .filter(|follower| to.is_none_or(|to| follower["node_id"] == to))
         .filter(|follower| follower["connected"] == true && follower["in_service"] == true)
         .min_by_key(|follower| follower["behind_bytes"].as_u64())
-        .ok_or("no suitable follower keeps up with the leader")?;
+        .ok_or(
+            "cannot transfer leadership: no eligible follower is connected and in sync with the \
+             leader; check --to and `cairnlog status`",
+        )?;
     let node_id = follower["node_id"].as_u64().unwrap_or_default();
 
     // Prefer the address at which the node was just reached to the one that the leader reports.
@@ -189,7 +196,8 @@ fn choose_successor(statuses: &[Value], to: Option<u64>) -> Result<Successor, St
     let reported_address = follower["address"].as_str().filter(|address| !address.is_empty());
     let Some(address) = reached_address.or(reported_address) else {
         return Err(format!(
-            "node {node_id} should lead, but its address is missing: name all servers with --server"
+            "cannot transfer leadership to node {node_id}, because its address is unknown: list \
+             all servers in --server"
         ));
     };
     Ok(Successor { node_id, address: address.to_owned() })
@@ -218,7 +226,7 @@ mod tests {
             Ok(Successor { node_id: 3, address: "n3:1".to_owned() })
         );
         assert!(
-            choose_successor(&all, Some(1)).unwrap_err().contains("keeps up"),
+            choose_successor(&all, Some(1)).unwrap_err().contains("no eligible follower"),
             "it is not connected"
         );
         assert!(choose_successor(&all[..1], None).unwrap_err().contains("--server"));
@@ -234,7 +242,7 @@ mod tests {
         assert!(
             choose_successor(&others, None)
                 .unwrap_err()
-                .contains("Node 1 says: there is no leader: start node 2")
+                .contains("Node 1 reports: there is no leader: start node 2")
         );
     }
 }

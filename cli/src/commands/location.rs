@@ -49,7 +49,10 @@ async fn log_numbers(cluster: &Cluster) -> Result<Vec<u32>, Failure> {
     // Only the leader has the complete list. Without a leader, the status of any node is used.
     let status = connecting::parse_json(&client.status().await?)?;
     if status["ready"] != true {
-        print_message("there is no leader: logs that this server does not know are left out");
+        print_message(
+            "there is no leader, so the list of logs may be incomplete: only the logs on this \
+             server are included",
+        );
     }
     Ok(replicas_of(&status).iter().map(|replica| replica.log).collect())
 }

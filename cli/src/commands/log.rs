@@ -255,7 +255,7 @@ mod tests {
         status["logs"][0]["members"] = json!([1, 2, 3]);
         let text = to_text(&ClusterHealth::of([&status]));
         assert!(
-            text.contains("has the members [1,2,3], and log 1 [1,2,4]: repeat `member`"),
+            text.contains("the voters [1,2,3], but log 1 has [1,2,4]; run `cairnlog member` again"),
             "{text}"
         );
         let limits = LogLimitArgs { retain_seconds: Some(3600), retain_bytes: Some(0) };

@@ -65,7 +65,7 @@ fn check_and_print_period(args: &ReadArgs) -> Result<(), Failure> {
         (None, Some(until)) => format!("until {until}"),
         (None, None) => return Ok(()),
     };
-    print_message(format_args!("records {period}"));
+    print_message(format_args!("reading the records {period}"));
     Ok(())
 }
 
@@ -87,7 +87,11 @@ fn print_stream(
     if let Some(consumer) = &args.consumer {
         let info = streams.info(name)?;
         warn_of_skipped_records(&info, consumer);
-        warn_if_unknown_consumer(&info.consumers, consumer, "is new here");
+        warn_if_unknown_consumer(
+            &info.consumers,
+            consumer,
+            "has no committed offset, so reading starts at the oldest record",
+        );
         from = Some(info.next_of(consumer));
     }
     // With `--count 0`, the printer is done from the start, so the range is empty.
@@ -155,7 +159,8 @@ async fn warn_without_leader(client: &Client) {
     if status.get("leader").is_some_and(serde_json::Value::is_null) {
         let reason = status["not_ready_because"].as_str().unwrap_or("there is no leader");
         print_message(format_args!(
-            "{reason}. The log may have records that are not known to be committed"
+            "{reason}. The result may be incomplete: without a leader, this server may not know \
+             which records are committed"
         ));
     }
 }

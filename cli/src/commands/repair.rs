@@ -35,16 +35,17 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     output::print_as(args.directory.format, &as_text(&report), &as_json(&report))?;
     if other_replicas > 0 {
         output::print_message(format_args!(
-            "this is one of {} replicas: to fetch the lost records from the others, start \
-             `cairnlog serve`; if the others are gone for good, add --alone",
+            "the repair would lose records, and this directory is one of {} replicas: start \
+             `cairnlog serve` to fetch the records from the others, or add --alone if the others \
+             are permanently lost",
             other_replicas + 1
         ));
     }
     let may_be_copy = report.verdict.as_ref().is_some_and(may_be_copy);
     if !report.is_done && !args.copy && may_be_copy && other_replicas == 0 {
         output::print_message(
-            "if this directory was copied while its log was written, only the copy is incomplete: \
-             add --copy to end it before these records. Otherwise the disk has lost them",
+            "if this directory is a file copy of a log that was in use, add --copy to truncate it \
+             before the missing records. Otherwise the disk has lost these records",
         );
     }
     if report.is_done || report.steps.is_empty() { Ok(()) } else { Err(Exit::No.into()) }

@@ -67,8 +67,8 @@ fn restore_streams(
     streams::copy(directory, name, new_name, cluster, args.directory.format)?;
     if let Some(time) = earlier_end_time {
         print_message(format_args!(
-            "the streams come from the log that an earlier run restored, with records up to \
-             {time}: for newer ones, use another --dir"
+            "the streams were copied from an earlier restore in --dir, which has records up to \
+             {time}: for newer records, use an empty --dir"
         ));
     }
     Ok(completeness)
@@ -83,12 +83,12 @@ fn check_earlier_restore(args: &RestoreArgs, reader: &LogReader) -> Result<(), F
         .map_err(|error| backup_failure(url, &error.into()))?;
 
     let reason = if !is_from_backup {
-        format!("this log was not restored from {url}: use another --dir")
+        format!("the directory contains a log that was not restored from {url}: use another --dir")
     } else if reader.writer_lives() {
-        "another process writes to this log: use another --dir".to_owned()
+        "another process is writing to the log in this directory: use another --dir".to_owned()
     } else if args.to_lsn.is_some() || args.to_time.is_some() {
-        "an earlier run restored this log: leave --to-lsn and --to-time out to copy more of its \
-         streams, or use another --dir"
+        "the directory already contains an earlier restore: omit --to-lsn and --to-time to copy \
+         more streams from it, or use another --dir"
             .to_owned()
     } else {
         return Ok(());
@@ -136,8 +136,8 @@ fn restore_log(args: &RestoreArgs) -> Result<Completeness, Failure> {
     print_report(&restored, directory, args.directory.format)?;
     if uses_old_manifest {
         print_message(
-            "the manifest is damaged: its copy was used, in which the newest records may be \
-             missing",
+            "the manifest (the index of the backup) is corrupt: an older copy of it was used, so \
+             the newest records may be missing",
         );
     }
     print_incomplete_logs(&restored);
@@ -174,8 +174,13 @@ fn print_incomplete_logs(restored: &Restored) {
     for Restored { log, complete_ms, .. } in all_logs(restored) {
         let Some(complete_ms) = *complete_ms else { continue };
         print_message(match local_time(complete_ms) {
-            Some(time) => format!("log {log}: the backup has all its records only up to {time}"),
-            None => format!("log {log} is empty: the backup has no records of it"),
+            Some(time) => format!(
+                "log {log}: the backup is complete only up to {time}, so later records may be \
+                 missing"
+            ),
+            None => format!(
+                "log {log} was restored as an empty log, because the backup has no records for it"
+            ),
         });
     }
 }
@@ -193,8 +198,8 @@ fn choose_target(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failur
         && let Some(first) = local_time(first_ms)
     {
         return Err(Failure::no(format!(
-            "the log has no record before {moment}: its first one is of {first}. Nothing was \
-             restored: give a later --to-time"
+            "nothing was restored: --to-time {moment} is not later than the first record, which \
+             was appended at {first}; specify a later time"
         )));
     }
     print_message(format_args!("restoring the records before {moment}"));
@@ -214,21 +219,28 @@ fn check_single_log_restore(
     let listed = logs.iter().find(|listed| listed.number == log);
     let Some(lost @ &ServerLog { listed_id: Some(log_id), .. }) = listed else {
         return Err(format!(
-            "{node} is not the directory of a server that has a log {log}. To restore this log \
-             elsewhere, leave --log out, and use --from {url}/{LOGS_DIRECTORY}/{log}"
+            "cannot restore log {log}: {node} is not the directory of a server with that log. To \
+             restore the log elsewhere, omit --log, and use --from {url}/{LOGS_DIRECTORY}/{log}"
         )
         .into());
     };
     if LogReader::open(&args.directory.path).is_ok_and(|reader| reader.writer_lives()) {
-        return Err(format!("a server runs in {node}: stop it first").into());
+        return Err(format!(
+            "cannot restore into {node} while a server is running there: stop it first"
+        )
+        .into());
     }
     if lost.exists() {
         let directory = lost.directory.display();
-        return Err(format!("{directory} has a log: move its files away to replace it").into());
+        return Err(format!(
+            "{directory} already contains a log: to replace it, move its files away first"
+        )
+        .into());
     }
     match read_manifest(store) {
         Ok(manifest) if manifest.log_id != log_id => Err(Failure::no(format!(
-            "log {log} in {url} belongs to another server than {node}: use another --from"
+            "the backup of log {log} in {url} belongs to a different cluster than {node}: use \
+             another --from"
         ))),
         Err(BackupError::Missing) => {
             Err(format!("there is no backup of log {log} at {url}").into())
@@ -242,7 +254,7 @@ fn restore_failure(url: &BackupUrl, error: RestoreError) -> Failure {
     match error {
         RestoreError::Backup(error) => backup_failure(url, &error),
         RestoreError::Damaged { .. } => {
-            Failure::no(error.to_string()).with_note("--salvage restores everything else")
+            Failure::no(error.to_string()).with_note("use --salvage to restore the intact records")
         }
         RestoreError::Unavailable(_) => {
             let advice = format!("see `cairnlog backup list --from {url}`");
@@ -250,10 +262,10 @@ fn restore_failure(url: &BackupUrl, error: RestoreError) -> Failure {
         }
         RestoreError::TooEarly { complete_ms } => Failure::no(match local_time(complete_ms) {
             Some(time) => format!(
-                "the backup has all records only up to {time}: try again later, or restore to an \
-                 earlier time"
+                "cannot restore to that time: the backup is complete only up to {time}; try again \
+                 later, or choose an earlier time"
             ),
-            None => "the backup has no records yet".to_owned(),
+            None => "cannot restore to that time: the backup has no records yet".to_owned(),
         }),
         error => error.to_string().into(),
     }
@@ -264,16 +276,17 @@ fn print_next_step(args: &RestoreArgs, log: u32) {
     let node = args.node_id;
     if log == 1 {
         print_message(format_args!(
-            "start it with `serve --dir {} --node-id {node}`, and other nodes with empty \
-             directories",
+            "next, start the restored node with `cairnlog serve --dir {} --node-id {node}`, and \
+             any other nodes with empty directories",
             args.directory.path.display(),
         ));
     } else {
         print_message(format_args!(
-            "this is log {log} alone, for `{LOGS_DIRECTORY}/{log}` in the directory of node \
-             {node}. Start that node, and other nodes with an empty `{LOGS_DIRECTORY}/{log}`. If a \
-             node still has a copy, delete this one instead: it lacks the newest records. The \
-             backup of log {log} continues only at a new `backup_to`"
+            "only log {log} was restored; it belongs in `{LOGS_DIRECTORY}/{log}` in the directory \
+             of node {node}. Start that node, and start the other nodes with an empty \
+             `{LOGS_DIRECTORY}/{log}`. If another node still has a copy, delete the restored log \
+             instead, because it lacks the newest records. To resume backups of log {log}, set \
+             `backup_to` to a new URL"
         ));
     }
 }

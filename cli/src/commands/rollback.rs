@@ -51,7 +51,7 @@ pub(crate) fn run(args: &RollbackArgs) -> Result<(), Failure> {
     };
     report["removed_records"] = removed.end.since(removed.start).into();
     if removed.is_empty() {
-        print_message("the log already ends there: no record is removed");
+        print_message("nothing to roll back: the log has no records after that point");
     } else if !args.dry_run {
         print_paused_expiry(directory);
     }
@@ -64,14 +64,14 @@ fn first_lsn_to_remove(reader: &LogReader, target: RollbackTarget) -> Result<Lsn
     let range = reader.range();
     let RollbackTarget { to_lsn, to_time, to_checkpoint } = target;
     if let Some(time) = to_time {
-        print_message(format_args!("records before {time} stay"));
+        print_message(format_args!("keeping the records before {time}"));
         let lsn = reader.lsn_at_time(time.ms())?;
         // The time is at or before the first retained record. The trimmed records may also be newer
         // than that time, so the correct truncation point is unknown.
         if lsn == range.start && lsn > Lsn::FIRST {
-            let oldest = record_time(reader, lsn).map(|time| format!(", of {time}"));
+            let oldest = record_time(reader, lsn).map(|time| format!(", appended at {time}"));
             return Err(format!(
-                "the log cannot go back to {time}: older records were trimmed, and it begins with \
+                "cannot roll back to {time}: older records were trimmed, and the log begins with \
                  LSN {lsn}{}",
                 oldest.unwrap_or_default()
             )
@@ -84,14 +84,17 @@ fn first_lsn_to_remove(reader: &LogReader, target: RollbackTarget) -> Result<Lsn
         if !checkpoints.contains(&lsn) {
             let lsns: Vec<String> = checkpoints.iter().map(Lsn::to_string).collect();
             let list = if lsns.is_empty() { "none".to_owned() } else { lsns.join(", ") };
-            return Err(format!("the log has no checkpoint at LSN {lsn}. It has: {list}").into());
+            return Err(format!(
+                "the log has no checkpoint at LSN {lsn}; available checkpoints: {list}"
+            )
+            .into());
         }
     }
     let lsn = to_lsn.or(to_checkpoint).unwrap_or(range.end);
     if lsn < range.start {
         let first = range.start;
         let why = if first > Lsn::FIRST { ", because older records were trimmed" } else { "" };
-        let text = format!("the log cannot go back to LSN {lsn}: it begins with LSN {first}{why}");
+        let text = format!("cannot roll back to LSN {lsn}: the log begins with LSN {first}{why}");
         return Err(text.into());
     }
     // The end is not checked here: after an interrupted rollback, the log may seem to end earlier
@@ -122,7 +125,7 @@ fn check_rollback_is_possible(
 }
 
 fn past_end_failure(lsn: Lsn, end_lsn: Lsn) -> Failure {
-    format!("LSN {lsn} is behind the end of the log, LSN {end_lsn}").into()
+    format!("cannot roll back to LSN {lsn}: it is after the end of the log, LSN {end_lsn}").into()
 }
 
 /// The instructions for the operator after a rollback.
@@ -171,8 +174,9 @@ fn rollback_failure(directory: &Path, error: LineageError, fork_bytes: u64) -> F
                 Err(_) => "unknown".to_owned(),
             };
             in_directory(format!(
-                "the disk has no room for the removed records: {} are needed, and {free} are free. \
-                 Nothing was removed: make room, and run the command again",
+                "not enough disk space to save the removed records in a fork file: {} are needed, \
+                 and {free} are free. Nothing was removed: free some space, and run the command \
+                 again",
                 BinaryBytes(fork_bytes)
             ))
         }
@@ -181,15 +185,14 @@ fn rollback_failure(directory: &Path, error: LineageError, fork_bytes: u64) -> F
         }
         LineageError::Change(error @ ChangeError::BeforeCheckpoints { oldest_lsn, .. }) => {
             in_directory(error.to_string()).with_note(&format!(
-                "the program that owns the log could not restore its state: go back to LSN \
-                 {oldest_lsn} or later"
+                "without an earlier checkpoint, the application could not rebuild its state: roll \
+                 back to LSN {oldest_lsn} or later"
             ))
         }
         LineageError::Change(error) => Failure::from(error),
         // The directory does not record which node it belongs to.
-        error @ LineageError::Nameless => {
-            in_directory(error.to_string()).with_note("roll back the directory of a member")
-        }
+        error @ LineageError::Nameless => in_directory(error.to_string())
+            .with_note("run the rollback on the directory of a voting member"),
         error => in_directory(error.to_string()),
     }
 }

@@ -77,7 +77,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
 fn configure_and_serve(args: &ServeArgs, event_log: &EventLog) -> Result<(), Failure> {
     let mut config = configuration::from_args(args)?;
     if config.engine.pack && config.engine.scrub_bytes_per_second == 0 {
-        event_log.announce(warning("`pack` packs no segments while `scrub_bytes_per_second` is 0"));
+        event_log.announce(warning(
+            "`pack` is on, but no segments are compressed, because `scrub_bytes_per_second` is 0",
+        ));
     }
     config.events = Some(event_log.sender());
 
@@ -179,9 +181,12 @@ async fn serve(
 
 async fn bind_http(address: &str) -> Result<TcpListener, Failure> {
     TcpListener::bind(address).await.map_err(|error| {
-        let failure = Failure::from(format!("--http {address}: {error}"));
+        let failure = Failure::from(format!("cannot listen on --http {address}: {error}"));
         if error.kind() == io::ErrorKind::AddrInUse {
-            failure.with_note("if another server runs here, `cairnlog status` shows it")
+            failure.with_note(
+                "choose another address, or check with `cairnlog status` whether a server is \
+                 already running",
+            )
         } else {
             failure
         }
@@ -209,7 +214,8 @@ fn status_callback(
     move || {
         let Some(server) = server_slot.get() else {
             let reason = format!(
-                "the log is being opened, for {} s so far: after a crash, its end is checked first",
+                "the log is being opened ({} s so far): after a crash, recovery first checks the \
+                 newest records",
                 start_time.elapsed().as_secs()
             );
             return NodeSnapshot::without_log(node.get(), &reason);
@@ -293,7 +299,8 @@ async fn stop(
     let joined = tokio::select! {
         joined = task => joined,
         () = signals.next_distinct() => {
-            return Err("stopped by a second signal, before everything was flushed".into());
+            let text = "the server was stopped by a second signal, before everything was flushed";
+            return Err(text.into());
         }
     };
     Ok(joined.unwrap_or_else(|panic| resume_unwind(panic.into_panic()))?)

@@ -138,5 +138,7 @@ pub(super) fn report_uncovered_logs(directory: &Path, hint: LeftOut) {
 pub(super) fn print_left_out(logs: &[u32], flag: &str) {
     let Some(first) = logs.first() else { return };
     let logs = format_log_numbers(logs);
-    print_message(format_args!("this covers only log 1, not {logs}. For log {first}, use {flag}"));
+    print_message(format_args!(
+        "this command covers only log 1, not {logs}. For log {first}, use {flag}"
+    ));
 }

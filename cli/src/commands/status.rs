@@ -158,10 +158,12 @@ pub(super) fn leader_of(statuses: &[Value]) -> Result<&Value, String> {
     for status in statuses {
         if let Some(reason) = status["not_ready_because"].as_str() {
             let node_id = &status["node_id"];
-            return Err(format!("none of these servers leads. Node {node_id} says: {reason}"));
+            return Err(format!(
+                "none of the specified servers is the leader. Node {node_id} reports: {reason}"
+            ));
         }
     }
-    Err("none of these servers leads: name all servers with --server".to_owned())
+    Err("none of the specified servers is the leader: list all servers in --server".to_owned())
 }
 
 /// Requests one server's status, and adds its address as the field `server`.

@@ -67,7 +67,8 @@ fn run_in_all_logs(command: &StreamCommand, location: &Location) -> Result<(), F
     if failed.is_empty() {
         return Ok(());
     }
-    Err(format!("not done in {}: run the command again later", format_log_numbers(&failed)).into())
+    Err(format!("the command failed for {}: run it again later", format_log_numbers(&failed))
+        .into())
 }
 
 fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
@@ -155,19 +156,27 @@ fn execute(
             let known = streams.consumers(name)?;
             let commit = if *forward { StreamAppend::advancing } else { StreamAppend::committing };
             streams.append(commit(append, consumer, *next))?;
-            warn_if_unknown_consumer(&known, consumer, "is new here");
+            warn_if_unknown_consumer(
+                &known,
+                consumer,
+                "is new, and now has its first committed offset",
+            );
             let previous = known.iter().find(|known| known.name == *consumer);
             if let Some(&ConsumerInfo { next: before, .. }) = previous
                 && *next < before
             {
                 print_message(format_args!(
-                    "consumer {consumer:?} goes back from {before} to {next}"
+                    "the offset of consumer {consumer:?} moved backward from {before} to {next}"
                 ));
             }
             Ok(())
         }
         StreamCommand::RemoveConsumer { consumer, .. } => {
-            warn_if_unknown_consumer(&streams.consumers(name)?, consumer, "has no position here");
+            warn_if_unknown_consumer(
+                &streams.consumers(name)?,
+                consumer,
+                "has no committed offset to delete",
+            );
             streams.append(append.removing_consumer(consumer))
         }
         StreamCommand::ResumeExpiry(_) => streams.append(append.resuming_expiry()),
@@ -205,7 +214,10 @@ fn check_json(streams: &Streams<'_>, info: &StreamInfo) -> Result<(), Failure> {
             && let Err(error) = serde_json::from_slice::<IgnoredAny>(record.data)
         {
             let number = record.sequence.unwrap_or_default();
-            let text = format!("the content type does not fit record {number}: {error}");
+            let text = format!(
+                "cannot change the content type to JSON: the record at offset {number} is not \
+                 valid JSON: {error}"
+            );
             return Err(Failure::no(text));
         }
         Ok(ControlFlow::Continue(()))
@@ -221,7 +233,7 @@ pub(super) fn warn_if_unknown_consumer(known: &[ConsumerInfo], consumer: &str, r
     let names = known.iter().take(LISTED_CONSUMERS_MAX).map(|known| format!("{:?}", known.name));
     let names: Vec<String> = names.collect();
     let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    print_message(format_args!("consumer {consumer:?} {remark}; others: {names}"));
+    print_message(format_args!("consumer {consumer:?} {remark}; other consumers: {names}"));
 }
 
 /// Warns if records were removed before the consumer had processed them.
@@ -230,8 +242,8 @@ pub(super) fn warn_of_skipped_records(info: &StreamInfo, consumer: &str) {
         let first = missing.start;
         let last = missing.end - 1;
         print_message(format_args!(
-            "{} records were removed before consumer {consumer:?} had processed them: {first} to \
-             {last}",
+            "{} records were deleted before consumer {consumer:?} had processed them: offsets \
+             {first} to {last}",
             missing.end - first
         ));
     }
@@ -245,8 +257,8 @@ pub(super) fn print_paused_expiry(directory: &Path) {
         .any(|(_, path)| StreamReader::some_expire(path).unwrap_or(false));
     if some_expire {
         print_message(
-            "no stream and no record of a stream expires until you run `cairnlog stream \
-             resume-expiry` on this log",
+            "expiry is paused, so that the recovered streams and records are not deleted: to \
+             resume it, run `cairnlog stream resume-expiry` on this log",
         );
     }
 }

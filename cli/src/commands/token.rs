@@ -36,7 +36,7 @@ pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
     let separator = if old_text.is_empty() || old_text.ends_with("\n\n") { "" } else { "\n" };
     let text = format!("{old_text}{separator}{entry}");
     // Validate the combined text before it replaces the file.
-    Tokens::parse(&text).context(format_args!("{}: a token cannot be added", path.display()))?;
+    Tokens::parse(&text).context(format_args!("{}: cannot add the token", path.display()))?;
 
     // The server that reads the file may run as another user.
     switch_to_owner_of(path);
@@ -46,12 +46,15 @@ pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
 
 fn check_arguments(args: &TokenArgs) -> Result<(), Failure> {
     if args.read.is_empty() && args.append.is_empty() && args.manage.is_empty() {
-        return Err("a token needs a right: use --read, --append or --manage".into());
+        return Err("the token would have no permissions: add --read, --append or --manage".into());
     }
     if let Some(time) = args.expires
         && time.ms() <= now_ms()
     {
-        return Err(format!("--expires: {time} is over: give a later time, with its date").into());
+        return Err(format!(
+            "--expires {time} is in the past: specify a future time, with its date"
+        )
+        .into());
     }
     Ok(())
 }
@@ -65,8 +68,10 @@ fn read_and_check_name_is_unused(path: &Path, name: &str) -> Result<String, Fail
     };
     let existing = Tokens::read(path).map_err(|error| error.to_string())?;
     if existing.tokens.iter().any(|token| token.name == name) {
-        let advice = "choose another name, or delete its entry";
-        return Err(format!("{} has a token {name:?}: {advice}", path.display()).into());
+        let advice = "choose another name, or delete the existing entry from the file";
+        return Err(
+            format!("{} already has a token named {name:?}: {advice}", path.display()).into()
+        );
     }
     Ok(text)
 }

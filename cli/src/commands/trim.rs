@@ -46,13 +46,14 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
 
     if let Some(ConsumerInfo { name, next, .. }) = limiting_consumer {
         print_message(format_args!(
-            "records from LSN {next} on stay: consumer {name:?} needs them. Store a later position \
-             with `stream commit-log`, or remove it with `stream remove-consumer`"
+            "the records from LSN {next} on were kept, because consumer {name:?} has not \
+             processed them. Advance the consumer with `stream commit-log`, or remove it with \
+             `stream remove-consumer`"
         ));
     } else if first_lsn == report.first_lsn && args.before > first_lsn {
         print_message(format_args!(
-            "nothing deleted: only whole segments ({}) are. The newest one stays, and what a \
-             checkpoint or a named reader needs",
+            "nothing was deleted: trim deletes only whole segments ({}), and keeps the newest \
+             segment and all records that a checkpoint or a consumer needs",
             BinaryBytes(segment_bytes(directory).unwrap_or_default())
         ));
     }
@@ -72,10 +73,11 @@ pub(super) fn segment_bytes(directory: &Path) -> Option<u64> {
 
 fn check_trim_is_safe(log: &Log, directory: &Path) -> Result<(), Failure> {
     let reason = if !log.cell().is_empty() {
-        "another program owns this log, and trims it itself"
+        "cannot trim the log: it belongs to an application that stores its own state in it; let \
+         that application trim it"
     } else if log.checkpoints().len() == 1 || (log.has_streams() && log.checkpoints().is_empty()) {
-        "the log has only one checkpoint: if it were damaged, all records would be needed. Append \
-         to it, and try again"
+        "cannot trim the log yet: it has fewer than two checkpoints, so recovery from a corrupt \
+         checkpoint would need all records. Append to the log, and try again"
     } else {
         return Ok(());
     };

@@ -30,7 +30,7 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     let has_several_logs = expected_logs.len() > 1;
     for log in expected_logs.iter().map(|log| log.number) {
         if !present_logs.iter().any(|(number, _)| *number == log) {
-            print_message(format_args!("log {log} is left out: its directory is missing or empty"));
+            print_message(format_args!("log {log} is skipped: its directory is missing or empty"));
         }
     }
 
@@ -78,8 +78,10 @@ fn check_free_space(directory: &Path, archives: &[Archive]) -> Result<(), Failur
     if needed > free {
         let needed = BinaryBytes(needed);
         let free = BinaryBytes(free);
-        let text =
-            format!("plain segments need {needed} more, and {free} are free. Nothing was changed");
+        let text = format!(
+            "not enough disk space to decompress the segments: {needed} are needed, and {free} \
+             are free. Nothing was changed: free some space, and run the command again"
+        );
         return Err(text.into());
     }
     Ok(())

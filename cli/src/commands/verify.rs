@@ -30,8 +30,8 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     }
     let Location::Directory(directory) = &args.location else {
         if args.against.is_empty() {
-            let text = "with --server, the command compares digests only: use --against FILE, or \
-                        --dir DIR";
+            let text = "--server requires --against FILE, because only digests can be verified \
+                        remotely. To check the files of a log, use --dir DIR";
             return Err(text.into());
         }
         let comparison = compare(&args.location, &[], &files, args.since)?;

@@ -58,8 +58,8 @@ pub(crate) fn run(args: &WorkArgs) -> Result<(), Failure> {
     let mut outputs = args.results.iter().chain(&args.failed);
     if let Some(name) = outputs.find(|name| results::is_input_stream(args, name)) {
         let text = format!(
-            "records of {name:?} would come back as work: choose a name outside of --prefix and \
-             --stream"
+            "the output stream {name:?} matches --prefix or --stream, so the worker would consume \
+             its own output: choose another name for --results or --failed"
         );
         return Err(text.into());
     }

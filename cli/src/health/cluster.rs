@@ -161,8 +161,8 @@ impl<'a> ClusterHealth<'a> {
         // With a tie, either side may be the wrong one, so both are reported.
         let other = log_ids().find(|other| *other != own_id && count(other) >= count(own_id))?;
         let text = format!(
-            "the node belongs to another cluster: its log has the id {own_id}, and other nodes \
-             have {other}. Check its directory and its peers"
+            "the node belongs to another cluster: its log ID is {own_id}, but other nodes have \
+             {other}. Check its --dir and --peer"
         );
         Some(Problem::new(1, Kind::NotReady, &text))
     }
@@ -181,7 +181,7 @@ mod tests {
         let health = ClusterHealth::of(&nodes);
         assert_eq!(health.problems(&nodes[0]), []);
         let [problem] = &health.problems(&nodes[1])[..] else { panic!("one problem") };
-        assert!(problem.text.contains("another cluster: its log has the id 7f"), "{problem:?}");
+        assert!(problem.text.contains("another cluster: its log ID is 7f"), "{problem:?}");
         let pair = ClusterHealth::of(&nodes[..2]);
         assert_eq!(pair.problems(&nodes[0]).len(), 1, "either of two may be the wrong one");
     }

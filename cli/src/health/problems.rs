@@ -164,7 +164,7 @@ impl Checker<'_> {
             self.add(Kind::NotReady, not_ready);
         }
         if let Some(reason) = status["refuses_because"].as_str() {
-            let text = format!("refuses records: {reason}");
+            let text = format!("appends are rejected: {reason}");
             let problem = Problem::new(self.replica.log, Kind::Refuses, &text);
             self.problems.push(Problem { is_duplicate: not_ready.contains(reason), ..problem });
         }
@@ -176,22 +176,22 @@ impl Checker<'_> {
     fn check_storage(&mut self) {
         let status = self.replica.status;
         if let Some(lsn) = status["missing_lsn"].as_u64() {
-            let text = format!("some records below LSN {lsn} are damaged or lost on this node");
+            let text = format!("some records below LSN {lsn} are corrupt or lost on this node");
             self.add(Kind::Damaged, &text);
         }
         let damaged = items(status, "damaged_segments").count();
         if damaged > 0 {
-            self.add(Kind::Damaged, &format!("{damaged} damaged segments"));
+            self.add(Kind::Damaged, &format!("{damaged} corrupt segments"));
         }
         let differing = items(status, "mismatches").count();
         if differing > 0 {
-            self.add(Kind::Mismatch, &format!("{differing} segments that differ between nodes"));
+            self.add(Kind::Mismatch, &format!("{differing} segments differ between nodes"));
         }
         if let Some(reason) = status["backup"]["error"].as_str() {
-            self.add(Kind::BackupFails, &format!("the backup fails: {reason}"));
+            self.add(Kind::BackupFails, &format!("the backup is failing: {reason}"));
         }
         if let Some(reason) = status["archive"]["error"].as_str() {
-            self.add(Kind::PackingFails, &format!("a segment cannot be packed: {reason}"));
+            self.add(Kind::PackingFails, &format!("cannot compress a segment: {reason}"));
         }
     }
 
@@ -201,7 +201,7 @@ impl Checker<'_> {
         if self.replica.is_leader()
             && let Some(reason) = streams["expiry_paused_because"].as_str()
         {
-            self.add(Kind::ExpiryPaused, &format!("streams do not expire: {reason}"));
+            self.add(Kind::ExpiryPaused, &format!("stream expiry is paused: {reason}"));
         }
         for text in items(streams, "overruled").filter_map(Value::as_str) {
             self.add(Kind::RetentionOverrules, text);
@@ -219,9 +219,9 @@ impl Checker<'_> {
                 "is not connected"
             } else if follower["retained"] == false {
                 // The leader no longer retains the records that this follower needs.
-                "must replace its log"
+                "needs a full resync: the leader no longer has the records that it lacks"
             } else if follower["in_service"] == false {
-                "does not keep up"
+                "is lagging behind the leader"
             } else {
                 continue;
             };
@@ -236,12 +236,17 @@ impl Checker<'_> {
             return;
         }
         if status["folder"].is_null() {
-            self.add(Kind::Unfinished, "the log has no folder yet: repeat `log add`");
+            self.add(
+                Kind::Unfinished,
+                "`cairnlog log add` was interrupted before this log got its prefix: run that \
+                 command again",
+            );
         }
         let has_members = items(log_1, "members").next().is_some();
         if has_members && status["members"] != log_1["members"] {
             let text = format!(
-                "has the members {}, and log 1 {}: repeat `member`",
+                "a membership change is incomplete: this log has the voters {}, but log 1 has {}; \
+                 run `cairnlog member` again",
                 status["members"], log_1["members"]
             );
             self.add(Kind::MembersDiffer, &text);

@@ -191,9 +191,9 @@ fn a_lost_log_is_restored_alone() {
     three_logs(log);
     answer(cairnlog("backup", log).arg("--to").arg(url));
     let said = refusal(restore(log, url).args(["--log", "2"]), 2);
-    assert!(said.contains("logs/2 has a log"), "{said}");
+    assert!(said.contains("logs/2 already contains a log"), "{said}");
     let said = refusal(restore(log, url).args(["--log", "4"]), 2);
-    assert!(said.contains("a server that has a log 4"), "{said}");
+    assert!(said.contains("restore log 4") && said.contains("a server with that log"), "{said}");
 
     fs::remove_dir_all(log.join("logs/2")).unwrap();
     let node = start(log);
@@ -207,13 +207,13 @@ fn a_lost_log_is_restored_alone() {
     fs::create_dir_all(other.join("logs")).unwrap();
     fs::rename(url.join("logs/3"), other.join("logs/2")).unwrap();
     let said = refusal(restore(log, &other).args(["--log", "2"]), 1);
-    assert!(said.contains("belongs to another server"), "{said}");
+    assert!(said.contains("belongs to a different cluster"), "{said}");
 
     // The server may have written this file while the directory was emptied.
     fs::create_dir_all(log.join("logs/2")).unwrap();
     fs::write(log.join("logs/2/backups.json"), "[]").unwrap();
     let said = text_of(&restore(log, url).args(["--log", "2"]).output().unwrap().stderr);
-    assert!(said.contains("this is log 2 alone") && !said.contains("is empty"), "{said}");
+    assert!(said.contains("only log 2 was restored") && !said.contains("empty log"), "{said}");
     assert!(!log.join("logs/2/logs").exists());
     let verified = object(&mut cairnlog("verify", log), 0);
     assert!(log.join("logs/2/lineages").exists());

@@ -77,7 +77,7 @@ fn a_worker_ends_its_command_when_its_claim_is_lost() {
     let (_, shown) = ask(&node.http, "GET /page/api/consumers?stream=orders/1", "", "").unwrap();
     assert_eq!(renew(&node, &shown["claims"][0][0], 0), 200, "{shown}");
     claim_some(&node, 3600);
-    worker.hear("the command was ended: another worker has claimed record 0");
+    worker.hear("terminated, because this worker lost its claim on record 0");
     worker.end();
     node.stop();
 }
@@ -196,7 +196,7 @@ fn work_with(cluster: &Cluster<Loopback>, program: Option<&Path>, stream: &str) 
         work.stderr(std::process::Stdio::piped());
     }
     let mut worker = Worker::spawn(&mut work);
-    worker.hear("come back in 2 s");
+    worker.hear("will be redelivered in 2 s");
     eventually("a result", || {
         match get(&cluster.nodes[&1], &format!("streams/{results}/records?seq_num=0")) {
             (200, found) if bodies(&found) == ["a"] => Ok(()),

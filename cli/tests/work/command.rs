@@ -121,24 +121,24 @@ fn a_signalled_run_is_not_committed() {
     order(&shop.node, 1, &["a", "b", "c"]);
     let mut worker =
         Worker::spawn(&mut shop.work(&["--results", "mails", "--timeout", "1"], POLITE));
-    worker.hear("come back in 2 s: the command failed: --timeout");
+    worker.hear("will be redelivered in 2 s: the command failed: it exceeded --timeout");
     worker.end();
 
     let (mut worker, _) = start(2);
     worker.end();
-    worker.hear("come back in 0 s");
+    worker.hear("will be redelivered in 0 s");
 
     // As a service manager does, which signals all processes of a service.
     let (mut worker, command) = start(3);
     kill_process(Pid::from_child(&worker.0), Signal::TERM).unwrap();
-    worker.hear("ends after this run");
+    worker.hear("will exit after the current run");
     kill_process_group(command, Signal::TERM).unwrap();
-    worker.hear("come back in 0 s");
+    worker.hear("will be redelivered in 0 s");
     assert_eq!(worker.0.wait().unwrap().code(), Some(0));
 
     let (mut worker, command) = start(4);
     kill_process_group(command, Signal::TERM).unwrap();
-    worker.hear("come back in 2 s: the command failed: it has received SIGTERM");
+    worker.hear("will be redelivered in 2 s: the command failed: it received SIGTERM");
     worker.end();
 
     assert_eq!([1, 2, 3, 4].map(|number| shop.waiting(number)), [3; 4]);
@@ -170,7 +170,7 @@ fn a_worker_stops_if_dead_letters_are_in_another_log() {
     order(&shop.node, 1, &["bad"]);
     let output = shop.work(&["--failed", "aside", "--attempts", "1"], "false").output().unwrap();
     assert_code(&output, 2);
-    assert!(said(&output).contains("choose --failed in the log"), "{output:?}");
+    assert!(said(&output).contains("for --failed, choose a stream in the same log"), "{output:?}");
 
     let mut work = bare("work");
     work.args(["--server", &shop.node.quic, "--consumer", "mailer", "--stream", "orders/1"]);
@@ -215,7 +215,7 @@ fn a_run_ends_with_its_process() {
     let child = shop.pid_in("child");
     assert!(is_running(child), "a successful run may leave a daemon");
     kill_process(child, Signal::KILL).unwrap();
-    assert!(said.contains("a child of the command still has its standard output"), "{said}");
+    assert!(said.contains("a child process still has standard output open"), "{said}");
     assert_eq!(shop.read("mails"), ["a"]);
 
     // After a failure nothing is left that could work beside the next run.
@@ -251,7 +251,7 @@ fn a_command_that_asks_on_the_terminal_fails_at_once() {
     let mut at_terminal = Command::new("setsid");
     at_terminal.args(["--ctty", "--wait"]).arg(work.get_program()).args(work.get_args());
     let said = said(&at_terminal.stdin(terminal).output().unwrap());
-    assert!(said.contains("it has tried to use the terminal"), "{said}");
+    assert!(said.contains("it tried to use the terminal"), "{said}");
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn unread_records_are_reported() {
     let shop = Shop::open();
     order(&shop.node, 1, &["a", "b", "c", "d"]);
     let said = shop.work_once(&[], "read -r one");
-    let parts = ["read 1 of 4 records", "records 1 to 3 of \"orders/1\"", "--count 1"];
+    let parts = ["read only 1 of 4 records", "records 1 to 3 of \"orders/1\"", "--count 1"];
     assert!(parts.iter().all(|part| said.contains(part)), "{said}");
     for (script, is_reported) in [("true", true), ("cat", false), ("cat /dev/stdin", false)] {
         order(&shop.node, 1, &["e", "f"]);
@@ -301,7 +301,7 @@ fn a_record_with_a_newline_has_a_run_of_its_own() {
     order(&shop.node, 1, &["a", "b", "c\nforged", "d\n", "e"]);
     let said = shop.work_once(&["--results", "runs"], "tr '\\n' ,");
     assert_eq!(shop.read("runs"), ["a,b,", "c,forged,", "d,,", "e,"]);
-    assert!(said.contains("record 2 of \"orders/1\" has a newline"), "{said}");
+    assert!(said.contains("record 2 of \"orders/1\" contains a newline"), "{said}");
     assert!(said.contains("--format json"), "{said}");
     assert_eq!(shop.waiting(1), 0);
 

@@ -189,16 +189,19 @@ impl Buffer {
         let _ = self.save(&mut sending);
 
         if sending.lost_lines > 0 {
-            let text = format!("{} lines were lost by damage to the buffer", sending.lost_lines);
+            let text = format!(
+                "{} unsent lines were lost, because the buffer was corrupt",
+                sending.lost_lines
+            );
             result = match result {
                 Ok(()) => Err(Failure::no(text)),
                 Err(failure) => Err(failure.with_note(&text)),
             };
         }
         match result {
-            Err(failure) if unsent > 0 => {
-                Err(failure.with_note(&format!("{unsent} lines are kept for the next start")))
-            }
+            Err(failure) if unsent > 0 => Err(failure.with_note(&format!(
+                "{unsent} unsent lines remain in the buffer, and the next run sends them"
+            ))),
             result => result,
         }
     }
@@ -270,7 +273,7 @@ impl Buffer {
         let lost = first_intact - mark.sent();
         if lost > 0 {
             print_message(format_args!(
-                "{}: damage has destroyed {lost} lines before they were sent: lines {} to \
+                "{}: {lost} unsent lines are lost, because the buffer is corrupt: lines {} to \
                  {first_intact} of the buffer",
                 self.directory.display(),
                 mark.sent() + 1

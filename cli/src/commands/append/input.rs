@@ -39,7 +39,7 @@ pub(super) struct Pause;
 
 impl fmt::Display for Pause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the input pauses")
+        f.write_str("reading the input is paused")
     }
 }
 
@@ -117,8 +117,8 @@ impl Input {
 
         if let Some(rest) = lines.rest() {
             if self.producer.is_some() {
-                let text = "the last line has no newline and was not stored: with --producer every \
-                            line must end with a newline";
+                let text = "the last line was not stored, because it has no newline, which \
+                            --producer requires; add the newline, and run the command again";
                 return Err(format!("{}: {text}", self.source.name()).into());
             }
             // This is the last line, so it does not matter whether more would be accepted.
@@ -202,9 +202,11 @@ impl Input {
     fn reject_long_line(&mut self, lines: &mut Lines) -> Result<(), Failure> {
         self.next_line += 1;
         let number = self.next_line;
-        let reason = format!("it is over the limit of {} bytes", lines.line_bytes_max());
+        let reason = format!("its length exceeds the limit of {} bytes", lines.line_bytes_max());
         if self.producer.is_some() {
-            return Err(format!("{}: line {number}: {reason}", self.source.name()).into());
+            return Err(
+                format!("{}: cannot store line {number}: {reason}", self.source.name()).into()
+            );
         }
 
         // Rejected lines are reported and saved in the order of the input.
@@ -237,7 +239,7 @@ pub(super) fn reject_invalid_json(source: &Source, first_line: u64, batch: &mut 
         // Strip the position from the error: it always says line 1, which would mislead.
         let error = error.to_string();
         let reason = error.split(" at line ").next().unwrap_or_default();
-        rejected.report(number, line, Failure::no(format!("it is no JSON ({reason})")));
+        rejected.report(number, line, Failure::no(format!("it is not valid JSON ({reason})")));
         rejected.save(&[*line, b"\n"].concat());
         false
     });

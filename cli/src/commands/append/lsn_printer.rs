@@ -42,7 +42,7 @@ impl LsnPrinter {
         let thread = std::thread::Builder::new()
             .name("acks".to_owned())
             .spawn(move || print(&thread_publisher, stdout))
-            .context("start a thread")?;
+            .context("cannot start a thread")?;
         Ok(LsnPrinter { publisher, thread })
     }
 

@@ -13,8 +13,8 @@ use super::source::Source;
 use crate::commands::connecting::outage::{OutageMessages, OutageReporter};
 
 const OUTAGE_MESSAGES: OutageMessages = OutageMessages {
-    on_start: "no server has taken lines",
-    on_end: "the servers take lines again",
+    on_start: "no server has accepted appends",
+    on_end: "the servers accept appends again",
 };
 
 #[derive(Clone)]

@@ -70,11 +70,12 @@ impl Producer {
         match stored_lines {
             0 => {}
             1 => print_message(
-                "1 line is in the log under this name: skipping the first line of this input",
+                "the log already has 1 line from this --producer: skipping the first line of the \
+                 input",
             ),
             lines => print_message(format_args!(
-                "{lines} lines are in the log under this name: skipping the first {lines} lines of \
-                 this input"
+                "the log already has {lines} lines from this --producer: skipping the first \
+                 {lines} lines of the input"
             )),
         }
         Producer {
@@ -127,7 +128,8 @@ impl Producer {
         let trimmed = self.stored_lines.saturating_sub(found);
         if trimmed > 0 {
             print_message(format_args!(
-                "{trimmed} of these lines were trimmed from the log: their LSNs are not printed"
+                "{trimmed} of the skipped lines were already deleted from the log, so their LSNs \
+                 are not printed"
             ));
         }
         self.publisher = Some(Arc::clone(publisher));
@@ -157,8 +159,8 @@ impl Producer {
         }
         let number = self.stored_lines;
         let text = format!(
-            "line {number} of this input differs from line {number} that the log holds under this \
-             name: nothing was stored; use another --producer name for another input"
+            "line {number} of the input differs from line {number} that this --producer stored \
+             earlier: nothing was stored; use a new --producer ID for a different input"
         );
         Err(text.into())
     }
@@ -189,8 +191,8 @@ impl Producer {
             return Ok(());
         }
         let text = format!(
-            "the log holds {stored} lines under this name, and this input has only {lines}: \
-             nothing was stored; use another --producer name for another input"
+            "the log already has {stored} lines from this --producer, but the input has only \
+             {lines}: nothing was stored; use a new --producer ID for a different input"
         );
         Err(text.into())
     }

@@ -49,7 +49,9 @@ impl Rejected {
         if let Some(file) = &mut self.file
             && let Err(error) = file.write_all(bytes)
         {
-            print_message(format_args!("a skipped line is not kept: {error}"));
+            print_message(format_args!(
+                "cannot write a skipped line to the --rejected file: {error}"
+            ));
         }
     }
 

@@ -167,7 +167,8 @@ fn classify_failure(error: ClientError, policy: StoredLines) -> Failed {
     let mut failure = Failure::from(error);
     if are_lsns_forgotten {
         failure = failure.with_note(
-            "the servers have forgotten the LSNs of some lines: try again without --print-lsn",
+            "the servers no longer know the LSNs of some lines that were stored earlier: run the \
+             command again without --print-lsn",
         );
     }
     Failed { failure, may_be_stored }

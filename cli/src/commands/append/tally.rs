@@ -63,7 +63,8 @@ impl Tally {
         } else if *ack < self.requested_ack {
             if self.degraded == 0 {
                 print_message(format_args!(
-                    "the servers are degraded: they acknowledge records only at level {ack}"
+                    "the cluster is degraded: it acknowledges records only at the level `{ack}`, \
+                     which is lower than requested"
                 ));
             }
             self.degraded += records;
@@ -93,13 +94,15 @@ impl Tally {
                 return Ok(());
             }
             return Err(Failure::no(format!(
-                "{degraded} lines are stored, but did not reach the level {requested_ack}"
+                "{degraded} lines were stored, but did not reach the acknowledgement level \
+                 `{requested_ack}`: check the nodes with `cairnlog status`"
             )));
         };
 
         failure = failure.with_note(&format!("lines stored: {acknowledged}"));
         if degraded > 0 {
-            failure = failure.with_note(&format!("lines stored at a lower level: {degraded}"));
+            failure = failure
+                .with_note(&format!("lines stored at a lower acknowledgement level: {degraded}"));
         }
         if stored_after_failure > 0 {
             failure =

@@ -100,7 +100,7 @@ impl Terminal {
 
     /// Reports that the log was created, so that the user notices a mistyped directory.
     pub(super) fn report_new_log(&self, directory: &Path) {
-        self.print_if_terminal(format_args!("made a new log in {}", directory.display()));
+        self.print_if_terminal(format_args!("created a new log in {}", directory.display()));
     }
 
     /// Adds stored records to the summary.
@@ -120,7 +120,7 @@ impl Terminal {
         stop_input: impl FnOnce() + Send + 'static,
     ) -> Result<(), Failure> {
         if source.is_interactive() {
-            self.print_if_terminal("each line is a record; Ctrl-D ends");
+            self.print_if_terminal("type one record per line, and press Ctrl-D to finish");
         }
         let is_pipe = source.is_pipe();
         let mut handled_signals = if is_pipe { vec![SIGINT, SIGTERM] } else { vec![SIGINT] };
@@ -136,7 +136,7 @@ impl Terminal {
         std::thread::Builder::new()
             .name("signals".to_owned())
             .spawn(move || terminal.run_signal_thread(signals, grace_period, stop_input))
-            .context("start a thread")?;
+            .context("cannot start a thread")?;
         Ok(())
     }
 
@@ -162,7 +162,11 @@ impl Terminal {
             // The timeout and a second signal both lead to the exit below.
             wait_for_signal(&mut signals, RESPONSES_TIMEOUT);
         }
-        self.exit_with_signal(signal, &self.state.lock(), "; the last lines have no answer yet");
+        self.exit_with_signal(
+            signal,
+            &self.state.lock(),
+            "; the last lines were not acknowledged, and may or may not be stored",
+        );
     }
 
     pub(super) fn is_stopped(&self) -> bool {

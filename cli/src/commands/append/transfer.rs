@@ -160,7 +160,7 @@ impl InputThread {
             gate.close();
             result
         });
-        thread.map(InputThread).context("start a thread")
+        thread.map(InputThread).context("cannot start a thread")
     }
 
     /// Returns the result of the thread. After Ctrl-C the thread may be blocked on the input, so

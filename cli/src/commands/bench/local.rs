@@ -45,8 +45,8 @@ pub(super) fn run(args: &BenchArgs, directory: &Path) -> Result<(), Failure> {
         config.retain_bytes = Some(args.retain_bytes.unwrap_or(RETAIN_BYTES));
     } else {
         print_message(
-            "this log holds other records, or an earlier bench was interrupted: nothing is \
-             deleted, and the random records of this bench stay in it",
+            "the log contains other records, or an earlier benchmark was interrupted: no segment \
+             is deleted, and the benchmark records stay in the log",
         );
     }
 
@@ -137,7 +137,8 @@ fn measure(
                 Ok(thread) => threads.push(thread),
                 Err(error) => {
                     phase.stop();
-                    return Err(error).context(format_args!("start {} threads", args.writers));
+                    return Err(error)
+                        .context(format_args!("cannot start {} threads", args.writers));
                 }
             }
         }

@@ -38,10 +38,10 @@ pub(super) fn run(args: &BenchArgs, cluster: &Cluster) -> Result<(), Failure> {
     let record_bytes = record_bytes(args, RECORD_BYTES_MAX)?;
     let in_flight = usize::try_from(args.in_flight).unwrap_or(usize::MAX);
     if in_flight > APPENDS_IN_FLIGHT_MAX {
-        let limit = format!("with --server the limit is {APPENDS_IN_FLIGHT_MAX}");
-        return Err(format!("--in-flight {in_flight}: {limit}").into());
+        let limit = format!("the limit of {APPENDS_IN_FLIGHT_MAX} with --server");
+        return Err(format!("--in-flight {in_flight} exceeds {limit}").into());
     }
-    print_message("the records of this bench stay in the log of the servers");
+    print_message("the benchmark records will stay in the log of the servers");
 
     let mut config = connecting::config(cluster);
     // Raise the client's byte limit, so that it does not throttle the requested concurrency.
@@ -129,11 +129,12 @@ impl Writer {
             }
             let Some(start) = start_times.pop_front() else { return Ok(latencies) };
             let Some(response) = self.appender.next().await else {
-                return Err("the connection closed before all appends were answered".into());
+                return Err("the connection closed before all appends were acknowledged".into());
             };
             let reached_ack = response?.ack;
             if reached_ack < self.load.ack {
-                let text = "the servers are degraded: they acknowledge records only at level";
+                let text = "the benchmark stopped, because the cluster is degraded: its \
+                            acknowledgement level is only";
                 return Err(Failure::no(format!("{text} {reached_ack}")));
             }
             phase.record(&mut latencies, start);

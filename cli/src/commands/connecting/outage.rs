@@ -18,9 +18,9 @@ const REMIND_INTERVAL: Duration = Duration::from_secs(600);
 /// How a command describes the start and the end of an outage.
 #[derive(Clone, Copy)]
 pub(in crate::commands) struct OutageMessages {
-    /// For example "no server has taken lines".
+    /// For example "no server has accepted appends".
     pub(in crate::commands) on_start: &'static str,
-    /// For example "the servers take lines again".
+    /// For example "the servers accept appends again".
     pub(in crate::commands) on_end: &'static str,
 }
 
@@ -60,7 +60,7 @@ impl OutageReporter {
             state.reported_at = Some(Instant::now());
             let message = self.messages.on_start;
             let seconds = began_at.elapsed().as_secs();
-            print_message(format_args!("{message} for {seconds} s, waiting for one: {reason}"));
+            print_message(format_args!("{message} for {seconds} s, still retrying: {reason}"));
         }
     }
 

@@ -44,7 +44,7 @@ pub(super) struct Nodes {
 impl Nodes {
     pub(super) fn start() -> Result<Nodes, Failure> {
         let directory = tempfile::Builder::new().prefix("cairnlog-demo-").tempdir();
-        let directory = directory.context("cannot make a temporary directory")?;
+        let directory = directory.context("cannot create a temporary directory")?;
         make_development_certificates(&directory.path().join("tls"), NODES as u64)
             .context(directory.path().display())?;
         let addresses = free_addresses().context("cannot find a free port")?;
@@ -122,7 +122,9 @@ impl Nodes {
     pub(super) async fn wait_for_follower(&self, node: usize) -> Result<(), Failure> {
         let is_follower =
             |status: &Value| status["node_id"] == node && status["role"] == "follower";
-        self.wait_for_node("the restarted server does not follow", is_follower).await.map(drop)
+        self.wait_for_node("the restarted node has not rejoined as a follower", is_follower)
+            .await
+            .map(drop)
     }
 
     /// Waits for a node that is ready and matches `is_wanted`. Returns its number, or fails with

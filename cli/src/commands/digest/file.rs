@@ -51,7 +51,7 @@ impl DigestFile {
     }
 
     pub(super) fn parse(bytes: &[u8]) -> Result<DigestFile, String> {
-        let text = std::str::from_utf8(bytes).map_err(|_| "this is no text in UTF-8")?;
+        let text = std::str::from_utf8(bytes).map_err(|_| "the digest file is not valid UTF-8")?;
         // Some editors begin files with a byte order mark.
         let mut lines = text.strip_prefix('\u{feff}').unwrap_or(text).lines();
         let mut file = DigestFile::from_header(lines.next().unwrap_or_default())?;
@@ -60,8 +60,8 @@ impl DigestFile {
         for (number, line) in (2_u64..).zip(lines.map(str::trim_end)) {
             if !line.is_empty() && !file.push(format!("{line}\n")) {
                 return Err(format!(
-                    "line {number}: expected `START END TIME DIGEST`, after the numbers of the \
-                     lines before. If a full disk has cut the line off, delete it"
+                    "line {number} is invalid: expected `START END TIME DIGEST`, with START not \
+                     below the previous END. If a full disk has truncated the line, delete it"
                 ));
             }
         }
@@ -70,9 +70,7 @@ impl DigestFile {
 
     fn from_header(header: &str) -> Result<DigestFile, String> {
         let Some(fields) = header.strip_prefix(HEADER_PREFIX) else {
-            return Err(format!(
-                "this is no file of `cairnlog digest`: it does not begin with {HEADER_PREFIX:?}"
-            ));
+            return Err(format!("not a digest file: it does not start with {HEADER_PREFIX:?}"));
         };
         let (id, stream) = match fields.split_once(' ') {
             Some((id, stream)) => (id, Some(stream)),
@@ -80,7 +78,7 @@ impl DigestFile {
         };
         match u128::from_str_radix(id, 16) {
             Ok(log_id) if id.len() == LOG_ID_DIGITS => Ok(DigestFile::new(log_id, stream)),
-            _ => Err("line 1 has no id of a log".to_owned()),
+            _ => Err("line 1 is invalid: expected a log ID of 32 hexadecimal digits".to_owned()),
         }
     }
 

@@ -41,8 +41,8 @@ impl<'a> Subject<'a> {
                 DirectorySource::open(directory).and_then(|mut source| source.state())
             }
             (Streams::Servers { .. }, None) => {
-                let text = "servers do not say which records belong to no stream";
-                return Err(format!("{text}: use --dir, or --stream").into());
+                let text = "cannot digest or verify the records outside of streams with --server";
+                return Err(format!("{text}: use --dir, or digest one stream with --stream").into());
             }
             (Streams::Servers { runtime, client }, Some(name)) => {
                 let client = runtime.block_on(client.of_stream(name))?;
@@ -104,7 +104,8 @@ impl<'a> Subject<'a> {
     pub(super) fn check_log_id(&self, file: &DigestFile) -> Result<(), String> {
         if file.log_id() != self.log_id {
             return Err(format!(
-                "this file is for another log: its id is {:032x}, not {:032x}",
+                "the digest file belongs to another log: it has the log ID {:032x}, but this log \
+                 has {:032x}",
                 file.log_id(),
                 self.log_id
             ));
@@ -175,8 +176,10 @@ impl<'a> Subject<'a> {
         self.streams.read(name, range, |event| {
             let ReadEvent::Record(record) = event else {
                 if last_record_at.elapsed() > LAG_TIMEOUT {
-                    let text =
-                        format!("the server has no record {next} of {name:?}: ask another one");
+                    let text = format!(
+                        "timed out waiting for offset {next} of stream {name:?}: the server may \
+                         be lagging, so try another one"
+                    );
                     return Err(text.into());
                 }
                 return Ok(ControlFlow::Continue(()));

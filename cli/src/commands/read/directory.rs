@@ -25,7 +25,7 @@ use crate::progress::Progress;
 
 /// The progress bar is updated once per this many records.
 const PROGRESS_RECORDS: u64 = 4096;
-const SALVAGE_HINT: &str = "later records may be intact: --salvage prints them";
+const SALVAGE_HINT: &str = "later records may be intact: use --salvage to print them";
 
 pub(super) fn print(
     args: &ReadArgs,
@@ -69,7 +69,10 @@ pub(super) fn print(
 }
 
 fn report_skipped(lsns: &LsnRange) {
-    print_message(format_args!("records {}..{} were skipped", lsns.start, lsns.end));
+    print_message(format_args!(
+        "records {}..{} were skipped, because they are corrupt or lost",
+        lsns.start, lsns.end
+    ));
 }
 
 struct DirectoryRead<'a> {

@@ -27,8 +27,8 @@ const BYTES_MAX: usize = 1 << 20;
 const LENGTH_BYTES: usize = 4;
 
 /// The shared ending of the error messages about a deleted stream.
-const DELETED_ADVICE: &str = "before the end of the restored log: to have it back, add --to-time \
-                              with an earlier time, and use another --dir";
+const DELETED_ADVICE: &str =
+    "before the time that was restored: to recover it, use an earlier --to-time and another --dir";
 
 /// Copies the stream `name`, or if there is none, all streams whose names begin with `name`.
 pub(super) fn copy(
@@ -109,7 +109,8 @@ impl StreamCopier<'_> {
             Err(failure) if self.counts.streams == 0 => Err(failure),
             Err(failure) => {
                 let streams = self.counts.streams;
-                Err(failure.with_note(&format!("{streams} streams before it were copied")))
+                Err(failure
+                    .with_note(&format!("{streams} other streams were copied before this error")))
             }
         }
     }
@@ -159,7 +160,8 @@ async fn copy_one(
         ClientError::Stream(StreamError::Exists(_)) => {
             let from = &info.name;
             let text = format!(
-                "cannot copy {from:?}: the stream {name:?} exists already. Use another --as"
+                "cannot copy {from:?}: the destination stream {name:?} already exists; use \
+                 another --as"
             );
             Failure::no(text)
         }
@@ -171,8 +173,10 @@ async fn copy_one(
     // rerun. The delete is conditional, in case another client has appended in the meantime.
     let delete = StreamAppend::to(name).expecting(copy.records).deleting();
     let cleanup_note = match client.append_to_streams(&[delete], AppendOptions::default()).await {
-        Ok(_) => format!("{:?} was not copied", info.name),
-        Err(_) => format!("{name:?} is incomplete: delete it before you run the command again"),
+        Ok(_) => format!("the stream {:?} was not copied", info.name),
+        Err(_) => format!(
+            "the copy {name:?} is incomplete: delete that stream before you run the command again"
+        ),
     };
     Err(failure.with_note(&cleanup_note))
 }

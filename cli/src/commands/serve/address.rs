@@ -26,12 +26,13 @@ pub(super) fn resolve_loopback(address: &str) -> Result<SocketAddr, Failure> {
     let candidates = address.to_socket_addrs().context(&flag)?;
     // `false` sorts before `true`, so an IPv4 address is the minimum.
     let Some(listen) = candidates.min_by_key(SocketAddr::is_ipv6) else {
-        return Err(format!("{flag}: the name has no address").into());
+        return Err(format!("{flag}: the host name does not resolve to an IP address").into());
     };
     if !listen.ip().to_canonical().is_loopback() {
         let text = format!(
-            "other machines can reach {listen}, so the server needs certificates: give --tls-dir \
-             DIR (`cairnlog cert dev` makes certificates to try)"
+            "cannot listen on {listen} without certificates, because other machines can reach \
+             that address: add --tls-dir DIR (`cairnlog cert dev` creates certificates for \
+             testing)"
         );
         return Err(text.into());
     }
@@ -54,8 +55,8 @@ pub(super) async fn choose(address: &str) -> (SocketAddr, Option<String>) {
         Ok(local) => (local, None),
         Err(reason) => {
             let warning = format!(
-                "{host}, the name of this node, has no address of this machine: {reason}. The node \
-                 listens on all addresses. To choose one, use --listen"
+                "this node's host name {host} does not resolve to a local address ({reason}), so \
+                 the node listens on all addresses. To choose one, use --listen"
             );
             (wildcard, Some(warning))
         }
@@ -67,9 +68,9 @@ async fn resolve_local(address: &str) -> Result<SocketAddr, String> {
     let candidates: Vec<SocketAddr> = match timeout(LOOKUP_TIMEOUT, lookup_host(address)).await {
         Ok(Ok(candidates)) => candidates.collect(),
         Ok(Err(error)) => return Err(error.to_string()),
-        Err(_elapsed) => return Err("the name server does not answer".to_owned()),
+        Err(_elapsed) => return Err("the DNS lookup timed out".to_owned()),
     };
-    best_local(&candidates, is_local).ok_or_else(|| "it leads to other machines".to_owned())
+    best_local(&candidates, is_local).ok_or_else(|| "it resolves only to other machines".to_owned())
 }
 
 /// Picks a local address, preferring non-loopback addresses, and then IPv4.

@@ -88,7 +88,12 @@ fn etcd_coordination(args: &ServeArgs) -> Result<Coordination, Failure> {
     let store = match (&args.etcd_user, &args.etcd_password_file) {
         (Some(name), Some(file)) => store.and_then(|store| store.with_user(name, file)),
         (None, None) => store,
-        _ => return Err("--etcd-user and --etcd-password-file need each other: set both".into()),
+        _ => {
+            return Err(
+                "only one of --etcd-user and --etcd-password-file is set: set both, or neither"
+                    .into(),
+            );
+        }
     };
     // A register is an external compare-and-swap value that records which node leads.
     Ok(Coordination::Register(Arc::new(store.context("--etcd")?)))

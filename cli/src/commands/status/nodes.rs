@@ -65,7 +65,7 @@ pub(super) fn to_text(responses: &[Response]) -> String {
     if rows.iter().all(|row| row.node_id.is_some()) {
         for node_id in health.missing_members() {
             if !rows.iter().any(|row| row.node_id == Some(node_id)) {
-                let problem = "its address is not known: name it with --server".to_owned();
+                let problem = "the node's address is unknown: add it to --server".to_owned();
                 rows.push(Row { node_id: Some(node_id), problem, ..Row::default() });
             }
         }

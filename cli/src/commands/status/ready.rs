@@ -42,7 +42,7 @@ fn check_all_logs(http: &str) -> Result<(), Failure> {
     let response = get(http, "/status")?;
     let status: Value = serde_json::from_str(&response.text).unwrap_or_default();
     if !status["ready"].is_boolean() {
-        let text = "the response is not a status: this is no Cairnlog server";
+        let text = "the response to /status is not the status of a Cairnlog server: check --http";
         return Err(format!("http://{http}: {text}").into());
     }
     let health = NodeHealth::of(&status);
@@ -59,14 +59,16 @@ fn check_all_logs(http: &str) -> Result<(), Failure> {
 fn get(http: &str, path: &str) -> Result<Response, Failure> {
     let result = connecting::run(async { Ok(timeout(REQUEST_TIMEOUT, send(http, path)).await) })?;
     let result = result.unwrap_or_else(|_elapsed| {
-        Err(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs()).into())
+        Err(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()).into())
     });
     let response = result.context(format_args!("http://{http}"))?;
     match response.code {
         StatusCode::OK | StatusCode::SERVICE_UNAVAILABLE => Ok(response),
-        code => {
-            Err(format!("http://{http}: the answer is {code}: this is no Cairnlog server").into())
-        }
+        code => Err(format!(
+            "http://{http}: unexpected HTTP status {code}: check that --http is the address of a \
+             Cairnlog server"
+        )
+        .into()),
     }
 }
 

@@ -52,9 +52,9 @@ fn problems_are_named() {
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines[0].ends_with("  ready  problem"), "{text}");
     assert!(lines[1].ends_with(
-        "  no     too few nodes; refuses records: full; some records below LSN 9 are damaged or lost on \
-         this node; 2 damaged segments; the backup fails: no bucket; streams do not expire: restored; \
-         node 3 is not connected; own ends; node-3 ends"
+        "  no     too few nodes; appends are rejected: full; some records below LSN 9 are corrupt \
+         or lost on this node; 2 corrupt segments; the backup is failing: no bucket; stream expiry \
+         is paused: restored; node 3 is not connected; own ends; node-3 ends"
     ), "{text}");
     assert!(lines[2].ends_with("  4.00 KiB  yes"), "{text}");
     let expected = ["3", "-", "n3:1", "-", "-", "90", "8.00 KiB", "-", "does not answer"];
@@ -122,7 +122,7 @@ fn every_log_of_every_node_has_a_line() {
     let expected = "\
 node  log  role      server  version         epoch  durable  behind  ready  problem
 1     1    follower  a:1     0.1.9+0badc0de  -      -        -       yes
-1     5    leader    a:1     0.1.9+0badc0de  4      90       0 B     yes    the backup fails: no bucket
+1     5    leader    a:1     0.1.9+0badc0de  4      90       0 B     yes    the backup is failing: no bucket
 2     1    follower  b:1     0.1.9+0badc0de  -      -        -       yes
 2     5    -         b:1     0.1.9+0badc0de  -      -        -       no     the disk is gone
 3     all  -         n3:1    -               -      -        -       -      does not answer

@@ -64,7 +64,10 @@ pub(super) async fn list(
             None if failed_logs.is_empty() => return Ok(()),
             None => {
                 let logs = format_log_numbers(&failed_logs);
-                let text = format!("the list lacks streams of {logs}: see `cairnlog status`");
+                let text = format!(
+                    "the list is incomplete, because the streams of {logs} could not be listed: \
+                     see `cairnlog status`"
+                );
                 return Err(text.into());
             }
         }
@@ -85,6 +88,9 @@ async fn find_logs(client: &Client, prefix: &str) -> Result<Vec<u32>, Failure> {
         // This server knows only log 1 and may be out of date, so wait for the leader after all.
         return Ok(client.logs_for_prefix(prefix).await?);
     }
-    print_message("log 1 has no leader: logs that this server does not know are left out");
+    print_message(
+        "log 1 has no leader, so the list may be incomplete: only the logs on this server are \
+         included",
+    );
     Ok(logs)
 }

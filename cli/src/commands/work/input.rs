@@ -18,7 +18,7 @@ use crate::args::RecordFormat;
 use crate::commands::read::format::{OutputRecord, RecordWriter};
 use crate::exit::{Context, Failure};
 
-const CONTEXT: &str = "the input of the command";
+const CONTEXT: &str = "cannot prepare the standard input of the command";
 
 /// The maximum pipe capacity for an unprivileged process on Linux.
 const PIPE_BYTES_MAX: usize = 1 << 20;
@@ -45,7 +45,7 @@ impl Input {
         for record in records {
             record_offsets.push(file.stream_position().context(CONTEXT)?);
             let written = writer.write(&OutputRecord::from(record)).and_then(|()| writer.flush());
-            written.map_err(|failure| failure.with_note(&format!("this is {CONTEXT}")))?;
+            written.map_err(|failure| failure.with_note(CONTEXT))?;
         }
         let bytes = file.stream_position().context(CONTEXT)?;
         if let Ok(reader) = copy_into_pipe(&file, bytes) {

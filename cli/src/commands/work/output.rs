@@ -79,8 +79,8 @@ impl Output {
             self.bytes.truncate(last_newline.map_or(0, |at| at + 1));
         }
         print_message(format_args!(
-            "warning: a child of the command still has its standard output {} s after its end. \
-             Lines that the child completes from now on are not stored",
+            "warning: a child process still has standard output open {} s after the command \
+             exited. Its further output is not stored",
             LATE_OUTPUT_TIMEOUT.as_secs()
         ));
         Ok(self.bytes)
@@ -119,7 +119,7 @@ impl Output {
             Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => return Ok(()),
             Err(error) => {
                 self.pipe = None;
-                return Err(format!("its output cannot be read: {error}"));
+                return Err(format!("cannot read its output: {error}"));
             }
         };
         // A read of 0 bytes means end of file.
@@ -127,7 +127,7 @@ impl Output {
             self.pipe = None;
         }
         self.newlines += bytes.iter().filter(|byte| **byte == b'\n').count();
-        let advice = "which is the limit of an append: print less, or lower --count";
+        let advice = "which is the limit for --results: print less, or lower --count";
         if self.bytes.len() + bytes.len() > BYTES_MAX {
             return Err(format!("it has printed more than {} MiB, {advice}", BYTES_MAX >> 20));
         }

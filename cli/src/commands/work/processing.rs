@@ -60,7 +60,8 @@ impl Worker<'_> {
             // These records were removed from the stream before the consumer reached them.
             let last = first_available - 1;
             print_message(format_args!(
-                "records {consumer_position} to {last} of {stream:?} were removed before"
+                "records {consumer_position} to {last} of {stream:?} were deleted before this \
+                 consumer could process them"
             ));
         }
         let renewal = Renewal::start(self.client, claim);
@@ -143,8 +144,9 @@ impl Worker<'_> {
         }
         if records.iter().any(|record| has_several_lines(record, self.args.format)) {
             print_message(format_args!(
-                "warning: record {first} of {stream:?} has a newline, so the command gets it \
-                 alone, as several lines. With --format json, each record is one line"
+                "warning: record {first} of {stream:?} contains a newline, so the command \
+                 receives it in a run of its own, as several lines. Use --format json to get one \
+                 line per record"
             ));
         }
         let run = Run { args: self.args, stop: self.stop, claim: part, records };
@@ -162,7 +164,8 @@ impl Worker<'_> {
             Verdict::Interrupted => Err(Halt::Stopped),
             Verdict::ClaimLost => {
                 print_message(format_args!(
-                    "the command was ended: another worker has claimed record {first} of {stream:?}"
+                    "the command was terminated, because this worker lost its claim on record \
+                     {first} of {stream:?} to another worker"
                 ));
                 Err(Halt::Abandoned)
             }
@@ -172,7 +175,9 @@ impl Worker<'_> {
     async fn store_dead_letter(&self, letter: &DeadLetter<'_>) -> Result<(), Halt> {
         let halt_for_rejection = |error| match error {
             ClientError::Stream(StreamError::SeveralLogs(_)) => wrong_log_halt("--failed", &error),
-            _ => Halt::Failed(format!("--failed cannot store the record: {error}")),
+            _ => Halt::Failed(format!(
+                "cannot append the record to the dead-letter stream (--failed): {error}"
+            )),
         };
         self.await_commit(letter.store(self.client, self.args), halt_for_rejection).await
     }
@@ -187,7 +192,10 @@ impl Worker<'_> {
         halt_for_rejection: impl FnOnce(ClientError) -> Halt,
     ) -> Result<(), Halt> {
         let Some(appended) = self.stop.await_with_grace(StopLevel::Immediate, append).await else {
-            print_message("the servers have not confirmed the last run: it may be repeated");
+            print_message(
+                "the servers did not confirm the commit of the last run, so its records may be \
+                 processed again",
+            );
             return Err(Halt::Abandoned);
         };
         match appended {
@@ -196,13 +204,19 @@ impl Worker<'_> {
             Err(ClientError::Stream(
                 error @ (StreamError::Position { .. } | StreamError::Claim { .. }),
             )) => {
-                print_message(format_args!("the result was dropped: {error}"));
+                print_message(format_args!(
+                    "the result of the last run was discarded, because its commit was rejected: \
+                     {error}"
+                ));
                 Err(Halt::Abandoned)
             }
             Err(error) if error.outcome() == Outcome::Final => Err(halt_for_rejection(error)),
             Err(error) if self.args.once => Err(Halt::Unreachable(error.into())),
             Err(error) => {
-                print_message(format_args!("the last run may be repeated: {error}"));
+                print_message(format_args!(
+                    "the commit of the last run was not confirmed, so its records may be \
+                     processed again: {error}"
+                ));
                 Err(Halt::Abandoned)
             }
         }
@@ -217,7 +231,7 @@ impl Worker<'_> {
     ) -> Result<(), Failure> {
         let (pause, reason) = match halt {
             Halt::Failed(reason) => (backoff_seconds(part.attempt), reason),
-            Halt::Stopped => (0, "the worker stops".to_owned()),
+            Halt::Stopped => (0, "the worker is stopping".to_owned()),
             Halt::Abandoned => return Ok(()),
             Halt::Unreachable(failure) => return Err(failure),
             Halt::Fatal(failure) => {
@@ -227,7 +241,7 @@ impl Worker<'_> {
         };
         self.release_after(claim, pause).await;
         let records = format!("records {} to {} of {:?}", part.first, claim.to - 1, claim.stream);
-        print_message(format_args!("{records} come back in {pause} s: {reason}"));
+        print_message(format_args!("{records} will be redelivered in {pause} s: {reason}"));
         Ok(())
     }
 
@@ -255,8 +269,13 @@ fn halt_for_rejected_result(error: ClientError) -> Halt {
 /// A fatal error: the stream given by `flag` is in a different log than the claimed stream. An
 /// atomic append cannot span logs, so retrying is pointless.
 fn wrong_log_halt(flag: &str, error: &ClientError) -> Halt {
-    let failure = Failure::from(format!("the worker stops, because {flag} cannot store: {error}"));
-    let advice = format!("choose {flag} in the log of the claimed streams (`cairnlog log list`)");
+    let failure = Failure::from(format!(
+        "the worker is stopping, because it cannot append to the stream of {flag}: {error}"
+    ));
+    let advice = format!(
+        "for {flag}, choose a stream in the same log as the input streams (see `cairnlog log \
+         list`)"
+    );
     Halt::Fatal(failure.with_note(&advice))
 }
 

@@ -92,10 +92,10 @@ impl DeadLetter<'_> {
         }
         let DeadLetter { claim, record, failed, reason } = self;
         print_message(format_args!(
-            "record {} of {:?} goes to {failed:?}: {}",
+            "record {} of {:?} was moved to the dead-letter stream {failed:?}: {}",
             record.sequence,
             claim.stream,
-            reason.unwrap_or("its last attempt has failed, or its claim has expired")
+            reason.unwrap_or("its last attempt failed, or the claim of its worker expired")
         ));
         Ok(())
     }
@@ -165,7 +165,10 @@ async fn append_with_origin(
 }
 
 fn warn_of_missing_origin(origins: &str, error: &dyn Display) {
-    print_message(format_args!("warning: {origins:?} lacks an origin: {error}"));
+    print_message(format_args!(
+        "warning: the dead letter was stored, but its source could not be recorded in \
+         {origins:?}: {error}"
+    ));
 }
 
 async fn append(client: &Client, appends: &[StreamAppend<'_>]) -> Result<(), ClientError> {

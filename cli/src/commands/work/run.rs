@@ -20,6 +20,8 @@ use crate::args::WorkArgs;
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
+const SUPERVISOR_KILLED: &str = "its parent process, a helper of `cairnlog work`, was killed";
+
 /// How a run has ended.
 pub(super) enum Verdict {
     /// The records were processed. Contains the output that was collected for `--results`.
@@ -56,7 +58,8 @@ impl Run<'_> {
             Some(_) => Output::collected(),
             None => Output::inherited(),
         };
-        let (mut output, stdout) = output.context("the output of the command")?;
+        let (mut output, stdout) =
+            output.context("cannot set up the standard output of the command")?;
         let attempt = self.claim.attempt.to_string();
         let variables = [("WORK_STREAM", &*self.claim.stream), ("WORK_ATTEMPT", &*attempt)];
         let command =
@@ -67,7 +70,9 @@ impl Run<'_> {
         match command.next_report().await {
             Some(Report::Started { .. }) => {}
             Some(Report::NotStarted { error }) => return Err(error).context(&self.args.command[0]),
-            _ => return Ok(self.verdict_after_signal("its supervisor was killed")),
+            _ => {
+                return Ok(self.verdict_after_signal(SUPERVISOR_KILLED));
+            }
         }
 
         let verdict = tokio::select! {
@@ -78,16 +83,19 @@ impl Run<'_> {
                     None => return Ok(self.finish_successful_run(output, &input).await),
                 },
                 Some(Report::NeedsTerminal) => failed(
-                    "it has tried to use the terminal, which a run cannot. Give it passwords and \
-                     answers in files or variables",
+                    "it tried to use the terminal, which is not available to it. Pass passwords \
+                     and other input in files or environment variables",
                 ),
-                _ => self.verdict_after_signal("its supervisor was killed"),
+                _ => self.verdict_after_signal(SUPERVISOR_KILLED),
             },
             () = self.wait_for_second_signal() => Verdict::Interrupted,
             () = claim_lost => Verdict::ClaimLost,
             () = sleep(Duration::from_secs(self.args.timeout)) => {
-                print_message(format_args!("the command takes more than {} s", self.args.timeout));
-                failed("--timeout has ended it")
+                print_message(format_args!(
+                    "the command exceeded the --timeout of {} s, and is being terminated",
+                    self.args.timeout
+                ));
+                failed("it exceeded --timeout")
             }
             reason = output.collect() => failed(&reason),
         };
@@ -101,7 +109,9 @@ impl Run<'_> {
 
     async fn wait_for_second_signal(&self) {
         self.stop.wait_for(StopLevel::Graceful).await;
-        print_message("ends after this run: another signal ends the command");
+        print_message(
+            "the worker will exit after the current run; send another signal to abort the run",
+        );
         self.stop.wait_for(StopLevel::Immediate).await;
     }
 
@@ -110,12 +120,12 @@ impl Run<'_> {
         // Many programs exit with 0 on SIGTERM, even if they have not finished their input.
         if let Some(signal) = ended.signal_from_outside {
             return Some(
-                self.verdict_after_signal(&format!("it has received {}", describe_signal(signal))),
+                self.verdict_after_signal(&format!("it received {}", describe_signal(signal))),
             );
         }
         if let Some(signal) = ended.killed_by {
             return Some(
-                self.verdict_after_signal(&format!("{} has killed it", describe_signal(signal))),
+                self.verdict_after_signal(&format!("it was killed by {}", describe_signal(signal))),
             );
         }
         if let Some(code) = ended.code.filter(|code| *code != 0) {
@@ -127,7 +137,9 @@ impl Run<'_> {
         let has_read_only_some_records = (1..self.records.len()).contains(&input.records_read());
         if may_be_signalled && has_read_only_some_records {
             return Some(
-                self.verdict_after_signal("it has stopped reading its input after a signal"),
+                self.verdict_after_signal(
+                    "it exited after a signal without reading all its records",
+                ),
             );
         }
         None
@@ -151,9 +163,9 @@ impl Run<'_> {
             let Claim { stream, to, .. } = self.claim;
             let first_unread = self.records[read].sequence;
             print_message(format_args!(
-                "warning: the command has read {read} of {count} records, and exit code 0 also \
-                 commits records {first_unread} to {} of {stream:?}. If it processes one record \
-                 in a run, use --count 1",
+                "warning: the command read only {read} of {count} records, but exited with code \
+                 0, so the unread records {first_unread} to {} of {stream:?} are committed too. \
+                 If the command handles one record per run, use --count 1",
                 to - 1
             ));
         }

@@ -71,7 +71,7 @@ pub(super) struct Ended {
 /// Runs the supervisor for the command in the arguments of this process.
 pub(crate) fn run() -> Result<(), Failure> {
     let command: Vec<OsString> = std::env::args_os().skip(2).collect();
-    supervise(&command).context("the supervisor of the command")
+    supervise(&command).context("the helper process of `cairnlog work` failed")
 }
 
 fn supervise(command: &[OsString]) -> io::Result<()> {
@@ -120,7 +120,9 @@ fn receive_files(worker: &UnixStream) -> io::Result<[OwnedFd; 2]> {
     for file in &files {
         fcntl_setfd(file, FdFlags::CLOEXEC)?;
     }
-    files.try_into().map_err(|_| io::Error::other("the worker has sent no input"))
+    files.try_into().map_err(|_| {
+        io::Error::other("the worker did not pass the standard input and output for the command")
+    })
 }
 
 /// Starts the command in a new process group, and closes this process's copies of both files.

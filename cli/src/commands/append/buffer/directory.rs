@@ -101,16 +101,16 @@ pub(super) fn config(directory: &Path) -> Result<Config, Failure> {
         let bytes = space.bytes();
         let Some(segment_bytes) = space.segment_bytes() else {
             return Err(format!(
-                "{name}: the disk has {bytes} bytes free, and a buffer needs {SPACE_BYTES_MIN}: \
-                 free some space, or use another --buffer"
+                "{name}: cannot create the buffer: the disk has {bytes} bytes free, and a buffer \
+                 needs {SPACE_BYTES_MIN}; free some space, or use another --buffer"
             )
             .into());
         };
         config = Config::with_segment_bytes(segment_bytes);
         if segment_bytes < SEGMENT_BYTES {
             print_message(format_args!(
-                "{name}: the disk has only {bytes} bytes for the buffer, so a line may have at \
-                 most {} bytes",
+                "{name}: the disk has only {bytes} bytes for the buffer, so lines longer than {} \
+                 bytes are skipped",
                 config.record_bytes_max
             ));
         }
@@ -135,10 +135,13 @@ pub(super) fn open(directory: &Path, config: &Config) -> Result<Log, Failure> {
     }
     let name = directory.display();
     let report = repair(directory, true).context(format!("{name}: cannot repair the buffer"))?;
-    print_message(format_args!("{name}: the buffer was damaged, and is repaired"));
+    print_message(format_args!("{name}: the buffer was corrupt, and has been repaired"));
     for kept in report.kept {
         let path = directory.join(kept);
-        print_message(format_args!("{} is the damaged file, and can be removed", path.display()));
+        print_message(format_args!(
+            "the corrupt file was saved as {}, which you can delete",
+            path.display()
+        ));
     }
     let (log, _) = open::log(directory, config.clone())?;
     Ok(log)

@@ -67,7 +67,9 @@ impl Read for PassReader {
                 Err(_) if self.tail.next_lsn() > self.lsns.start => {
                     self.lsns.end = self.tail.next_lsn()
                 }
-                Err(error) => return Err(io::Error::other(format!("its buffer: {error}"))),
+                Err(error) => {
+                    return Err(io::Error::other(format!("cannot read the buffer: {error}")));
+                }
             }
         }
         if self.text.is_empty() {

@@ -37,8 +37,9 @@ impl Destination {
             Some(name) => format!("the stream {name:?}"),
             None => "another log".to_owned(),
         };
-        let advice = "send them there first, or use another --buffer";
-        format!("the buffer keeps {unsent_lines} lines for {destination}: {advice}").into()
+        let advice = "run the command with that destination first, or use another --buffer";
+        format!("the buffer still has {unsent_lines} unsent lines for {destination}: {advice}")
+            .into()
     }
 }
 
@@ -79,13 +80,18 @@ impl Saved {
             // The cell is lost, but a marker file shows that this log is a buffer.
             None if directory::has_label(path) => {
                 print_message(format_args!(
-                    "the buffer has lost its note of what was sent: it sends all its {} lines, and \
-                     the servers may store some of them twice",
+                    "the buffer has lost track of which lines were sent: all its {} lines are \
+                     sent again, so the servers may store duplicates",
                     end_line - first_line
                 ));
                 Ok(Saved { mark: Mark::new(first_line), destination: requested })
             }
-            None => Err(format!("{} has a log that is no buffer", path.display()).into()),
+            None => Err(format!(
+                "cannot use {} as --buffer: it contains a log that is not a buffer; choose an \
+                 empty directory",
+                path.display()
+            )
+            .into()),
         }
     }
 

@@ -61,7 +61,10 @@ impl BufferWriter {
                 wait = Wait::new(reason);
             }
             if self.sender_token.strong_count() == 0 {
-                print_message("the buffer is full: the rest of the input is not kept");
+                print_message(
+                    "the buffer is full and sending has stopped: the rest of the input is \
+                     discarded",
+                );
                 return Ok(Submitted::Stopped);
             }
             // While the input is open, there is no time limit.
@@ -104,11 +107,14 @@ impl BufferWriter {
     fn report_wait(&self, reason: WaitFor) {
         match reason {
             WaitFor::Servers => {
-                print_message("the buffer is full: the input waits until the servers take lines");
+                print_message(
+                    "the buffer is full: reading the input is paused until the servers accept \
+                     more lines",
+                );
             }
             WaitFor::FreeSpace => print_message(format_args!(
-                "{}: the disk is full, although the servers have all lines of the buffer: the \
-                 input waits for free space",
+                "{}: the disk is full, although all buffered lines were sent: reading the input \
+                 is paused until you free some space",
                 self.buffer.directory.display()
             )),
         }
