@@ -11,25 +11,25 @@ use clap::{
     Arg, ArgGroup, ArgMatches, Args as ClapArgs, Command, Error, FromArgMatches, Subcommand,
 };
 
+use super::examples;
 use super::location::{Cluster, Directory, Location};
 use super::moment::{Moment, parse_moment};
 use super::peers::parse_node;
 use super::units::seconds;
 use super::values::{Format, parse_lsn};
 
-/// Copy a log to a directory or a bucket, while it is in use.
+/// Back up a log to a directory or an S3 bucket, while it is in use.
 ///
-/// Copies everything that is committed and not in the backup yet, so the first copy takes longest. If it is
-/// interrupted, run it again: it continues. With --server, any node of a cluster will do.
+/// Backups are incremental: the command copies the committed records that the backup does not have
+/// yet. If it is interrupted, run it again to resume. With --server, any node of a cluster can be
+/// the source. For a continuous backup, use `serve --backup-to`.
 ///
-/// To back up all the time, use `serve --backup-to`.
-///
-/// A URL is a path, file:///path or s3://bucket/prefix. For buckets, set AWS_ACCESS_KEY_ID and
-/// AWS_SECRET_ACCESS_KEY, or use the file that `aws configure` writes. AWS_REGION and AWS_ENDPOINT_URL name the
-/// store. It needs conditional writes.
+/// A URL is a path, file:///path or s3://bucket/prefix. For a bucket, set AWS_ACCESS_KEY_ID and
+/// AWS_SECRET_ACCESS_KEY, or use the file that `aws configure` writes. AWS_REGION and
+/// AWS_ENDPOINT_URL select the object store, which must support conditional writes.
 #[derive(Debug, ClapArgs)]
 #[command(
-    verbatim_doc_comment,
+    verbatim_doc_comment, after_help = examples::BACKUP,
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true
 )]
@@ -42,10 +42,10 @@ pub(crate) struct BackupArgs {
     /// URL of the backup. Each server or cluster needs its own.
     #[arg(long, value_name = "URL", required = true, value_parser = UrlParser)]
     pub(crate) to: Option<BackupUrl>,
-    /// Compress what is copied. Versions without packing can then not use the backup any more.
+    /// Compress the copied data. Versions without compression can then no longer use this backup.
     #[arg(long)]
     pub(crate) pack: bool,
-    /// Output format. `json` prints one object per line.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
 }
@@ -87,101 +87,106 @@ pub(crate) enum BackupCommand {
     Prune(BackupPruneArgs),
 }
 
-/// Show what a backup holds, and how old it is.
+/// Show the LSN ranges, size and age of a backup.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::BACKUP_LIST)]
 pub(crate) struct BackupListArgs {
     #[command(flatten)]
     pub(crate) backup: Backup,
-    /// Output format. `json` prints one object per line.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
 }
 
-/// Read a backup and name damaged or missing objects.
+/// Check a backup for corrupt or missing objects.
 ///
-/// An object that was verified in the last 7 days is read again only if the store shows that it changed. Exit
-/// code 1 if something is damaged.
+/// An object that was verified in the last 7 days is read again only if the store reports that it
+/// has changed. The exit code is 1 if an object is corrupt or missing.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::BACKUP_VERIFY)]
 pub(crate) struct BackupVerifyArgs {
     #[command(flatten)]
     pub(crate) backup: Backup,
-    /// Read every object, verified or not.
+    /// Read every object, including those that were verified recently.
     #[arg(long)]
     pub(crate) all: bool,
-    /// Output format. `json` prints one object per line.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
 }
 
 /// Delete the oldest part of a backup.
 ///
-/// Without --confirm, the command only lists what it would delete. With both --keep and --keep-for, what either of
-/// them needs stays.
+/// Without --confirm, the command only reports what it would delete. With both --keep and
+/// --keep-for, it keeps everything that either of them needs.
 #[derive(Debug, ClapArgs)]
 #[command(
-    verbatim_doc_comment,
+    verbatim_doc_comment, after_help = examples::BACKUP_PRUNE,
     group = ArgGroup::new("kept").args(["keep", "keep_for"]).required(true).multiple(true)
 )]
 pub(crate) struct BackupPruneArgs {
     #[command(flatten)]
     pub(crate) backup: Backup,
-    /// Checkpoints to keep, the newest ones. The log can be restored to each of them, and to every later moment. A
-    /// server copies one every hour.
+    /// Keep the newest N checkpoints. The log can be restored to the oldest of them, and to any
+    /// later time. A server backs up one checkpoint every hour.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) keep: Option<u32>,
-    /// Length of the time to keep, such as 30d. The log can be restored as it was at any moment of it.
+    /// Keep what is needed to restore the log to any time within this period, for example 30d.
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 1000))]
     pub(crate) keep_for: Option<u64>,
-    /// Delete.
+    /// Delete the objects, instead of only reporting them.
     #[arg(long)]
     pub(crate) confirm: bool,
-    /// Output format. `json` prints one object per line.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
 }
 
-/// Restore a log from a backup, as it was at any moment.
+/// Restore a log or single streams from a backup, to any point in time.
 ///
-/// The directory must be empty. If the command is interrupted, run it again: it continues.
+/// The directory must be empty. If the command is interrupted, run it again to resume.
 ///
-/// The log of a server becomes the first node of a new cluster. Start its server, and others with empty directories:
-/// they copy everything. Nodes of the old cluster cannot join it. If one of them reaches the new cluster, the old
-/// cluster stops: to try a backup, use other addresses and other certificates.
+/// The restored log of a server becomes the first node of a new cluster. Start that node, and start
+/// the other nodes with empty directories. Nodes of the old cluster cannot join. If one of them
+/// connects to the new cluster, the old cluster stops, so test a restore with other addresses and
+/// other certificates.
 ///
-/// With --stream, single streams go back into a running log, under new names. The directory has the whole restored
-/// log meanwhile, and keeps it: to get more streams from it, run the command again. Delete it when you are done.
+/// With --stream, the command restores the whole log into --dir, and copies the selected streams
+/// from there to running servers, under new names. Run it again with the same directory to copy
+/// more streams, and delete the directory when you are done.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::RESTORE)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) backup: Backup,
     #[command(flatten)]
     pub(crate) directory: Directory,
-    /// Restore only this log, 2 or greater, into the directory of a stopped node that has lost it. --dir is that of the
-    /// node, with log 1. Use it only if no node has a copy: nodes that have one stop this log. [default: all logs]
+    /// Restore only this log (2 or greater) on a stopped node that has lost it. --dir is the node's
+    /// main directory. Use this only if no node has a copy: a node with a copy would stop that log.
+    /// [default: all logs]
     #[arg(long, value_name = "LOG", value_parser = clap::value_parser!(u32).range(2..),
           conflicts_with = "stream")]
     pub(crate) log: Option<u32>,
     /// Restore the records below this LSN. [default: everything]
     #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
     pub(crate) to_lsn: Option<Lsn>,
-    /// Restore the records that were appended before this time: 14:03, yesterday 14:03, 2026-12-22 14:03 or
-    /// 2026-12-22T14:03:00Z. Local time, unless it has a zone.
+    /// Point-in-time recovery: restore the records that were appended before this time, for example
+    /// 14:03, "yesterday 14:03" or 2026-12-22T14:03:00Z. A time without a zone is local time.
     #[arg(long, value_name = "TIME", value_parser = parse_moment, conflicts_with = "to_lsn")]
     pub(crate) to_time: Option<Moment>,
-    /// Restore everything else if objects of the backup are damaged. Readers get an error for the records that
-    /// are lost. Exit code 1 if any are, or if the manifest is damaged and an older copy of it was used.
+    /// Restore what is intact from a corrupt backup. Readers get an error for the lost records. The
+    /// exit code is 1 if records are lost, or if an older copy had to replace a corrupt manifest.
     #[arg(long)]
     pub(crate) salvage: bool,
-    /// Number of the node that will serve the log.
+    /// ID of the node that will serve the restored log.
     #[arg(long, value_name = "N", default_value = "1", value_parser = parse_node)]
     pub(crate) node_id: NodeId,
-    /// Stream to copy to the log of --server. Without one of exactly this name, all streams whose names begin so.
+    /// Stream to copy to --server. If no stream has exactly this name, all streams with this prefix
+    /// are copied.
     #[arg(long, value_name = "NAME", requires_all = ["new_prefix", "servers"])]
     pub(crate) stream: Option<String>,
-    /// New name, or start of the new names, in place of NAME. No stream may have it.
+    /// Name or prefix that replaces that of --stream in the copies. The new streams must not exist
+    /// yet.
     #[arg(long = "as", value_name = "NEW", requires = "stream")]
     pub(crate) new_prefix: Option<String>,
     #[command(flatten)]

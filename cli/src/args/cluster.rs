@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use cairnlog_replication::NodeId;
 use clap::{Args as ClapArgs, Subcommand, ValueEnum, value_parser};
 
+use super::examples;
 use super::location::{
     Cluster, Servers, Target, WhichLog, default_to_local_server, require_servers,
 };
@@ -13,54 +14,58 @@ use super::moment::{Moment, parse_moment};
 use super::peers::parse_node;
 use super::values::Format;
 
-/// Show the state of a cluster: role, version, progress, and problems.
+/// Show the role, version, replication lag and problems of each node.
 ///
-/// Prints one line for each log on each node, also for members that you do not name. `durable` is the LSN below which
-/// a node has all records on disk, and `behind` is what it lacks of the leader's log. Exit code 2 if a server that you
-/// name does not answer.
+/// Prints one row for each log on each node, including the members that are not in --server.
+/// `durable` is the LSN below which the node has all records on disk, and `behind` is its lag
+/// behind the leader in bytes. An unknown value is printed as `-`.
+///
+/// The exit code is 2 if a server in --server does not respond.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, mut_args(default_to_local_server))]
+#[command(verbatim_doc_comment, after_help = examples::STATUS, mut_args(default_to_local_server))]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(crate) cluster: Cluster,
-    /// Show the cluster again each second, with its throughput, latency and records at risk, until Ctrl-C.
+    /// Refresh every second until Ctrl-C, and add throughput, latency, and the number of records at
+    /// risk.
     #[arg(long, conflicts_with_all = ["verbose", "format"])]
     pub(crate) watch: bool,
-    /// Print everything that the named servers report, one line for each fact.
+    /// Print every status field of the servers in --server, one per line.
     #[arg(long, alias = "long")]
     pub(crate) verbose: bool,
-    /// Output format. `json` prints one object per line, for each server that you name.
+    /// Output format. `json` prints one object for each server in --server.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
 }
 
-/// Make a server the leader, or start a new cluster from one surviving directory.
+/// Make a server the leader, or force a new cluster after quorum loss.
 ///
-/// With --server, name only the server that should lead. It becomes the leader if enough other nodes answer.
-/// No record that was acknowledged at `quorum` is lost. Exit code 1 if the server cannot lead.
+/// With --server, specify only the server that should become the leader. It takes over if enough
+/// other nodes respond. No record that was acknowledged at `quorum` is lost. The exit code is 1 if
+/// the server cannot become the leader.
 ///
-/// With --dir and --force, one surviving node becomes a cluster of its own. Use this only if too many nodes are
-/// gone for good:
+/// With --dir and --force, one surviving node becomes a new cluster. Use this only if a majority of
+/// the nodes is permanently lost:
 ///
-/// 1. Stop the remaining servers, and run the command with --dry-run on each directory. Choose the one with
-///    the greatest `commit_lsn`, and of these the one with the greatest `end_lsn`.
+/// 1. Stop the remaining servers, and run the command with --dry-run on each directory. Choose the
+///    one with the highest `commit_lsn`, and among those the one with the highest `end_lsn`.
 /// 2. Run the command on that directory. Records that only the other nodes had are lost.
-/// 3. Start its server again without the other nodes, or with new ones.
-/// 4. If an old node comes back, restart it with `serve --adopt`. It accepts no appends once it has reached the
-///    new cluster.
+/// 3. Start that node again, alone or with new peers.
+/// 4. If an old node returns, restart it with `serve --adopt`. It rejects appends as soon as it has
+///    connected to the new cluster.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::PROMOTE)]
 pub(crate) struct PromoteArgs {
     #[command(flatten)]
     pub(crate) target: Target,
-    /// With --dir: continue without the other nodes, for good.
+    /// With --dir: permanently continue without the other nodes.
     #[arg(long)]
     pub(crate) force: bool,
-    /// With --force: number of this node. [default: its number in the old cluster, if it was a voting member]
+    /// With --force: ID of this node. [default: its ID in the old cluster, if it was a voter]
     #[arg(long, value_name = "N", value_parser = parse_node, requires = "force")]
     pub(crate) node_id: Option<NodeId>,
-    /// With --force: continue with the other nodes of this cluster, and give up another cluster in which operators continued the same
-    /// log.
+    /// With --force: resolve a split brain, in which operators have started two clusters from the
+    /// same log. This cluster keeps its members, and the other cluster stops accepting appends.
     #[arg(long, requires = "force")]
     pub(crate) keep_members: bool,
     /// Show the result without changing anything.
@@ -68,34 +73,34 @@ pub(crate) struct PromoteArgs {
     pub(crate) dry_run: bool,
 }
 
-/// Move leadership to another server, for example before you restart the leader.
+/// Transfer leadership to another node, for example before a restart.
 ///
-/// Name all servers. Clients retry the appends that are in flight, and no record that was acknowledged at
-/// `quorum` is lost. Exit code 1 if no server can take over.
+/// Clients retry the appends that are in flight, and no record that was acknowledged at `quorum` is
+/// lost. The exit code is 1 if no node can take over.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, mut_args(require_servers))]
+#[command(verbatim_doc_comment, after_help = examples::HANDOVER, mut_args(require_servers))]
 pub(crate) struct HandoverArgs {
     #[command(flatten)]
     pub(crate) servers: Servers,
     #[command(flatten)]
     pub(crate) log: WhichLog,
-    /// Number of the node that should lead. [default: the follower with the most records]
+    /// ID of the node that should become the leader. [default: the follower with the least lag]
     #[arg(long, value_name = "NODE")]
     pub(crate) to: Option<u64>,
 }
 
-/// Add or remove a voting member.
+/// Add a node to the voters of a cluster, or remove one.
 ///
-/// Name all servers. Before you add a server, start it with every server, itself included, as --peer. It then
-/// receives all records, but does not count for a quorum until it is added. A cluster keeps at least
-/// 3 members. Exit code 1 if the change is refused.
+/// Before you add a node, start it with a --peer for every node, including itself. It then
+/// replicates the log as a learner, which does not count toward a quorum. A cluster keeps at least
+/// 3 voters. The exit code is 1 if the change is rejected.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, mut_args(require_servers))]
+#[command(verbatim_doc_comment, after_help = examples::MEMBER, mut_args(require_servers))]
 pub(crate) struct MemberArgs {
-    /// Change to make.
+    /// Membership change.
     #[arg(value_enum)]
     pub(crate) change: MemberChange,
-    /// Number of the server.
+    /// ID of the node.
     #[arg(value_name = "NODE", value_parser = parse_node)]
     pub(crate) node: NodeId,
     #[command(flatten)]
@@ -104,25 +109,26 @@ pub(crate) struct MemberArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum MemberChange {
-    /// Make the server a voting member. Alias: promote
+    /// Make the node a voter. Alias: promote
     #[value(alias = "promote")]
     Add,
-    /// Take its vote away. You can then stop the server, or keep it as a learner. Alias: demote
+    /// Remove the node from the voters. You can then stop it, or keep it as a learner. Alias:
+    /// demote
     #[value(alias = "demote")]
     Remove,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertCommand {
-    /// Make a certificate authority and certificates for development.
+    /// Create a CA and certificates for development.
     ///
-    /// Makes a directory `node-N` for each node, for `serve --tls-dir`, and a directory `client`, for the
-    /// --tls-dir of commands that take --server. If the output directory has an authority already, only
-    /// missing certificates are made.
+    /// Creates a directory `node-N` for each node, for `serve --tls-dir`, and a directory `client`,
+    /// for the --tls-dir of commands that use --server. If the output directory already has a CA,
+    /// only the missing certificates are created.
     ///
-    /// A program with the certificate of a client can do everything: read, append and delete all streams, and
-    /// change the members.
-    #[command(verbatim_doc_comment)]
+    /// A client certificate grants all permissions: to read, append to and delete every stream, and
+    /// to change the membership.
+    #[command(verbatim_doc_comment, after_help = examples::CERT_DEV)]
     Dev {
         /// Directory to write to.
         #[arg(long, value_name = "DIR")]
@@ -130,41 +136,40 @@ pub(crate) enum CertCommand {
         /// Number of nodes, 1 to 64.
         #[arg(long, value_name = "NODES", value_parser = value_parser!(u64).range(1..=64))]
         nodes: u64,
-        /// Name or address under which clients reach the nodes over https. Repeat the flag for several. `localhost`,
-        /// 127.0.0.1 and ::1 always work. [default: the hosts of the node's last certificate]
+        /// Host name or IP address at which HTTPS clients reach the nodes. Repeat the flag for
+        /// several. `localhost`, 127.0.0.1 and ::1 are always included. [default: the hosts of the
+        /// node's previous certificate]
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
     },
 }
 
-/// Make an access token for streams and the page over HTTP.
+/// Create an access token for the HTTP API and the web UI.
 ///
-/// Prints the token, and adds its hash to the file that the server gets with --token-file. The token itself is stored
-/// nowhere. To revoke it, delete its entry from the file.
+/// Prints the token, and adds its hash to the file that the server reads with --token-file. The
+/// token itself is not stored. To revoke it, delete its entry from the file.
 ///
-///   cairnlog token shop --file tokens.toml --read orders/ --append orders/
-///
-/// Clients send it as `Authorization: Bearer TOKEN`. Each right is for the streams whose names begin with a text; "" stands
-/// for all streams.
+/// Clients send the token as `Authorization: Bearer TOKEN`. Each permission applies to the streams
+/// whose names start with a prefix. The prefix "" matches all streams.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::TOKEN)]
 pub(crate) struct TokenArgs {
-    /// Name of the token, for people.
+    /// Name that identifies the token in the file.
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// File of tokens. Created if it is missing.
+    /// Token file. It is created if it is missing.
     #[arg(long, value_name = "FILE", env = "CAIRNLOG_TOKEN_FILE")]
     pub(crate) file: PathBuf,
-    /// Streams that it may read. Repeat the flag for several.
+    /// Allow reading the streams with this prefix. Repeat the flag for several prefixes.
     #[arg(long, value_name = "PREFIX")]
     pub(crate) read: Vec<String>,
-    /// Streams that it may append to, and close.
+    /// Allow appending to the streams with this prefix, and closing them.
     #[arg(long, value_name = "PREFIX")]
     pub(crate) append: Vec<String>,
-    /// Streams that it may create and delete.
+    /// Allow creating and deleting the streams with this prefix.
     #[arg(long, value_name = "PREFIX")]
     pub(crate) manage: Vec<String>,
-    /// When the token ends, for example 2027-12-31. [default: never]
+    /// Time at which the token expires, for example 2030-12-31. [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     pub(crate) expires: Option<Moment>,
 }

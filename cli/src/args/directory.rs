@@ -8,81 +8,85 @@ use cairnlog_replication::backup::BackupUrl;
 use clap::Args as ClapArgs;
 
 use super::backup::UrlParser;
+use super::examples;
 use super::location::{ChosenLog, Directory, Location, WhichLog};
 use super::moment::{Moment, parse_moment};
 use super::values::{Format, RecordFormat, parse_lsn};
 
-/// Check every byte of a log for damage.
+/// Check a log for corruption, or compare its records with digests.
 ///
-/// Read-only. Exit code 1 if something that was durable is damaged or missing. Without --log, the command checks all
-/// logs of a server's directory.
+/// The command is read-only. Without --log, it checks all logs in a server's directory. The exit
+/// code is 1 if durable data is corrupt or missing, or if records differ from the digests in
+/// --against.
 ///
-/// A torn tail is not damage: its records were never acknowledged. The next process that opens the log for
-/// writing removes it.
-///
-/// With --against, exit code 1 also if records are not those that `cairnlog digest` has seen.
+/// A torn tail (an incomplete write at the end, after a crash) is not corruption: its records were
+/// never acknowledged. It is removed when the log is next opened for writing.
 #[derive(Debug, ClapArgs)]
 // Ignores `CAIRNLOG_SERVER`, which is usually set for the other commands.
-#[command(verbatim_doc_comment,
+#[command(verbatim_doc_comment, after_help = examples::VERIFY,
           mut_args(|arg| if arg.get_id() == "servers" { arg.env(None) } else { arg }))]
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
-    /// Files of `cairnlog digest` to compare the records with. With --server, the command does nothing else.
+    /// Files written by `cairnlog digest` to compare the records with. With --server, this is the
+    /// only check.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub(crate) against: Vec<PathBuf>,
-    /// Exit with 1 also if records that were digested since this time are no longer kept. Takes the same forms as
-    /// `read --since`.
+    /// Also exit with code 1 if records that were digested at or after this time have been deleted.
+    /// The formats are those of `read --since`.
     #[arg(long, value_name = "TIME", value_parser = parse_moment, requires = "against")]
     pub(crate) since: Option<Moment>,
-    /// Output format. `json` prints one object per line.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
 }
 
-/// Write down what the records are, so that `cairnlog verify --against` finds every later change.
+/// Append a tamper-evident SHA-256 digest of new records to a file.
 ///
-/// Adds a line for the records since the last line, and prints the file. Run it once a day, for each stream that matters,
-/// and keep the file where those who can change the log cannot change it.
+/// Adds one line that covers the records since the previous line, and prints the file. `cairnlog
+/// verify --against FILE` detects any later change to these records. Run the command daily for each
+/// stream that you audit, and keep the file out of reach of those who can modify the log.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::DIGEST)]
 pub(crate) struct DigestArgs {
     #[command(flatten)]
     pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
-    /// The stream, in whichever log it is. [default: the records without a stream, only with --dir]
+    /// Stream to digest. [default: the records that belong to no stream, only with --dir]
     #[arg(long, value_name = "NAME")]
     pub(crate) stream: Option<String>,
-    /// File that gets the line. It is created if it is missing.
+    /// Digest file to append to. It is created if it is missing.
     #[arg(long, value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// URL of a backup that gets a copy of the file, in its folder `digests`. No copy is ever replaced.
+    /// URL of a backup that gets a copy of the file, in `digests/`. Earlier copies are never
+    /// replaced.
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     pub(crate) copy_to: Option<BackupUrl>,
 }
 
-/// List or print records that a truncation removed from the log.
+/// List, print or restore records that a rollback or failover removed.
 ///
-/// A truncation moves the records it removes into a fork file beside the log. Most of them were stored by a
-/// former leader and never reached a quorum. Without --lsn, the command lists the forks, one per line.
-/// Only --restore changes the log.
+/// When a log is truncated, the removed records are saved in a fork file in its directory. After a
+/// failover, these are typically records of the former leader that never reached a quorum.
+///
+/// Without --lsn, the command lists the fork files, one per line. Only --restore changes the log.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::FORK)]
 pub(crate) struct ForkArgs {
     /// Directory of the log.
     #[arg(long = "dir", value_name = "DIR", env = "CAIRNLOG_DIR")]
     pub(crate) directory: PathBuf,
-    /// First LSN of the fork whose records to print. [default: list the forks]
+    /// Print the records of the fork file that starts at this LSN. [default: list the fork files]
     #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
     pub(crate) lsn: Option<Lsn>,
-    /// Epoch of the fork, if several begin at the same LSN. [default: the newest]
+    /// Epoch of the fork file, if several start at the same LSN. [default: the newest]
     #[arg(long, value_name = "EPOCH", requires = "lsn")]
     pub(crate) epoch: Option<u64>,
-    /// Undo a rollback: append the records to the stopped log again, with their LSNs, streams, producers and times.
-    /// Nothing may have been appended since.
+    /// Undo a rollback: append the records to the stopped log again, with their original LSNs,
+    /// streams, producers and timestamps. This works only if nothing was appended since.
     #[arg(long, requires = "lsn")]
     pub(crate) restore: bool,
     /// Output format of the records, or of the list. `json` prints one object per line.
@@ -90,102 +94,102 @@ pub(crate) struct ForkArgs {
     pub(crate) format: RecordFormat,
 }
 
-/// Repair a damaged log that does not open.
+/// Repair a corrupt log that no longer opens.
 ///
 /// Without --confirm, the command prints its plan and changes nothing.
 ///
-/// It rebuilds damaged blocks from parity, and writes damaged headers, footers and a lost superblock again.
-/// It marks records as lost if they cannot be rebuilt: readers get an error for them, and can continue after
-/// them. Every file that it replaces is kept in the directory as NAME.replaced-N.
+/// It rebuilds corrupt blocks from parity, and rewrites corrupt headers, footers and superblocks.
+/// Records that cannot be rebuilt are marked as lost: readers get an error for them, and can
+/// continue after them. Every replaced file is kept in the directory as NAME.replaced-N.
 ///
-/// A torn tail needs no repair: the next append removes it.
+/// A torn tail after a crash needs no repair: the next append removes it.
 ///
-/// Exit code 0 if nothing is damaged or the repair is done; 1 if the plan needs --confirm or --alone; 2 if
-/// the repair is not possible.
+/// The exit code is 0 if the log is intact or was repaired, 1 if the plan needs --confirm or
+/// --alone, and 2 if a repair is not possible.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::REPAIR)]
 pub(crate) struct RepairArgs {
     #[command(flatten)]
     pub(crate) directory: Directory,
     /// Carry out the plan.
     #[arg(long)]
     pub(crate) confirm: bool,
-    /// Mark records as lost even if other replicas may have them. Use it only if those replicas are gone
-    /// for good. Otherwise start the server of this directory: it fetches the records from the other
-    /// replicas.
+    /// Mark records as lost even if other replicas may have them. Use this only if those replicas
+    /// are permanently lost. Otherwise start the server, which fetches the records from them.
     #[arg(long)]
     pub(crate) alone: bool,
-    /// The directory is a copy that was made while its log was written: end the log before the first missing
-    /// record, and mark nothing as lost. Later records of the copy stay in files named NAME.replaced-N. Do not
-    /// use it for an original.
+    /// Treat the directory as a file copy of a log that was in use: truncate it at the first
+    /// missing record, and mark nothing as lost. Later records stay in files named NAME.replaced-N.
+    /// Never use this on the original.
     #[arg(long)]
     pub(crate) copy: bool,
 }
 
 /// Delete the oldest records of a log that no process has open.
 ///
-/// Deletes whole segments, so some records before --before may stay. Prints the first LSN that is left. The
-/// newest segment always stays, and so does every record that one of these needs:
-/// - a checkpoint. A log with streams has two after two commands that changed them, and can be trimmed from then on
-/// - a consumer of the whole log, whose position `stream commit-log` has stored. `stream remove-consumer` removes it
-/// - a named reader of a program with the engine (`LogReader::consumer`)
+/// Only whole segments are deleted, so some records below --before may remain. The command prints
+/// the first remaining LSN. It keeps the newest segment, and every record that is needed by:
 ///
-/// Positions in single streams keep nothing.
+/// - a checkpoint. A log with streams can be trimmed once it has two checkpoints, which is the case
+///   after two commands have changed its streams.
+/// - a consumer of the whole log (see `stream commit-log` and `stream remove-consumer`).
+/// - a named reader in a program that embeds the engine (`LogReader::consumer`).
 ///
-/// Do not trim a log that is the only copy of a program's state. The names of `append --producer` are forgotten
-/// together with their records.
+/// Consumer offsets in single streams do not prevent deletion. The IDs of `append --producer` are
+/// forgotten together with their records. Do not trim a log that is the only copy of a program's
+/// state.
 ///
-/// A server trims its own log: see `serve --retain-bytes` and `serve --retain-seconds`.
+/// A server applies retention by itself: see `serve --retain-bytes` and `serve --retain-seconds`.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::TRIM)]
 pub(crate) struct TrimArgs {
     #[command(flatten)]
     pub(crate) directory: Directory,
     #[command(flatten)]
     pub(crate) log: WhichLog,
-    /// First record to keep.
+    /// LSN of the first record to keep.
     #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
     pub(crate) before: Lsn,
 }
 
-/// Remove the newest records of a stopped log, back to an earlier moment.
+/// Roll a stopped log back to an earlier time or LSN.
 ///
-/// The removed records are copied to a fork file beside the log first, whatever their size. `cairnlog fork`
-/// prints them.
+/// The removed records are first saved in a fork file, whatever their size. `cairnlog fork` prints
+/// or restores them. If the command is interrupted, run it again to finish the rollback.
 ///
-/// The log of a server starts a new cluster with this node as its only member. To roll back a cluster:
+/// The log of a server becomes a new cluster with this node as its only member. To roll back a
+/// cluster:
 ///
 /// 1. Stop all nodes, and run the command on the directory of one of them.
 /// 2. Start that node.
-/// 3. Start each other node once with `serve --adopt`. It renames its directory, and copies the new log. Then
-///    make it a member again with `cairnlog member add`.
-///
-/// If the command is interrupted, run it again: it finishes what it began.
+/// 3. Start each other node once with `serve --adopt`, which renames its directory and copies the
+///    new log. Then make it a voter again with `cairnlog member add`.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::ROLLBACK)]
 pub(crate) struct RollbackArgs {
     #[command(flatten)]
     pub(crate) directory: Directory,
     #[command(flatten)]
     pub(crate) target: RollbackTarget,
-    /// Show what would be removed, without changing anything. A server may have the log open.
+    /// Show what would be removed, without changing anything. This also works while the server
+    /// runs.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }
 
-/// The place to go back to. Exactly one is given.
+/// The point to roll back to. Exactly one is given.
 #[derive(Clone, Copy, Debug, ClapArgs)]
 #[group(required = true, multiple = false)]
 pub(crate) struct RollbackTarget {
-    /// First record to remove. Records below this LSN stay.
+    /// Remove the records from this LSN on.
     #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
     pub(crate) to_lsn: Option<Lsn>,
-    /// Time to go back to: records that were appended before it stay. For example 14:03, yesterday 14:03,
-    /// 2026-12-22T14:03:00Z or 2h30m ago. Local time, unless it has a zone.
+    /// Remove the records that were appended at or after this time, for example 14:03, "2h30m ago"
+    /// or 2026-12-22T14:03:00Z. A time without a zone is local time.
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     pub(crate) to_time: Option<Moment>,
-    /// Checkpoint to go back to. Records below its LSN stay. With a wrong LSN, the command lists the checkpoints of
-    /// the log.
+    /// Roll back to the checkpoint at this LSN. If there is none, the error lists the checkpoints
+    /// of the log.
     #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
     pub(crate) to_checkpoint: Option<Lsn>,
 }

@@ -37,16 +37,17 @@ pub(crate) enum Location {
 /// Servers of one log.
 #[derive(Clone, Debug, PartialEq, Eq, ClapArgs)]
 pub(crate) struct Cluster {
-    /// Addresses of one or more servers of the log. They find the leader.
+    /// Addresses of one or more servers of the cluster. The client finds the leader through them.
     #[arg(long = "server", value_name = "ADDR[,ADDR]", value_delimiter = ',',
           value_parser = parse_address, env = "CAIRNLOG_SERVER")]
     pub(crate) servers: Vec<String>,
-    /// Directory with the client's certificates for --server: `client`, if made by `cairnlog cert dev`. Without it, the
-    /// command reaches only servers on this machine that run without --tls-dir.
+    /// Directory with the client certificate for --server. `cairnlog cert dev` creates it as
+    /// `client`. Without it, the command can only connect to servers on this machine that run
+    /// without --tls-dir.
     #[arg(long, value_name = "DIR", env = "CAIRNLOG_TLS_DIR")]
     pub(crate) tls_dir: Option<PathBuf>,
-    /// Longest round trip to --server, 1 to 60000. Needed above 300, because time limits of connections follow from
-    /// it. [default: 20]
+    /// Longest round-trip time to --server, 1 to 60000. Connection timeouts are derived from it, so
+    /// set it if a round trip takes more than 300 ms. [default: 20]
     #[arg(long, value_name = "MILLISECONDS", value_parser = milliseconds(1..=60_000),
           env = "CAIRNLOG_ROUND_TRIP_MS")]
     pub(crate) round_trip_ms: Option<u64>,
@@ -155,7 +156,7 @@ fn reject_cluster_ack(matches: &ArgMatches) -> Result<(), Error> {
 
 #[derive(Clone, Copy, Debug, ClapArgs)]
 pub(crate) struct WhichLog {
-    /// Number of the log, if there are several: see `cairnlog log list`. [default: 1]
+    /// Number of the log, if the server has several: see `cairnlog log list`. [default: 1]
     #[arg(long = "log", value_name = "LOG", value_parser = value_parser!(u32).range(1..))]
     pub(crate) number: Option<u32>,
 }
@@ -214,7 +215,7 @@ pub(crate) struct Target {
     pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
-    /// Output format. `json` prints one object per line.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
 }
@@ -223,7 +224,7 @@ pub(crate) struct Target {
 pub(crate) struct Servers {
     #[command(flatten)]
     pub(crate) cluster: Cluster,
-    /// Output format. `json` prints one object per line.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
 }
@@ -233,7 +234,7 @@ pub(crate) struct Directory {
     /// Directory of the log.
     #[arg(long = "dir", value_name = "DIR", env = "CAIRNLOG_DIR")]
     pub(crate) path: PathBuf,
-    /// Output format. `json` prints one object per line.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,
 }

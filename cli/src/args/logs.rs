@@ -2,6 +2,7 @@
 
 use clap::{Args as ClapArgs, Subcommand, value_parser};
 
+use super::examples;
 use super::location::{Servers, default_to_local_server};
 use super::units::{parse_bytes, seconds};
 
@@ -10,43 +11,50 @@ const LOGS_MAX: i64 = 11;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LogCommand {
-    /// Make logs for all new streams of a folder. Older streams stay where they are.
+    /// Add logs (shards) for the new streams with a prefix.
     ///
-    /// Without --confirm, the command says what this means, and changes nothing. Older versions cannot open the directory
-    /// afterwards. A cluster needs `quorum` coordination, and all its nodes must be connected.
-    #[command(verbatim_doc_comment, mut_args(default_to_local_server))]
+    /// Existing streams stay in their logs. Without --confirm, the command prints its plan and
+    /// changes nothing. A cluster needs `quorum` coordination, and all its nodes must be connected.
+    /// Afterwards, you cannot downgrade to a version that supports only one log.
+    #[command(verbatim_doc_comment, after_help = examples::LOG_ADD)]
+    #[command(mut_args(default_to_local_server))]
     Add {
-        /// Start of the names, up to a `/`, for example debug/.
-        #[arg(long, value_name = "TEXT")]
-        folder: String,
-        /// Number of logs that share the folder, 1 to 11.
+        /// Prefix of the stream names. It ends with `/`, for example debug/.
+        #[arg(long, alias = "folder", value_name = "PREFIX")]
+        prefix: String,
+        /// Number of logs across which the streams with this prefix are spread, 1 to 11.
         #[arg(long, value_name = "LOGS", default_value_t = 1,
               value_parser = value_parser!(u32).range(1..=LOGS_MAX))]
         logs: u32,
         #[command(flatten)]
         limits: LogLimitArgs,
-        /// Number of a log of this folder that the new ones replace, because no node has a copy of it any more. Its streams
-        /// are gone.
+        /// Replace this log of the prefix, because no node has a copy of it any more. Its streams
+        /// are permanently lost.
         #[arg(long, value_name = "LOG", value_parser = value_parser!(u32).range(2..))]
         lost: Option<u32>,
-        /// Number of the first new log, as the command names it without this flag. After a failure, run the same command
-        /// again: it finishes these logs, and makes no others.
+        /// Carry out the plan. The value is the number of the first new log, as shown in the plan.
+        /// This makes the command idempotent: after a failure, run it again with the same value.
         #[arg(long, value_name = "LOG", value_parser = value_parser!(u32).range(2..))]
         confirm: Option<u32>,
         #[command(flatten)]
         servers: Servers,
     },
-    /// List all logs, each with its worst problem on any node.
+    /// List all logs, with their leader, prefix, size and worst problem.
+    #[command(verbatim_doc_comment, after_help = examples::LOG_LIST)]
     #[command(mut_args(default_to_local_server))]
     List {
         #[command(flatten)]
         servers: Servers,
     },
-    /// Change how much a log keeps. Without --confirm, the command says what this removes, and changes nothing.
-    #[command(verbatim_doc_comment, mut_args(default_to_local_server),
+    /// Change the retention limits of a log.
+    ///
+    /// Without --confirm, the command prints what the new limits would delete, and changes nothing.
+    #[command(verbatim_doc_comment, after_help = examples::LOG_SET)]
+    #[command(mut_args(default_to_local_server),
               mut_group("LogLimitArgs", |limits| limits.required(true)))]
     Set {
-        /// Number of the log, 2 or greater. The limits of log 1 are in the configuration of each server.
+        /// Number of the log, 2 or greater. The limits of log 1 are set in the configuration of
+        /// each server.
         #[arg(value_name = "LOG")]
         log: u32,
         #[command(flatten)]
@@ -62,10 +70,10 @@ pub(crate) enum LogCommand {
 /// Limits that hold on all nodes.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct LogLimitArgs {
-    /// Age above which the oldest records of each log are removed, for example 30d, or `none`.
+    /// Retention by age for each log, for example 30d. `none` keeps everything.
     #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 1000)))]
     pub(crate) retain_seconds: Option<u64>,
-    /// Size above which the oldest records of each log are removed, for example 8GB, or `none`.
+    /// Retention by size for each log, for example 8GB. `none` keeps everything.
     #[arg(long, value_name = "BYTES", value_parser = or_none(parse_size_limit))]
     pub(crate) retain_bytes: Option<u64>,
 }

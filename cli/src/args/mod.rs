@@ -2,16 +2,19 @@
 //! `serve` and `config` also read a configuration file.
 //!
 //! Doc comments on clap items are the help texts, including their line breaks. Field names
-//! determine the flags and the keys of the configuration file.
+//! determine the flags and the keys of the configuration file. `examples` has the examples of the
+//! help texts, and `overview` has the groups of commands.
 //!
 //! Precedence: flag, environment variable, configuration file, default.
 
 mod backup;
 mod cluster;
 mod directory;
+mod examples;
 mod location;
 mod logs;
 mod moment;
+mod overview;
 mod peers;
 mod ready;
 mod records;
@@ -53,111 +56,117 @@ pub(crate) use streams::{StreamCommand, StreamSettingArgs};
 pub(crate) use values::{Format, RecordFormat, Switch, ack_of_directory, config_for};
 pub(crate) use variables::{add_variables_note, unknown_variables};
 
-/// Crash-safe replicated log.
+/// Server, client and tools of a crash-safe replicated log with streams and work queues.
 ///
-/// A log is a directory of records. Each record has a number, its LSN: 1, 2, 3, without gaps. One process
-/// writes to a log at a time. Any number of processes can read it meanwhile.
+/// A stream is a named sequence of records, like a Kafka topic with one partition. Its records have
+/// the offsets 0, 1, 2. Streams are stored in a log, which numbers all its records with LSNs (log
+/// sequence numbers) from 1. Commands use a log on servers (--server) or in a directory (--dir).
 ///
-/// Sizes and times take units: 64MiB, 8GB, 500ms, 2h30m, 7d. A plain number has the unit that the flag names.
-///
-/// Data goes to standard output, messages go to standard error. A closed pipe on standard output is not an
-/// error.
+/// Sizes and durations accept units: 64MiB, 8GB, 500ms, 2h30m, 7d.
 ///
 /// Exit codes:
-///   0  done
-///   1  the answer is no: damage found, or no leader
-///   2  the command failed: wrong usage, or an I/O error
-///   3  the storage failed: the log accepts no records until it is opened again
+///   0  success
+///   1  negative result, such as corruption or a failed condition
+///   2  error, such as wrong usage or an I/O error
+///   3  storage failure: the log accepts no records until it is reopened
 #[derive(Debug, Parser)]
-#[command(name = "cairnlog", version = env!("BUILD_VERSION"), verbatim_doc_comment)]
+#[command(name = "cairnlog", version = env!("BUILD_VERSION"))]
+#[command(verbatim_doc_comment, after_help = examples::START)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
+// In the order of the groups in `overview`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     Append(AppendArgs),
     Read(ReadArgs),
     Work(WorkArgs),
-    /// Create, list, change and delete streams: named sequences of records in one log.
+    /// Manage streams (like topics), their retention, and consumer offsets.
     ///
-    /// The records of a stream have numbers of their own: 0, 1, 2, without gaps. Append to a stream with
-    /// `cairnlog append --stream NAME`, and read it with `cairnlog read --stream NAME`.
+    /// A stream is a named sequence of records in a log. Its records have the offsets 0, 1, 2,
+    /// without gaps. Use `cairnlog append --stream NAME` to write to a stream, and `cairnlog read
+    /// --stream NAME` to read it.
     ///
-    /// The first stream of a log makes it unreadable for versions without streams. A cluster takes its first stream
-    /// only when all nodes are connected, with a version that knows streams.
+    /// Creating the first stream of a log requires all nodes to be connected and to support
+    /// streams. Afterwards, you cannot downgrade to a version without streams.
     #[command(subcommand, verbatim_doc_comment)]
     Stream(StreamCommand),
-    /// Make, list and limit the logs of a server or cluster. Each log has its own leader, directory and limits.
+
+    Serve(Box<ServeArgs>),
+    Config(Box<ConfigArgs>),
+    Status(StatusArgs),
+    Ready(ReadyArgs),
+    Token(TokenArgs),
+    /// Create TLS certificates.
+    #[command(subcommand, verbatim_doc_comment)]
+    Cert(CertCommand),
+
+    Member(MemberArgs),
+    Handover(HandoverArgs),
+    Promote(PromoteArgs),
+    /// Shard streams by prefix across several logs, and list the logs.
     ///
-    /// A folder is the start of stream names, up to a `/`. All other streams, and records without a stream, are in log 1.
+    /// Each log has its own leader, directory and retention limits. A prefix is the start of stream
+    /// names, and ends with `/`. Log 1 stores the streams that match no prefix, and the records
+    /// that belong to no stream.
     #[command(subcommand, verbatim_doc_comment)]
     Log(LogCommand),
-    Verify(VerifyArgs),
-    Digest(DigestArgs),
-    /// Print what the files of a log contain, damaged or not.
-    ///
-    /// Read-only. To check integrity, use `cairnlog verify`.
-    #[command(verbatim_doc_comment)]
-    Inspect(Directory),
-    Fork(ForkArgs),
-    Repair(RepairArgs),
-    Trim(TrimArgs),
-    /// Make the packed segments of a log plain again, so that versions without packing can open it.
-    ///
-    /// The server must be stopped. An interrupted command can be repeated. Segments stay plain only if `serve` runs without
-    /// --pack from then on.
-    #[command(verbatim_doc_comment)]
-    Unpack(Directory),
+
     Backup(BackupArgs),
     Restore(RestoreArgs),
     Rollback(RollbackArgs),
-    Bench(BenchArgs),
-    /// Check whether this machine and directory suit a log.
+    Fork(ForkArgs),
+
+    Verify(VerifyArgs),
+    Digest(DigestArgs),
+    /// Print the on-disk structures of a log: segments, batches, checkpoints.
     ///
-    /// Measures writes on a temporary file in the directory, and removes it. Does not change a log. Exit code 0
-    /// if a log can run here, with or without warnings; 2 if it cannot.
+    /// The command is read-only, and also works on a corrupt log. To check integrity, use `cairnlog
+    /// verify`.
+    #[command(verbatim_doc_comment, after_help = examples::INSPECT)]
+    Inspect(Directory),
+    Repair(RepairArgs),
+    Trim(TrimArgs),
+    /// Decompress the segments of a stopped server, before a downgrade.
+    ///
+    /// Versions without compression can then open the log. If the command is interrupted, run it
+    /// again. `serve --pack on` would compress the segments again, so turn that setting off.
     #[command(verbatim_doc_comment)]
-    Doctor(Directory),
-    Serve(Box<ServeArgs>),
-    Status(StatusArgs),
-    Ready(ReadyArgs),
-    Promote(PromoteArgs),
-    Handover(HandoverArgs),
-    Member(MemberArgs),
-    /// Make certificates.
-    #[command(subcommand, verbatim_doc_comment)]
-    Cert(CertCommand),
-    Token(TokenArgs),
-    /// Watch a cluster survive the loss of its leader.
+    Unpack(Directory),
+
+    /// Watch a three-node cluster survive the loss of its leader.
     ///
-    /// Starts three servers with certificates on this machine, in a temporary directory. Appends records at
-    /// `quorum`, and kills the leader with kill -9. Another server takes over, and the old leader comes back.
-    /// Then the command checks that every node has every acknowledged record.
+    /// Starts three servers on this machine, in a temporary directory. Appends records at the
+    /// acknowledgement level `quorum`, kills the leader with SIGKILL, waits for the failover, and
+    /// restarts the old leader. Then checks that every node has every acknowledged record.
     ///
-    /// Takes about 10 s, and removes its files. Exit code 1 if a record is missing.
+    /// The demo takes about 10 s, and removes its files. The exit code is 1 if a record is missing.
     #[command(verbatim_doc_comment)]
     Demo {
-        /// File whose lines are appended, again and again. [default: numbered records]
+        /// File whose lines are appended in a loop. [default: generated records]
         #[arg(long, value_name = "FILE")]
         input: Option<PathBuf>,
     },
-    Config(Box<ConfigArgs>),
-    /// Print a completion script for your shell.
+    /// Check whether this machine and directory are suitable for a log.
     ///
-    /// For bash: cairnlog completions bash > /etc/bash_completion.d/cairnlog
-    #[command(verbatim_doc_comment)]
+    /// Checks the file system and the resource limits, and measures the fsync latency on a
+    /// temporary file. An existing log is not changed. The exit code is 0 if a log can run here,
+    /// even with warnings, and 2 if it cannot.
+    #[command(verbatim_doc_comment, after_help = examples::DOCTOR)]
+    Doctor(Directory),
+    Bench(BenchArgs),
+    /// Print a shell completion script.
+    #[command(verbatim_doc_comment, after_help = examples::COMPLETIONS)]
     Completions {
-        /// Shell to complete for.
+        /// Shell for which to print the script.
         shell: Shell,
     },
-    /// Write the manual pages.
+    /// Write the man pages.
     ///
-    /// Writes one page for each command: cairnlog.1, cairnlog-append.1, and so on. For a command that was
-    /// installed by cargo:
-    ///   cairnlog man --out ~/.cargo/share/man/man1
-    #[command(verbatim_doc_comment)]
+    /// Writes one page for each command: cairnlog.1, cairnlog-append.1, and so on.
+    #[command(verbatim_doc_comment, after_help = examples::MAN)]
     Man {
         /// Directory to write to. It is created if it is missing.
         #[arg(long, value_name = "DIR")]
@@ -168,7 +177,7 @@ pub(crate) enum Command {
 /// Parses the arguments of this process. As usual with clap, `--help` and wrong usage end the
 /// process.
 pub(crate) fn parse() -> Result<Args, Failure> {
-    let matches = Args::command().try_get_matches();
+    let matches = overview::with_groups(Args::command()).try_get_matches();
     let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
     let args = args.unwrap_or_else(|error| usage::exit(error));
     let (name, serve) = match &args.command {
@@ -254,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_log_cannot_keep_0_bytes() {
-        for command in [&["add", "--folder", "a/"][..], &["set", "2"]] {
+        for command in [&["add", "--prefix", "a/"][..], &["set", "2"]] {
             let parse = |limit| {
                 let words = [&["cairnlog", "log"], command, &["--retain-bytes", limit]].concat();
                 Args::try_parse_from(words).map(drop).map_err(|error| error.to_string())
@@ -262,6 +271,19 @@ mod tests {
             assert!(parse("0MB").unwrap_err().contains("`none` keeps everything"));
             assert_eq!(parse("none").and(parse("1")), Ok(()));
         }
+    }
+
+    #[test]
+    fn folder_is_a_hidden_alias_of_prefix() {
+        for flag in ["--prefix", "--folder"] {
+            let args = Args::try_parse_from(["cairnlog", "log", "add", flag, "a/"]).unwrap();
+            let Command::Log(LogCommand::Add { prefix, .. }) = args.command else {
+                panic!("{args:?}")
+            };
+            assert_eq!(prefix, "a/");
+        }
+        let help = Args::try_parse_from(["cairnlog", "log", "add", "--help"]).unwrap_err();
+        assert!(!help.to_string().contains("folder"), "{help}");
     }
 
     #[test]

@@ -2,25 +2,25 @@
 
 use clap::Args as ClapArgs;
 
+use super::examples;
 use super::location::parse_address;
 
-/// Ask a server whether it can serve clients.
+/// Check whether a server is ready for clients (health check).
 ///
-/// Needs no certificate, because it asks over HTTP. Without --all-logs it asks for /readyz, which speaks for
-/// log 1. Use that as the health check of a container. In a rolling restart, wait until all logs of a node are
-/// back:
-///   until cairnlog ready --all-logs; do sleep 1; done
+/// The check uses HTTP, and needs no certificate. Without --all-logs it requests /readyz, which
+/// covers log 1. Use that form as the health check of a container.
 ///
-/// Exit code 0 if the server is ready, 1 if it is not, 2 if it does not answer within 5 s.
+/// The exit code is 0 if the server is ready, 1 if it is not, and 2 if it does not respond within
+/// 5 s.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::READY)]
 pub(crate) struct ReadyArgs {
-    /// HTTP address of the server: the --http of `serve`.
+    /// HTTP address of the server, as set with `serve --http`.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7480",
           value_parser = parse_address, env = "CAIRNLOG_HTTP")]
     pub(crate) http: String,
-    /// Succeed only if every log is ready on this server. Not for load balancers: one log without a leader would
-    /// take all nodes out of service.
+    /// Succeed only if every log is ready on this server. Do not use this for a load balancer: one
+    /// log without a leader would take all nodes out of service.
     #[arg(long)]
     pub(crate) all_logs: bool,
 }

@@ -7,71 +7,73 @@ use cairnlog_engine::Lsn;
 use cairnlog_replication::{Ack, Visibility};
 use clap::{Args as ClapArgs, value_parser};
 
+use super::examples;
 use super::location::{ChosenLog, Cluster, Location, Target, WhichLog, require_servers};
 use super::moment::{Moment, parse_moment};
 use super::units::{parse_bytes, parse_duration, seconds};
 use super::values::{ACKS, BackendArgs, Choice, Limits, RecordFormat, one_of, parse_lsn};
 
-/// Append lines to a log, in a directory or on servers.
+/// Append each line of the input as a record, to a stream or a log.
 ///
-/// With --dir, the directory is created if it is missing.
+/// A line is stored without its newline. Text after the last newline also becomes a record. The
+/// command skips and reports a line that cannot be stored, for example because it is too long, and
+/// then exits with a code other than 0. With --dir, the directory is created if it is missing.
 ///
-/// Every line of the input becomes one record, without its newline. Text after the last newline becomes a
-/// record too. A line may have up to 16 MiB, and must fit into a segment. The command skips a line that cannot be
-/// stored, says so, and ends with an exit code other than 0.
+/// Lines are sent as soon as they arrive, in batches of up to 512 lines or 256 KiB (32 KiB with
+/// --server and without --stream).
 ///
-/// Lines are stored as soon as they arrive, in batches of up to 512 lines or 256 KiB (32 KiB with --server).
-/// Up to 17 MiB may be on their way to the disk.
-///
-/// While no server takes lines, the command waits as long as its input is open. After SIGTERM or SIGINT, it stores what
-/// still arrives through a pipe, for a minute at most. A second signal ends it at once.
+/// While no server is available, the command retries as long as its input is open. After SIGTERM or
+/// SIGINT, it still stores what arrives through a pipe, for up to twice --timeout. A second signal
+/// stops it immediately.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::APPEND)]
 pub(crate) struct AppendArgs {
     #[command(flatten)]
     pub(crate) location: Location,
-    /// Append to this stream. It must exist, unless --create is given. Each batch of lines is stored whole or not at
-    /// all, and no batch is stored after one that has failed.
+    /// Stream to append to. It must exist, unless --create is given. Each batch of lines is atomic,
+    /// and no batch is stored after a failed one.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["producer", "print_lsn"])]
     pub(crate) stream: Option<String>,
-    /// Create the stream if there is none.
+    /// Create the stream if it does not exist.
     #[arg(long, requires = "stream")]
     pub(crate) create: bool,
     /// File to read the lines from. `-` is standard input. [default: -]
     #[arg(long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
-    /// Directory that keeps the lines until the servers have them, up to 1 GiB. The command reads on while no server takes
-    /// lines. If it ends before they do, the next start with the same directory sends the rest first. Each line is stored
-    /// once, also after a crash. A damaged buffer is repaired, and its lost lines are reported. Only with --server.
+    /// Spool up to 1 GiB of lines in this directory while no server is available. The next run with
+    /// the same directory sends the remaining lines first. Each line is stored exactly once, even
+    /// after a crash. Only with --server.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["producer", "print_lsn"])]
     pub(crate) buffer: Option<PathBuf>,
-    /// File to which skipped lines are added. A stream with the content type application/json skips lines that are no JSON.
+    /// File to which skipped lines are appended. A stream with the content type application/json
+    /// skips lines that are not valid JSON.
     #[arg(long, value_name = "FILE")]
     pub(crate) rejected: Option<PathBuf>,
-    /// Time that the command waits for servers after its input has ended. If no server takes lines for this long, it fails.
-    /// After SIGTERM it waits twice this time for the end of its input. [default: 30]
+    /// How long to wait for an available server after the input has ended. [default: 30]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=86_400))]
     pub(crate) timeout: Option<u64>,
-    /// Level at which a record counts as acknowledged. Before it ends, the command always waits until all
-    /// records are durable (--dir) or acknowledged (--server). [default: local with --dir, quorum with
-    /// --server]
+    /// Acknowledgement level. At every level, the command exits only when all records are durable
+    /// (--dir) or acknowledged (--server). [default: local with --dir, quorum with --server]
     #[arg(long, value_parser = one_of(ACKS), env = "CAIRNLOG_ACK")]
     pub(crate) ack: Option<Ack>,
     /// Print the LSN of each record as soon as it is acknowledged, one per line. If standard output is
     /// closed, the command continues without printing.
     #[arg(long)]
     pub(crate) print_lsn: bool,
-    /// Name of this input, to append every line exactly once. After a failure, run the command again with
-    /// the same name and the same input. 1 to 16 characters of A-Z a-z 0-9 . _ -
+    /// Idempotent producer ID, to append each line exactly once: 1 to 16 characters of A-Z a-z 0-9
+    /// . _ -
     ///
-    /// The command skips as many lines as the log already holds under the name, and appends the rest. So
-    /// use a new name for each input. An input is refused if it has fewer lines than the log holds, or if
-    /// the last line to skip differs from the stored one. Other lines are not compared. Every line must end
-    /// with a newline.
+    /// After a failure, run the command again with the same ID and the same input. It skips as many
+    /// lines as the log already has from that ID, and appends the rest. So use a new ID for each
+    /// input.
     ///
-    /// With --dir, the command searches the log backward from its newest segment; with --print-lsn it reads
-    /// all of it. Servers remember the 16,384 producers that appended last, clients without a name
-    /// included. They refuse a name that they have forgotten.
+    /// The input is rejected if it has fewer lines than are stored, or if the last skipped line
+    /// differs from the stored one. Other lines are not compared. Every line must end with a
+    /// newline.
+    ///
+    /// With --dir, the command searches the log backward for the ID; with --print-lsn, it reads the
+    /// whole log. Servers remember a limited number of producers, and reject an ID that they have
+    /// evicted.
     #[arg(long, value_name = "ID", value_parser = parse_producer)]
     pub(crate) producer: Option<u128>,
     #[command(flatten)]
@@ -109,61 +111,65 @@ fn parse_log_id(text: &str) -> Result<u128, String> {
 const VISIBILITIES: &[Choice<Visibility>] = &[
     Choice {
         name: "committed",
-        help: "Committed records. They never leave the log",
+        help: "Committed records, which a failover cannot remove",
         value: Visibility::Committed,
     },
     Choice {
         name: "linearizable",
-        help: "Committed records, with every record that was acknowledged at `quorum` before the \
-               read. Only the leader answers",
+        help: "Committed records, including every record that was acknowledged at `quorum` before \
+               the read. Only the leader serves such reads",
         value: Visibility::Linearizable,
     },
     Choice {
         name: "durable",
-        help: "Records that are durable on the server that answers. A change of leader may remove \
-               them from the log",
+        help: "Records that are durable on the responding server. A failover may remove them",
         value: Visibility::Durable,
     },
 ];
 
-/// Print records to standard output.
+/// Print the records of a stream or a log, or follow new ones.
 ///
-/// With --dir, prints the durable records, also while another process writes to the log. If no process has
-/// the log open, prints what recovery would keep. Read-only.
+/// With --server, the command prints committed records, unless --visibility selects others.
 ///
-/// With --server, prints the committed records, unless --visibility says otherwise.
+/// With --dir, it prints durable records, even while another process writes to the log. If no
+/// process has the log open, it prints what crash recovery would keep. It never changes the log.
 ///
-/// At damage, the command prints everything before it and stops with exit code 1.
+/// At a corrupt record, the command stops with exit code 1.
+///
+/// With `--format json`, each record has `lsn`, `epoch`, `time_ms`, and `data` or `data_base64`.
+/// With --stream, it also has its offset as `sequence`. Without --stream, a record that describes a
+/// change, such as the creation of a stream, has `"operation":true`, and with --dir, a record of a
+/// stream has the name as `stream`.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::READ)]
 pub(crate) struct ReadArgs {
     #[command(flatten)]
     pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
-    /// Print the records of this stream. --from, --to and `sequence` in JSON are then numbers in the stream, which
-    /// begin with 0.
+    /// Stream to read. [default: the whole log]
     #[arg(long, value_name = "NAME",
           conflicts_with_all = ["visibility", "min_lsn", "log_id", "salvage"])]
     pub(crate) stream: Option<String>,
-    /// Begin where this consumer of the stream continues: see `stream commit`.
+    /// Start at the committed offset of this consumer. Reading does not commit: see `stream
+    /// commit`.
     #[arg(long, value_name = "NAME", requires = "stream", conflicts_with_all = ["from", "since"])]
     pub(crate) consumer: Option<String>,
-    /// First record to print. The next LSN of the log is allowed, and prints nothing. [default: the oldest
-    /// record]
-    #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
+    /// First record to print: an offset with --stream, otherwise an LSN. The number of the next
+    /// record to be appended is also valid. [default: the oldest record]
+    #[arg(long, value_name = "NUMBER", value_parser = parse_lsn)]
     pub(crate) from: Option<Lsn>,
-    /// Record to stop before: it is not printed. [default: the end of the log]
-    #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
+    /// Stop before this record: an offset with --stream, otherwise an LSN. [default: the end]
+    #[arg(long, value_name = "NUMBER", value_parser = parse_lsn)]
     pub(crate) to: Option<Lsn>,
-    /// First time to print: records that were appended at or after it. For example 14:03, yesterday 14:03,
-    /// 2026-12-22T14:03:00Z or 2h30m ago. Local time, unless it has a zone. A time of day alone means its latest
-    /// occurrence. With --from, the later start counts. [default: the oldest record]
+    /// Print the records that were appended at or after this time, for example 14:03, "2h30m ago"
+    /// or 2026-12-22T14:03:00Z. A time without a zone is local time. With --from, the later start
+    /// applies. [default: the oldest record]
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     pub(crate) since: Option<Moment>,
-    /// Time to stop before: records that were appended at or after it are not printed. Takes the same forms as
-    /// --since. With --to, the earlier end counts. With --follow and a time in the future, the command ends when a
-    /// record arrives at or after that time. [default: the end of the log]
+    /// Print only the records that were appended before this time. With --to, the earlier end
+    /// applies. With --follow and a future time, the command exits when the first later record
+    /// arrives. [default: the end]
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     pub(crate) until: Option<Moment>,
     /// Maximum number of records to print. [default: no limit]
@@ -172,54 +178,57 @@ pub(crate) struct ReadArgs {
     /// Output format.
     #[arg(long, value_enum, default_value_t = RecordFormat::Raw)]
     pub(crate) format: RecordFormat,
-    /// Records to print. Only with --server. [default: committed]
+    /// Read consistency. Only with --server. [default: committed]
     #[arg(long, value_parser = one_of(VISIBILITIES))]
     pub(crate) visibility: Option<Visibility>,
-    /// Wait until the server has every record below this LSN, then print. Use it to read from one server
-    /// what you wrote through another. Only with --server.
+    /// Wait until the server has every record below this LSN. Use it to read your own writes from
+    /// another server. Only with --server.
     #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
     pub(crate) min_lsn: Option<Lsn>,
-    /// Wait for more records at the end of the log.
+    /// At the end, wait for new records, like `tail -f`.
     #[arg(long)]
     pub(crate) follow: bool,
-    /// Id of the log, as `status` shows it. Exit code 1 if the log is another one: it was emptied and begun
-    /// again, and the same LSN is another record. Only with --server.
+    /// Expected ID of the log, as shown by `status --verbose`. The exit code is 1 if the log was
+    /// recreated, so that its LSNs refer to other records. Only with --server.
     #[arg(long, value_name = "ID", value_parser = parse_log_id)]
     pub(crate) log_id: Option<u128>,
-    /// Skip damaged records, and records that a repair marked as lost. Print the others, and report which were
-    /// skipped. Exit code 1 if any were. Only with --dir.
+    /// Skip and report corrupt records, and records that a repair has marked as lost. The exit code
+    /// is 1 if any were skipped. Only with --dir.
     #[arg(long, conflicts_with = "follow")]
     pub(crate) salvage: bool,
 }
 
-/// Run a command for records of streams, and store what it has processed.
+/// Process streams as a work queue: run a command for each batch.
 ///
-/// Start it on as many machines as you like: each record goes to one of them. A run gets records of one stream on its
-/// standard input. If it ends with exit code 0, its records count as processed, and --results stores the lines that it
-/// has printed together with that: each record has one result, whatever fails. With another exit code, other runs get the
-/// records after a pause, from then on one by one. So the command may see a record several times.
+/// Workers with the same --consumer form a consumer group, on any number of machines. Each batch
+/// goes to one worker, which runs COMMAND with the records on its standard input. A batch has
+/// records of one stream.
 ///
-/// A run has also failed if its process group gets a signal, or if it uses the terminal. If the worker dies, the process
-/// group is killed. A record with a newline gets a run of its own, unless --format is json.
+/// If COMMAND exits with code 0, the worker commits the consumer offset, atomically with the output
+/// for --results. Otherwise the records are retried one at a time, after a backoff. So results are
+/// committed exactly once, and processing is at-least-once.
 ///
-/// The command finds the name of the stream in the variable WORK_STREAM, and in WORK_ATTEMPT how often the first record
-/// was given to a run.
+/// A run also fails if its process group receives a signal, or if it uses the terminal. If the
+/// worker dies, the process group is killed. A record that contains a newline gets its own run,
+/// unless --format is json.
 ///
-///   cairnlog work --consumer mailer --prefix orders/ -- ./send-mails
+/// COMMAND gets two environment variables: WORK_STREAM is the name of the stream, and WORK_ATTEMPT
+/// is the delivery count of the first record.
 ///
-/// SIGTERM and SIGINT end it after the current run. A second signal ends that too, and gives its records back.
+/// On SIGTERM or SIGINT, the worker exits after the current run. A second signal aborts that run,
+/// and releases its records to other workers.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, mut_args(require_servers))]
+#[command(verbatim_doc_comment, after_help = examples::WORK, mut_args(require_servers))]
 pub(crate) struct WorkArgs {
     #[command(flatten)]
     pub(crate) cluster: Cluster,
     #[command(flatten)]
     pub(crate) log: WhichLog,
-    /// Name of the job. All its workers use the same one. A new name begins with the oldest records.
+    /// Name of the consumer group. A new group starts at the oldest records.
     #[arg(long, value_name = "NAME")]
     pub(crate) consumer: String,
-    /// Process the streams whose names begin with this text.
-    #[arg(long, value_name = "TEXT", required_unless_present = "stream")]
+    /// Process all streams whose names start with this prefix.
+    #[arg(long, value_name = "PREFIX", required_unless_present = "stream")]
     pub(crate) prefix: Option<String>,
     /// Process this stream.
     #[arg(long, value_name = "NAME", conflicts_with = "prefix")]
@@ -228,48 +237,49 @@ pub(crate) struct WorkArgs {
     #[arg(long, value_name = "RECORDS", default_value_t = 1000,
           value_parser = value_parser!(u64).range(1..=1000))]
     pub(crate) count: u64,
-    /// Store each line that the command prints as a record of this stream, which is created if it is missing. The lines of
-    /// a run that fails are dropped. [default: standard output]
+    /// Append each output line of the command to this stream, which is created if it is missing.
+    /// The output of a failed run is discarded. [default: standard output]
     #[arg(long, value_name = "NAME")]
     pub(crate) results: Option<String>,
-    /// Stream for records that have failed as often as --attempts says. Without it, they are tried again and again, and
-    /// later records of their stream wait. The stream origins/NAME tells the stream and number of each.
+    /// Dead-letter stream for records that have failed --attempts times. The stream origins/NAME
+    /// gets the source stream and offset of each. Without this flag, a record is retried forever,
+    /// and blocks the later records of its stream.
     #[arg(long, value_name = "NAME")]
     pub(crate) failed: Option<String>,
-    /// Number of runs that may fail with a record before it goes to the stream of --failed. In at least one of them, the
-    /// record is alone.
+    /// Number of failed attempts after which a record goes to the dead-letter stream. In at least
+    /// one attempt, the record is processed alone.
     #[arg(long, value_name = "RUNS", default_value_t = 3, requires = "failed",
           value_parser = value_parser!(u32).range(1..))]
     pub(crate) attempts: u32,
-    /// A run that takes longer is ended, and has failed.
+    /// Time limit for one run. After it, the command is terminated, and the attempt counts as
+    /// failed.
     #[arg(long, value_name = "SECONDS", default_value = "3600",
           value_parser = seconds(1..=u64::MAX / 1000))]
     pub(crate) timeout: u64,
-    /// End when there is no work, or with an error after 30 s without a server.
+    /// Exit when there is no work left. Fail if no server is available for 30 s.
     #[arg(long)]
     pub(crate) once: bool,
-    /// Format of the records.
+    /// Format in which the command receives the records. `json` includes the offset as `sequence`.
     #[arg(long, value_enum, default_value_t = RecordFormat::Raw)]
     pub(crate) format: RecordFormat,
-    /// Command with its arguments.
+    /// Command to run, with its arguments.
     #[arg(value_name = "COMMAND", last = true, required = true)]
     pub(crate) command: Vec<String>,
 }
 
-/// Measure how fast records become durable.
+/// Measure the throughput and latency of appends.
 ///
-/// Appends random records. Before it measures, it warms up for 0.5 s.
+/// Appends random records, and starts to measure after a warm-up of 0.5 s. Latency is the time from
+/// the call to the acknowledgement. 1 MB is 10^6 bytes of records.
 ///
-/// With --dir, it first fills the log up to --retain-bytes (for 10 s at most), and then deletes old segments
-/// while it appends. So it measures recycled segments, as in a log that has run for long, and does not fill the
-/// disk. The log stays in the directory. If the log holds other records, nothing is deleted unless you
-/// give --retain-bytes.
+/// With --dir, the command first fills the log up to --retain-bytes (for at most 10 s), and deletes
+/// old segments while it measures. So it measures recycled segments, as in a long-running log, and
+/// does not fill the disk. The log stays in the directory. If the log has other records, nothing is
+/// deleted unless you specify --retain-bytes.
 ///
 /// With --server, the records stay in the log of the servers.
-///
-/// Latency is the time from the call to the acknowledgement. 1 MB is 10^6 bytes of records.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::BENCH)]
 pub(crate) struct BenchArgs {
     #[command(flatten)]
     pub(crate) target: Target,
@@ -294,8 +304,8 @@ pub(crate) struct BenchArgs {
     /// Acknowledgement level to measure. [default: local with --dir, quorum with --server]
     #[arg(long, value_parser = one_of(ACKS), env = "CAIRNLOG_ACK")]
     pub(crate) ack: Option<Ack>,
-    /// Log size above which the oldest segments are deleted, also records that are not from `bench`. Only with --dir.
-    /// [default: 256 MiB, or none if the log holds other records]
+    /// Delete the oldest segments while the log is larger than this, including records that `bench`
+    /// did not write. Only with --dir. [default: 256 MiB, or no limit if the log has other records]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) retain_bytes: Option<u64>,
     /// Size of new segment files, 64 KiB to 4 GiB. Only with --dir.

@@ -34,8 +34,8 @@ fn the_reference_matches_the_flags() {
     );
 }
 
-/// A flag that so many commands take has its row in a table for all of them.
-const COMMON: usize = 4;
+/// A flag that at least this many commands share is listed once, in the table of common flags.
+const COMMON_COMMANDS_MIN: usize = 4;
 
 /// All commands, in the order of `--help`.
 fn commands() -> String {
@@ -43,30 +43,25 @@ fn commands() -> String {
     root.build();
     let serve = rows(root.find_subcommand("serve").expect("a command"));
     let listed = listed(&root);
-    let mut all: Vec<String> = listed.iter().flat_map(|command| rows(command)).collect();
-    all.sort_unstable();
-    // Each flag has one row there: the one of most commands.
-    let mut common: BTreeMap<Option<&str>, (usize, &String)> = BTreeMap::new();
-    for same in all.chunk_by(|a, b| a == b).filter(|same| same.len() >= COMMON) {
-        let row = common.entry(same[0].split('|').nth(1)).or_insert((0, &same[0]));
-        *row = (*row).max((same.len(), &same[0]));
-    }
-    let common: Vec<&String> = common.into_values().map(|(_, row)| row).collect();
-    // It may say more than that of a command.
+    let common = common_rows(&listed);
+    // The common row may say more than the row of a command.
     let is_common = |row: &&String| {
         common.iter().any(|common| common.starts_with(row.trim_end_matches([' ', '|', '\n'])))
     };
-    let mut text = "\n### Common flags\n".to_owned();
-    write_table(&mut text, common.iter().copied());
+    let mut text = "\nStart a server, which most examples on this page use:\n".to_owned();
+    write_examples(&mut text, &root);
+    text.push_str("\n### Common flags\n");
+    write_table(&mut text, common.iter());
     for command in listed {
         let name = command.get_bin_name().unwrap_or_default();
         let about = command.get_long_about().or(command.get_about()).map(ToString::to_string);
         // Writing to a string does not fail.
         let _ = write!(text, "\n### {name}\n\n{}\n", markdown(&about.unwrap_or_default()));
+        write_examples(&mut text, command);
         let mut rows = rows(command);
         if command.get_name() == "config" {
             rows.retain(|row| !serve.contains(row));
-            text.push_str("\nTakes every flag of `cairnlog serve`, and:\n");
+            text.push_str("\nIn addition to the flags of `cairnlog serve`:\n");
         }
         let (shared, own): (Vec<_>, Vec<_>) = rows.iter().partition(is_common);
         if !own.is_empty() {
@@ -81,6 +76,46 @@ fn commands() -> String {
     text
 }
 
+/// The rows of the table of common flags. If a flag has several texts, the most frequent one wins.
+fn common_rows(commands: &[&Command]) -> Vec<String> {
+    let mut all: Vec<String> = commands.iter().flat_map(|command| rows(command)).collect();
+    all.sort_unstable();
+    let mut common: BTreeMap<Option<&str>, (usize, &String)> = BTreeMap::new();
+    for same in all.chunk_by(|a, b| a == b).filter(|same| same.len() >= COMMON_COMMANDS_MIN) {
+        let row = common.entry(same[0].split('|').nth(1)).or_insert((0, &same[0]));
+        *row = (*row).max((same.len(), &same[0]));
+    }
+    common.into_values().map(|(_, row)| row.clone()).collect()
+}
+
+/// Writes each example of a command as a code block. Its comment becomes the sentence before it.
+fn write_examples(text: &mut String, command: &Command) {
+    let Some(help) = command.get_after_help().map(ToString::to_string) else { return };
+    let (_heading, examples) = help.split_once('\n').expect("examples follow a heading");
+    for example in examples.split("\n\n") {
+        let mut code = String::new();
+        for line in example.lines() {
+            let line = line.strip_prefix("  ").expect("examples are indented");
+            match line.strip_prefix("# ") {
+                Some(comment) => text.extend(["\n", comment, ":\n"]),
+                None => code.extend([line, "\n"]),
+            }
+        }
+        text.extend(["\n```sh\n", &code, "```\n"]);
+    }
+}
+
+/// Only the texts in `examples` are run by a test, so a description must not contain a command.
+#[test]
+fn descriptions_have_no_examples() {
+    let root = Args::command();
+    for command in listed(&root) {
+        let about = command.get_long_about().map(ToString::to_string).unwrap_or_default();
+        let is_example = |line: &str| line.starts_with("  ") && line.contains("  cairnlog ");
+        assert!(!about.lines().any(is_example), "{about}");
+    }
+}
+
 /// A command's subcommands, each followed by its own.
 fn listed(command: &Command) -> Vec<&Command> {
     let subcommands = command.get_subcommands().filter(|command| command.get_name() != "help");
@@ -92,12 +127,17 @@ fn write_table<'a>(text: &mut String, rows: impl Iterator<Item = &'a String>) {
     text.extend(rows.map(String::as_str));
 }
 
-/// A help text as Markdown: lines with an indentation of two spaces become a code block.
+/// A help text as Markdown: lines with an indentation of two spaces become a text block, unless
+/// they continue a list item.
 fn markdown(help: &str) -> String {
     let mut text = String::new();
     let mut is_code = false;
+    let mut is_list_item = false;
     for line in help.trim_end().lines() {
-        let code = line.strip_prefix("  ").filter(|code| !code.starts_with(' '));
+        if !line.starts_with(' ') {
+            is_list_item = line.starts_with("- ");
+        }
+        let code = line.strip_prefix("  ").filter(|code| !code.starts_with(' ') && !is_list_item);
         if code.is_some() != is_code {
             text.push_str(if is_code { "```\n" } else { "\n```text\n" });
             is_code = !is_code;

@@ -14,104 +14,108 @@ use cairnlog_replication::lineage::others_of;
 use clap::{Arg, Args as ClapArgs, ValueEnum};
 
 use super::backup::UrlParser;
+use super::examples;
 use super::location::{DEFAULT_ADDRESS, parse_address};
 use super::peers::{Peer, PeerList, parse_node, parse_peers};
 use super::units::{milliseconds, parse_bytes, seconds};
 use super::values::{Format, LEVELS, Limits, Switch, one_of};
 
-/// Run a log server, alone or as a node of a cluster.
+/// Run a server, alone or as a node of a cluster.
 ///
-/// `cairnlog serve --dir DIR` is a complete server for clients on this machine. The directory is created if
-/// it is missing.
+/// With only --dir, the server accepts clients on this machine. For a cluster, start every node
+/// with a --peer for each node, including itself. Three or more nodes elect a leader, and fail over
+/// automatically.
 ///
-/// For a cluster, start every node with a --peer for each node, itself included. Three or more nodes elect
-/// a leader, and replace it when it fails.
-///
-/// Logs one event per line to standard error. Notifies systemd when ready (Type=notify). SIGTERM, SIGINT and
-/// SIGHUP stop the server after it has flushed everything, with exit code 0. Exit code 3 means that the
-/// storage failed.
+/// The server logs one event per line to standard error, and notifies systemd when it is ready
+/// (Type=notify). On SIGTERM, SIGINT or SIGHUP, it flushes everything and exits with code 0. Exit
+/// code 3 means that the storage failed.
 ///
 /// HTTP paths:
-///   /                a page with the streams and the cluster
+///   /                the web UI
+///   /v1/streams      the JSON API: create, list, append to and read streams
+///   /v1/log          atomic appends to several streams, reads by prefix, and work queues
 ///   /v1/stream/NAME  a stream, for clients of the Durable Streams protocol
-///   /livez           whether this process works, whatever the other nodes do
-///   /readyz          whether this node can serve clients
-///   /status          the state of the node, as JSON
+///   /livez           liveness probe: whether this process works, regardless of other nodes
+///   /readyz          readiness probe: whether this node can serve clients
+///   /status          the status of the node, as JSON
 ///   /metrics         metrics for Prometheus
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, mut_args(with_variable))]
+#[command(verbatim_doc_comment, after_help = examples::SERVE, mut_args(with_variable))]
 pub(crate) struct ServeArgs {
-    /// Configuration file in TOML. Flags and environment variables take precedence. Its keys are the names
-    /// of the flags, with `_` for `-`: `segment_bytes = "64MiB"`. `peer` takes a list.
+    /// Configuration file in TOML. Its keys are the names of the flags, with `_` for `-`:
+    /// `segment_bytes = "64MiB"`. `peer` is a list. Flags and environment variables override the
+    /// file.
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Directory of the log. Required.
+    /// Data directory. Required. It is created if it is missing.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Number of this node, 1 or greater.
+    /// ID of this node, 1 or greater.
     #[arg(long, value_name = "N", default_value = "1", value_parser = parse_node)]
     pub(crate) node_id: NodeId,
-    /// Address for clients and other nodes, QUIC over UDP. If it is a name without an address of this machine,
-    /// the server listens on all its addresses. [default: the first address of this node's --peer, or
-    /// 127.0.0.1:7400]
+    /// Address for clients and other nodes (QUIC over UDP). If a host name does not resolve to this
+    /// machine, the server listens on all addresses. [default: the first address of this node's
+    /// --peer, or 127.0.0.1:7400]
     #[arg(long, value_name = "ADDR", value_parser = parse_address)]
     listen: Option<String>,
-    /// Address for HTTP: streams and a page at /, and /livez, /readyz, /status and /metrics for monitoring. Other machines
-    /// reach streams and the page only over https, with --tls-dir and --token-file.
+    /// Address for the HTTP API, the web UI, health checks and metrics. Other machines can use the
+    /// API and the web UI only over HTTPS, which requires --tls-dir and --token-file.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7480", value_parser = parse_address)]
     pub(crate) http: String,
-    /// Directory with the certificates of this node: `node-N`, if made by `cairnlog cert dev`. Without it,
-    /// the server accepts only clients on this machine, with a temporary certificate.
+    /// Directory with the TLS certificate of this node. `cairnlog cert dev` creates it as `node-N`.
+    /// Without it, the server uses a temporary certificate, and accepts only clients on this
+    /// machine.
     #[arg(long, value_name = "DIR")]
     pub(crate) tls_dir: Option<PathBuf>,
-    /// File with the tokens for streams and the page over HTTP, made by `cairnlog token`. A changed file is used within
-    /// 5 s. Without it, only programs on this machine may use them.
+    /// File with the access tokens for the HTTP API and the web UI, created by `cairnlog token`.
+    /// Changes take effect within 5 s. Without it, only programs on this machine have access.
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// Number and addresses of a node, up to 16 addresses. Repeat the flag for each node, this one
-    /// included: up to 12 nodes. Or give several nodes at once, separated by spaces or commas.
+    /// ID and addresses of a node. Repeat the flag for each node, including this one, or list
+    /// several nodes, separated by spaces or commas.
     #[arg(long = "peer", value_name = "ID=ADDR[,ADDR]", value_parser = parse_peers)]
     peers: Vec<PeerList>,
-    /// Number of the node that votes but keeps no log. Use it with exactly three --peer: if one of the two
-    /// replicas fails, the other continues alone until the first is back. Set it on all nodes.
+    /// ID of the witness: a node that votes, but stores no records. It requires exactly three nodes
+    /// in --peer. If one of the two replicas fails, the other continues alone. Set it on all nodes.
     #[arg(long, value_name = "ID", value_parser = parse_node)]
     pub(crate) witness: Option<NodeId>,
-    /// Join a cluster that continued without this node (`promote --force`, `rollback` or `restore`).
+    /// Rejoin a cluster that continued without this node (after `promote --force`, `rollback` or
+    /// `restore`).
     ///
-    /// The server renames its directory to DIR.lineage-..., which keeps all its records, and copies the log
-    /// from the other nodes. Needed for one start only. The server waits until a peer confirms that it
-    /// continued without this node, or all peers deny it.
+    /// The server renames its directory to DIR.lineage-..., which keeps the old records, and copies
+    /// the log from the other nodes. It first waits until one peer confirms that the cluster
+    /// continued without this node, or all peers deny it. The flag is needed for one start only.
     #[arg(long)]
     pub(crate) adopt: bool,
-    /// Method of choosing the leader. Use the same on all nodes. [default: etcd with --etcd; quorum with
-    /// three or more nodes, or if the directory used it before; otherwise manual]
+    /// How the leader is elected. Use the same value on all nodes. [default: etcd with --etcd;
+    /// quorum with three or more nodes, or if the directory used it before; otherwise manual]
     #[arg(long, value_enum)]
     coordination: Option<Coordination>,
-    /// Client URLs of an etcd cluster (3.4 or later) that you already run, for example
-    /// http://10.0.0.1:2379. One of these URLs that answers is enough, as long as etcd has a quorum. While etcd is down, everything works except
-    /// changes of leader or members.
+    /// Client URLs of an existing etcd cluster (3.4 or later), for example http://10.0.0.1:2379.
+    /// One reachable URL is enough. While etcd is down, everything works except failover and
+    /// membership changes.
     #[arg(long = "etcd", value_name = "URL[,URL]", value_delimiter = ',')]
     pub(crate) etcd_urls: Vec<String>,
-    /// Key in etcd that stores which node leads. Use the same on all nodes of a cluster, and another one
-    /// for each cluster.
+    /// Key in etcd that stores the current leader. Use the same key on all nodes of a cluster, and
+    /// a different key for each cluster.
     #[arg(long, value_name = "KEY", default_value = "/cairnlog/register")]
     pub(crate) etcd_key: String,
-    /// Directory with the certificates for https URLs: `ca.pem` of etcd's authority, and `cert.pem` and
-    /// `key.pem` of this client.
+    /// Directory with the certificates for https URLs of etcd: `ca.pem` of etcd's CA, and
+    /// `cert.pem` and `key.pem` of this client.
     #[arg(long, value_name = "DIR")]
     pub(crate) etcd_tls_dir: Option<PathBuf>,
-    /// User of etcd, if etcd has authentication on. It needs read and write access to the key.
+    /// User name for etcd authentication. The user needs read and write permission for the key.
     #[arg(long, value_name = "NAME")]
     pub(crate) etcd_user: Option<String>,
-    /// File with the password of this user. A changed file is used without a restart.
+    /// File with the password of --etcd-user. Changes take effect without a restart.
     #[arg(long, value_name = "FILE")]
     pub(crate) etcd_password_file: Option<PathBuf>,
-    /// Copy the log to this backup all the time: a path, file:///path or s3://bucket/prefix, with the keys that
-    /// `cairnlog backup --help` describes. Use the same on all nodes: the leader copies. Retention waits for it as
-    /// for a follower. `status` shows how old the backup is.
+    /// Back up the log continuously to a path, file:///path or s3://bucket/prefix. For credentials,
+    /// see `cairnlog backup --help`. Set the same URL on all nodes: the leader uploads. Retention
+    /// waits for the backup as for a follower.
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     pub(crate) backup_to: Option<BackupUrl>,
-    /// Time between two copies of the newest records to the backup, 1 to 86400. [default: 2]
+    /// Interval at which new records are copied to the backup, 1 to 86400. [default: 2]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=86400))]
     pub(crate) backup_interval_seconds: Option<u64>,
     /// Format of the events on standard error. Each event is one line, with its time in UTC.
@@ -122,58 +126,61 @@ pub(crate) struct ServeArgs {
     pub(crate) log_level: Level,
     #[command(flatten)]
     pub(crate) limits: Limits,
-    /// How far `rollback` reaches back at least, for example 7d. Records that were deleted or have expired in their streams
-    /// stay on the disk as long. --retain-bytes, --retain-seconds and a full disk do not wait for it.
+    /// How long deleted and expired records of streams stay on disk, so that `rollback` can bring
+    /// them back, for example 7d. --retain-bytes, --retain-seconds and a full disk can remove them
+    /// earlier.
     #[arg(long, value_name = "SECONDS", default_value = "1d", value_parser = seconds(0..=u64::MAX))]
     pub(crate) undo_seconds: u64,
-    /// Pack old segments: they then take about a quarter of their space, and much less if clients append one record at a time.
-    /// Versions without packing refuse the directory until `cairnlog unpack`. New objects of --backup-to are compressed, too:
-    /// turn it on when all nodes have a version with packing, because others cannot continue such a backup.
+    /// Compress old segments, and new objects of --backup-to. Turn it on only when all nodes
+    /// support compression: older versions cannot continue such a backup, and open the directory
+    /// only after `cairnlog unpack`.
     #[arg(long, value_enum, default_value_t = Switch::Off)]
     pub(crate) pack: Switch,
-    /// Use the files of deleted segments again. The text of their records stays in them until they are full. With `off`,
-    /// these files are deleted.
+    /// Recycle the files of deleted segments. Deleted records stay readable in such a file until
+    /// they are overwritten. With `off`, the files are deleted.
     #[arg(long, value_enum, default_value_t = Switch::On)]
     pub(crate) reuse_files: Switch,
-    /// Maximum read rate of the scrub, which finds damage and writes parity files. While records are
-    /// appended, it uses 1/32 of the rate, and more if many segments wait. 0 turns both off. [default: 64MiB]
+    /// Maximum read rate of the scrub, which detects corruption and writes parity files. The scrub
+    /// slows down while clients append. 0 turns off scrubbing and parity. [default: 64MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) scrub_bytes_per_second: Option<u64>,
-    /// Time between two scrubs of all sealed segments, 1 to 315360000 (10 years). The first one is up to a quarter earlier.
-    /// [default: 86400, a day]
+    /// Interval between scrubs of all sealed segments, 1 to 315360000 (10 years). The first scrub
+    /// starts up to 25 % earlier. [default: 86400, a day]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=315_360_000))]
     pub(crate) scrub_interval_seconds: Option<u64>,
-    /// Time between two heartbeats of the leader, 1 to 60000. Unless --coordination is manual, the
-    /// followers replace a leader after 5.6 missed heartbeats. [default: 40]
+    /// Interval between the leader's heartbeats, 1 to 60000. The election timeout is 5.6 intervals.
+    /// With `--coordination manual`, there are no automatic elections. [default: 40]
     #[arg(long, value_name = "MILLISECONDS", value_parser = milliseconds(1..=60_000))]
     pub(crate) heartbeat_ms: Option<u64>,
-    /// Time without progress of a quorum after which the leader acknowledges `quorum` and `all` at `local`. Each answer
-    /// says so, until a quorum has caught up. These records are lost if another node takes over first. Useful only with
-    /// --coordination manual: otherwise a leader without a quorum steps down after 20 heartbeats. [default: wait for the quorum]
+    /// If no quorum has responded for this long, acknowledge `quorum` and `all` appends at `local`
+    /// until a quorum has caught up. Responses report the lower level. A failover can lose these
+    /// records. Useful only with `--coordination manual`: otherwise a leader without a quorum steps
+    /// down after 20 heartbeats. [default: wait for the quorum]
     #[arg(long, value_name = "MILLISECONDS", value_parser = milliseconds(1..=u64::MAX))]
     pub(crate) degrade_after_ms: Option<u64>,
-    /// Size of old segments that the leader keeps, in spite of retention, for followers that still need
-    /// them. A follower further behind starts over with the leader's oldest segment. [default: 1 GiB]
+    /// Maximum size of the old segments that the leader keeps beyond retention for lagging
+    /// followers. A follower that lags more discards its log, and starts again at the leader's
+    /// oldest segment. [default: 1 GiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) retain_for_followers_bytes: Option<u64>,
-    /// Data in flight to each follower, 64 KiB or more. A follower further behind is served from disk.
-    /// [default: 16 MiB]
+    /// Maximum data in flight to each follower, 64 KiB or more. A follower that lags more is served
+    /// from disk. [default: 16 MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) window_bytes: Option<u64>,
-    /// Memory for all clients together, 156 MiB or more (less with short segments). When it is used up,
-    /// clients wait. The server accepts one client for each 299 KiB of it, and at most 1,024. [default:
-    /// 320MiB]
+    /// Memory for all clients together, 156 MiB or more (less with small segments). When it is used
+    /// up, the server applies backpressure. It accepts one connection per 299 KiB, and at most
+    /// 1,024. [default: 320MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) client_memory_bytes: Option<u64>,
     /// Bandwidth of the network. It determines the size of network buffers. [default: 125000000, 1 Gbit/s]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) bandwidth_bytes_per_second: Option<u64>,
-    /// Longest round trip to another node, 1 to 60000. It determines network buffers, and timeouts between
-    /// nodes. If it is over 50, set it on all nodes. [default: 20]
+    /// Longest round-trip time to another node, 1 to 60000. Network buffers and timeouts are
+    /// derived from it. Set it on all nodes if a round trip takes more than 50 ms. [default: 20]
     #[arg(long, value_name = "MILLISECONDS", value_parser = milliseconds(1..=60_000))]
     pub(crate) round_trip_ms: Option<u64>,
-    /// Hand several packets to the kernel at once (generic segmentation offload). Turn it off if packets
-    /// get lost: some network cards do not support it correctly. [default: on]
+    /// Pass several packets to the kernel at once (generic segmentation offload). Turn it off if
+    /// packets get lost: some network cards implement it incorrectly. [default: on]
     #[arg(long, value_enum)]
     pub(crate) gso: Option<Switch>,
 }
@@ -189,18 +196,15 @@ fn with_variable(arg: Arg) -> Arg {
     arg.env(variable)
 }
 
-/// Print the effective configuration of `serve`, or validate it.
+/// Print or validate the configuration of `serve`.
 ///
-/// Takes the flags, environment variables and configuration file of `serve`. Prints each setting as a line of
-/// such a file, with its source. Settings without a value are comments.
-///
-/// To write a file to start from, and to validate it:
-///   cairnlog config > serve.toml
-///   cairnlog config check --config serve.toml
+/// Accepts the flags, environment variables and configuration file of `serve`. Prints the effective
+/// settings as a configuration file, with the source of each value. Settings without a value are
+/// commented out.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, after_help = examples::CONFIG)]
 pub(crate) struct ConfigArgs {
-    /// Validate the configuration instead of printing it. Exit code 2 if `serve` would refuse it.
+    /// Validate the configuration instead of printing it. The exit code is 2 if it is invalid.
     #[arg(value_enum, value_name = "check")]
     pub(crate) question: Option<ConfigQuestion>,
     #[command(flatten)]
@@ -215,11 +219,12 @@ pub(crate) enum ConfigQuestion {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Coordination {
-    /// An operator chooses, with `cairnlog promote`. The first node leads a new cluster
+    /// An operator chooses the leader with `cairnlog promote`. In a new cluster, the first node
+    /// leads
     Manual,
-    /// The nodes choose, by a majority vote
+    /// The nodes elect the leader by majority vote
     Quorum,
-    /// The nodes choose, by a key in etcd (see --etcd)
+    /// The nodes elect the leader through a key in etcd (see --etcd)
     Etcd,
 }
 

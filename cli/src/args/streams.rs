@@ -4,29 +4,38 @@ use cairnlog_replication::StreamSettings;
 use cairnlog_replication::events::now_ms;
 use clap::{Args as ClapArgs, Subcommand};
 
+use super::examples;
 use super::location::Target;
 use super::moment::parse_moment;
 use super::units::{parse_bytes, seconds};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StreamCommand {
-    /// List streams by name, one per line: name, first and next number, bytes.
-    #[command(verbatim_doc_comment)]
+    /// List streams in the order of their names.
+    ///
+    /// Each line has the name, the range FIRST..NEXT of the offsets, and the size in bytes.
+    #[command(verbatim_doc_comment, after_help = examples::STREAM_LIST)]
     List {
         #[command(flatten)]
         target: Target,
-        /// Start of the names. [default: all streams]
-        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        /// List only the streams whose names start with this prefix. [default: all streams]
+        #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
         prefix: String,
     },
-    /// Create a stream. Settings that are not given are `none`.
+    /// Create a stream.
+    ///
+    /// By default, a stream has no content type and no retention limits, and never expires.
+    #[command(verbatim_doc_comment, after_help = examples::STREAM_CREATE)]
     Create {
         #[command(flatten)]
         stream: Stream,
         #[command(flatten)]
         settings: StreamSettingArgs,
     },
-    /// Change settings of a stream. Those that are not given stay, and `none` removes one.
+    /// Change the content type, retention or expiry of a stream.
+    ///
+    /// Settings that you do not specify keep their values. The value `none` clears a setting.
+    #[command(verbatim_doc_comment, after_help = examples::STREAM_SET)]
     #[command(mut_group("StreamSettingArgs", |settings| settings.required(true)))]
     Set {
         #[command(flatten)]
@@ -34,55 +43,66 @@ pub(crate) enum StreamCommand {
         #[command(flatten)]
         settings: StreamSettingArgs,
     },
-    /// Show a stream, with its settings and consumers.
+    /// Show the offsets and settings of a stream, and the lag of its consumers.
+    #[command(verbatim_doc_comment, after_help = examples::STREAM_INFO)]
     Info(Stream),
-    /// Close a stream: it takes no more records, and readers get its end.
+    /// Close a stream: it rejects further appends, and readers see its end.
+    #[command(verbatim_doc_comment, after_help = examples::STREAM_CLOSE)]
     Close(Stream),
-    /// Remove the oldest records of a stream.
+    /// Delete the records of a stream before an offset.
+    #[command(verbatim_doc_comment, after_help = examples::STREAM_TRIM)]
     Trim {
         #[command(flatten)]
         stream: Stream,
-        /// Number of the first record to keep.
-        #[arg(long, value_name = "NUMBER")]
+        /// Offset of the first record to keep.
+        #[arg(long, value_name = "OFFSET")]
         before: u64,
     },
-    /// Delete a stream with its records. Its name can be used again.
+    /// Delete a stream with its records and consumer offsets. The name can be reused.
+    #[command(verbatim_doc_comment, after_help = examples::STREAM_DELETE)]
     Delete(Stream),
-    /// Store how far a consumer has processed a stream. `info` shows all consumers, and how much they lack. Says so on
-    /// standard error if the position goes back.
-    #[command(verbatim_doc_comment)]
+    /// Commit or reset the offset of a consumer.
+    ///
+    /// `stream info` shows the offset and the lag of each consumer. If the offset moves backward,
+    /// the command prints a notice to standard error.
+    #[command(verbatim_doc_comment, after_help = examples::STREAM_COMMIT)]
     Commit {
         #[command(flatten)]
         stream: Stream,
         /// Name of the consumer.
         #[arg(long, value_name = "NAME")]
         consumer: String,
-        /// Number of the first record that it has not processed.
-        #[arg(long, value_name = "NUMBER")]
+        /// Offset of the next record that the consumer should process.
+        #[arg(long, value_name = "OFFSET")]
         next: u64,
-        /// Fail if the consumer has come further.
+        /// Fail instead of moving the consumer backward.
         #[arg(long)]
         forward: bool,
     },
-    /// List the consumers of the whole log, one per line: name, the first LSN that it has not processed, and how many
-    /// records it lacks.
+    /// List the consumers of the whole log.
+    ///
+    /// Each line has the name, the next LSN to process, and the lag in records.
     #[command(verbatim_doc_comment)]
     LogConsumers(Target),
-    /// Store how far a consumer has processed the whole log. `trim` keeps the records that it still needs.
+    /// Commit the offset (an LSN) of a consumer of the whole log.
+    ///
+    /// `cairnlog trim` keeps the records that such a consumer has not processed.
+    #[command(verbatim_doc_comment)]
     CommitLog {
         #[command(flatten)]
         target: Target,
         /// Name of the consumer.
         #[arg(long, value_name = "NAME")]
         consumer: String,
-        /// The first LSN that it has not processed.
+        /// LSN of the next record that the consumer should process.
         #[arg(long, value_name = "LSN")]
         next: u64,
-        /// Fail if the consumer has come further.
+        /// Fail instead of moving the consumer backward.
         #[arg(long)]
         forward: bool,
     },
-    /// Remove a consumer of a stream, or of the whole log.
+    /// Delete the offset of a consumer of a stream, or of the whole log.
+    #[command(verbatim_doc_comment, after_help = examples::STREAM_REMOVE_CONSUMER)]
     RemoveConsumer {
         /// Name of the stream. [default: none, for a consumer of the whole log]
         #[arg(value_name = "STREAM")]
@@ -93,10 +113,12 @@ pub(crate) enum StreamCommand {
         #[arg(long, value_name = "NAME")]
         consumer: String,
     },
-    /// Let streams and their records expire again, after the log was restored or cut back.
+    /// Resume the expiry of streams and records, which a restore or rollback has paused.
+    #[command(verbatim_doc_comment)]
     ResumeExpiry(Target),
-    /// Use the streams again after a repair has marked records as lost. Deleted streams may be back, and records may
-    /// be missing in others.
+    /// Make streams usable again after a repair has marked records as lost.
+    ///
+    /// Streams that were deleted may reappear, and other streams may lack records.
     #[command(verbatim_doc_comment)]
     AcceptLoss(Target),
 }
@@ -146,20 +168,23 @@ fn or_none<T>(
 /// The settings of a stream.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct StreamSettingArgs {
-    /// Type of the records, for their readers, for example application/json, or `none`.
+    /// Content type of the records, or `none`. With application/json, the stream accepts only valid
+    /// JSON.
     #[arg(long, value_name = "TYPE", value_parser = or_none(|text| Ok(text.to_owned())))]
     content_type: Option<Given<String>>,
-    /// Remove the oldest records while the stream is longer than this. Counts the records that are appended from now
-    /// on. `none` keeps everything.
+    /// Retention by size: delete the oldest records while the stream is larger than this. Only
+    /// records that are appended from now on count. `none` keeps everything.
     #[arg(long, value_name = "BYTES", value_parser = or_none(parse_size_limit))]
     keep_bytes: Option<Given<u64>>,
-    /// Remove records that are older than this, for example 7d. `none` keeps everything.
+    /// Retention by age: delete records that are older than this, for example 7d. `none` keeps
+    /// everything.
     #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 1000)))]
     keep_for: Option<Given<u64>>,
-    /// Delete the stream when nothing was appended to it for this long, or `none`.
+    /// Delete the stream after this long without an append or a read over HTTP. `none` turns this
+    /// off.
     #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 1000)))]
     expire_idle: Option<Given<u64>>,
-    /// Delete the stream at this time, for example 2026-12-31, or `none`.
+    /// Delete the stream at this time, for example 2030-12-31. `none` turns this off.
     #[arg(long, value_name = "TIME", value_parser = or_none(parse_future))]
     expire_at: Option<Given<u64>>,
 }

@@ -32,16 +32,16 @@ impl Switch {
 pub(crate) enum RecordFormat {
     /// The record, then a newline
     Raw,
-    /// One object per line: `lsn`, `epoch`, `time_ms` (milliseconds since 1970), and the record as `data`
-    /// (a string) if it is UTF-8, otherwise as `data_base64`
+    /// One object per line: `lsn`, `epoch`, `time_ms` (Unix time), and `data`, or `data_base64` if
+    /// the record is not UTF-8
     Json,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Text for people
+    /// Human-readable text
     Text,
-    /// JSON for programs
+    /// JSON, one object per line
     Json,
 }
 
@@ -67,12 +67,12 @@ pub(super) fn one_of<T: Copy + Send + Sync>(
 pub(super) const ACKS: &[Choice<Ack>] = &[
     Choice {
         name: "buffered",
-        help: "In memory: a crash before the write to disk loses the record",
+        help: "In memory only: a crash before the fsync loses the record",
         value: Buffered,
     },
     Choice {
         name: "local",
-        help: "Durable on this machine, or on the leader: the record survives a power cut",
+        help: "Fsynced on this machine, or on the leader: the record survives a power loss",
         value: Local,
     },
     Choice {
@@ -83,7 +83,7 @@ pub(super) const ACKS: &[Choice<Ack>] = &[
     },
     Choice {
         name: "all",
-        help: "Durable on every node in service, and on at least a majority. Only with --server",
+        help: "Durable on every in-sync replica, and on at least a majority. Only with --server",
         value: All,
     },
 ];
@@ -109,7 +109,8 @@ enum DiskDriver {
 const BACKENDS: &[Choice<DiskDriver>] = &[
     Choice {
         name: "auto",
-        help: "io_uring if the kernel allows it, otherwise blocking, with a message that says why",
+        help: "io_uring if the kernel allows it; otherwise `blocking`, with a message that gives \
+               the reason",
         value: DiskDriver::Auto,
     },
     Choice {
@@ -127,7 +128,7 @@ const BACKENDS: &[Choice<DiskDriver>] = &[
 
 pub(super) const LEVELS: &[Choice<Level>] = &[
     Choice { name: "error", help: "Events that need an operator", value: Level::Error },
-    Choice { name: "warn", help: "Also conditions that should not last", value: Level::Warn },
+    Choice { name: "warn", help: "Also warnings", value: Level::Warn },
     Choice { name: "info", help: "Also changes of state", value: Level::Info },
     Choice {
         name: "debug",
@@ -138,7 +139,7 @@ pub(super) const LEVELS: &[Choice<Level>] = &[
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct BackendArgs {
-    /// Driver for disk writes.
+    /// I/O driver for disk writes.
     #[arg(long, value_parser = one_of(BACKENDS), default_value = "auto", env = "CAIRNLOG_BACKEND")]
     backend: DiskDriver,
 }
@@ -157,20 +158,20 @@ impl BackendArgs {
 /// Limits of an open log.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Limits {
-    /// Size of new segment files, 64 KiB to 4 GiB. A record must fit into one.
-    /// [default: 1 MiB at first, doubling to 64 MiB]
+    /// Size of new segment files, 64 KiB to 4 GiB. A record must fit into one segment. [default:
+    /// 1 MiB at first, doubling to 64 MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, env = "CAIRNLOG_SEGMENT_BYTES")]
     segment_bytes: Option<u64>,
-    /// Log size above which the oldest segments are deleted, for example 8GB. The newest segment stays.
-    /// [default: keep everything]
+    /// Retention by size: delete the oldest segments while the log is larger than this, for example
+    /// 8GB. The newest segment is never deleted. [default: keep everything]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, env = "CAIRNLOG_RETAIN_BYTES")]
     retain_bytes: Option<u64>,
-    /// Age of its last record above which a segment is deleted, for example 7d. The newest segment stays.
-    /// [default: keep everything]
+    /// Retention by age: delete a segment when its last record is older than this, for example 7d.
+    /// The newest segment is never deleted. [default: keep everything]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(0..=u64::MAX),
           env = "CAIRNLOG_RETAIN_SECONDS")]
     retain_seconds: Option<u64>,
-    /// Write a parity file beside each sealed segment, to rebuild damaged blocks. Takes 3.3 % more disk space.
+    /// Write a parity file for each sealed segment, from which corrupt blocks can be rebuilt.
     #[arg(long, value_enum, default_value_t = Switch::On, env = "CAIRNLOG_PARITY")]
     parity: Switch,
     #[command(flatten)]

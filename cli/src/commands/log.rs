@@ -22,10 +22,10 @@ const HEADER: [&str; 7] = ["log", "leader", "folders", "streams", "bytes", "keep
 pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
     match command {
         LogCommand::List { servers } => list(servers),
-        LogCommand::Add { folder, logs, limits, lost, confirm, servers } => {
+        LogCommand::Add { prefix, logs, limits, lost, confirm, servers } => {
             let LogLimitArgs { retain_seconds, retain_bytes } = *limits;
             let parameters = NewLogs {
-                folder: folder.clone(),
+                folder: prefix.clone(),
                 count: *logs,
                 retain_seconds,
                 retain_bytes,

@@ -1,0 +1,204 @@
+//! The examples at the end of the help texts.
+//!
+//! A text is a heading, followed by indented examples with empty lines between them. An example may
+//! start with a comment line. Each one becomes a code block in REFERENCE.md, which
+//! `tests/manual/reference.sh` runs.
+
+pub(super) const START: &str = "Get started:
+  cairnlog serve --dir my-log &
+  echo hello | cairnlog append --server 127.0.0.1:7400 --stream greetings --create
+  cairnlog read --server 127.0.0.1:7400 --stream greetings";
+
+pub(super) const APPEND: &str = r"Examples:
+  # Append two records to a stream, and create the stream if it is missing
+  printf 'apple\npear\n' | cairnlog append --server 127.0.0.1:7400 --stream orders/eu --create
+
+  # Append to a log in a directory, without a server. A second run adds no duplicates
+  seq 100000 | cairnlog append --dir numbers --producer import-1";
+
+pub(super) const READ: &str = "Examples:
+  # Print all records of a stream
+  cairnlog read --server 127.0.0.1:7400 --stream orders/eu
+
+  # Print the records from offset 1 on, with their offsets and timestamps
+  cairnlog read --server 127.0.0.1:7400 --stream orders/eu --from 1 --format json
+
+  # Print the first three records of the last hour from a directory
+  cairnlog read --dir numbers --since '1h ago' --count 3";
+
+pub(super) const WORK: &str = r"Example:
+  # Convert the records of all streams in orders/ to upper case, and exit when none is left
+  cairnlog work --server 127.0.0.1:7400 --consumer shouter --prefix orders/ \
+    --results shouted --failed dead-letters --once -- tr a-z A-Z";
+
+pub(super) const STREAM_LIST: &str = "Example:
+  cairnlog stream list --server 127.0.0.1:7400 --prefix orders/";
+
+pub(super) const STREAM_CREATE: &str = r"Example:
+  # Create a stream that accepts only JSON, and keeps its records for 7 days
+  cairnlog stream create clicks --server 127.0.0.1:7400 \
+    --content-type application/json --keep-for 7d";
+
+pub(super) const STREAM_SET: &str = "Example:
+  # Replace the age limit of a stream with a size limit
+  cairnlog stream set clicks --server 127.0.0.1:7400 --keep-for none --keep-bytes 10MiB";
+
+pub(super) const STREAM_INFO: &str = "Example:
+  cairnlog stream info orders/eu --server 127.0.0.1:7400";
+
+pub(super) const STREAM_CLOSE: &str = "Example:
+  cairnlog stream close clicks --server 127.0.0.1:7400";
+
+pub(super) const STREAM_TRIM: &str = "Example:
+  # Delete the record with offset 0
+  cairnlog stream trim orders/eu --server 127.0.0.1:7400 --before 1";
+
+pub(super) const STREAM_DELETE: &str = "Example:
+  cairnlog stream delete clicks --server 127.0.0.1:7400";
+
+pub(super) const STREAM_COMMIT: &str = "Example:
+  # Store that the consumer has processed offset 0, and read the records after it
+  cairnlog stream commit orders/eu --server 127.0.0.1:7400 --consumer mailer --next 1
+  cairnlog read --server 127.0.0.1:7400 --stream orders/eu --consumer mailer";
+
+pub(super) const STREAM_REMOVE_CONSUMER: &str = "Example:
+  cairnlog stream remove-consumer orders/eu --server 127.0.0.1:7400 --consumer mailer";
+
+pub(super) const SERVE: &str = r"Examples:
+  # Run a single server: QUIC on 127.0.0.1:7400, HTTP and the web UI on 127.0.0.1:7480
+  cairnlog serve --dir my-log
+
+  # Run a cluster of three nodes on this machine
+  cairnlog cert dev --out tls --nodes 3
+  for n in 1 2 3; do
+    cairnlog serve --dir node-$n --node-id $n --tls-dir tls/node-$n --http 127.0.0.1:748$n \
+      --peer 1=127.0.0.1:7401,2=127.0.0.1:7402,3=127.0.0.1:7403 &
+  done";
+
+pub(super) const CONFIG: &str = "Example:
+  # Write a configuration file to start from, and validate it
+  cairnlog config --dir my-log > serve.toml
+  cairnlog config check --config serve.toml";
+
+pub(super) const STATUS: &str = "Examples:
+  # Show the server on this machine
+  cairnlog status
+
+  # Show all nodes of a cluster
+  cairnlog status --server 127.0.0.1:7401 --tls-dir tls/client";
+
+pub(super) const READY: &str = "Example:
+  # In a rolling restart, wait until the node is back
+  until cairnlog ready --all-logs; do sleep 1; done";
+
+pub(super) const TOKEN: &str = "Example:
+  # Create a token that may read and append to the streams in orders/
+  cairnlog token shop --file tokens.toml --read orders/ --append orders/";
+
+pub(super) const CERT_DEV: &str = "Example:
+  # Create certificates for four nodes, which HTTPS clients reach as log.example.com
+  cairnlog cert dev --out tls --nodes 4 --host log.example.com";
+
+pub(super) const MEMBER: &str = "Examples:
+  # Make node 4, which is already running, a voter
+  cairnlog member add 4 --server 127.0.0.1:7401 --tls-dir tls/client
+
+  # Remove node 4 from the voters
+  cairnlog member remove 4 --server 127.0.0.1:7401 --tls-dir tls/client";
+
+pub(super) const HANDOVER: &str = "Example:
+  cairnlog handover --to 2 --server 127.0.0.1:7401 --tls-dir tls/client";
+
+pub(super) const PROMOTE: &str = "Examples:
+  # Make the server at this address the leader
+  cairnlog promote --server 127.0.0.1:7403 --tls-dir tls/client
+
+  # Show what a new cluster would contain if it started from this stopped node
+  cairnlog promote --dir node-1 --force --dry-run";
+
+pub(super) const LOG_ADD: &str = "Example:
+  # Print the plan for a log that keeps the streams in debug/ for 30 days, then create it
+  cairnlog log add --prefix debug/ --retain-seconds 30d
+  cairnlog log add --prefix debug/ --retain-seconds 30d --confirm 2";
+
+pub(super) const LOG_LIST: &str = "Example:
+  cairnlog log list";
+
+pub(super) const LOG_SET: &str = "Example:
+  cairnlog log set 2 --retain-seconds 7d --confirm";
+
+pub(super) const BACKUP: &str = "Example:
+  # Back up a running server to a directory. A second run copies only what is new
+  cairnlog backup --server 127.0.0.1:7400 --to my-backup";
+
+pub(super) const BACKUP_LIST: &str = "Example:
+  cairnlog backup list --from my-backup";
+
+pub(super) const BACKUP_VERIFY: &str = "Example:
+  cairnlog backup verify --from my-backup --all";
+
+pub(super) const BACKUP_PRUNE: &str = "Example:
+  # Delete what is not needed to restore any time in the last 30 days
+  cairnlog backup prune --from my-backup --keep-for 30d --confirm";
+
+pub(super) const RESTORE: &str = r"Examples:
+  # Restore everything into a new directory
+  cairnlog restore --from my-backup --dir restored
+
+  # Copy one stream from the backup to a running server, under a new name
+  cairnlog restore --from my-backup --dir scratch \
+    --stream orders/eu --as recovered/eu --server 127.0.0.1:7400";
+
+pub(super) const ROLLBACK: &str = "Examples:
+  # Show what a rollback by 10 minutes would remove
+  cairnlog rollback --dir numbers --to-time '10m ago' --dry-run
+
+  # Remove the records from LSN 99001 on
+  cairnlog rollback --dir numbers --to-lsn 99001";
+
+pub(super) const FORK: &str = "Examples:
+  # List the fork files, and print the records of the one that starts at LSN 99001
+  cairnlog fork --dir numbers
+  cairnlog fork --dir numbers --lsn 99001
+
+  # Undo the rollback that removed these records
+  cairnlog fork --dir numbers --lsn 99001 --restore";
+
+pub(super) const VERIFY: &str = "Examples:
+  # Check all checksums of a log
+  cairnlog verify --dir my-log
+
+  # Check that no record has changed since `cairnlog digest` hashed it
+  cairnlog verify --server 127.0.0.1:7400 --against orders.digests";
+
+pub(super) const DIGEST: &str = "Example:
+  cairnlog digest --server 127.0.0.1:7400 --stream orders/eu --file orders.digests";
+
+pub(super) const INSPECT: &str = "Example:
+  cairnlog inspect --dir numbers";
+
+pub(super) const REPAIR: &str = "Examples:
+  # Print the plan, which changes nothing
+  cairnlog repair --dir numbers
+
+  # Carry out the plan
+  cairnlog repair --dir numbers --confirm";
+
+pub(super) const TRIM: &str = "Example:
+  cairnlog trim --dir numbers --before 50000";
+
+pub(super) const DOCTOR: &str = "Example:
+  cairnlog doctor --dir my-log";
+
+pub(super) const BENCH: &str = r"Example:
+  # Measure a server for 1 s, with 16 appends of 100 bytes in flight
+  cairnlog bench --server 127.0.0.1:7400 --stream bench \
+    --record-bytes 100 --in-flight 16 --seconds 1";
+
+pub(super) const COMPLETIONS: &str = "Example:
+  # Enable completion in the current bash
+  source <(cairnlog completions bash)";
+
+pub(super) const MAN: &str = "Example:
+  # Install the pages for a program that cargo has installed
+  cairnlog man --out ~/.cargo/share/man/man1";
