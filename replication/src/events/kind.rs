@@ -80,7 +80,7 @@ macro_rules! kinds {
 
 kinds! {
     /// The server starts, and opens its log. `version`, `node`, `directory`.
-    52 => Starting: Info, "starting", "the server opens its log";
+    52 => Starting: Info, "starting", "the server is starting and opening its log";
     /// The log is open, and needed no recovery. `end_lsn`, `segments`, `backend`.
     0 => Opened: Info, "opened", "the log is open";
     /// The log is open. Recovery removed a torn tail, which was never acknowledged. `verdict`, and
@@ -89,7 +89,8 @@ kinds! {
     /// The log is open, but records that were durable are corrupt or missing. Recovery truncated
     /// the log at the first of them, and saved the removed bytes next to the log. `verdict`, and
     /// the fields of `Opened`.
-    2 => OpenedDamaged: Error, "opened_damaged", "the log is open without its damaged records";
+    2 => OpenedDamaged: Error, "opened_damaged",
+        "the log is open; its corrupt records were removed";
     /// Both addresses are bound. The log is open, or the node waits for it. `node`, `quic`, `http`.
     3 => Serving: Info, "serving", "listening for clients and other nodes";
     /// The operator should check how this server is set up. `reason`.
@@ -98,9 +99,11 @@ kinds! {
     5 => WaitsForOthers: Info, "waits_for_others",
         "waiting for other nodes before this node starts";
     /// This node knows the members of the cluster for the first time. `members`.
-    6 => ClusterFounded: Info, "cluster_founded", "the members of the cluster are known";
+    6 => ClusterFounded: Info, "cluster_founded",
+        "the initial membership of the cluster is established";
     /// This node is a learner: its directory is not a member's, or has lost data.
-    7 => Learns: Warn, "learns", "this node is a learner: it does not count for a quorum";
+    7 => Learns: Warn, "learns",
+        "this node is a learner: it replicates the log, but is not a voter";
     /// This node started an election. `epoch`.
     8 => Stands: Info, "stands", "this node started an election";
     /// This node did not become the leader. `epoch`, `reason`.
@@ -110,17 +113,18 @@ kinds! {
     10 => Leads: Info, "leads", "this node is the leader";
     /// This leader asks another node to lead, because its own disk is full or much slower than
     /// those of the followers. `node`.
-    11 => HandsOver: Warn, "hands_over", "the disk is full or slow: asking another node to lead";
+    11 => HandsOver: Warn, "hands_over",
+        "the leader's disk is full or slow: handing leadership over to another node";
     /// This node stopped leading. `epoch`.
-    12 => LeadershipLost: Warn, "leadership_lost", "this node stopped leading";
+    12 => LeadershipLost: Warn, "leadership_lost", "this node is no longer the leader";
     /// The cluster has had no leader for 10 s. `reason`: the cause, and what to do.
-    53 => NoLeader: Error, "no_leader", "no node leads: nothing can be appended";
+    53 => NoLeader: Error, "no_leader", "the cluster has no leader: nothing can be appended";
     /// This node cannot get an epoch, and so cannot become the leader: the register does not
     /// respond, is full, or belongs to another cluster. `reason`.
     13 => RegisterSilent: Warn, "register_silent",
-        "the epoch register does not answer: no node can get a new epoch from it";
+        "the epoch store is unavailable: this node cannot become the leader";
     /// The register responds again.
-    14 => RegisterAnswers: Info, "register_answers", "the epoch register answers again";
+    14 => RegisterAnswers: Info, "register_answers", "the epoch store is available again";
     /// This node follows a leader. `node`, `epoch`.
     15 => Follows: Info, "follows", "this node follows a leader";
     /// The heartbeats of the leader have stopped. `node`, `silent_ms`.
@@ -129,7 +133,7 @@ kinds! {
     17 => LeaderHeard: Info, "leader_heard", "heartbeats from the leader arrive again";
     /// This node voted for another node: it accepts no other leader in this epoch, and no lower
     /// epoch. `node`, `epoch`.
-    18 => Promised: Info, "promised", "this node promised an epoch to another node";
+    18 => Promised: Info, "promised", "this node voted for another node as the leader of an epoch";
     /// The leader acknowledges appends at level `local` although they request `quorum` or `all`.
     /// `reason`; `changes` if the state changed several times since the last event.
     19 => DegradedBegan: Warn, "degraded_began",
@@ -145,23 +149,24 @@ kinds! {
         "ack level `all` waits for this follower again";
     /// Retention no longer waits for a follower, which must replace its log. `node`.
     23 => FollowerLetGo: Warn, "follower_let_go",
-        "retention no longer waits for this follower: it must replace its log";
+        "retention no longer keeps records for this lagging follower: it must rebuild its log";
     /// A peer needs records that this node has trimmed, and cannot rebuild its log from this node.
     /// `node`.
     24 => PeerTooFarBehind: Warn, "peer_too_far_behind",
-        "the peer needs records that are trimmed here";
+        "the peer needs records that this node has already trimmed";
     /// A peer's directory is an older copy of itself, for example after a restore from a backup.
     /// The peer does not count for a quorum until it has caught up. `node`.
     25 => PeerCameWithLess: Error, "peer_came_with_less",
-        "the directory of the peer is an older copy of itself: it counts when it has all records again";
+        "the peer's data directory was replaced by an older copy: the peer is not a voter until it \
+         has caught up";
     /// A peer violated the protocol. `node`.
     26 => PeerMisbehaved: Error, "peer_misbehaved", "the peer violated the protocol";
     /// A peer has another log, or another lineage of this one. They exchange no records. `node`.
     27 => PeerIsStrange: Error, "peer_is_strange",
-        "the peer has another log or lineage: see `serve --adopt`";
+        "the peer has a different log, or a diverged history of this log: see `serve --adopt`";
     /// A node was refused: the log has streams, which its version does not support. `node`.
     67 => PeerTooOld: Error, "peer_too_old",
-        "the log has streams, which the version of the peer does not know: upgrade it";
+        "the log has streams, which the peer's version does not support: upgrade the peer";
     /// Two servers have the same number. The server whose directory is a member stays connected,
     /// and the other is refused. The refused server reports `address` (of the connected server) and
     /// `refused_by`. Other nodes report `node`, `address` (of the refused server) and `connected`
@@ -176,22 +181,23 @@ kinds! {
     /// The clock of a node differs from that of most nodes by more than 10 s. Timestamps of records
     /// follow the clock of the majority. `node`, and `ahead_ms` or `behind_ms`.
     56 => ClockDiffers: Warn, "clock_differs",
-        "the clock of a node differs from that of most nodes: check its time service";
+        "the clock of a node differs from that of most nodes: check its time synchronization";
     /// The timestamp of the newest record is in the future, because a clock was wrong. New records
     /// get the same timestamp until the clock catches up. `ahead_ms`.
     57 => DatesAhead: Warn, "dates_ahead",
-        "the newest record is dated ahead of now: new records get the same date until then";
+        "the newest record has a timestamp in the future: new records get that timestamp until the \
+         clock catches up";
     /// The other nodes continued without this directory, in another lineage. The server renamed it.
     /// `directory`: its new name.
     28 => SetAside: Warn, "set_aside",
-        "the other nodes continued without this directory: it was renamed";
+        "the other nodes continued without this node, so its data directory was renamed";
     /// Operators continued this log in another lineage, so this node no longer leads, votes or
     /// acknowledges. `reason`, which also lists the ways to recover.
     58 => LineageStopped: Error, "lineage_stopped",
-        "another cluster continues this log: this node has stopped";
+        "another cluster has taken over this log: this node no longer accepts appends or votes";
     /// The lineage of this node may continue, because an operator gave up the other one.
     59 => LineageResumed: Info, "lineage_resumed",
-        "the other cluster was given up: this node continues";
+        "an operator abandoned the competing cluster: this node resumes its work";
     /// A connection to a peer is open. `node`; `changes` if it changed several times since the last
     /// event.
     29 => Connected: Info, "connected", "connected to a peer";
@@ -202,11 +208,11 @@ kinds! {
     31 => PeerUnreachable: Warn, "peer_unreachable", "cannot reach a peer";
     /// The log was truncated: it had records that the leader does not have. `first_lsn`, `end_lsn`
     /// (half-open), `fork`: the file with these records.
-    32 => SuffixCut: Warn, "suffix_cut", "removed records that the leader does not have";
+    32 => SuffixCut: Warn, "suffix_cut", "truncated records that the leader does not have";
     /// The log was replaced, and starts where the leader's does, with the leader's checkpoint.
     /// `state_lsn`; if the old log had other records, also the fields of `SuffixCut`.
     33 => LogBegunAnew: Warn, "log_begun_anew",
-        "replaced the log: it now starts where the leader's does";
+        "rebuilt the log from the leader's checkpoint: it now starts where the leader's log starts";
     /// Old records were deleted from this node's disk. `first_lsn`, `end_lsn` (half-open),
     /// `first_time`, `last_time`: when the first and the last of them were appended, in UTC;
     /// `reason`: the setting that caused it.
@@ -214,35 +220,37 @@ kinds! {
     /// This leader removes no stream or record by age, because the log was restored, rolled back,
     /// or continued in a new cluster.
     68 => ExpiryPaused: Warn, "expiry_paused",
-        "streams do not expire, as after each restore or rollback: `cairnlog stream resume-expiry` resumes it";
+        "stream expiry is paused after a restore or rollback: resume it with `cairnlog stream \
+         resume-expiry`";
     /// The backup cannot be written or read. The server keeps trying. `reason`.
     61 => BackupFails: Error, "backup_fails", "the log cannot be backed up";
     /// The backup can be written again.
-    62 => BackupWorks: Info, "backup_works", "the log is backed up again";
+    62 => BackupWorks: Info, "backup_works", "the backup works again";
     /// A segment has more corruption than its parity can repair. The node asks its peers for it.
     /// `segment`.
-    34 => SegmentDamaged: Error, "segment_damaged", "a segment is damaged beyond its parity";
+    34 => SegmentDamaged: Error, "segment_damaged",
+        "a segment has more corruption than its parity can repair";
     /// A segment was repaired with data from a peer. `segment`.
     35 => SegmentMended: Info, "segment_mended", "a segment was repaired from a peer";
     /// Records that were durable here are damaged or lost. The node does not count for a quorum
     /// until it has them again. `lsn`: an upper bound for the lost records.
-    36 => RecordsMissing: Error, "records_missing", "records that were durable are damaged or lost";
+    36 => RecordsMissing: Error, "records_missing", "records that were durable are corrupt or lost";
     /// The node has the lost records again, and counts for a quorum.
-    37 => RecordsRefilled: Info, "records_refilled", "the damaged or lost records are restored";
+    37 => RecordsRefilled: Info, "records_refilled", "the corrupt or lost records were restored";
     /// Damaged blocks were repaired from parity. `blocks`.
-    38 => BlocksMended: Warn, "blocks_mended", "damaged blocks were repaired from parity";
+    38 => BlocksMended: Warn, "blocks_mended", "corrupt blocks were repaired from parity";
     /// Replicas have different records in a sealed segment. `segment`, `node`: the replica that
     /// differs from the majority, if known.
     39 => DigestsDiffer: Error, "digests_differ", "replicas have different records in a segment";
     /// The disk is unresponsive, so nothing becomes durable. `stalled_ms`.
-    40 => DiskStalled: Error, "disk_stalled", "the disk does not answer";
+    40 => DiskStalled: Error, "disk_stalled", "the disk is not responding";
     /// The disk responds again. `stalled_ms`.
-    41 => DiskAnswers: Info, "disk_answers", "the disk answers again";
+    41 => DiskAnswers: Info, "disk_answers", "the disk is responding again";
     /// The log refuses records, for example on a full disk. It recovers automatically, without a
     /// restart. `reason`; `changes` if the state changed several times since the last event.
     42 => StorageRefuses: Error, "storage_refuses", "records cannot be stored at the moment";
     /// The log accepts records again. `changes`.
-    43 => StorageTakes: Info, "storage_takes", "records are stored again";
+    43 => StorageTakes: Info, "storage_takes", "records can be stored again";
     /// The server uses new certificates, without a restart.
     44 => CertificatesRenewed: Info, "certificates_renewed", "new certificates are in use";
     /// The certificate files have changed, but are not valid. The server keeps the old
@@ -251,39 +259,43 @@ kinds! {
         "the new certificates are not valid: the old ones stay in use";
     /// A certificate expires within 30 days. Repeated once a day. `certificate`: `own`,
     /// `authority`, or `node-N` for a connected node; `days`.
-    63 => CertificateEnds: Warn, "certificate_ends", "a certificate ends soon: replace its files";
+    63 => CertificateEnds: Warn, "certificate_ends",
+        "a certificate expires soon: replace its files";
     /// A certificate has expired, or is not valid yet. New connections that use the certificate
     /// fail, unless it is the CA's. Repeated once a day. `certificate`, `reason`.
     64 => CertificateInvalid: Error, "certificate_invalid",
-        "a certificate is not valid today: replace its files";
+        "a certificate has expired or is not valid yet: replace its files";
     /// The server was asked to stop. It finishes the requests in flight, and syncs the log.
     65 => Stopping: Info, "stopping", "finishing requests and syncing the log";
     /// The log is synced and closed, and the server exits. `end_lsn`, if the log was open.
-    66 => Stopped: Info, "stopped", "the log is closed, and the server ends";
+    66 => Stopped: Info, "stopped", "the log is closed, and the server exits";
     /// The server cannot continue, for example after a failed write, which poisons the log.
     /// `reason`.
     46 => Failed: Error, "failed", "the server cannot continue";
     /// A log of this server has failed, or cannot be opened. The other logs keep running. `log`,
     /// `reason`.
-    69 => LogClosed: Error, "log_closed", "one log is closed, the others go on";
+    69 => LogClosed: Error, "log_closed",
+        "one log has failed and is closed; the other logs keep running";
     /// A client connected. `address`.
     47 => ClientConnected: Debug, "client_connected", "a client connected";
     /// A client disconnected. `address`.
     48 => ClientGone: Debug, "client_gone", "a client disconnected";
     /// The server refused a client, because its memory for clients is used up. `address`.
-    49 => ClientRefused: Debug, "client_refused", "a client was refused: no memory is left for it";
+    49 => ClientRefused: Debug, "client_refused",
+        "a client was refused: the memory for clients is exhausted";
     /// The server disconnected an idle client that held memory which other clients needed.
     /// `address`.
     50 => ClientCutOff: Warn, "client_cut_off",
         "an idle client was disconnected: it held memory that others needed";
     /// Events were dropped because the queue was full. `events`: how many.
-    51 => EventsLost: Warn, "events_lost", "events were not read in time";
+    51 => EventsLost: Warn, "events_lost", "events were dropped because the event queue was full";
     /// Messages from other nodes are repeatedly late, so this node waits longer before it starts an
     /// election. `backoff_ms`.
     70 => TimeoutsExtended: Info, "timeouts_extended",
-        "messages of other nodes are late: the election timeouts back off";
+        "messages from other nodes arrive late: the election timeouts were extended";
     /// The election timeouts are the configured ones again.
-    71 => TimeoutsRestored: Info, "timeouts_restored", "the election timeouts are as configured again";
+    71 => TimeoutsRestored: Info, "timeouts_restored",
+        "the election timeouts are back at their configured values";
 }
 
 /// Number of kinds.
