@@ -89,7 +89,7 @@ fn a_directory_is_backed_up_while_it_grows() {
     // A restored log is one of its own.
     append(&scratch.path().join("lsn"), "more\n");
     let copied = refusal(cairnlog("backup", &scratch.path().join("lsn")).arg("--to").arg(url), 1);
-    assert!(copied.contains("use another address from now on"), "{copied}");
+    assert!(copied.contains("use another location from now on"), "{copied}");
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn damage_is_named_and_everything_else_restored() {
 
     std::fs::write(url.join("manifest.json"), "x").unwrap();
     let said = refusal(&mut backup("list", url), 1);
-    assert!(said.contains("the manifest is damaged"), "{said}");
+    assert!(said.contains("the backup manifest is corrupt"), "{said}");
     let salvaged = restore(&scratch.path().join("older"), url).arg("--salvage").output().unwrap();
     assert_code(&salvaged, 1);
     assert!(
@@ -149,7 +149,10 @@ fn wrong_usage_says_what_to_do() {
         command
     };
     let said = refusal(&mut to_backup(&other, url.to_str().unwrap()), 1);
-    assert!(said.contains("of another log") && said.contains("use another address"), "{said}");
+    assert!(
+        said.contains("belongs to another log") && said.contains("use another location"),
+        "{said}"
+    );
     for (url, expected) in
         [("gs://bucket/log", "s3://bucket/prefix"), ("s3:/logs/pay", "write s3://logs/pay")]
     {
@@ -160,7 +163,7 @@ fn wrong_usage_says_what_to_do() {
     let said = refusal(&mut restore(&other, url), 2);
     assert!(said.contains("is not empty: restore to a new directory"), "{said}");
     for (flag, value, expected) in [
-        ("--to-lsn", "7", "it can end at LSN 1 to 6"),
+        ("--to-lsn", "7", "the possible end LSNs are 1 to 6"),
         ("--to-time", "2099-01-01", "the backup is complete only up to 20"),
     ] {
         let new = scratch.path().join("new");
@@ -213,7 +216,7 @@ fn a_server_is_backed_up_and_its_oldest_records_pruned() {
 
     let restored = scratch.path().join("restored");
     let said = refusal(restore(&restored, url).args(["--to-lsn", "100"]), 1);
-    assert!(said.contains("it can end at LSN 40001 to 40001"), "{said}");
+    assert!(said.contains("the possible end LSNs are 40001 to 40001"), "{said}");
     object(&mut restore(&restored, url), 0);
     let node = Node::start(&mut serve(&restored));
     node.wait_until_ready();
@@ -413,7 +416,7 @@ fn a_bucket_says_what_it_does_not_do() {
     });
     let copied = backup_to("locked").output().unwrap();
     assert_code(&copied, 0);
-    assert!(text_of(&copied.stderr).contains("so a new one begins"), "{copied:?}");
+    assert!(text_of(&copied.stderr).contains("so a new backup was started"), "{copied:?}");
     // A denied object is not missing, unless the store denies access to all missing ones.
     for (denied, said) in [
         (&["/segments/"][..], Some("cannot read locked/segments/")),
@@ -444,11 +447,11 @@ fn a_backup_that_a_server_wrote_is_not_begun_by_hand() {
     let url = &*scratch.path().join("backup");
     let mut command = serve(log);
     let node = Node::start(command.arg("--backup-to").arg(url));
-    node.wait_for_log(&[" warn warning: ", "so a new one begins"]);
+    node.wait_for_log(&[" warn warning: ", "so a new backup was started"]);
     text(feed(&mut client("append", &node), b"one\n"));
     node.stop();
     std::fs::remove_dir_all(url).unwrap();
     let said = refusal(cairnlog("backup", log).arg("--to").arg(url), 2);
-    assert!(said.contains("is gone") && said.contains("use another address"), "{said}");
+    assert!(said.contains("has disappeared") && said.contains("use another location"), "{said}");
     assert_eq!(back_up(&mut cairnlog("backup", log), scratch.path().join("other")), 2);
 }

@@ -276,7 +276,10 @@ fn ranges_are_half_open() {
     for from in ["0", "102", "18446744073709551615"] {
         let output = cairnlog("read", &scratch.log()).args(["--from", from]).output().unwrap();
         assert_code(&output, 2);
-        assert!(complaint(&output).contains("which has 1..101"), "{output:?}");
+        assert!(
+            complaint(&output).contains("the LSNs from 1 up to, not including, 101"),
+            "{output:?}"
+        );
     }
     for args in [&["--from", "9", "--to", "8"][..], &["--from", "-1"], &["--count", "x"]] {
         assert_code(&cairnlog("read", &scratch.log()).args(args).output().unwrap(), 2);
@@ -376,7 +379,7 @@ fn config_is_what_serve_reads() {
         (["--peer", "2=127.0.0.1:1"], "does not list this node (node 1)"),
         (["--coordination", "etcd"], "use --etcd URL"),
         (["--token-file", "/nowhere/tokens.toml"], "/nowhere/tokens.toml"),
-        (["--window-bytes", "1KiB"], "the window is below"),
+        (["--window-bytes", "1KiB"], "`window_bytes` is 1024, which is below"),
         (["--segment-bytes", "65KiB"], "segment_bytes"),
     ] {
         let output = check(&[&["--dir", "/srv/log"], &flags[..]].concat());

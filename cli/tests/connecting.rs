@@ -44,7 +44,7 @@ fn an_address_that_cannot_work_is_refused_at_once() {
     for (address, expected) in [
         ("http://127.0.0.1:7400", "`http://127.0.0.1:7400` is a URL: write `127.0.0.1:7400`"),
         // No resolver is asked for such a name.
-        ("-nosuchhost:7400", "cannot reach -nosuchhost:7400: this name does not exist"),
+        ("-nosuchhost:7400", "cannot reach -nosuchhost:7400: the host name does not exist"),
     ] {
         let began = Instant::now();
         let output = bare("read").arg(format!("--server={address}")).output().unwrap();

@@ -162,7 +162,7 @@ fn an_appender_learns_of_lost_records() {
     assert_eq!(appending.wait().unwrap().code(), Some(1));
     let mut said = String::new();
     appending.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-    assert!(said.contains("missing from number 1 on"), "{said}");
+    assert!(said.contains("sequence numbers: the log expects 1 next"), "{said}");
     append(&cluster, &[3], "four\n");
     let lines: Vec<String> = crate::replicas::by_lsn(&cluster.read(3)).into_values().collect();
     assert_eq!(lines, ["one", "four"]);

@@ -143,7 +143,7 @@ fn some_names_are_reserved() {
     answer(bare("stream").args(["create", "tea", "--dir"]).arg(&folder));
     for place in [["--server", &*node.quic], ["--dir", folder.to_str().unwrap()]] {
         let refused = bare("stream").args(["create", NAME]).args(place).output().unwrap();
-        assert!(complaint(&refused).contains("cannot begin with __cairnlog/"), "{refused:?}");
+        assert!(complaint(&refused).contains("must not begin with __cairnlog/"), "{refused:?}");
     }
     // Similar names are free.
     assert_eq!(ask(&node, "PUT", "streams/__cairnlog", Value::Null).0, 201);

@@ -413,7 +413,7 @@ fn certificates_warn_before_they_end() {
         command.args(["check", "--dir", "x", "--tls-dir"]).arg(folder).output().unwrap()
     };
     for (name, days, because) in
-        [("ended", [-9, -2], "ended 47 hours ago"), ("early", [2, 9], "not valid yet")]
+        [("ended", [-9, -2], "expired 47 hours ago"), ("early", [2, 9], "not valid yet")]
     {
         let output = check(&make(name, "node-1.cairnlog", days));
         assert_code(&output, 2);
@@ -423,7 +423,7 @@ fn certificates_warn_before_they_end() {
     let client = make("client", "client.cairnlog", [-9, 10]);
     let output = check(&node);
     assert_code(&output, 0);
-    assert!(complaint(&output).contains("cert.pem ends in 20 days"), "{output:?}");
+    assert!(complaint(&output).contains("cert.pem expires in 20 days"), "{output:?}");
     let mut command = cairnlog("serve", &scratch.log());
     let node = Node::start(command.args(ANY_PORTS).arg("--tls-dir").arg(node));
     node.wait_for_log(&[" warn certificate_ends: ", "days=20", "certificate=own"]);
@@ -435,10 +435,10 @@ fn certificates_warn_before_they_end() {
             .contains("cairnlog_certificate_end_seconds{certificate=\"own\"} ")
     );
     let output = to(&node, "status").arg("--tls-dir").arg(client).output().unwrap();
-    assert!(complaint(&output).contains("client: the certificate in cert.pem ends in 10 days"));
+    assert!(complaint(&output).contains("client: the certificate in cert.pem expires in 10 days"));
     let line = text(output);
     assert!(
-        line.ends_with("  the certificate in cert.pem ends in 20 days: replace it\n"),
+        line.ends_with("  the certificate in cert.pem expires in 20 days: replace it\n"),
         "{line}"
     );
     node.stop();

@@ -63,7 +63,10 @@ fn consumers_hear_what_they_miss(place: &[&str]) {
     );
     let refused =
         refused(&mut at("commit", "orders/eu", "--consumer mailer --next 7 --forward"), 1);
-    assert!(refused.contains("come to 2995, and does not go back to 7"), "{refused}");
+    assert!(
+        refused.contains("offset 7: the consumer \"mailer\" is already at offset 2995"),
+        "{refused}"
+    );
     let back = said(&mut at("commit", "orders/eu", "--consumer mailer --next 7"));
     assert!(back.contains("\"mailer\" moved backward from 2995 to 7"), "{back}");
     let missed = said(&mut read("mailer"));
@@ -119,7 +122,7 @@ fn streams_work(place: &[&str]) {
     let said = refused(&mut to("orders/eu"), 1);
     assert!(said.contains("there is no stream \"orders/eu\""), "{said}");
     answer(&mut stream("create", "orders/eu", &[place, &["--keep-for", "7d"]].concat()));
-    assert!(refused(&mut stream("create", "orders/eu", place), 1).contains("exists already"));
+    assert!(refused(&mut stream("create", "orders/eu", place), 1).contains("already exists"));
     text(feed(&mut to("orders/eu"), lines.as_bytes()));
     // The second time, it exists.
     text(feed(to("orders/us").arg("--create"), b"one\n"));
@@ -168,7 +171,7 @@ fn streams_work(place: &[&str]) {
     assert_code(&output, 2);
     assert!(String::from_utf8_lossy(&output.stderr).contains("is in the past"));
     let strange = refused(&mut stream("create", "a\nb", place), 1);
-    assert!(strange.contains("no name for a stream"), "{strange}");
+    assert!(strange.contains("invalid stream name"), "{strange}");
 }
 
 /// INPUT-1.
@@ -363,8 +366,10 @@ fn a_server_warns_of_records_that_are_removed_early() {
     let lines = lines_of(0..99_999);
     text(feed(on("append", &place).args(["--stream", "bulk", "--create"]), lines.as_bytes()));
     let warnings = [
-        "warning: retain_seconds (1 min) removes records of books, which keeps them for 2 d",
-        "warning: retain_bytes (262144) removes records of short, which keeps them for 59 s",
+        "warning: the log's retain_seconds (1 min) deletes records of stream books, although the \
+         stream's own retention is 2 d",
+        "warning: the log's retain_bytes (262144) deletes records of stream short, although the \
+         stream's own retention is 59 s",
         "records 1 to 2 of stream short were removed before consumer slow had processed them",
         "of the log were removed before consumer archive had processed them",
     ];
@@ -376,9 +381,11 @@ fn a_server_warns_of_records_that_are_removed_early() {
         text(feed(on("append", &place).args(["--stream", "bulk"]), lines.as_bytes()));
         Err((*missing).to_owned())
     });
-    let is_wrong = |line: &String| line.contains("retain_seconds (1 min) removes records of short");
+    let is_wrong =
+        |line: &String| line.contains("retain_seconds (1 min) deletes records of stream short");
     assert!(!node.log_lines().iter().any(is_wrong));
-    let warning = "retain_seconds (1 min) removes records of books, which keeps them for 3 d";
+    let warning = "retain_seconds (1 min) deletes records of stream books, although the stream's \
+                   own retention is 3 d";
     let keep = [&place[..], &["--keep-for", "3d"]].concat();
     assert!(said(&mut stream("set", "books", &keep)).contains(warning));
     eventually("a warning in the status", || {
@@ -544,7 +551,8 @@ fn a_folder_gets_a_log_of_its_own() {
     let add = ["add", "--folder", "debug/", "--retain-seconds", "30d"];
     let told = text(log(&node, &add).output().unwrap());
     let first = "log 2 would get all new streams below debug/, and keep them for 30 days\n";
-    assert!(told.starts_with(first) && told.contains("\n  stay        1 streams"), "{told}");
+    let stay = "\n  stay        1 existing streams";
+    assert!(told.starts_with(first) && told.contains(stay), "{told}");
     assert!(told.ends_with("changed: run the command again with --confirm 2\n"), "{told}");
     let listed = |node: &Node| text(log(node, &["list"]).output().unwrap());
     assert_eq!(listed(&node).lines().count(), 2);

@@ -149,7 +149,10 @@ fn an_old_server_takes_what_it_can() {
     }
     let commit = ["commit", "audit", "--consumer", "mailer", "--next", "1", "--forward"];
     let refused = to("stream", &commit).output().unwrap();
-    assert!(complaint(&refused).ends_with("does not know `advance`: upgrade it\n"), "{refused:?}");
+    assert!(
+        complaint(&refused).ends_with("does not support `advance`: upgrade it\n"),
+        "{refused:?}"
+    );
     node.stop();
 }
 

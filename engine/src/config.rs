@@ -222,7 +222,7 @@ impl Default for Config {
 pub struct ConfigError {
     /// The field to change.
     pub field: &'static str,
-    /// The allowed values.
+    /// What is wrong with its value.
     pub reason: String,
 }
 
@@ -285,10 +285,15 @@ impl Config {
     /// The first field that has to change.
     pub fn check(&self) -> Result<(), ConfigError> {
         if !block_bytes_are_possible(self.block_bytes) {
-            return Err(ConfigError::new("block_bytes", "a power of two from 512 to 65536"));
+            let reason = format!("{} is not a power of two from 512 to 65536", self.block_bytes);
+            return Err(ConfigError::new("block_bytes", reason));
         }
         if !segment_bytes_are_possible(self.segment_bytes, self.block_bytes) {
-            let reason = "64 KiB to 4 GiB, in whole blocks, at least 8 blocks";
+            let reason = format!(
+                "{} is not a valid segment size: use 64 KiB to 4 GiB, a multiple of the block \
+                 size, and at least 8 blocks",
+                self.segment_bytes
+            );
             return Err(ConfigError::new("segment_bytes", reason));
         }
         if self.portable_driver && self.backend == BackendChoice::Uring {
@@ -296,27 +301,38 @@ impl Config {
             return Err(ConfigError::new("backend", reason));
         }
         if self.record_bytes_max > RECORD_BYTES_MAX {
-            return Err(ConfigError::new("record_bytes_max", "at most 16 MiB"));
+            let reason = format!("{} exceeds the limit of 16 MiB", self.record_bytes_max);
+            return Err(ConfigError::new("record_bytes_max", reason));
         }
         if !(RECORD_PREFIX_BYTES..=RECORD_BYTES_MAX).contains(&self.batch_bytes_max) {
-            return Err(ConfigError::new("batch_bytes_max", "4 bytes to 16 MiB"));
+            let reason =
+                format!("{} is outside the range of 4 bytes to 16 MiB", self.batch_bytes_max);
+            return Err(ConfigError::new("batch_bytes_max", reason));
         }
 
         let capacity = self.payload_bytes_in_segment();
         if self.payload_bytes_max() > capacity {
             let reason = format!(
-                "a segment of this length holds batches of {capacity} bytes at most; \
-                 `Config::with_segment_bytes` sets all limits that depend on the segment"
+                "the largest record or batch does not fit into a segment, which holds batches of \
+                 at most {capacity} bytes: lower these limits, or raise segment_bytes \
+                 (`Config::with_segment_bytes` sets matching limits)"
             );
             return Err(ConfigError::new("record_bytes_max, batch_bytes_max", reason));
         }
-        if self.inflight_bytes_max < self.payload_bytes_max() + INFLIGHT_MARGIN_BYTES {
-            let reason = "at least the largest batch and 256 KiB";
+        let inflight_min = self.payload_bytes_max() + INFLIGHT_MARGIN_BYTES;
+        if self.inflight_bytes_max < inflight_min {
+            let reason = format!(
+                "{} is below the minimum of {inflight_min}, which is the largest batch plus 256 \
+                 KiB",
+                self.inflight_bytes_max
+            );
             return Err(ConfigError::new("inflight_bytes_max", reason));
         }
 
         if self.checkpoints_kept < CHECKPOINTS_KEPT_MIN {
-            return Err(ConfigError::new("checkpoints_kept", "at least 2"));
+            let reason =
+                format!("{} is below the minimum of {CHECKPOINTS_KEPT_MIN}", self.checkpoints_kept);
+            return Err(ConfigError::new("checkpoints_kept", reason));
         }
         if self.retain_bytes == Some(0) {
             return Err(ConfigError::new("retain_bytes", ZERO_RETENTION_REASON));
@@ -325,7 +341,7 @@ impl Config {
             return Err(ConfigError::new("retain_seconds", ZERO_RETENTION_REASON));
         }
         if self.watermark_interval_ms == 0 {
-            return Err(ConfigError::new("watermark_interval_ms", "at least 1"));
+            return Err(ConfigError::new("watermark_interval_ms", "0 is below the minimum of 1"));
         }
         Ok(())
     }

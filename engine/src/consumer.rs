@@ -49,15 +49,19 @@ use crate::{Log, LogReader, Lsn, LsnRange};
 pub enum ConsumerError {
     /// The name is empty, has more than 1024 bytes, or contains control characters.
     #[error(
-        "{0:?} is no name for a consumer: it takes 1 to {NAME_BYTES_MAX} bytes without control characters"
+        "invalid consumer name {0:?}: a name must have 1 to {NAME_BYTES_MAX} bytes and no control \
+         characters"
     )]
     Name(String),
     /// Another reader uses this name at the moment. Give each reader its own name.
-    #[error("the consumer {0:?} is in use")]
+    #[error("the consumer {0:?} is in use by another reader")]
     InUse(String),
     /// The position is damaged. No records are trimmed until you remove the consumer; it then
     /// starts again at the oldest record.
-    #[error("the position of consumer {name:?} is damaged: {fault}")]
+    #[error(
+        "the stored offset of consumer {name:?} is corrupt ({fault}): remove the consumer to start \
+         again at the oldest record"
+    )]
     Damaged {
         /// The name of the consumer, or the name of its file if the error comes from listing all
         /// consumers.
@@ -67,7 +71,7 @@ pub enum ConsumerError {
     },
     /// The commit is past the durable end of the log. Nothing was stored. Commit only records
     /// that were read.
-    #[error("cannot commit LSN {lsn}: it is past the durable end {durable_lsn}")]
+    #[error("cannot commit LSN {lsn}: it is past the durable end of the log, LSN {durable_lsn}")]
     OutOfRange {
         /// The requested LSN.
         lsn: Lsn,
@@ -155,8 +159,9 @@ impl Consumer {
             truncations: truncations.count,
             name: name.to_owned(),
         };
-        let opened = PositionFile::open(disk, initial_position)
-            .map_err(|error| IoFailure::new("open", &format!("the position of {name:?}"), error))?;
+        let opened = PositionFile::open(disk, initial_position).map_err(|error| {
+            IoFailure::new("open", &format!("the offset of consumer {name:?}"), error)
+        })?;
         let file = match opened {
             Opened::File(file) => file,
             Opened::InUse => return Err(ConsumerError::InUse(name.to_owned())),
@@ -247,7 +252,7 @@ fn list(disk: &dyn Disk) -> Result<Vec<ConsumerPosition>, ConsumerError> {
     let superblock =
         read_superblock(disk).map_err(|error| error.into_failure("read", &disk.describe()))?;
     let files = consumer_files::read_all(disk)
-        .map_err(|error| IoFailure::new("read", "the positions of consumers", error))?;
+        .map_err(|error| IoFailure::new("read", "the consumer offsets", error))?;
     let mut positions = Vec::new();
     for (name, position) in files {
         positions.push(position.map_err(|fault| ConsumerError::Damaged { name, fault })?);
@@ -293,7 +298,7 @@ impl Log {
             Ok(true) => Ok(()),
             Ok(false) => Err(ConsumerError::InUse(name.to_owned())),
             Err(error) => {
-                let error = IoFailure::new("remove", "the position of a consumer", error).into();
+                let error = IoFailure::new("remove", "a consumer offset", error).into();
                 self.poison_if_directory_sync_failed(&error);
                 Err(error)
             }

@@ -38,7 +38,7 @@ pub struct IoFailure {
 
 impl fmt::Display for IoFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}: {}", self.operation, self.target, self.source)
+        write!(f, "cannot {} {}: {}", self.operation, self.target, self.source)
     }
 }
 
@@ -111,17 +111,17 @@ pub fn is_of_the_medium(error: &io::Error) -> bool {
 #[non_exhaustive]
 pub enum OpenError {
     /// The configuration contradicts itself. Change the field.
-    #[error("configuration: {0}")]
+    #[error("invalid configuration: {0}")]
     Config(#[from] ConfigError),
     /// Another process or handle writes to this directory. Wait for it, or read with
     /// [`LogReader`](crate::LogReader).
-    #[error("{0}: another writer holds this log; wait for it to end, or only read")]
+    #[error("{0}: another writer holds the lock of this log; stop that writer, or only read")]
     Locked(String),
     /// There is no log, and this open does not create one. Check the path, or set `create`.
     #[error("{0}: no log found")]
     NotFound(String),
     /// The directory holds other files. Choose another directory.
-    #[error("{directory}: this is not a log: it holds {found:?}; use an empty directory")]
+    #[error("{directory}: this is not a log: it contains {found:?}; use an empty directory")]
     NotALog {
         /// The directory.
         directory: String,
@@ -130,10 +130,10 @@ pub enum OpenError {
     },
     /// One of the log's file names refers to something that is not a regular file. Check that entry
     /// and remove it by hand.
-    #[error("{0}: not a regular file; remove it by hand if it is not wanted")]
+    #[error("{0}: not a regular file, but the log uses this name; move or remove it")]
     NotAFile(String),
     /// A newer version wrote the file. Use that version.
-    #[error("{file}: format version {version} is newer than this binary reads; use a newer one")]
+    #[error("{file}: format version {version} is too new for this program; upgrade the program")]
     Version {
         /// The file.
         file: String,
@@ -144,7 +144,8 @@ pub enum OpenError {
     /// has promised to leaders. Nothing was changed. Repair the directory. Do not restore an older
     /// copy of the file: it would bring back older promises.
     #[error(
-        "{file}: the superblock cannot be used ({fault}); nothing was changed; repair the directory, do not restore an older copy of this file"
+        "{file}: the superblock cannot be used ({fault}); nothing was changed. Repair the \
+         directory; do not restore an older copy of this file"
     )]
     Superblock {
         /// The file.
@@ -163,7 +164,7 @@ pub enum OpenError {
     },
     /// The id of the log in the directory differs from [`Config::log_id`](crate::Config::log_id).
     /// Nothing was changed. Choose another directory.
-    #[error("{directory}: this is log {found:032x}, not {expected:032x}")]
+    #[error("{directory}: this is another log: its ID is {found:032x}, not {expected:032x}")]
     AnotherLog {
         /// The directory.
         directory: String,
@@ -175,7 +176,8 @@ pub enum OpenError {
     /// The directory belongs to a replica. Records appended here would never reach the other
     /// replicas. Nothing was changed. Start its server, or only read.
     #[error(
-        "{0}: this log belongs to a server; append through that, or to its leader, or only read"
+        "{0}: this log belongs to a server, so it cannot be written directly; append through that \
+         server or its leader. Reading the directory is allowed"
     )]
     Replica(String),
     /// The disk is full. Free some space and open again.
@@ -255,20 +257,25 @@ impl fmt::Display for AppendError {
                 write!(f, "a record of {bytes} bytes is over the limit of {bytes_max} bytes")
             }
             AppendError::BatchTooLarge { bytes, bytes_max } => {
-                write!(f, "a batch of {bytes} bytes is over the limit of {bytes_max}")
+                write!(f, "a batch of {bytes} bytes is over the limit of {bytes_max} bytes")
             }
-            AppendError::Empty => f.write_str("a batch needs at least one record"),
+            AppendError::Empty => f.write_str("the batch contains no records"),
             AppendError::ReservedProducer { producer_id } => write!(
                 f,
-                "no producer can have the number {producer_id:032x}, which the log uses itself"
+                "the producer ID {producer_id:032x} is reserved for the log itself: use another ID"
             ),
             AppendError::Full(failure) => write!(f, "the disk is full: {failure}"),
-            AppendError::NoSegment(failure) => write!(f, "no segment could be prepared: {failure}"),
-            AppendError::InDoubt(failure) => {
-                write!(f, "the disk is full, and another replica may have the record: {failure}")
+            AppendError::NoSegment(failure) => {
+                write!(f, "cannot add a segment: {failure}")
             }
-            AppendError::Poisoned(failure) => write!(f, "the log is poisoned: {failure}"),
-            AppendError::NotLeading => f.write_str("another replica leads"),
+            AppendError::InDoubt(failure) => {
+                write!(f, "the disk is full, but another replica may have the record: {failure}")
+            }
+            AppendError::Poisoned(failure) => write!(
+                f,
+                "the log is poisoned by an earlier failure and must be reopened: {failure}"
+            ),
+            AppendError::NotLeading => f.write_str("this replica is not the leader"),
             AppendError::Closed => f.write_str("the log is closed"),
         }
     }
@@ -293,7 +300,10 @@ impl Error for AppendError {
 #[non_exhaustive]
 pub enum ReadError {
     /// The LSN is not in the log: trimmed, or not durable yet. Read inside the range.
-    #[error("LSN {lsn} is not in the log, which has {}..{}", .range.start, .range.end)]
+    #[error(
+        "LSN {lsn} is out of range: the log has the LSNs from {} up to, not including, {}",
+        .range.start, .range.end
+    )]
     OutOfRange {
         /// The requested LSN.
         lsn: Lsn,
@@ -303,7 +313,7 @@ pub enum ReadError {
     /// The log was truncated before the position of this reader: records that it has returned, from
     /// `lsn` on, may have been removed. Start again at `lsn`. A [`LogReader`](crate::LogReader) of
     /// another process needs a [`refresh`](crate::LogReader::refresh) first.
-    #[error("the log was truncated to LSN {lsn}; the reader is at {next} and must start again")]
+    #[error("the log was truncated to LSN {lsn}, before the reader's LSN {next}: read again")]
     Truncated {
         /// The end of the log after the truncation.
         lsn: Lsn,
@@ -315,13 +325,13 @@ pub enum ReadError {
     Corrupt(#[from] Corruption),
     /// A repair discarded these records, and this node no longer has them. Continue at `range.end`.
     /// Restore them from elsewhere if you need them.
-    #[error("records {}..{} were lost and given up by a repair", .range.start, .range.end)]
+    #[error("records {}..{} were lost: a repair could not recover them", .range.start, .range.end)]
     Lost {
         /// The missing records, starting with the requested one.
         range: LsnRange,
     },
     /// A segment file is missing.
-    #[error("segment {segment} is missing (records from LSN {lsn} on)")]
+    #[error("the file of segment {segment}, with the records from LSN {lsn} on, is missing")]
     Missing {
         /// The segment.
         segment: u64,
@@ -333,7 +343,7 @@ pub enum ReadError {
     Io(IoFailure),
     /// A tail has returned the last durable record of a log that has failed, and no more will come;
     /// see [`AppendError::Poisoned`]. Open the log again, and continue at the tail's position.
-    #[error("the log is poisoned: {0}")]
+    #[error("the log is poisoned by an earlier failure and must be reopened: {0}")]
     Poisoned(#[source] IoFailure),
 }
 
@@ -351,7 +361,7 @@ pub enum ChangeError {
         durable_lsn: Lsn,
     },
     /// The cell holds at most 1024 bytes.
-    #[error("{bytes} bytes are over the limit of the cell, {bytes_max}")]
+    #[error("a value of {bytes} bytes exceeds the durable cell's limit of {bytes_max} bytes")]
     CellTooLarge {
         /// The given length.
         bytes: usize,
@@ -359,7 +369,7 @@ pub enum ChangeError {
         bytes_max: usize,
     },
     /// A newer checkpoint exists. Take the checkpoint at a later LSN.
-    #[error("LSN {lsn} is before the newest checkpoint, at {newest_lsn}")]
+    #[error("cannot write a checkpoint at LSN {lsn}: a newer one exists, at LSN {newest_lsn}")]
     Outdated {
         /// The requested LSN.
         lsn: Lsn,
@@ -372,7 +382,7 @@ pub enum ChangeError {
     NotTaken(#[source] IoFailure),
     /// This LSN is in the trimmed part of the log, so the log cannot end there, and no checkpoint
     /// can be taken there.
-    #[error("LSN {lsn} is before the first record kept, {first_lsn}")]
+    #[error("LSN {lsn} was already trimmed: the log starts at LSN {first_lsn}")]
     Trimmed {
         /// The requested LSN.
         lsn: Lsn,
@@ -381,7 +391,9 @@ pub enum ChangeError {
     },
     /// Every intact checkpoint is after this LSN, and the log was trimmed, so no state could be
     /// restored after the truncation. Truncate to `oldest_lsn` or later.
-    #[error("LSN {lsn} is before the oldest checkpoint kept, at {oldest_lsn}")]
+    #[error(
+        "cannot truncate to LSN {lsn}: it is before the oldest checkpoint, at LSN {oldest_lsn}"
+    )]
     BeforeCheckpoints {
         /// The requested LSN.
         lsn: Lsn,
@@ -391,7 +403,10 @@ pub enum ChangeError {
     /// The truncation would remove more than
     /// [`Config::fork_bytes_max`](crate::Config::fork_bytes_max), which limits the copy. Raise that
     /// setting, or truncate less.
-    #[error("truncation would discard {bytes} bytes; the limit (`fork_bytes_max`) is {bytes_max}")]
+    #[error(
+        "the truncation would discard {bytes} bytes, which exceeds the limit of {bytes_max} bytes: \
+         raise `fork_bytes_max`, or truncate less"
+    )]
     ForkTooLarge {
         /// Length of the batches to remove.
         bytes: u64,
@@ -400,7 +415,7 @@ pub enum ChangeError {
     },
     /// Records from this LSN on are committed: a quorum of replicas has them, so they must not be
     /// removed. Check which node leads.
-    #[error("records from LSN {lsn} on are committed, up to {commit_lsn}")]
+    #[error("cannot truncate to LSN {lsn}: the records before LSN {commit_lsn} are committed")]
     Committed {
         /// The requested LSN.
         lsn: Lsn,
@@ -408,7 +423,10 @@ pub enum ChangeError {
         commit_lsn: Lsn,
     },
     /// No batch of this log ends at this position, or this replica leads. Compare the logs again.
-    #[error("no batch ends at segment {segment}, offset {offset}")]
+    #[error(
+        "cannot truncate at segment {segment}, offset {offset}: no batch ends there, or this \
+         replica is the leader"
+    )]
     NoSuchPlace {
         /// The requested segment.
         segment: u64,
@@ -416,11 +434,11 @@ pub enum ChangeError {
         offset: u64,
     },
     /// The records around the LSN cannot be read, so the log cannot be cut there. Repair it.
-    #[error("the place of the cut cannot be read: {0}")]
+    #[error("cannot truncate the log: the records at that point are unreadable: {0}")]
     Unreadable(#[source] ReadError),
     /// The records to remove could not be copied, and nothing was changed. Free some space or check
     /// the system's error, then truncate again.
-    #[error("nothing was truncated, because the records could not be copied: {0}")]
+    #[error("nothing was truncated: cannot save the records in a fork file: {0}")]
     NotTruncated(#[source] IoFailure),
     /// The disk is full, and nothing was changed. Free some space, then try again.
     #[error("the disk is full: {0}")]
@@ -429,15 +447,15 @@ pub enum ChangeError {
     #[error("the log is closed")]
     Closed,
     /// A write or sync failed; see [`AppendError::Poisoned`].
-    #[error("the log is poisoned: {0}")]
+    #[error("the log is poisoned by an earlier failure and must be reopened: {0}")]
     Poisoned(#[source] IoFailure),
 }
 
 fn outside_of_log(lsn: Lsn, durable_lsn: Lsn) -> String {
     if lsn < Lsn::FIRST {
-        format!("is not valid: use an LSN from 1 to the durable end {durable_lsn}")
+        format!("is not valid: use an LSN from 1 to {durable_lsn}, the durable end of the log")
     } else {
-        format!("is past the durable end {durable_lsn}")
+        format!("is past the durable end of the log, LSN {durable_lsn}")
     }
 }
 

@@ -32,6 +32,6 @@ pub(crate) fn report_failure(disk: &dyn Disk, error: &AppendError) {
     if matches!(error, AppendError::Poisoned(_)) {
         event!(ERROR, disk, "the log has failed", error = error);
     } else {
-        event!(WARN, disk, "refused records", error = error);
+        event!(WARN, disk, "the log rejected an append", error = error);
     }
 }

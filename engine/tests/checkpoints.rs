@@ -254,7 +254,10 @@ fn a_refused_checkpoint_changes_nothing() {
     log.checkpoint(Lsn::new(4), save_text("four")).expect("the records are durable");
     log.checkpoint_unless_taken(Lsn::new(4), save_text("again")).expect("the same state exists");
     let zero = log.checkpoint(Lsn::NONE, save_text("")).expect_err("LSNs begin at 1");
-    assert_eq!(zero.to_string(), "LSN 0 is not valid: use an LSN from 1 to the durable end 5");
+    assert_eq!(
+        zero.to_string(),
+        "LSN 0 is not valid: use an LSN from 1 to 5, the durable end of the log"
+    );
     let older =
         log.checkpoint(Lsn::new(3), save_text("three")).expect_err("the checkpoint is older");
     assert!(matches!(older, ChangeError::Outdated { .. }), "{older:?}");

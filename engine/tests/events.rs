@@ -63,7 +63,7 @@ fn changes_and_failures_are_reported_once() {
     let expected = [
         "INFO message=opened the log directory=",
         "DEBUG message=sealed a segment",
-        "INFO message=dropped the oldest segment",
+        "INFO message=deleted the oldest segment",
         "WARN message=truncated the log",
         "ERROR message=the log has failed",
         "ERROR message=closing the log failed",

@@ -113,7 +113,10 @@ fn each_refusal_says_what_to_do() {
     assert!(matches!(log.append_all(&twice), Err(StreamError::Twice(_))));
     let late = log.append_all(&[StreamAppend::to("a").record("1").expecting(7)]).unwrap_err();
     assert!(matches!(late, StreamError::Unexpected { next_sequence: 0, .. }), "{late}");
-    assert_eq!(late.to_string(), r#"the next record of stream "a" gets the number 0, not 7"#);
+    assert_eq!(
+        late.to_string(),
+        r#"conditional append failed: the next offset of stream "a" is 0, not 7"#
+    );
     assert!(log.append_all(&[]).is_err() && log.append("a", &[""; 0]).is_err());
     // A new stream can have the name of a deleted one, and none of its records.
     create(&log, &["deleted"]);

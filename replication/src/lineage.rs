@@ -66,10 +66,11 @@ pub enum LineageError {
     Promise(#[from] PromiseError),
     /// Records were appended since the rollback.
     #[error(
-        "the log ends at LSN {end_lsn}, so these records cannot return to their places from LSN \
-         {lsn} on. Append them behind the newer ones with `cairnlog fork --lsn {lsn} --epoch \
-         {epoch} | cairnlog append`. Or, if the newer ones are not needed, remove them first with \
-         `cairnlog rollback --to-lsn {lsn}`, and give --epoch {epoch} to `fork --restore`"
+        "cannot restore the records at their original LSNs, from {lsn} on, because the log now \
+         ends at LSN {end_lsn}. Append them after the newer records with `cairnlog fork --lsn \
+         {lsn} --epoch {epoch} | cairnlog append`. Or, if the newer records are not needed, remove \
+         them first with `cairnlog rollback --to-lsn {lsn}`, and pass --epoch {epoch} to `fork \
+         --restore`"
     )]
     Continued {
         /// The first record of the fork.
@@ -82,22 +83,22 @@ pub enum LineageError {
     /// The records were removed by a leader change, not by a rollback. The other nodes have
     /// different records at these LSNs.
     #[error(
-        "no rollback has removed the records from LSN {lsn} on: the other nodes have other records \
-         in their place. Append them behind those with `cairnlog fork --lsn {lsn} | cairnlog \
-         append`"
+        "cannot restore the records from LSN {lsn} on: a leader change removed them, not a \
+         rollback, and the other nodes have different records at these LSNs. Append them at the \
+         end of the log with `cairnlog fork --lsn {lsn} | cairnlog append`"
     )]
     Replaced {
         /// The first record of the fork.
         lsn: Lsn,
     },
     /// The directory does not belong to a voting member, so its node id is unknown.
-    #[error("unknown node number: this directory does not belong to a voting member")]
+    #[error("cannot determine the node ID: this directory does not belong to a voting member")]
     Nameless,
     /// An operator has continued the log in another cluster, which gave up this directory's
     /// lineage.
     #[error(
-        "another cluster continues this log, and gave this one up: it cannot keep its members. \
-         Without them, this directory can become a new cluster"
+        "cannot keep the members: an operator abandoned this cluster, and another cluster has \
+         taken over the log. Without `--keep-members`, this directory can start a new cluster"
     )]
     GivenUp,
 }

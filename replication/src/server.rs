@@ -75,7 +75,7 @@ impl Process {
         // Until the list of logs is loaded, `status.logs` is empty, which would wrongly look
         // healthy.
         if status.streams.is_some() && status.logs.is_empty() {
-            return Some("the node still reads the list of logs".to_owned());
+            return Some("the node is still loading the list of logs".to_owned());
         }
         // A rolling restart must not stop the next node before this node has caught up in all logs.
         let has_streams = self.node.log().is_some_and(|log| log.has_streams());
@@ -85,9 +85,9 @@ impl Process {
 
         let late_log_status = status.logs.iter().find(|log| log.entry.number == late_log_number);
         let reason = late_log_status.and_then(|log| log.status.not_ready_because.as_deref());
-        let reason = reason.unwrap_or("it catches up");
+        let reason = reason.unwrap_or("it is catching up");
         Some(format!(
-            "log {late_log_number} has not been ready on this node since its start: {reason}"
+            "log {late_log_number} has not become ready since this node started: {reason}"
         ))
     }
 

@@ -513,7 +513,7 @@ fn a_backup_begins_once() {
     let mut source = DirectorySource::open(&directory).unwrap();
     let mut copier = Copier::new(Arc::clone(&store));
     let end_lsn = copier.copy(&mut source, true, &mut |_| ()).unwrap().end_lsn;
-    assert!(copier.take_notes()[0].contains("a new one begins"));
+    assert!(copier.take_notes()[0].contains("a new backup was started"));
     let (manifest, _) = store.get("manifest.json").unwrap().unwrap();
     store.delete("manifest.json").unwrap();
     assert!(matches!(copy(&store, &directory), Err(BackupError::Gone)));

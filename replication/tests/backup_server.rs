@@ -113,7 +113,7 @@ async fn all_logs_are_restored() {
     until("both logs refuse the old backup", || {
         let refuses = |status: &Status| {
             let error = status.backup.as_ref().and_then(|backup| backup.error.as_ref());
-            error.is_some_and(|error| error.contains("from before this log was restored"))
+            error.is_some_and(|error| error.contains("made before this log was restored"))
         };
         let status = server.status();
         refuses(&status) && status.logs.iter().any(|log| refuses(&log.status))
@@ -175,7 +175,7 @@ async fn a_backup_that_is_gone_is_not_begun_again() {
     until("the others have told it", || known.exists()).await;
     let fails = |server: &Server| {
         let error = server.status().backup.unwrap().error;
-        error.is_some_and(|error| error.contains("the backup that was at this address is gone"))
+        error.is_some_and(|error| error.contains("or its `manifest.json`, has disappeared"))
     };
     until("the leader reports it", || servers.iter().any(fails)).await;
     servers.remove(some_leader(&servers).await).shutdown().await.unwrap();

@@ -206,7 +206,7 @@ async fn one_append_reaches_one_log() {
         let refused = both(&own[0], &next).await.unwrap_err();
         assert!(matches!(refused, ClientError::Stream(_)), "{refused:?}");
         let refused = both("orders", &own[1]).await.unwrap_err().to_string();
-        assert!(refused.contains("one append reaches one log"), "{refused}");
+        assert!(refused.contains("one request cannot span several logs"), "{refused}");
     }
     server.shutdown().await.unwrap();
 }
@@ -347,7 +347,7 @@ async fn a_log_keeps_what_its_limits_say() {
     let set = [StreamAppend::set_logs(1, &list)];
     let refused =
         client.append_to_streams(&set, AppendOptions::default()).await.unwrap_err().to_string();
-    assert!(refused.contains("only `log add`"), "{refused}");
+    assert!(refused.contains("an append cannot change the list of logs"), "{refused}");
     assert_eq!(server.status().logs[0].entry.retain_bytes, None);
     client.close().await;
     server.shutdown().await.unwrap();
@@ -725,7 +725,7 @@ async fn a_client_finds_the_log_of_a_stream() {
     }
     let both = ["orders", "debug/api"].map(|name| StreamAppend::to(name).record("both"));
     let refused = client.append_to_streams(&both, AppendOptions::default()).await.unwrap_err();
-    let text = "\"orders\" is in log 1, \"debug/api\" in log 2";
+    let text = "\"orders\" is in log 1, but \"debug/api\" is in log 2";
     assert!(refused.to_string().contains(text), "{refused}");
     assert_eq!(client.stream_info("orders").await.unwrap().sequences, 0..0);
     server.shutdown().await.unwrap();

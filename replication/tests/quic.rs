@@ -286,7 +286,7 @@ async fn a_client_cannot_connect_as_a_node() {
     let refused = client.connect_peer(node(2), node(1), &[at(&server)]).await;
     let error = refused.unwrap_err();
     assert!(matches!(&error, TransportError::Connect { .. }), "{error}");
-    assert!(error.to_string().contains("not the certificate of a node"), "{error}");
+    assert!(error.to_string().contains("is not a node certificate"), "{error}");
     // A client may connect as a client, and so may a node.
     client.connect_server(&at(&server)).await.unwrap();
     let other = bind(&security(files.path(), "node-2"));

@@ -179,7 +179,7 @@ async fn every_node_must_know_streams() {
     let options = AppendOptions::default().with_sequence(reserved, 0);
     let append = [StreamAppend::to("a").record("x")];
     let refused = client.append_to_streams(&append, options).await.unwrap_err();
-    assert!(refused.to_string().contains("no producer can have"), "{refused}");
+    assert!(refused.to_string().contains("is reserved for the log itself"), "{refused}");
     client.close().await;
     for server in servers {
         server.shutdown().await.unwrap();

@@ -200,7 +200,7 @@ fn a_lost_log_is_restored_alone() {
     let plan = answer(client("log add", &node).args(["--folder", "eu/", "--lost", "2"]));
     assert!(text_of(&plan).contains("--log 2 --node-id 1`"), "{}", text_of(&plan));
     let said = refusal(client("log add", &node).args(["--folder", "__cairnlog/"]), 2);
-    assert!(said.contains("are reserved"), "{said}");
+    assert!(said.contains("is reserved"), "{said}");
     node.stop();
 
     let other = scratch.path().join("other");

@@ -255,7 +255,7 @@ fn n5_an_isolated_node_cannot_be_promoted() {
     let output = cluster.placement.at(Host::Node(3), || promote.output()).unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let talk = String::from_utf8(output.stderr).unwrap();
-    assert!(talk.contains("too few replicas promised"), "{talk}");
+    assert!(talk.contains("too few replicas voted"), "{talk}");
     producer.wait_for(300, HEALED);
     cluster.placement.heal();
     // The operator was told that this node does not lead.

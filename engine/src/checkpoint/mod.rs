@@ -107,9 +107,9 @@ pub(crate) fn newest_table(
             table.entries = entries;
             table.epochs = epochs;
         }
-        Err(fault) => table
-            .notes
-            .push(format!("table of segments: {fault}; the segments were examined instead")),
+        Err(fault) => table.notes.push(format!(
+            "cannot use the table of segments ({fault}), so the segment files were scanned instead"
+        )),
     }
     Ok(table)
 }

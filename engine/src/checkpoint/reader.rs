@@ -131,7 +131,7 @@ impl CheckpointReader {
         let Some(fault) = fault_of(&error) else { return error };
         let lsn = self.lsn();
         let piece = self.next_piece_number;
-        let message = format!("checkpoint at {lsn}: piece {piece}: {fault}");
+        let message = format!("the checkpoint at LSN {lsn} is corrupt in piece {piece}: {fault}");
         io::Error::new(io::ErrorKind::InvalidData, message)
     }
 }
@@ -179,7 +179,10 @@ pub(crate) fn newest(
 pub(crate) fn content(reader: &mut CheckpointReader, bytes_max: u64) -> io::Result<Vec<u8>> {
     let bytes = reader.content_bytes();
     if bytes > bytes_max {
-        let message = format!("{bytes} bytes of content; the limit is {bytes_max}");
+        let message = format!(
+            "the checkpoint has {bytes} bytes of content, which exceeds the limit of {bytes_max} \
+             bytes"
+        );
         return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     let mut content = Vec::with_capacity(to_usize(bytes));

@@ -62,7 +62,7 @@ impl Position {
         self.file.write(position).map_err(|error| {
             IoFailure::new(
                 "write",
-                &format!("the position of {:?}", self.file.position.name),
+                &format!("the offset of consumer {:?}", self.file.position.name),
                 error,
             )
         })?;

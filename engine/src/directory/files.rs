@@ -26,7 +26,7 @@ const FALLBACK_BLOCK_BYTES: usize = 4096;
 
 /// A sync of the directory failed, so it is unknown which directory entries are durable.
 #[derive(Debug, thiserror::Error)]
-#[error("sync of the directory: {0}")]
+#[error("fsync of the directory failed: {0}")]
 pub(crate) struct DirectoryInDoubt(pub(crate) io::Error);
 
 /// Removes a file if it exists.

@@ -37,9 +37,10 @@ pub(super) fn choose_backend(choice: BackendChoice) -> io::Result<(Backend, Stri
     }
     match super::uring::UringQueue::probe() {
         Ok(()) => Ok((Backend::Uring, String::new())),
-        Err(error) if choice == BackendChoice::Uring => {
-            Err(io::Error::new(io::ErrorKind::Unsupported, format!("io_uring: {error}")))
-        }
+        Err(error) if choice == BackendChoice::Uring => Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            format!("io_uring is required, but not available: {error}"),
+        )),
         Err(error) => Ok((Backend::Blocking, format!("io_uring is not available: {error}"))),
     }
 }

@@ -260,7 +260,8 @@ fn create_directory(path: &Path) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
             // Perhaps the disk that the link points to is not mounted.
             Err(_) if path.is_symlink() => {
-                let text = format!("{} is a symbolic link that leads nowhere", path.display());
+                let text =
+                    format!("{} is a symbolic link whose target does not exist", path.display());
                 return Err(io::Error::new(io::ErrorKind::NotFound, text));
             }
             other => other?,

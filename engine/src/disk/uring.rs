@@ -120,13 +120,13 @@ impl UringQueue {
         if !needed.into_iter().all(|code| probe.is_supported(code)) {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
-                "the kernel lacks a needed operation",
+                "the kernel lacks a required io_uring operation",
             ));
         }
         if !queue.ring.params().is_feature_ext_arg() {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
-                "the kernel cannot wait with a timeout",
+                "the kernel does not support io_uring waits with a timeout",
             ));
         }
         Ok(())
@@ -135,7 +135,7 @@ impl UringQueue {
     pub(super) fn new() -> io::Result<UringQueue> {
         let mut queue = UringQueue::with_ring(IoUring::new(ENTRIES)?)?;
         queue.check_enter().map_err(|error| {
-            io::Error::new(error.kind(), format!("a ring cannot be entered: {error}"))
+            io::Error::new(error.kind(), format!("io_uring_enter failed: {error}"))
         })?;
         Ok(queue)
     }
@@ -153,7 +153,7 @@ impl UringQueue {
                 };
             }
         }
-        Err(io::Error::other("the kernel completes no request"))
+        Err(io::Error::other("the kernel did not complete a test request"))
     }
 
     fn with_ring(ring: IoUring) -> io::Result<UringQueue> {
@@ -166,7 +166,7 @@ impl UringQueue {
         // SAFETY: `writes` keeps the memory of the entry until its completion (RING-1). The eventfd
         // outlives the ring, because fields drop in order and the ring is first.
         let pushed = unsafe { self.ring.submission().push(entry) };
-        pushed.map_err(|_| io::Error::other("the submission queue is full"))
+        pushed.map_err(|_| io::Error::other("the io_uring submission queue is full"))
     }
 
     /// Queues the next request for the write in `slot`: the rest of the bytes, or the sync.

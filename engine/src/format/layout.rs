@@ -15,13 +15,13 @@ pub use serde_json::Value;
 #[non_exhaustive]
 pub enum Malformed {
     /// The bytes end too early.
-    #[error("it is incomplete")]
+    #[error("the data is incomplete")]
     Short,
     /// Bytes are left after the value.
-    #[error("it has trailing bytes")]
+    #[error("the data has trailing bytes")]
     Long,
     /// The kind of message is unknown.
-    #[error("unknown kind {0}")]
+    #[error("unknown message kind {0}")]
     Kind(u8),
     /// A field has an invalid value.
     #[error("a field has an invalid value")]

@@ -92,7 +92,7 @@ impl LogShared {
             }
             self.commit_waker.is_sleeping.store(false, Ordering::SeqCst);
             if let Err(error) = waited {
-                self.fail(IoFailure::new("wait for", "write queue", error));
+                self.fail(IoFailure::new("wait for", "the write queue", error));
                 return;
             }
         }
@@ -109,7 +109,7 @@ impl LogShared {
             if let Err(error) = queue.wait(&mut completions, None) {
                 // No early return: `fail` poisons the log, so the next round gives up the driver
                 // role and ends the loop.
-                self.fail(IoFailure::new("wait for", "write queue", error));
+                self.fail(IoFailure::new("wait for", "the write queue", error));
             }
         }
 

@@ -251,7 +251,7 @@ impl LogShared {
         event!(
             INFO,
             self.disk,
-            "dropped the oldest segment",
+            "deleted the oldest segment",
             segment = segment.number(),
             first_lsn = first_lsn,
         );

@@ -352,7 +352,7 @@ impl LogShared {
     ) -> Result<(), IoFailure> {
         let ranges = record_byte_ranges(header, bytes).map_err(|fault| {
             let error = io::Error::new(io::ErrorKind::InvalidData, fault.to_string());
-            IoFailure::new("restore from", "a fork", error)
+            IoFailure::new("restore from", "a fork file", error)
         })?;
 
         // An earlier attempt may already have appended some of the records.
@@ -376,7 +376,7 @@ impl LogShared {
             | AppendError::Poisoned(failure) => failure,
             other => {
                 let error = io::Error::other(other.to_string());
-                IoFailure::new("append", "what was restored", error)
+                IoFailure::new("append", "the restored records", error)
             }
         })
     }

@@ -114,7 +114,7 @@ impl LogShared {
         }
 
         self.watch.is_stalled.store(true, Ordering::SeqCst);
-        let text = format!("the disk has not answered for {silent_ms} ms");
+        let text = format!("the disk has not responded for {silent_ms} ms");
         let error = io::Error::new(io::ErrorKind::TimedOut, text);
         let failure = IoFailure::new("write to", &self.disk.describe(), error);
         self.fail(failure.clone());

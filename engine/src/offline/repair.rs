@@ -97,8 +97,8 @@ impl std::fmt::Display for RepairStep {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             RepairStep::RebuildSuperblock => f.write_str(
-                "make a new superblock from the segments: the user cell is lost, and the \
-                 directory gets a new incarnation",
+                "rebuild the superblock from the segments: the application's durable cell is lost, \
+                 and the directory gets a new identity (incarnation)",
             ),
             RepairStep::MendSegment { segment } => {
                 write!(f, "segment {segment}: rebuild it from parity; nothing is lost")
@@ -109,31 +109,34 @@ impl std::fmt::Display for RepairStep {
             RepairStep::GiveUp { segment, offset, lsns } if lsns.is_empty() => {
                 write!(
                     f,
-                    "segment {segment}, offset {offset}: replace a damaged batch without records"
+                    "segment {segment}, offset {offset}: replace a corrupt batch that holds no \
+                     records"
                 )
             }
             RepairStep::GiveUp { segment, offset, lsns } => {
                 let start = lsns.start;
                 let end = lsns.end;
-                write!(f, "segment {segment}, offset {offset}: give up records {start}..{end}")
+                write!(f, "segment {segment}, offset {offset}: mark records {start}..{end} as lost")
             }
             RepairStep::SetAside { name } if parse_file_name(name).is_some() => write!(
                 f,
-                "rename {name}: it is damaged, or belongs to another log; it may have held the newest records"
+                "rename {name}: it is corrupt, or belongs to another log; it may have held the \
+                 newest records"
             ),
-            RepairStep::SetAside { name } => write!(f, "rename {name}: it is damaged"),
+            RepairStep::SetAside { name } => write!(f, "rename {name}: it is corrupt"),
             RepairStep::EndLog { segment, offset, lsns } => {
                 let start = lsns.start;
                 let end = lsns.end;
                 write!(
                     f,
-                    "segment {segment}, offset {offset}: end the log there, without records {start}..{end}"
+                    "segment {segment}, offset {offset}: truncate the log there, which discards \
+                     records {start}..{end}"
                 )
             }
             RepairStep::AcceptLoss { end_lsn } => write!(
                 f,
-                "accept that this replica has lost records below LSN {end_lsn}, and count it towards quorums again: \
-                 records that it acknowledged may be lost"
+                "accept that this replica has lost records before LSN {end_lsn}, and make it a \
+                 voter again: records that it acknowledged may be lost"
             ),
         }
     }
@@ -175,7 +178,7 @@ pub enum RepairError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// Too much is lost. Restore the directory from a backup or another replica.
-    #[error("cannot be repaired: {0}")]
+    #[error("the log cannot be repaired: {0}")]
     Impossible(String),
 }
 

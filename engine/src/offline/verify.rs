@@ -146,7 +146,10 @@ pub fn verify_on(
             // The writer trimmed this segment meanwhile and may have recycled its file, so any
             // damage found in it is spurious.
             report.damage.retain(|damage| damage.segment != segment.number());
-            report.notes.push(format!("segment {}: dropped during the check", segment.number()));
+            report.notes.push(format!(
+                "segment {} was deleted by the writer during the check",
+                segment.number()
+            ));
         } else if let Err(error) = verified {
             if !is_file_content_error(&error) {
                 return Err(IoFailure::new("read", &file_name(segment.number()), error).into());
@@ -226,8 +229,8 @@ fn verify_segment(
     let is_damaged = report.damage.iter().any(|damage| damage.segment == number);
     if is_damaged && segment.parity(disk).is_ok_and(|parity| parity.can_rebuild(&*file)) {
         report.notes.push(format!(
-            "segment {number}: parity can rebuild the damage; the scrub of an open log does it, or \
-             `repair`"
+            "segment {number}: the corruption can be repaired from parity, by the background scrub \
+             of an open log or by `repair`"
         ));
     }
     Ok(())
@@ -353,8 +356,8 @@ fn report_records_after_damage(
         window.scan_past_damage(&mut chain, header.data_end(), on_batch, |_, _| {})?;
         if let Some(LsnRange { start: first, end }) = lsns {
             report.notes.push(format!(
-                "segment {number}, after the damage, holds {records} valid records with LSNs {first}..{end}: \
-                 `read --salvage` shows them"
+                "segment {number} has {records} valid records after the corruption, with LSNs \
+                 {first}..{end}: `read --salvage` prints them"
             ));
         }
     }

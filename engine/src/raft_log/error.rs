@@ -13,12 +13,12 @@ pub enum RaftLogError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The directory has a log that is not a Raft log. It is not changed.
-    #[error("the directory has a log that is not a Raft log")]
+    #[error("the directory contains a log that is not a Raft log: use another directory")]
     Foreign,
     /// A record is not part of a Raft log, or does not continue it: another program wrote to the
     /// log.
     #[error(
-        "the record at LSN {lsn} is not the next one of the Raft log: another program wrote to this log"
+        "the record at LSN {lsn} does not continue the Raft log: another program wrote to this log"
     )]
     Record {
         /// The LSN of the record.
@@ -26,7 +26,7 @@ pub enum RaftLogError {
     },
     /// Either an append would leave a gap, and nothing was written, or an open found that entries
     /// are missing.
-    #[error("entry {index} would leave a gap: the next index is {next}")]
+    #[error("Raft entry {index} would leave a gap in the log: the next index is {next}")]
     Hole {
         /// The index of the entry after the gap.
         index: u64,

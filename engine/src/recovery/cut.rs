@@ -294,8 +294,9 @@ pub(crate) fn read_back(disk: &dyn Disk, examined: &Examined) -> Result<(), IoFa
             .and_then(|file| read_blocks(&*file, *offset, length))
             .map_err(|error| IoFailure::new("read", &name, error))?;
         if block.len() < length || !is_all_zeros(&block) {
-            let error =
-                io::Error::other("a block does not return the zeros that were written to it");
+            let error = io::Error::other(
+                "a block that was overwritten with zeros does not read back as zeros",
+            );
             return Err(IoFailure::new("read", &name, error));
         }
     }

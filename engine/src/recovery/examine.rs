@@ -308,7 +308,8 @@ impl Examiner<'_> {
         // end of the previous one.
         self.unreadable.segment_at_end = None;
         if header_source != HeaderSource::Stored {
-            let note = format!("segment {number}: damaged header, derived from the footer");
+            let note =
+                format!("segment {number}: the header is corrupt, and was derived from the footer");
             self.found.notes.push(note);
         }
 
@@ -327,7 +328,7 @@ impl Examiner<'_> {
     /// unreadable.
     fn load_epochs(&mut self, header: &SegmentHeader, extent: &Extent) {
         if !self.found.epochs.read_segment(self.disk, header, extent, &|| ()) {
-            let note = format!("segment {}: unreadable epoch starts", header.segment);
+            let note = format!("segment {}: cannot read which epochs start in it", header.segment);
             self.found.notes.push(note);
         }
     }

@@ -43,10 +43,11 @@ pub enum RawError {
     /// The bytes are damaged or do not continue this log. Some of the bytes before the fault may
     /// have been appended. Compare the logs again, and continue from
     /// [`Replica::end_place`](crate::replica::Replica::end_place).
-    #[error("the piece does not continue the log: {0}")]
+    #[error("the replicated data does not continue this log: {0}")]
     Refused(Fault),
     /// A batch belongs to an epoch that was not promised. Nothing was appended.
-    #[error("epoch {epoch} was not promised, {} was", .promised.epoch)]
+    #[error("the replicated batch is from epoch {epoch}, but this replica has promised epoch \
+             {}", .promised.epoch)]
     Unpromised {
         /// The epoch of the batch.
         epoch: Epoch,
@@ -54,7 +55,7 @@ pub enum RawError {
         promised: Promise,
     },
     /// This replica leads. Nothing was appended.
-    #[error("this replica leads, so it takes no data from another replica")]
+    #[error("this replica is the leader, so it accepts no data from another replica")]
     Leads,
     /// The log did not accept the piece; see [`AppendError`].
     #[error(transparent)]

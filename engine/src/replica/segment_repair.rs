@@ -63,10 +63,13 @@ const RETRY_READ_BYTES: usize = 512;
 pub enum SegmentRepairError {
     /// The segment is not sealed, or was dropped or truncated, or the log is closed. Check
     /// [`Log::damage`](crate::Log::damage) again.
-    #[error("segment {0} is not sealed, or was dropped or truncated, or the log is closed")]
+    #[error(
+        "cannot repair segment {0}: it is not sealed, it was deleted or truncated, or the log is \
+         closed"
+    )]
     NoSuchSegment(u64),
     /// Another segment is being repaired. Wait for it.
-    #[error("another segment is being repaired")]
+    #[error("another segment is being repaired: try again when that repair has finished")]
     Busy,
     /// The supplied data does not continue this log, or does not result in what was sealed. Fetch
     /// the range from another replica, or start again.

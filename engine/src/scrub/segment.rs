@@ -86,7 +86,7 @@ impl LogShared {
             self.counters.lock().units_damaged += damaged_units;
             self.replace_damaged(segment, &file, &parity)?;
             self.counters.lock().units_mended += damaged_units;
-            event!(WARN, self.disk, "repaired damage from parity", segment = segment.number());
+            event!(WARN, self.disk, "repaired corruption from parity", segment = segment.number());
         }
 
         if !parity.is_intact() {

@@ -146,7 +146,7 @@ pub(crate) fn first_batch(
         }
         Err(ForkError::Io(failure)) => return Err(failure),
         Err(damaged) => damaged.to_string(),
-        Ok(_) => "another batch".to_owned(),
+        Ok(_) => "the fork file does not start with the expected batch".to_owned(),
     };
     let error = io::Error::new(io::ErrorKind::InvalidData, reason);
     Err(IoFailure::new("restore from", &file_name(end_lsn, epoch), error))

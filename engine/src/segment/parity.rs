@@ -234,7 +234,7 @@ impl Parity {
         file: &dyn DiskFile,
         progress: &dyn Fn(),
     ) -> io::Result<()> {
-        let new_damage_error = || io::Error::other("the damage grew during the repair");
+        let new_damage_error = || io::Error::other("more blocks became corrupt during the repair");
         for slab in 0..self.layout.slabs() {
             progress();
             let content = self.rebuilt_slab(damaged, slab).map_err(|_| new_damage_error())?.bytes;

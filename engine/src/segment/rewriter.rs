@@ -92,7 +92,7 @@ pub(crate) fn rewrite<'a>(
     }
     rewriter.copy(&mut Window::direct(source), extent.end_offset, progress)?;
     if rewriter.extent != extent {
-        return Err(io::Error::other("the batches differ from those that were sealed"));
+        return Err(io::Error::other("the segment's batches have changed since it was sealed"));
     }
     // `progress` may interrupt the copy above, but not this last step, so its errors are ignored.
     rewriter.finish(header, Sealing::Sealed, &|bytes| drop(progress(bytes)))?;
@@ -217,7 +217,7 @@ impl Rewriter {
         {
             return Ok(());
         }
-        Err(io::Error::other("the new file differs from what was written"))
+        Err(io::Error::other("the new file does not read back as it was written"))
     }
 }
 

@@ -24,7 +24,7 @@ pub enum StateError {
     Change(#[from] ChangeError),
     /// The state machine returned an error or panicked. The record is durable, but nothing after it
     /// is applied, and no checkpoint is taken. Fix the state machine and open the log again.
-    #[error("the record at LSN {lsn} was not applied: {reason}")]
+    #[error("the state machine failed to apply the record at LSN {lsn}: {reason}")]
     Apply {
         /// The record.
         lsn: Lsn,
@@ -35,13 +35,16 @@ pub enum StateError {
     /// earlier records would be wrong. Restore the directory from a copy. If a state that begins at
     /// `first_lsn` is good enough, save an empty state at that LSN with
     /// [`Log::checkpoint`](crate::Log::checkpoint).
-    #[error("there is no checkpoint, and the log begins at LSN {first_lsn}: restore the directory")]
+    #[error(
+        "cannot rebuild the state: there is no checkpoint, and the records before LSN {first_lsn} \
+         were trimmed. Restore the directory from a backup"
+    )]
     NoCheckpoint {
         /// The oldest record kept.
         first_lsn: Lsn,
     },
     /// The state machine could not restore the checkpoint.
-    #[error("the checkpoint at LSN {lsn} was not restored: {reason}")]
+    #[error("the state machine failed to restore the checkpoint at LSN {lsn}: {reason}")]
     Restore {
         /// The checkpoint.
         lsn: Lsn,

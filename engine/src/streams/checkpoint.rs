@@ -89,7 +89,7 @@ impl Drop for SavedStreams<'_> {
 }
 
 fn rolled_back_error() -> io::Error {
-    io::Error::other("the log has refused its records")
+    io::Error::other("the log rejected records that the checkpoint would include")
 }
 
 /// Skips the table of streams at the start of a checkpoint, if there is one.

@@ -45,8 +45,8 @@ pub enum StreamError {
     /// The name is empty, has more than 1024 bytes, or contains control characters. Or it begins
     /// with `__cairnlog/`, which is reserved. Choose another one.
     #[error(
-        "{} is no name for a stream: it takes 1 to {NAME_BYTES_MAX} bytes without control characters, and cannot begin with \
-         __cairnlog/",
+        "invalid stream name {}: a name must have 1 to {NAME_BYTES_MAX} bytes and no control \
+         characters, and must not begin with __cairnlog/",
         Quoted(.0)
     )]
     Name(String),
@@ -62,13 +62,19 @@ pub enum StreamError {
     Expired(String),
     /// The stream was deleted, but others that branch off it still have its records. Its name
     /// becomes free when they are deleted.
-    #[error("the stream {0:?} was deleted, and its name is taken while others branch off it")]
+    #[error(
+        "the stream {0:?} was deleted, but its name cannot be reused until its branches are \
+         deleted too"
+    )]
     LeftToBranches(String),
     /// The stream exists already.
-    #[error("the stream {0:?} exists already: choose another name")]
+    #[error("the stream {0:?} already exists: choose another name")]
     Exists(String),
     /// The stream is closed and accepts no more records. It can still be read.
-    #[error("the stream {name:?} is closed after {next_sequence} records: append to another one")]
+    #[error(
+        "the stream {name:?} is closed after {next_sequence} records, and accepts no more: append \
+         to another stream"
+    )]
     Closed {
         /// The stream.
         name: String,
@@ -77,7 +83,10 @@ pub enum StreamError {
     },
     /// The stream is not at the expected sequence number, because another writer appended first.
     /// Nothing was written. Read from the expected number on, then decide again.
-    #[error("the next record of stream {name:?} gets the number {next_sequence}, not {expected}")]
+    #[error(
+        "conditional append failed: the next offset of stream {name:?} is {next_sequence}, not \
+         {expected}"
+    )]
     Unexpected {
         /// The stream.
         name: String,
@@ -88,7 +97,8 @@ pub enum StreamError {
     },
     /// Another writer has appended with this mark or a later one. Nothing was written.
     #[error(
-        "the mark {mark:?} is out of sequence: the writers of stream {name:?} are at {newest:?}"
+        "the mark {mark:?} is out of sequence: it must sort after {newest:?}, the newest mark of \
+         stream {name:?}"
     )]
     Mark {
         /// The stream.
@@ -99,7 +109,7 @@ pub enum StreamError {
         newest: String,
     },
     /// The stream has records of another content type.
-    #[error("the stream {name:?} has the content type {content_type}")]
+    #[error("content type mismatch: the stream {name:?} has the content type {content_type}")]
     ContentType {
         /// The stream.
         name: String,
@@ -108,7 +118,10 @@ pub enum StreamError {
     },
     /// The stream has the content type `application/json`, and accepts only records that are one
     /// JSON value.
-    #[error("the stream {name:?} takes JSON, and record {record} of the append is none: {reason}")]
+    #[error(
+        "record {record} of the append is not valid JSON, which the stream {name:?} requires: \
+         {reason}"
+    )]
     NotJson {
         /// The stream.
         name: String,
@@ -119,7 +132,8 @@ pub enum StreamError {
     },
     /// The stream does not have this record: it was trimmed, or does not exist yet.
     #[error(
-        "stream {name:?} has no record {sequence}: it has those from {} up to, not including, {}", .range.start, .range.end
+        "offset {sequence} is out of range: stream {name:?} has the offsets from {} up to, not \
+         including, {}", .range.start, .range.end
     )]
     OutOfRange {
         /// The stream.
@@ -130,18 +144,22 @@ pub enum StreamError {
         range: Range<u64>,
     },
     /// An append has two parts for the same stream. Put all its records into one part.
-    #[error("the append names stream {0:?} twice")]
+    #[error("the append specifies stream {0:?} twice: put all its records into one part")]
     Twice(String),
     /// The name of a consumer or producer is empty, has more than 1024 bytes, or contains control
     /// characters. Choose another one.
     #[error(
-        "{} is no name for a consumer or producer: it takes 1 to {NAME_BYTES_MAX} bytes without control characters",
+        "invalid consumer or producer name {}: a name must have 1 to {NAME_BYTES_MAX} bytes and no \
+         control characters",
         Quoted(.0)
     )]
     Client(String),
     /// The consumer is not at the expected position, because another worker committed first.
     /// Nothing was written.
-    #[error("consumer {consumer:?} of stream {name:?} is at {position}, not at {expected}")]
+    #[error(
+        "conditional commit failed: consumer {consumer:?} of stream {name:?} is at offset \
+         {position}, not {expected}"
+    )]
     Position {
         /// The stream.
         name: String,
@@ -155,7 +173,8 @@ pub enum StreamError {
     /// The claim refers to an earlier stream with this name, or to records that a restore has
     /// replaced. Nothing was written. Claim again.
     #[error(
-        "the stream {name:?} of the claim {id:.QUOTED_CHARS$} is gone, or was replaced: claim again"
+        "the claim {id:.QUOTED_CHARS$} is no longer valid, because the stream {name:?} was deleted \
+         or replaced: claim again"
     )]
     Claim {
         /// The stream.
@@ -166,11 +185,16 @@ pub enum StreamError {
         found: Option<String>,
     },
     /// The stream, or the log, has the maximum number of consumers. Remove some.
-    #[error("there are {0} consumers, and no place for another one: remove some")]
+    #[error(
+        "cannot add a consumer: the limit of {0} consumers is reached. Remove unused consumers"
+    )]
     TooManyConsumers(usize),
     /// The consumer is already past the position. Another process may be running as the same
     /// consumer, so stop this process.
-    #[error("the consumer {consumer:?} has come to {position}, and does not go back to {next}")]
+    #[error(
+        "cannot commit offset {next}: the consumer {consumer:?} is already at offset {position}. \
+         Another process may be using the same consumer name"
+    )]
     Behind {
         /// The consumer.
         consumer: String,
@@ -180,10 +204,16 @@ pub enum StreamError {
         position: u64,
     },
     /// The stream has the maximum number of producers, and all were active in the last seven days.
-    #[error("the stream has {0} producers, and takes no other for now")]
+    #[error(
+        "cannot add a producer: the stream has reached the limit of {0} producers, and all were \
+         active in the last 7 days"
+    )]
     TooManyProducers(usize),
     /// Another process uses the name of this producer, with a later epoch. Stop this process.
-    #[error("producer {producer:?} is in epoch {epoch}: another process continues its work")]
+    #[error(
+        "producer {producer:?} is fenced: another process uses this name with the newer epoch \
+         {epoch}"
+    )]
     Fenced {
         /// The producer.
         producer: String,
@@ -191,7 +221,10 @@ pub enum StreamError {
         epoch: u64,
     },
     /// Earlier requests from this producer are missing. Send them first.
-    #[error("the next request of producer {producer:?} is number {expected}, not {number}")]
+    #[error(
+        "out-of-order request from producer {producer:?}: its sequence number is {number}, but \
+         {expected} was expected"
+    )]
     Number {
         /// The producer.
         producer: String,
@@ -201,15 +234,15 @@ pub enum StreamError {
         expected: u64,
     },
     /// A setting is out of its range.
-    #[error("{name}: {reason}")]
+    #[error("invalid `{name}`: {reason}")]
     Setting {
         /// The setting.
         name: String,
-        /// The allowed values.
+        /// What is wrong with its value.
         reason: String,
     },
     /// The name belongs to another log. Nothing was stored. Send the request to that log.
-    #[error("{name:?} is in log {log}")]
+    #[error("the stream {name:?} is in log {log}: send the request to that log")]
     InLog {
         /// The stream.
         name: String,
@@ -217,25 +250,34 @@ pub enum StreamError {
         log: u32,
     },
     /// An append, or a branch and its source, would span several logs.
-    #[error("one append reaches one log: {0}. Nothing was stored")]
+    #[error("one request cannot span several logs: {0}. Nothing was stored")]
     SeveralLogs(String),
     /// The log was restored, truncated or promoted, and there may be a newer list of logs. Retry.
-    #[error("the log begins no stream before it has the newest list of logs: try again")]
+    #[error(
+        "cannot create the stream yet: this log is waiting for the newest list of logs. Try again"
+    )]
     #[serde(skip)]
     OldList,
     /// The log has the maximum number of streams. Delete some.
-    #[error("the log has {0} streams, and takes no more")]
+    #[error(
+        "cannot create the stream: the log has reached the limit of {0} streams. Delete unused \
+         streams"
+    )]
     TooMany(usize),
     /// A repair discarded records of the log. They may have created, closed or deleted streams, so
     /// nothing is appended to streams. Restore the log, or accept the loss with
     /// [`StreamLog::accept_loss`](super::StreamLog::accept_loss).
     #[error(
-        "records {}..{} were lost, and with them operations on streams: restore the log, or accept the loss", .0.start, .0.end
+        "records {}..{} were lost, and they may have included operations on streams: restore the \
+         log, or accept the loss", .0.start, .0.end
     )]
     #[serde(skip)]
     Lost(LsnRange),
     /// The log has an operation on streams that this version does not support. Use a newer one.
-    #[error("the operation at LSN {lsn} is unknown: this log needs a newer version ({reason})")]
+    #[error(
+        "the stream operation at LSN {lsn} is not supported ({reason}): open this log with a newer \
+         version"
+    )]
     #[serde(skip)]
     Newer {
         /// The record with the operation.
@@ -251,7 +293,8 @@ pub enum StreamError {
     /// No checkpoint of the streams can be read, and the log no longer has its first record.
     /// Restore the directory.
     #[error(
-        "the streams that were created before LSN {first_lsn} are unknown: restore the directory"
+        "no checkpoint of the streams is readable, and the records before LSN {first_lsn} were \
+         trimmed: restore the directory from a backup"
     )]
     #[serde(skip)]
     NoTable {

@@ -162,7 +162,7 @@ impl LogList {
         let log = self.log_of(first);
         if let Some(other) = streams.iter().find(|stream| self.log_of(stream) != log) {
             let other_log = self.log_of(other);
-            let reason = format!("{first:?} is in log {log}, {other:?} in log {other_log}");
+            let reason = format!("{first:?} is in log {log}, but {other:?} is in log {other_log}");
             return Err(StreamError::SeveralLogs(reason));
         }
         self.check_same_shard_key(log, &streams)?;
@@ -187,8 +187,10 @@ impl LogList {
         let key = entry.shard_key(first);
         if let Some(other) = streams.iter().find(|stream| entry.shard_key(stream) != key) {
             let example = format!("{first}/NAME");
-            let reason =
-                format!("{other:?} can be in another one than {first:?}, unlike {example:?}");
+            let reason = format!(
+                "{other:?} and {first:?} have different shard keys, so they can be in different \
+                 logs (a name like {example:?} has the same key)"
+            );
             return Err(StreamError::SeveralLogs(reason));
         }
         Ok(())
@@ -203,19 +205,30 @@ impl LogList {
             return Ok(());
         }
         if self.version <= before.version {
-            let reason =
-                format!("version {} of the list comes after {}", self.version, before.version);
+            let reason = format!(
+                "version {} of the list of logs is not newer than the stored version {}",
+                self.version, before.version
+            );
             return Err(StreamError::setting("logs", reason));
         }
         // Log 1 counts toward the limit, but is not in the list.
         if self.logs.len() >= LOGS_MAX {
-            return Err(StreamError::setting("logs", format!("there can be {LOGS_MAX} logs")));
+            return Err(StreamError::setting(
+                "logs",
+                format!("the list exceeds the limit of {LOGS_MAX} logs"),
+            ));
         }
         if self.version == u64::MAX || !self.has_valid_entries(before) {
-            return Err(StreamError::setting("logs", "a log has an impossible number or folder"));
+            return Err(StreamError::setting(
+                "logs",
+                "a log in the list has an invalid number or prefix",
+            ));
         }
         if self.moves_names_back(before) {
-            return Err(StreamError::setting("logs", "names would go back to an older log"));
+            return Err(StreamError::setting(
+                "logs",
+                "the list would move stream names back to an older log",
+            ));
         }
         Ok(())
     }
@@ -315,9 +328,12 @@ impl KnownLogs {
         let example = format!("{source}/NAME");
         let hint = match self.check_owns(&example) {
             Ok(()) => format!("such as {example:?}"),
-            Err(_) => format!("that log {} takes", self.number),
+            Err(_) => format!("that belongs to log {}", self.number),
         };
-        let reason = format!("a branch of {source:?} needs a name {hint}, not {name:?}");
+        let reason = format!(
+            "the branch {name:?} would not be in the same log as its source {source:?}: choose a \
+             name {hint}"
+        );
         StreamError::SeveralLogs(reason)
     }
 }
@@ -390,7 +406,8 @@ mod tests {
         assert_eq!(one(&["s/42", "s/42/a", "s/42/b/c"]), Ok(logs.log_of("s/42")));
         assert_eq!(
             one(&["orders", "debug/api"]).unwrap_err(),
-            "one append reaches one log: \"orders\" is in log 1, \"debug/api\" in log 2. Nothing was stored"
+            "one request cannot span several logs: \"orders\" is in log 1, but \"debug/api\" is in \
+             log 2. Nothing was stored"
         );
         // Two names that are in the same log by chance.
         let chance = (43..).map(|n| format!("s/{n}"));

@@ -52,7 +52,10 @@ impl Streams {
             // memory budget is free for other clients.
             View::Live(shared) if shared.config.is_replica => {
                 self.index.try_lock_for(INDEX_WAIT).ok_or_else(|| {
-                    index_error(ErrorKind::TimedOut, "it is being built from the log")
+                    index_error(
+                        ErrorKind::TimedOut,
+                        "the index is being rebuilt from the log: try again",
+                    )
                 })?
             }
             _ => self.index.lock(),
@@ -70,7 +73,7 @@ impl Streams {
                 Err(_) => index.restart(view.first_lsn()),
             }
         }
-        Err(index_error(ErrorKind::Other, "it is damaged again after it was built"))
+        Err(index_error(ErrorKind::Other, "the index is still corrupt after it was rebuilt"))
     }
 
     /// A copy of the stream's state, trimmed to the records that retention has not yet dropped.
@@ -212,5 +215,5 @@ impl Streams {
 }
 
 fn index_error(kind: ErrorKind, reason: &'static str) -> StreamError {
-    IoFailure::new("read", "the index of streams", io::Error::new(kind, reason)).into()
+    IoFailure::new("read", "the stream index", io::Error::new(kind, reason)).into()
 }

@@ -177,7 +177,7 @@ impl ReplicaStreams {
         let first_lsn = first_segment.header.base_lsn;
         if state.needed.checkpoint_lsn != checkpoint_lsn || state.needed.first_lsn != first_lsn {
             let lsn = read_needed_lsn(shared, checkpoint_lsn, first_lsn)
-                .map_err(|error| IoFailure::new("read", "the checkpoint of streams", error))?;
+                .map_err(|error| IoFailure::new("read", "the checkpoint of the streams", error))?;
             state.needed = NeededLsn { checkpoint_lsn, first_lsn, lsn };
         }
         // A consumer of the log may have moved backward since the checkpoint.

@@ -51,7 +51,7 @@ impl StoredTable {
 
         let checkpoint_lsn = checkpoint.lsn();
         let table = StreamTable::read(&mut BufReader::new(&mut checkpoint))
-            .map_err(|error| IoFailure::new("read", "the checkpoint of streams", error))?;
+            .map_err(|error| IoFailure::new("read", "the checkpoint of the streams", error))?;
 
         // A checkpoint without a table is an error for a `StreamLog`: another application wrote it,
         // and the next checkpoint would overwrite that state. On a replica it is normal until the

@@ -375,7 +375,7 @@ impl ReplicaStreams {
         let has_written = self
             .streams
             .write_index(entries_min)
-            .map_err(|error| IoFailure::new("write", "the index of streams", error))?;
+            .map_err(|error| IoFailure::new("write", "the stream index", error))?;
         if has_written {
             *indexed_bytes = batch_bytes;
         }

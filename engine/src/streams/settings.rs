@@ -93,7 +93,7 @@ impl StreamSettings {
     pub(super) fn check_at(&self, now_ms: u64) -> Result<(), StreamError> {
         self.check()?;
         if self.expire_at_ms.is_some_and(|time_ms| time_ms <= now_ms) {
-            return Err(StreamError::setting("expire_at_ms", "this time has passed"));
+            return Err(StreamError::setting("expire_at_ms", "the time is in the past"));
         }
         Ok(())
     }
@@ -112,7 +112,7 @@ impl StreamSettings {
             if value == Some(0) {
                 return Err(StreamError::setting(
                     name,
-                    "at least 1; leave it out to keep everything",
+                    "0 is not allowed: use at least 1, or omit the setting to keep everything",
                 ));
             }
         }
@@ -120,7 +120,9 @@ impl StreamSettings {
         if let Some(content_type) = &self.content_type {
             let is_printable = content_type.bytes().all(|byte| matches!(byte, b' '..=b'~'));
             if !is_printable || !(1..=CONTENT_TYPE_BYTES_MAX).contains(&content_type.len()) {
-                let reason = format!("1 to {CONTENT_TYPE_BYTES_MAX} printable ASCII characters");
+                let reason = format!(
+                    "the value is not 1 to {CONTENT_TYPE_BYTES_MAX} printable ASCII characters"
+                );
                 return Err(StreamError::setting("content_type", reason));
             }
         }

@@ -120,7 +120,7 @@ impl Streams {
             position.lsn <= lost_lsn
                 && matches!(RawReader::over(view.clone(), position), Ok(Some(_)))
         })
-        .map_err(|error| IoFailure::new("read", "the index of streams", error))?;
+        .map_err(|error| IoFailure::new("read", "the stream index", error))?;
 
         Ok(Streams {
             view: Mutex::new(view),

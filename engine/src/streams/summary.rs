@@ -86,15 +86,16 @@ enum Holder {
 
 impl Holder {
     fn describe(&self, dead_bytes: u64) -> String {
-        let effect =
-            format!("keeps the oldest segment, and with it {dead_bytes} bytes of removed records");
+        let effect = format!(
+            "still needs the oldest segment, so {dead_bytes} bytes of deleted records stay on disk"
+        );
         match self {
             Holder::Stream(name) => {
                 format!("stream {name} {effect}. To free the space, trim or delete the stream")
             }
             Holder::LogConsumer(name) => format!(
-                "consumer {name} of the log {effect}. To free the space, commit a later position, \
-                 or remove the consumer"
+                "consumer {name} of the log {effect}. To free the space, commit a later offset, or \
+                 remove the consumer"
             ),
             Holder::PlainRecord(lsn) => format!(
                 "a record without a stream, in the batch at LSN {lsn}, {effect}. To free the space, \
@@ -374,7 +375,8 @@ fn describe_overruling_setting(
         && log_seconds < stream_seconds
     {
         return Some(format!(
-            "retain_seconds ({}) removes records of {name}, which keeps them for {}",
+            "the log's retain_seconds ({}) deletes records of stream {name}, although the stream's \
+             own retention is {}",
             format_seconds(log_seconds),
             format_seconds(stream_seconds)
         ));
@@ -385,7 +387,8 @@ fn describe_overruling_setting(
         && log_bytes < stream_bytes
     {
         return Some(format!(
-            "retain_bytes ({log_bytes}) removes records of {name}, which keeps {stream_bytes} bytes"
+            "the log's retain_bytes ({log_bytes}) deletes records of stream {name}, although the \
+             stream's own limit is {stream_bytes} bytes"
         ));
     }
 
@@ -396,7 +399,8 @@ fn describe_overruling_setting(
         && now_ms < cutoff.time_ms.saturating_add(stream_seconds.saturating_mul(1000))
     {
         return Some(format!(
-            "retain_bytes ({log_bytes}) removes records of {name}, which keeps them for {}",
+            "the log's retain_bytes ({log_bytes}) deletes records of stream {name}, although the \
+             stream's own retention is {}",
             format_seconds(stream_seconds)
         ));
     }

@@ -29,7 +29,8 @@ fn a_commit_past_the_end_is_refused() {
         log.append_buffered(b"not durable").unwrap();
         for lsn in [log.end_lsn(), Lsn::new(700), Lsn::MAX] {
             let refused = consumer.commit(lsn).unwrap_err();
-            let expected = format!("cannot commit LSN {lsn}: it is past the durable end 6");
+            let expected =
+                format!("cannot commit LSN {lsn}: it is past the durable end of the log, LSN 6");
             assert_eq!(refused.to_string(), expected);
         }
         assert_eq!(consumer.next_lsn(), Lsn::new(4));

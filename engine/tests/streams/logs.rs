@@ -37,7 +37,10 @@ fn new_streams_begin_where_the_list_says() {
 
     let checked = |log: &cairnlog_engine::StreamLog| {
         let elsewhere = log.create("debug/new", StreamSettings::default()).unwrap_err();
-        assert_eq!(elsewhere.to_string(), r#""debug/new" is in log 2"#);
+        assert_eq!(
+            elsewhere.to_string(),
+            r#"the stream "debug/new" is in log 2: send the request to that log"#
+        );
         assert_eq!(log.append("debug/new", &["x"]).unwrap_err(), elsewhere);
         assert_eq!(log.info("debug/new").unwrap_err(), elsewhere);
         // Streams stay where they are.
@@ -51,7 +54,7 @@ fn new_streams_begin_where_the_list_says() {
         let refused = branch("debug/branch", "orders").unwrap_err().to_string();
         assert!(refused.contains("such as \"orders/NAME\""), "{refused}");
         let refused = branch("debug/branch", "debug/old").unwrap_err().to_string();
-        assert!(refused.contains("a name that log 1 takes"), "{refused}");
+        assert!(refused.contains("a name that belongs to log 1"), "{refused}");
         branch("branch", "debug/old").unwrap();
         log.delete("branch").unwrap();
     };

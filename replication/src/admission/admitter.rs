@@ -315,7 +315,9 @@ impl Producers {
     /// Checks an append that consumes `count` sequence numbers.
     fn check(&self, sequence: Sequence, count: u64) -> Result<SequenceCheck, Rejection> {
         if sequence.first.checked_add(count).is_none() {
-            return Err(Rejection::Invalid("the numbers of these records exceed the maximum"));
+            return Err(Rejection::Invalid(
+                "the producer's sequence numbers for these records exceed the 64-bit maximum",
+            ));
         }
         let Some(verdict) = self.numbering.check(sequence.producer_id, sequence.first, count)
         else {
@@ -326,18 +328,21 @@ impl Producers {
             Verdict::Duplicate(lsns) => Ok(SequenceCheck::Duplicate(lsns)),
             Verdict::Gap(next) => Err(Rejection::SequenceGap(next)),
             Verdict::Unknown => Err(Rejection::UnknownProducer(
-                "this producer is unknown or was forgotten, and these are not its first records"
+                "the producer is unknown or has expired, and the append does not start at sequence \
+                 number 0"
                     .to_owned(),
             )),
             Verdict::Forgotten => Err(Rejection::UnknownProducer(
-                "these records were appended so long ago that their LSNs were forgotten".to_owned(),
+                "these records are duplicates of an append so old that its LSNs are no longer \
+                 known".to_owned(),
             )),
             Verdict::Partial(next) => Err(Rejection::OverlapsEarlierAppend(format!(
-                "only the first of these records are in the log, those from number {next} on are \
-                 not"
+                "the append partly repeats an earlier one: its records before sequence number \
+                 {next} are already in the log, the others are not"
             ))),
             Verdict::Scattered => Err(Rejection::OverlapsEarlierAppend(
-                "the records are in the log, but not next to each other".to_owned(),
+                "these records are already in the log, but not at consecutive LSNs, so no single \
+                 LSN range can be returned".to_owned(),
             )),
         }
     }

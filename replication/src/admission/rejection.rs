@@ -137,10 +137,14 @@ impl Rejection {
         match self {
             Rejection::Invalid(text) => (*text).to_owned(),
             Rejection::NotLeading => AppendError::NotLeading.to_string(),
-            Rejection::EpochEnded => "another epoch started before the records reached their ack \
-                                      level: they may be stored or not"
-                .to_owned(),
-            Rejection::UnexpectedLsn(next_lsn) => format!("the next record has LSN {next_lsn}"),
+            Rejection::EpochEnded => {
+                "the leader's epoch ended before the records reached their ack level: they may or \
+                 may not be stored"
+                    .to_owned()
+            }
+            Rejection::UnexpectedLsn(next_lsn) => {
+                format!("conditional append failed: the next LSN of the log is {next_lsn}")
+            }
             Rejection::SequenceGap(next) => gap_text(*next),
             Rejection::UnknownProducer(text) | Rejection::OverlapsEarlierAppend(text) => {
                 text.clone()
@@ -163,7 +167,7 @@ fn is_caused_by_request(error: &AppendError) -> bool {
 
 fn gap_text(next_sequence: u64) -> String {
     format!(
-        "records of this producer are missing from number {next_sequence} on in this log: they \
-         were never sent, or were lost"
+        "gap in the producer's sequence numbers: the log expects {next_sequence} next. The records \
+         in between were never sent, or were lost"
     )
 }

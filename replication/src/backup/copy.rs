@@ -415,7 +415,7 @@ impl Copier {
         if let Some(error) = &error
             && !self.last_deletion_failed
         {
-            let note = format!("objects that the backup does not need any more stay: {error}");
+            let note = format!("cannot delete objects that the backup no longer needs: {error}");
             self.notes.push(note);
         }
         self.last_deletion_failed = error.is_some();
@@ -435,7 +435,9 @@ impl Copier {
 
         let Some(new_version) = new_version else { return Err(BackupError::Busy) };
         if version.is_none() {
-            self.notes.push("there was no backup at this address, so a new one begins".to_owned());
+            self.notes.push(
+                "there was no backup at this location, so a new backup was started".to_owned(),
+            );
         }
         *version = Some(new_version);
         Ok(())

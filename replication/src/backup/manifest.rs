@@ -105,10 +105,13 @@ pub(super) struct ObjectRef<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
     /// The manifest fails its checksum, or is inconsistent.
-    #[error("the manifest is damaged: {0}")]
+    #[error("the backup manifest is corrupt: {0}")]
     Damaged(&'static str),
     /// The manifest was written by a newer version.
-    #[error("the manifest has format {0}, and this program reads {FORMAT}: use a newer one")]
+    #[error(
+        "the backup manifest has format version {0}, but this program supports versions up to \
+         {FORMAT}: upgrade the program"
+    )]
     Newer(u32),
 }
 

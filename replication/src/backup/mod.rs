@@ -58,47 +58,52 @@ pub enum BackupError {
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     /// There is no backup at this address.
-    #[error("there is no backup")]
+    #[error("there is no backup at this location")]
     Missing,
     /// There was a backup at this address, but its manifest has disappeared.
     #[error(
-        "the backup that was at this address is gone, or its `manifest.json` is. Mount its disk, \
-         or put the file back (`manifest-copy.json` beside it is an older copy): the backup then \
-         continues. All nodes need the same place. To begin a new one, use another address"
+        "the backup at this location, or its `manifest.json`, has disappeared. Mount its disk, or \
+         put the file back (`manifest-copy.json` beside it is an older copy), and the backup \
+         continues. All nodes must have access to the same location. To start a new backup, use \
+         another location"
     )]
     Gone,
     /// The backup belongs to a different log, which has this id.
     #[error(
-        "the backup there is of another log, with the id {0:032x}: use another address for this one"
+        "the backup at this location belongs to another log, with the ID {0:032x}: use another \
+         location for this log"
     )]
     AnotherLog(u128),
     /// The log's history has changed since the backup, through a restore, a rollback or
     /// `promote --force`.
     #[error(
-        "the backup there is from before this log was restored, rolled back or continued by \
-         `promote --force`: keep it, and use another address from now on"
+        "the backup at this location was made before this log was restored, rolled back or \
+         recovered with `promote --force`: keep that backup, and use another location from now on"
     )]
     AnotherLineage,
     /// The log and the backup have diverged before this LSN.
     #[error(
-        "the log does not contain the last record of the backup, before LSN {0}: use another \
-         address"
+        "the log and the backup have diverged: the backup's last record, before LSN {0}, is not in \
+         the log. Use another location"
     )]
     Diverged(Lsn),
     /// Version 0.1.0 deleted the first records of the log, and did not store where it starts now.
     #[error(
-        "an older version deleted the first records of this log and did not store where it starts: \
-         try again after retention or `trim` has deleted more"
+        "cannot determine where the log starts, because an older version deleted its first records \
+         without storing the new start: try again after retention or `trim` has deleted more \
+         records"
     )]
     UnknownStart,
     /// Other processes have replaced the manifest during every attempt.
-    #[error("other processes change this backup all the time: let only one write to it")]
+    #[error(
+        "another process keeps changing this backup: make sure that only one process writes to it"
+    )]
     Busy,
     /// The log returned bytes that are not valid batches for their position.
     #[error("the log returned an invalid batch: {0}")]
     Batch(Fault),
     /// A checkpoint of the log cannot be read.
-    #[error("the checkpoint cannot be read: {0}")]
+    #[error("cannot read a checkpoint of the log: {0}")]
     Checkpoint(String),
 }
 

@@ -164,7 +164,7 @@ impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> RemoteSource<A> {
 }
 
 fn invalid_response() -> SourceError {
-    SourceError::Server("the server gave an invalid answer".to_owned())
+    SourceError::Server("the server sent an invalid response to a backup request".to_owned())
 }
 
 impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for RemoteSource<A> {

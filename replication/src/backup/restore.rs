@@ -122,7 +122,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// An object is missing, or is not the one that was written.
-    #[error("{name} is {fault}: the backup is damaged")]
+    #[error("the backup is corrupt: the object {name} is {fault}")]
     Damaged {
         /// The name of the object.
         name: String,
@@ -133,7 +133,8 @@ pub enum RestoreError {
     #[error("{0}")]
     Unavailable(String),
     /// The backup does not have all records up to the requested time yet.
-    #[error("the backup has the records before {}, and not all up to the requested time", utc(*.complete_ms))]
+    #[error("the backup does not reach the requested time: it is complete only up to \
+             {}", utc(*.complete_ms))]
     TooEarly {
         /// The backup contains every record before this time, in milliseconds since 1970.
         complete_ms: u64,

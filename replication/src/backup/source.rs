@@ -62,10 +62,10 @@ pub enum SourceError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The log has deleted records while they were copied. Try again.
-    #[error("the log has deleted or replaced records while they were copied: try again")]
+    #[error("the log deleted or replaced records while they were being copied: try again")]
     Moved,
     /// Durable records at the end of the log are damaged or missing.
-    #[error("{0}. A backup would lack the records after that: repair the log first")]
+    #[error("{0}. A backup would lack the records from that point on: repair the log first")]
     Damaged(Verdict),
     /// The server failed, or has no such log.
     #[error("{0}")]

@@ -44,11 +44,11 @@ fn parse_path(text: &str) -> Result<BackupUrl, String> {
     let path = rest.trim_start_matches('/');
     match scheme {
         // A value with `@` may contain credentials, so it is not echoed in the error.
-        "s3" if !rest.contains('@') => Err(format!("write s3://{path}")),
-        "file" => Err(format!("write file:///{path}")),
+        "s3" if !rest.contains('@') => Err(format!("malformed URL: write s3://{path}")),
+        "file" => Err(format!("malformed URL: write file:///{path}")),
         _ if text.is_empty() || scheme == "s3" => Err(URL_FORMS.to_owned()),
         _ if rest.starts_with('/') && !scheme.contains('/') => {
-            Err(format!("{URL_FORMS}. Begin with ./ if it is a directory here"))
+            Err(format!("{URL_FORMS}. If this is a local directory, begin the path with ./"))
         }
         _ => Ok(BackupUrl::Directory(text.into())),
     }
@@ -65,8 +65,8 @@ impl FromStr for BackupUrl {
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
                 if bucket.is_empty() || bucket.contains(['@', ':', '?', '#', ' ']) {
                     return Err(format!(
-                        "{URL_FORMS}. Keys and the address of the store come from \
-                         AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"
+                        "{URL_FORMS}. Set credentials and the endpoint in AWS_ACCESS_KEY_ID, \
+                         AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL, not in the URL"
                     ));
                 }
                 Ok(BackupUrl::Bucket(bucket.to_owned(), prefix.trim_matches('/').to_owned()))
@@ -217,7 +217,7 @@ mod tests {
             ("s3:/b/logs", "write s3://b/logs"),
             ("s3:b", "write s3://b"),
             ("file:/srv/b", "write file:///srv/b"),
-            ("nas:/export/b", "Begin with ./"),
+            ("nas:/export/b", "begin the path with ./"),
             ("s3:/key:secret@host/b", "expected a path"),
         ] {
             let error = text.parse::<BackupUrl>().unwrap_err();

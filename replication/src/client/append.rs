@@ -79,7 +79,7 @@ pub(super) type DecodeAppended<T> = fn(Response) -> Result<Acknowledged<T>, Clie
 
 pub(super) fn decode_appended(response: Response) -> Result<Acknowledged<Appended>, ClientError> {
     let Response::Appended { lsns, epoch, ack, replicas } = response else {
-        return Err(ClientError::unknown("the answer is none to an append"));
+        return Err(ClientError::unknown("the server sent an unexpected response to an append"));
     };
     let appended = Appended { lsns, sequences: None, epoch, ack: ack.into(), replicas };
     Ok(Acknowledged { appended, epoch, has_records: true })
@@ -124,15 +124,18 @@ impl AppendHeader {
 /// prefix.
 pub(super) fn check_limits(record_count: usize, frame_bytes: usize) -> Result<(), ClientError> {
     if record_count == 0 {
-        return Err(ClientError::invalid("an append has at least one record"));
+        return Err(ClientError::invalid("the append contains no records"));
     }
     if record_count > RECORDS_MAX {
-        let text = format!("{record_count} records are more than {RECORDS_MAX}");
+        let text = format!(
+            "an append of {record_count} records exceeds the limit of {RECORDS_MAX} records"
+        );
         return Err(ClientError::invalid(text));
     }
     let bytes = frame_bytes - LENGTH_BYTES;
     if bytes > FRAME_BYTES_MAX {
-        let text = format!("an append of {bytes} bytes is over {FRAME_BYTES_MAX}");
+        let text =
+            format!("an append of {bytes} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes");
         return Err(ClientError::invalid(text));
     }
     Ok(())

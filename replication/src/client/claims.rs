@@ -154,7 +154,9 @@ impl Client {
                     }
                     Err(_elapsed) => {
                         let number = config.log;
-                        let text = format!("log {number} does not answer, and may have work");
+                        let text = format!(
+                            "log {number} did not respond in time, and may have records to claim"
+                        );
                         ClientError::retryable(text)
                     }
                 };
@@ -197,7 +199,9 @@ impl Client {
             records.push(record);
         }
         if records.len() as u64 != count {
-            return Err(ClientError::retryable("the records of the claim were removed"));
+            return Err(ClientError::retryable(
+                "the claimed records were deleted before they could be read",
+            ));
         }
         Ok(records)
     }
@@ -276,7 +280,9 @@ enum ClaimResponse<T> {
 
 fn decode<T: DeserializeOwned>(response: Response) -> Result<T, ClientError> {
     let Response::Json(text) = response else {
-        return Err(ClientError::unknown("the response is not about claims"));
+        return Err(ClientError::unknown(
+            "the server sent an unexpected response to a claim request",
+        ));
     };
     serde_json::from_str(&text)
         .map_err(|error| ClientError::unknown(format!("the response is malformed: {error}")))

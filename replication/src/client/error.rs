@@ -69,15 +69,15 @@ pub enum ErrorKind {
 pub enum ClientError {
     /// Nothing was done, and the caller may try again. Calls that retry by themselves did so until
     /// the deadline.
-    #[error("not done, try again: {}", .0.text)]
+    #[error("request failed, try again: {}", .0.text)]
     Retryable(Why),
     /// Nothing was done, and the same call would fail again.
-    #[error("cannot be done: {}", .0.text)]
+    #[error("request failed: {}", .0.text)]
     Final(Why),
     /// The request may have taken effect, or may do so later. Read the log to find out. Idempotent
     /// appends can simply be retried under the same numbers: see
     /// [`AppendOptions::with_sequence`](crate::AppendOptions::with_sequence).
-    #[error("outcome unknown, it may have been done: {}", .0.text)]
+    #[error("outcome unknown, the request may have taken effect: {}", .0.text)]
     Unknown(Why),
     /// No server could be reached before the deadline, or the names of all servers do not exist.
     /// Nothing was done; the caller may try again.

@@ -94,7 +94,7 @@ impl Client {
         dial: Box<dyn Dial>,
     ) -> Result<Client, ClientError> {
         if config.servers.is_empty() {
-            return Err(ClientError::invalid("a client needs the address of a server"));
+            return Err(ClientError::invalid("no server address is configured"));
         }
         let cluster = Cluster::new(config, dial);
         cluster.connect_to_any(&mut cluster.route_from_last_server(), cluster.deadline()).await?;
@@ -257,7 +257,9 @@ impl Client {
             let request = Request::Copy(part);
             let copy = cluster.request_from_any(&mut route, &request, |response| match response {
                 Response::Copied(part) => Ok(part),
-                _ => Err(ClientError::unknown("the answer is no part of a log")),
+                _ => Err(ClientError::unknown(
+                    "the server sent an unexpected response to a backup request",
+                )),
             });
             runtime.block_on(copy).map_err(|error| backup::SourceError::Server(error.to_string()))
         }))
@@ -273,14 +275,16 @@ impl Client {
 fn decode_json_text(response: Response) -> Result<String, ClientError> {
     match response {
         Response::Json(text) => Ok(text),
-        _ => Err(ClientError::unknown("the answer is no JSON")),
+        _ => Err(ClientError::unknown("the server sent an unexpected response instead of JSON")),
     }
 }
 
 fn decode_sequence(response: Response) -> Result<u64, ClientError> {
     match response {
         Response::NextSequence(sequence) => Ok(sequence),
-        _ => Err(ClientError::unknown("the answer is no sequence")),
+        _ => Err(ClientError::unknown(
+            "the server sent an unexpected response instead of a sequence number",
+        )),
     }
 }
 

@@ -50,7 +50,10 @@ impl LeaderChange {
     /// The error for a call that stops waiting for the old leader. Its request may have been
     /// carried out.
     pub(super) fn into_error(self) -> ClientError {
-        let text = format!("node {} leads by now, at {}", self.node, self.address);
+        let text = format!(
+            "the leader changed to node {} at {} while the request was in flight",
+            self.node, self.address
+        );
         ClientError::Unknown(Why {
             reason: Some(Reason::NotLeading(Some((self.node, self.address)))),
             text,

@@ -179,7 +179,7 @@ impl Client {
         max: usize,
     ) -> Result<Vec<StreamInfo>, ClientError> {
         if !(1..=LOG_MAX).contains(&log) {
-            let text = format!("there is no log {log}: logs have numbers from 1 to {LOG_MAX}");
+            let text = format!("there is no log {log}: log numbers range from 1 to {LOG_MAX}");
             return Err(ClientError::invalid(text));
         }
         let client = match &self.logs {
@@ -247,7 +247,8 @@ impl LogSearch<'_> {
             return Some(result);
         };
         if name != self.stream {
-            let text = format!("{:?} is in log {}, {name:?} in log {log}", self.stream, self.log);
+            let text =
+                format!("{:?} is in log {}, but {name:?} is in log {log}", self.stream, self.log);
             return Some(Err(ClientError::Stream(StreamError::SeveralLogs(text))));
         }
 
@@ -255,7 +256,7 @@ impl LogSearch<'_> {
         if is_cycle {
             // One of the logs in the cycle does not have the newest list of logs yet.
             if Instant::now() > self.deadline {
-                let text = format!("log {log} does not have the newest list of logs yet");
+                let text = format!("log {log} has not received the newest list of logs yet");
                 return Some(Err(ClientError::retryable(text)));
             }
             sleep(REDIRECT_CYCLE_PAUSE).await;

@@ -133,7 +133,7 @@ impl Lane {
                 return Ok(frame);
             }
             let Some(group) = self.responses.recv().await else {
-                return Err("the server ended the lane".to_owned());
+                return Err("the server closed the QUIC stream".to_owned());
             };
             self.ready = group?;
         }
@@ -210,7 +210,7 @@ impl Quic {
             _ => Cause::Temporary,
         };
         let text = match error {
-            UnknownName(_) => "this name does not exist".to_owned(),
+            UnknownName(_) => "the host name does not exist".to_owned(),
             // Omit the address: the caller adds it to the message.
             Connect { address: tried, reason } if tried == address => reason,
             error => error.to_string(),

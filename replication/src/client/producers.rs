@@ -53,8 +53,9 @@ impl Producers {
     /// The system has no random numbers.
     pub(super) fn create() -> Result<Sequence, ClientError> {
         let mut bytes = [0; 16];
-        getrandom::fill(&mut bytes)
-            .map_err(|error| ClientError::permanent(format!("no random numbers: {error}")))?;
+        getrandom::fill(&mut bytes).map_err(|error| {
+            ClientError::permanent(format!("cannot generate a random producer ID: {error}"))
+        })?;
         Ok(Sequence { producer_id: u128::from_le_bytes(bytes), first: 0 })
     }
 }

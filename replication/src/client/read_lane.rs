@@ -86,14 +86,18 @@ impl ReadLane {
         let frame = match deadline {
             Some(deadline) => match self.cluster.run_until(deadline, lane.receive()).await {
                 Some(frame) => frame,
-                None => return Err(ClientError::timed_out("no record came in time")),
+                None => {
+                    return Err(ClientError::timed_out("no record arrived before the deadline"));
+                }
             },
             None => lane.receive().await,
         };
         match frame {
             // A read changes nothing, so its outcome is never unknown.
             Ok(frame) => decode_and_check(frame).map_err(ClientError::into_not_done),
-            Err(text) => Err(ClientError::retryable(format!("the lane broke: {text}"))),
+            Err(text) => Err(ClientError::retryable(format!(
+                "the connection to the server was lost: {text}"
+            ))),
         }
     }
 

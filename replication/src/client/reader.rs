@@ -274,7 +274,8 @@ impl Fetcher {
     fn check_log(&mut self) -> Result<(), ClientError> {
         let server = self.lane.server();
         let Some(found) = self.lane.cluster().log_of(server) else {
-            let text = format!("{server} does not say which log it has: try again, or upgrade it");
+            let text =
+                format!("{server} did not report the ID of its log: try again, or upgrade it");
             return if self.is_log_specified { Err(ClientError::retryable(text)) } else { Ok(()) };
         };
         let expected = *self.log_id.get_or_insert(found);
@@ -284,8 +285,9 @@ impl Fetcher {
         }
 
         let text = format!(
-            "{server} has another log than the one that was read before: it was emptied and begun \
-             again, or belongs to another cluster. Its id is {found:032x}, not {expected:032x}"
+            "{server} has another log than the one that was read before: the log was recreated, or \
+             the server belongs to another cluster. The log ID is {found:032x}, not \
+             {expected:032x}"
         );
         let why = Why { reason: Some(Reason::AnotherLog(found)), text };
         self.nodes_with_other_log += 1;
@@ -321,9 +323,15 @@ impl Fetcher {
             Ok(Response::Records(records)) => self.received = records.into(),
             Ok(Response::End(lsn)) if self.cursor.handle_end(lsn) => {}
             Ok(Response::End(_)) => {
-                return Err(ClientError::retryable("the server ended the records too early"));
+                return Err(ClientError::retryable(
+                    "the server ended the read before it had sent all records",
+                ));
             }
-            Ok(_) => return Err(ClientError::retryable("the answer is none to a read")),
+            Ok(_) => {
+                return Err(ClientError::retryable(
+                    "the server sent an unexpected response to a read",
+                ));
+            }
             Err(error) => return Err(self.classify_refusal(error)),
         }
         Ok(None)
@@ -354,10 +362,10 @@ impl Fetcher {
 
 fn mismatch_error(mismatch: RecordMismatch) -> ClientError {
     match mismatch {
-        RecordMismatch::Gap => ClientError::retryable("the server left records out"),
+        RecordMismatch::Gap => ClientError::retryable("the server skipped records in its response"),
         RecordMismatch::Replaced(lsn) => ClientError::permanent(format!(
-            "LSN {lsn} is another record than the one that was read: the log went on without that, \
-             and perhaps without others in front of it"
+            "the record at LSN {lsn} was replaced after it was read: the log has discarded that \
+             record, and possibly earlier ones"
         )),
     }
 }

@@ -227,14 +227,19 @@ impl StreamReader {
             Response::Json(text) => self.handle_first_response(&text)?,
             Response::Records(records) => self.handle_records(records)?,
             Response::End(_) => self.has_ended = true,
-            _ => return Err(ClientError::retryable("the answer is none to a read")),
+            _ => {
+                return Err(ClientError::retryable(
+                    "the server sent an unexpected response to a read",
+                ));
+            }
         }
         Ok(())
     }
 
     /// Checks that the server begins with the expected record of the expected stream.
     fn handle_first_response(&mut self, text: &str) -> Result<(), ClientError> {
-        let wrong_start = || ClientError::retryable("the server began with another record");
+        let wrong_start =
+            || ClientError::retryable("the server started the read at an unexpected record");
         let read_start: StreamReadBegins = serde_json::from_str(text).map_err(|_| wrong_start())?;
         if self.next_sequence().is_some_and(|next| next != read_start.first_sequence) {
             return Err(wrong_start());
@@ -253,7 +258,9 @@ impl StreamReader {
 
     fn handle_records(&mut self, records: Vec<WireRecord>) -> Result<(), ClientError> {
         let Some(sequence) = &mut self.next_on_lane else {
-            return Err(ClientError::retryable("a record came too early"));
+            return Err(ClientError::retryable(
+                "the server sent records before it reported their starting offset",
+            ));
         };
         self.received.reserve(records.len());
         for record in records {

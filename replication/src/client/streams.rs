@@ -390,7 +390,10 @@ impl Client {
 
 fn reject_expected_lsn(options: AppendOptions) -> Result<(), ClientError> {
     if options.expected_lsn.is_some() {
-        return Err(ClientError::invalid("a stream expects a sequence number, not an LSN"));
+        return Err(ClientError::invalid(
+            "an expected LSN cannot be used in an append to a stream: specify the expected offset \
+             (sequence number) instead",
+        ));
     }
     Ok(())
 }
@@ -399,9 +402,12 @@ pub(super) fn decode_json<T: for<'a> serde::Deserialize<'a>>(
     response: Response,
 ) -> Result<T, ClientError> {
     match response {
-        Response::Json(text) => serde_json::from_str(&text)
-            .map_err(|error| ClientError::permanent(format!("a strange answer: {error}"))),
-        _ => Err(ClientError::unknown("the answer is none about streams")),
+        Response::Json(text) => serde_json::from_str(&text).map_err(|error| {
+            ClientError::permanent(format!("cannot decode the server's response: {error}"))
+        }),
+        _ => {
+            Err(ClientError::unknown("the server sent an unexpected response to a stream request"))
+        }
     }
 }
 
@@ -421,7 +427,9 @@ fn encode_appends(
 ) -> Result<Vec<u8>, ClientError> {
     let records: usize = appends.iter().map(|append| append.record_bytes().len()).sum();
     if records > RECORDS_MAX {
-        return Err(ClientError::invalid(format!("{records} records are more than {RECORDS_MAX}")));
+        return Err(ClientError::invalid(format!(
+            "an append of {records} records exceeds the limit of {RECORDS_MAX} records"
+        )));
     }
 
     let parts = appends
@@ -435,7 +443,8 @@ fn encode_appends(
 
     let bytes = frame.len() - LENGTH_BYTES;
     if bytes > FRAME_BYTES_MAX {
-        let text = format!("an append of {bytes} bytes is over {FRAME_BYTES_MAX}");
+        let text =
+            format!("an append of {bytes} bytes exceeds the limit of {FRAME_BYTES_MAX} bytes");
         return Err(ClientError::invalid(text));
     }
     Ok(frame)
@@ -443,7 +452,9 @@ fn encode_appends(
 
 fn decode_appended(response: Response) -> Result<Acknowledged<AppendedToStreams>, ClientError> {
     let Response::AppendedToStreams { lsns, epoch, ack, replicas, places } = response else {
-        return Err(ClientError::unknown("the answer is none to an append to streams"));
+        return Err(ClientError::unknown(
+            "the server sent an unexpected response to an append to streams",
+        ));
     };
     let has_records = !lsns.is_empty();
     let appended =
@@ -458,7 +469,9 @@ pub(super) fn decode_appended_to_stream(
     let Acknowledged { appended, epoch, has_records } = decode_appended(response)?;
     let AppendedToStreams { mut places, lsns, ack, replicas, .. } = appended;
     let Some(position) = places.pop() else {
-        return Err(ClientError::unknown("the response has no position in the stream"));
+        return Err(ClientError::unknown(
+            "the server's response lacks the offsets of the appended records",
+        ));
     };
     let appended = Appended { lsns, sequences: Some(position.sequences), epoch, ack, replicas };
     Ok(Acknowledged { appended, epoch, has_records })

@@ -159,18 +159,22 @@ impl Search<'_> {
         };
         match self.request(&request).await? {
             response @ (Response::Records(_) | Response::End(_)) => Ok(response),
-            _ => Err(ClientError::retryable("the answer is none to a read")),
+            _ => Err(ClientError::retryable("the server sent an unexpected response to a read")),
         }
     }
 
     /// Records below this LSN are committed, as far as the server knows.
     async fn commit_lsn(&mut self) -> Result<Lsn, ClientError> {
         let Response::Json(status) = self.request(&Request::Status).await? else {
-            return Err(ClientError::retryable("the answer is no status"));
+            return Err(ClientError::retryable(
+                "the server sent an unexpected response to a status request",
+            ));
         };
         let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
         let commit_lsn = status["commit_lsn"].as_u64().map(Lsn::new);
-        commit_lsn.ok_or_else(|| ClientError::retryable("the status has no `commit_lsn`"))
+        commit_lsn.ok_or_else(|| {
+            ClientError::retryable("the server's status lacks the field `commit_lsn`")
+        })
     }
 
     /// Sends a request to the current server. Each response restarts the time limit.

@@ -200,7 +200,7 @@ impl<G> Window<G> {
         let is_in_doubt = self.pending.front().is_some_and(|head| head.is_in_doubt);
         let error = match last_error {
             Some(error) if !is_in_doubt => error,
-            _ => ClientError::timed_out("it was not acknowledged before its deadline"),
+            _ => ClientError::timed_out("the append was not acknowledged before its deadline"),
         };
         self.fail_first(error);
     }
@@ -271,7 +271,7 @@ impl<G> Window<G> {
 
 /// The error for every append after a failed one.
 pub(super) fn earlier_append_failed() -> ClientError {
-    ClientError::permanent("an append in front of this one failed, which ended the appender")
+    ClientError::permanent("an earlier append failed, so the appender has stopped")
 }
 
 #[cfg(test)]

@@ -100,10 +100,10 @@ fn check_register_is_current(
     if register.epoch >= newest_epoch && !is_other_leader {
         return Ok(());
     }
-    let text = "it does not know the newest leader of this log: it was lost or restored from a \
-                backup, or this node does not use the register of the other nodes (--etcd, \
-                --etcd-key). With two nodes, one may have continued alone: repair the register, \
-                or `promote` the node that has more records";
+    let text = "the store lacks the newest leader of this log. Its data was lost or restored from \
+                a backup, or this node uses another store than the other nodes (--etcd, \
+                --etcd-key). In a cluster of two, one node may have continued alone: repair the \
+                store, or `promote` the node that has more records";
     Err(StoreError(text.to_owned()))
 }
 
@@ -114,7 +114,7 @@ fn check_lineage(register: &Register, lineage_id: u128) -> Result<(), StoreError
     }
     let found = register.lineage_id;
     Err(StoreError(format!(
-        "it belongs to another cluster: its lineage is {found:032x}, that of this node \
+        "the store belongs to another cluster: its lineage ID is {found:032x}, but this node has \
          {lineage_id:032x}"
     )))
 }

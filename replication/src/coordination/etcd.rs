@@ -110,12 +110,12 @@ impl EtcdStore {
     ) -> Result<EtcdStore, EtcdError> {
         if urls.is_empty() || urls.len() > ENDPOINTS_MAX {
             return Err(EtcdError(format!(
-                "expected 1 to {ENDPOINTS_MAX} URLs of etcd, got {}",
+                "expected 1 to {ENDPOINTS_MAX} etcd URLs, got {}",
                 urls.len()
             )));
         }
         if key.is_empty() {
-            return Err(EtcdError("the key in etcd is empty".to_owned()));
+            return Err(EtcdError("the name of the etcd key is empty".to_owned()));
         }
 
         let certificates = match certificates.map(Certificates::read) {
@@ -146,7 +146,7 @@ impl EtcdStore {
     /// The name is empty, or the file cannot be read or is empty.
     pub fn with_user(mut self, name: &str, password_file: &Path) -> Result<EtcdStore, EtcdError> {
         if name.is_empty() {
-            return Err(EtcdError("the name of the user of etcd is empty".to_owned()));
+            return Err(EtcdError("the etcd user name is empty".to_owned()));
         }
         read_password(password_file).map_err(|error| EtcdError(error.to_string()))?;
         let name = name.to_owned();
@@ -288,14 +288,15 @@ impl std::panic::RefUnwindSafe for User {}
 
 fn read_password(file: &Path) -> io::Result<String> {
     let error_from = |reason: &dyn fmt::Display| {
-        io::Error::other(format!(
-            "the file with the password for etcd, {}: {reason}",
-            file.display()
-        ))
+        io::Error::other(format!("cannot use the etcd password file {}: {reason}", file.display()))
     };
     let text = std::fs::read_to_string(file).map_err(|error| error_from(&error))?;
     let password = text.trim_end_matches(['\r', '\n']);
-    if password.is_empty() { Err(error_from(&"it is empty")) } else { Ok(password.to_owned()) }
+    if password.is_empty() {
+        Err(error_from(&"the file is empty"))
+    } else {
+        Ok(password.to_owned())
+    }
 }
 
 /// The certificates for `https` endpoints.
@@ -345,7 +346,7 @@ impl std::panic::RefUnwindSafe for Endpoint {}
 impl Endpoint {
     fn new(url: &str, certificates: Option<&Arc<Certificates>>) -> Result<Endpoint, String> {
         let invalid_url = || {
-            "invalid URL of an etcd: expected one like http://10.0.0.1:2379, without a user name"
+            "invalid etcd URL: expected one like http://10.0.0.1:2379, without a user name"
                 .to_owned()
         };
         let uri: Uri = url.parse().map_err(|_| invalid_url())?;
@@ -361,7 +362,10 @@ impl Endpoint {
                 let server_name = ServerName::try_from(name).map_err(|error| error.to_string())?;
                 Some(Tls { certificates: Arc::clone(certificates), server_name })
             }
-            (Some("https"), None) => return Err("https needs certificates".to_owned()),
+            (Some("https"), None) => {
+                return Err("an https URL requires certificates, but none are configured for etcd"
+                    .to_owned());
+            }
             _ => return Err(invalid_url()),
         };
         let authority = format!("{host}:{}", uri.port_u16().unwrap_or(DEFAULT_PORT));
@@ -477,7 +481,7 @@ impl HttpResponse {
         } else if text.contains("user name is empty") {
             " (authentication is on: set `etcd_user` and `etcd_password_file`)"
         } else if text.contains("permission denied") {
-            " (grant this user of etcd read and write access to the key)"
+            " (grant this etcd user read and write access to the key)"
         } else if text.contains("CommonName") {
             " (authentication is on: use a client certificate without a CommonName, and a password)"
         } else {

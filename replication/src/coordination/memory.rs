@@ -41,7 +41,7 @@ impl MemoryStore {
     {
         let mut state = self.state.lock();
         let result = if state.fails_requests {
-            Err(StoreError("disabled by `set_answers`".to_owned()))
+            Err(StoreError("the in-memory store was disabled by `set_answers`".to_owned()))
         } else {
             Ok(operation(&mut state.content))
         };

@@ -53,27 +53,36 @@ impl NodeStatus {
         let voters = connected - self.lacking.len();
         if voters < needed {
             return format!(
-                "the directories of {} are new or have lost records: {voters} of {members} members can vote, and {needed} \
-                 are needed. Put the old directories back, or continue with the node that has most (`promote --force`)",
+                "the data directories of {} are new or have lost records: {voters} of {members} \
+                 members can vote, and {needed} are needed. Put the old directories back, or run \
+                 `promote --force` on the node with the most records",
                 list_of(&self.lacking)
             );
         }
         if self.is_manual {
             return match NodeId::new(self.promised_to).filter(|leader| absent.contains(leader)) {
-                Some(leader) => format!("node {leader} led: start it, or `promote` another node"),
-                None => "an operator chooses the leader: `promote` the node with the most records"
-                    .to_owned(),
+                Some(leader) => format!(
+                    "the last leader, node {leader}, is not connected: start it, or `promote` \
+                     another node"
+                ),
+                None => {
+                    "coordination is manual, so no leader is elected automatically: `promote` the \
+                     node with the most records"
+                        .to_owned()
+                }
             };
         }
         if let Some(reason) = &self.register.failure {
             let step = match unreachable {
-                [] => "check the register of epochs".to_owned(),
+                [] => "check the epoch store".to_owned(),
                 nodes => format!("start {}", list_of(nodes)),
             };
-            return format!("the register of epochs does not answer ({reason}): {step}");
+            return format!("the epoch store is unavailable ({reason}): {step}");
         }
         match &self.election_failure {
-            Some(reason) => format!("the last election failed, the next one starts soon: {reason}"),
+            Some(reason) => {
+                format!("the last election failed, and the next one starts soon: {reason}")
+            }
             None => "an election starts soon".to_owned(),
         }
     }
@@ -100,15 +109,18 @@ impl NodeStatus {
         older.retain(|node| !self.directories.contains_key(node));
         let step = match absent {
             _ if self.is_manual => {
-                "Continue with the one that has most (`promote --force`)".to_owned()
+                "Run `promote --force` on the node with the most records".to_owned()
             }
-            [] => "None has all records that were acknowledged. Put back newer copies, or continue with the one that has \
-                   most (`promote --force`)"
+            [] => "No node has all acknowledged records. Restore newer copies, or run `promote \
+                   --force` on the node with the most records"
                 .to_owned(),
-            absent => format!("All members are needed to find the newest records: start {}", list_of(absent)),
+            absent => format!(
+                "All members are needed to find the newest records: start {}",
+                list_of(absent)
+            ),
         };
         Some(format!(
-            "the directories of {} are older copies of themselves. {step}",
+            "the data directories of {} were replaced by older copies. {step}",
             list_of(&older)
         ))
     }
@@ -118,32 +130,33 @@ impl NodeStatus {
 /// lists the members that are not connected.
 pub(super) fn explain_failed_campaign(reason: Reason, absent: &[NodeId]) -> String {
     match reason {
-        Reason::TooFewPromises if absent.is_empty() => {
-            "too few replicas promised in time".to_owned()
-        }
+        Reason::TooFewPromises if absent.is_empty() => "too few replicas voted in time".to_owned(),
         Reason::TooFewPromises => {
-            format!("too few replicas promised in time: start {}", list_of(absent))
+            format!("too few replicas voted in time: start {}", list_of(absent))
         }
         Reason::TooFarBehind(node) => {
             format!(
-                "node {node} has newer records that this node cannot fetch: make node {node} lead"
+                "node {node} has newer records that this node cannot fetch: make node {node} the \
+                 leader"
             )
         }
         Reason::Fenced(promise) => {
-            format!("epoch {} is promised to node {}", promise.epoch, promise.leader.node)
+            format!("epoch {} is already promised to node {}", promise.epoch, promise.leader.node)
         }
         Reason::NoMember => {
-            "this node does not vote: it is not a member, or its directory has lost data".to_owned()
+            "this node is not a voter: it is not a member, or its directory has lost data"
+                .to_owned()
         }
-        Reason::Lineage => "another cluster continues this log".to_owned(),
+        Reason::Lineage => "another cluster has taken over this log".to_owned(),
         Reason::OldMembers => {
-            "the members of the cluster have changed: the node tries again".to_owned()
+            "the membership changed during the election: the node will retry".to_owned()
         }
         Reason::NotBegun => {
-            "the log cannot start the epoch: check whether the disk is full".to_owned()
+            "the new epoch could not be written to the log: check whether the disk is full"
+                .to_owned()
         }
         Reason::NotFetched => {
-            "records that only another replica has could not be fetched in time".to_owned()
+            "this node could not fetch its missing records from another replica in time".to_owned()
         }
     }
 }
@@ -182,7 +195,11 @@ mod tests {
         let silent = NodeStatus { register: silent, ..all.clone() };
         assert!(because(&silent).ends_with("(late): start node 3"), "{}", because(&silent));
         let manual = NodeStatus { is_manual: true, promised_to: 2, ..status(&[3], &[1, 2, 3]) };
-        assert!(because(&manual).contains("node 2 led: start it"), "{}", because(&manual));
+        assert!(
+            because(&manual).contains("node 2, is not connected: start it"),
+            "{}",
+            because(&manual)
+        );
         let stopped = NodeStatus { conflict: Some(Conflict::Disputed), ..status(&[], &[1]) };
         assert!(because(&stopped).contains("--keep-members"), "{}", because(&stopped));
     }
@@ -191,7 +208,8 @@ mod tests {
     fn older_copies_are_not_given_up() {
         let restored = status(&[2], &[3]).explain_missing_leader(node(1), &[]);
         assert!(
-            restored.contains("nodes 1, 2 are older") && restored.ends_with("start node 3"),
+            restored.contains("nodes 1, 2 were replaced by older")
+                && restored.ends_with("start node 3"),
             "{restored}"
         );
         let lacking = status(&[2, 3], &[3]).explain_missing_leader(node(1), &[]);

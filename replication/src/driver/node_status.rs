@@ -131,7 +131,8 @@ impl NodeStatus {
     pub(crate) fn degraded_because(&self) -> Option<&'static str> {
         if !self.awaited.is_empty() {
             return Some(
-                "only this node counts for a quorum: appends at `quorum` and `all` are acknowledged at `local`",
+                "this node is the only voter so far: appends at `quorum` and `all` are \
+                 acknowledged at `local`",
             );
         }
         if self.is_alone {
@@ -139,7 +140,8 @@ impl NodeStatus {
         }
         if self.degraded {
             return Some(
-                "too few followers keep up: appends at `quorum` and `all` are acknowledged at `local`",
+                "too few followers are in sync: appends at `quorum` and `all` are acknowledged at \
+                 `local`",
             );
         }
         None

@@ -105,7 +105,7 @@ impl RegisterHealth {
     ) -> Result<T, StoreError> {
         let response = match tokio::time::timeout(limit, request).await {
             Ok(response) => response,
-            Err(_) => Err(StoreError(format!("no answer within {limit:?}"))),
+            Err(_) => Err(StoreError(format!("no response within {limit:?}"))),
         };
         match &response {
             Ok(_) => {

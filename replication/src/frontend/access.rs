@@ -147,19 +147,19 @@ impl AccessPolicy {
 #[non_exhaustive]
 pub enum AccessError {
     /// The client is on another machine, and the server has no token file.
-    #[error("streams are for programs on this machine")]
+    #[error("the server has no token file, so only clients on its own machine can access streams")]
     NotLocal,
     /// The client is on another machine, and has connected without TLS.
-    #[error("from other machines, tokens travel encrypted only")]
+    #[error("this connection from another machine is not encrypted, which would expose the token")]
     NotEncrypted,
     /// The client has sent no token.
-    #[error("a token is needed")]
+    #[error("the request has no access token")]
     TokenMissing,
     /// The token file does not list the client's token.
-    #[error("the token is unknown")]
+    #[error("the access token is unknown")]
     TokenUnknown,
     /// The client's token is past its expiry.
-    #[error("the token has expired")]
+    #[error("the access token has expired")]
     TokenExpired,
 }
 

@@ -64,8 +64,7 @@ impl AppendState {
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
         self.in_flight_bytes.try_acquire_many(permits).map_err(|_| {
             ClientError::retryable(format!(
-                "too many requests wait for the disks of log {number}: they may take {} MiB. Try \
-                 again",
+                "the appends in flight to log {number} have reached the limit of {} MiB: try again",
                 IN_FLIGHT_BYTES_MAX >> 20
             ))
         })
@@ -147,7 +146,7 @@ impl LogHandle {
         };
         timeout(OPERATION_TIMEOUT, appended).await.unwrap_or_else(|_| {
             Err(ClientError::unknown(format!(
-                "no answer from the disks for {} s: the records may be stored or not",
+                "the append was not acknowledged within {} s: the records may or may not be stored",
                 OPERATION_TIMEOUT.as_secs()
             )))
         })

@@ -334,7 +334,7 @@ async fn with_claim_time_limit(
     request: impl Future<Output = Result<Option<Grant>, ClientError>>,
 ) -> Result<Option<Grant>, ClientError> {
     timeout(OPERATION_TIMEOUT, request).await.unwrap_or_else(|_| {
-        let text = format!("the leader did not answer in {} s", OPERATION_TIMEOUT.as_secs());
+        let text = format!("the leader did not respond within {} s", OPERATION_TIMEOUT.as_secs());
         Err(failure(Outcome::Unknown, Reason::TimedOut, text).into())
     })
 }

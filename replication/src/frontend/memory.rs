@@ -121,7 +121,8 @@ impl AsRef<[u8]> for ReservedBuffer {
 
 /// Other clients have exhausted a [`MemoryBudget`]. The client may retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("long requests or answers already take {} MiB: try again", .capacity_bytes >> 20)]
+#[error("large requests or responses in flight have used up their memory limit of {} MiB: try \
+         again", .capacity_bytes >> 20)]
 #[non_exhaustive]
 pub struct MemoryExhausted {
     /// The capacity of the budget.
@@ -149,7 +150,11 @@ mod tests {
         drop(budget.reserve(MemoryBudget::UNCOUNTED_BYTES_MAX).await.unwrap());
         let error = budget.reserve(MemoryBudget::UNCOUNTED_BYTES_MAX + 1).await.unwrap_err();
         assert_eq!(started.elapsed(), WAIT_MAX);
-        assert_eq!(error.to_string(), "long requests or answers already take 2 MiB: try again");
+        assert_eq!(
+            error.to_string(),
+            "large requests or responses in flight have used up their memory limit of 2 MiB: try \
+             again"
+        );
 
         drop(reservation);
         drop(budget.reserve(2 * MIB).await.unwrap());

@@ -18,9 +18,11 @@ use crate::status::report::Status;
 
 /// Replaces each entry of the status field `streams.overruled`. The entries are warnings that
 /// contain stream names.
-const REDACTED_OVERRULED: &str = "a limit of the log removes records that a stream would keep";
+const REDACTED_OVERRULED: &str =
+    "the log's retention limit deletes records that a stream's own retention would keep";
 /// Replaces the status field `streams.held_back_because`, a warning that contains a stream name.
-const REDACTED_HELD_BACK: &str = "an old record keeps removed records on the disk";
+const REDACTED_HELD_BACK: &str =
+    "an old record that is still needed prevents freeing the disk space of deleted records";
 
 /// Reports the state of a node and of its cluster, for health checks and metrics.
 /// [`Server::monitor`] returns it.

@@ -143,7 +143,7 @@ fn grants(token: &Token, permission: Permission, stream: &str) -> bool {
 
 /// A client lacks a permission. A retry with the same token fails too.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("the token may not {} the stream {stream:?}", .permission.verb())]
+#[error("the token has no permission to {} the stream {stream:?}", .permission.verb())]
 #[non_exhaustive]
 pub struct PermissionDenied {
     /// The permission that the operation requires.
@@ -170,7 +170,10 @@ mod tests {
         assert!(!permissions.allows(Permission::Read, ""));
 
         let denied = permissions.check(Permission::Append, "orders/eu").unwrap_err();
-        assert_eq!(denied.to_string(), "the token may not append to the stream \"orders/eu\"");
+        assert_eq!(
+            denied.to_string(),
+            "the token has no permission to append to the stream \"orders/eu\""
+        );
     }
 
     /// PERMISSIONS-1.

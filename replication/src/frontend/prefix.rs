@@ -243,7 +243,7 @@ impl PrefixReader {
         for number in logs {
             let scanned = self.scan(number, records_max, bytes_max).await?;
             if !scanned.is_kept {
-                let text = format!("the next records of log {number} were removed meanwhile");
+                let text = format!("the next records of log {number} were deleted during the read");
                 return Err(ClientError::retryable(text));
             }
 
@@ -330,8 +330,8 @@ async fn scan_remotely(
     let located = match client.scan_at_leader(scan).await {
         Err(error) if is_unsupported(&error) => {
             return Err(ClientError::retryable(format!(
-                "this node has no current copy of log {number}, and its leader does not read it \
-                 for other nodes: ask another node, or upgrade the leader"
+                "this node has no current copy of log {number}, and the leader's version cannot \
+                 serve the read on its behalf: use another node, or upgrade the leader"
             )));
         }
         result => result?,
@@ -375,7 +375,9 @@ async fn fetch_group(
                 Ok(Some(record)) if record.lsn == wanted.lsn => break record,
                 // The next scan of the leader skips the removed records, or reports their loss.
                 Ok(_) | Err(ClientError::Final(_)) => {
-                    return Err(ClientError::retryable("the next records were removed meanwhile"));
+                    return Err(ClientError::retryable(
+                        "the next records were deleted during the read",
+                    ));
                 }
                 Err(error) => return Err(error),
             }

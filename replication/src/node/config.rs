@@ -194,12 +194,15 @@ impl ServerConfig {
     pub(crate) fn check_node(&self) -> Result<(), ServerError> {
         if self.window_bytes < WINDOW_BYTES_MIN {
             return invalid(format!(
-                "the window is below the minimum of {WINDOW_BYTES_MIN} bytes: {}",
+                "`window_bytes` is {}, which is below the minimum of {WINDOW_BYTES_MIN} bytes",
                 self.window_bytes
             ));
         }
         if matches!(self.backup, Some(BackupUrl::Bucket(..))) && !cfg!(feature = "s3") {
-            return invalid("backups in buckets need the feature `s3`".to_owned());
+            return invalid(
+                "cannot back up to a bucket: this program was built without the feature `s3`"
+                    .to_owned(),
+            );
         }
         self.engine.check().map_err(OpenError::from)?;
         self.check_peers()?;
@@ -223,17 +226,20 @@ impl ServerConfig {
     /// Checks `peers` and `witness`.
     fn check_peers(&self) -> Result<(), ServerError> {
         if !self.peers.is_empty() && !self.peers.contains_key(&self.node) {
-            return invalid(format!("the peers do not include this node: add node {}", self.node));
+            return invalid(format!(
+                "the list of peers does not include this node: add node {}",
+                self.node
+            ));
         }
         let Some(witness) = self.witness else { return Ok(()) };
         if !self.peers.contains_key(&witness) || self.replicas().count() != 2 {
             return invalid(format!(
-                "the witness, node {witness}, must be one of exactly three peers"
+                "node {witness} cannot be the witness: a witness must be one of exactly three peers"
             ));
         }
         if !matches!(self.coordination, Coordination::Quorum) {
             return invalid(format!(
-                "a witness needs `quorum` coordination: node {witness} is one"
+                "node {witness} is a witness, which requires `quorum` coordination"
             ));
         }
         Ok(())
@@ -278,7 +284,7 @@ fn check_certificate(
     let subject = match security.node() {
         Some(node) if node == own => return Ok(()),
         Some(node) => format!("node {node}"),
-        None => "another purpose: it has no name like node-N.cairnlog".to_owned(),
+        None => "another purpose (it has no name like node-N.cairnlog)".to_owned(),
     };
     let text = format!("the certificate in {folder} is for {subject}, but this is node {own}");
     Err(ServerError::Config(text))

@@ -26,7 +26,7 @@ pub enum ServerError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// The system cannot provide a thread or random numbers.
-    #[error("the system does not give what is needed: {0}")]
+    #[error("the operating system could not provide a resource: {0}")]
     System(#[from] std::io::Error),
 }
 

@@ -64,7 +64,7 @@ impl LocalNode {
         LocalNode {
             site: Arc::new(site),
             log: OnceLock::new(),
-            waiting_reason: Mutex::new("it is being opened".to_owned()),
+            waiting_reason: Mutex::new("the log is being opened".to_owned()),
             closed_reason: Mutex::default(),
             closed_bytes: AtomicU64::new(if may_have_copy { UNKNOWN_BYTES } else { 0 }),
             other_nodes: host.other_nodes,

@@ -65,7 +65,8 @@ impl Log {
             | StreamRequest::WatchCommits
             | StreamRequest::AddLogs(_)
             | StreamRequest::SetLog(_) => {
-                let text = "this request has more than one answer";
+                let text =
+                    "this kind of request cannot be handled as a single request and response";
                 return Err(failure(Outcome::Final, Reason::Invalid, text).into());
             }
         };

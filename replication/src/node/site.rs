@@ -23,7 +23,7 @@ use crate::transport::Endpoint;
 use crate::wire::request::{Failure, Outcome, Reason};
 
 /// The error message of a node that is not the leader, and cannot say which node is.
-pub(super) const NO_LEADER: &str = "this node does not lead, and knows no leader";
+pub(super) const NO_LEADER: &str = "this node is not the leader, and does not know which node is";
 
 /// Finds the node of another log in this process, by the number of the log.
 pub(crate) type Siblings = Box<dyn Fn(u32) -> Option<Arc<LocalNode>> + Send + Sync>;
@@ -146,7 +146,7 @@ impl Site {
             && leader != self.config.node
             && let Some(address) = self.address_of(leader)
         {
-            let text = format!("node {leader} leads, at {address}");
+            let text = format!("the leader is node {leader}, at {address}");
             return failure(Outcome::Retryable, Reason::NotLeading(Some((leader, address))), text);
         }
         failure(Outcome::Retryable, Reason::NotLeading(None), explain())

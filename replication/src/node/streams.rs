@@ -175,8 +175,8 @@ impl Log {
             return Ok(());
         }
         let text = format!(
-            "the log cannot have {feature} yet: {} must be connected, with a version that knows \
-             {feature}. Start or upgrade what is missing, then try again",
+            "cannot use {feature} yet: {} must be connected and run a version that supports \
+             {feature}. Start or upgrade the nodes concerned, then try again",
             list_of(&lacking)
         );
         Err(failure(Outcome::Final, Reason::Busy, text))
@@ -310,7 +310,8 @@ impl Log {
             Err(RemoteError::Refused(refusal)) if !is_missing(&refusal) => return Ok(true),
             Err(error) => error,
         };
-        let text = format!("it is not known yet whether log {number} has {name:?}: {error}");
+        let text =
+            format!("cannot check yet whether the stream {name:?} exists in log {number}: {error}");
         Err(failure(Outcome::Retryable, Reason::Busy, text))
     }
 

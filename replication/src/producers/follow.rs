@@ -161,7 +161,7 @@ fn decode_checkpoint_table(
     let bytes = read_table_bytes(checkpoint).map_err(|error| {
         ReadError::Io(IoFailure {
             operation: "read",
-            target: "the checkpoint of producers".to_owned(),
+            target: "the checkpoint of the producers".to_owned(),
             source: Arc::new(error),
         })
     })?;

@@ -96,11 +96,12 @@ impl fmt::Display for Conflict {
                  `serve --adopt`"
             }
             Conflict::Disputed => {
-                "operators continued this log in two clusters (`promote --force`, `rollback` or `restore`), so \
-                 neither accepts appends. Choose one. Stop one of its nodes, run \
-                 `cairnlog promote --force --dir DIR --keep-members` on the directory of that node, and start it: all nodes of this \
-                 cluster then continue, with all their records. Those of the other cluster stay stopped, and keep theirs. They can \
-                 join with `serve --adopt`"
+                "operators continued this log in two separate clusters (`promote --force`, \
+                 `rollback` or `restore`), so neither accepts appends. Choose the cluster to keep. \
+                 Stop one of its nodes, run `cairnlog promote --force --dir DIR --keep-members` on \
+                 the directory of that node, and start it: all nodes of that cluster then \
+                 continue, with all their records. The nodes of the other cluster stay stopped and \
+                 keep their records. They can join with `serve --adopt`"
             }
         })
     }

@@ -93,7 +93,8 @@ pub(super) async fn serve(
                 responses
             }
             None => {
-                let text = "a lane for appends takes no other requests";
+                let text =
+                    "the client sent another kind of request on a QUIC stream that carries appends";
                 vec![lane.refuse(failure(Outcome::Final, Reason::Invalid, text))]
             }
         };
@@ -192,7 +193,8 @@ impl Lane<'_> {
             match result {
                 Ok(SubmittedAppend { response, is_refused }) => {
                     if is_refused {
-                        let text = "an append to streams before this one was refused";
+                        let text = "this append was not attempted, because an earlier append in \
+                                    the same pipeline was rejected";
                         self.refusal = Some(failure(Outcome::Retryable, Reason::Invalid, text));
                     }
                     let record_counts = group.record_counts;
@@ -239,7 +241,7 @@ fn parse_part(part: &StreamPart) -> Result<StreamAppend<'_>, Failure> {
     let append = StreamAppend::described(&part.description)
         .map_err(|text| failure(Outcome::Final, Reason::Invalid, text))?;
     if append.sets_logs() {
-        let text = "only `log add` and `log set` change the list of logs";
+        let text = "an append cannot change the list of logs: use `log add` or `log set`";
         return Err(failure(Outcome::Final, Reason::Invalid, text));
     }
     Ok(append.records(&part.records))

@@ -53,9 +53,9 @@ impl Process {
         // retry, that log is already in the list, so `first` is less than `next`.
         let first = request.confirm.unwrap_or(next);
         if first < 2 {
-            return Err(refused(
-                "log 1 has all streams outside of the folders: the next one is log 2",
-            ));
+            return Err(refused(format!(
+                "cannot add log {first}: the numbers of added logs start at 2"
+            )));
         }
         if first >= next {
             self.check_new_logs(log, request, &list, next)?;
@@ -88,7 +88,10 @@ impl Process {
         for entry in list.logs.iter_mut().filter(|entry| logs.contains(&entry.number)) {
             let wanted = new_entry(request, first, entry.number, entry.log_id);
             if entry.folder.is_some() && *entry != wanted {
-                let text = format!("log {} has another folder or other limits", entry.number);
+                let text = format!(
+                    "log {} already exists with a different prefix or different retention limits",
+                    entry.number
+                );
                 return Err(refused(text));
             }
             *entry = wanted;
@@ -131,8 +134,10 @@ impl Process {
             return Err(refused(format!("there is no log {lost}")));
         };
         if entry.folder.as_ref() != Some(&request.folder) {
-            let folder = entry.folder.as_deref().unwrap_or("no folder yet");
-            return Err(refused(format!("log {lost} has another folder: {folder}")));
+            let folder = entry.folder.as_deref().unwrap_or("no prefix yet");
+            return Err(refused(format!(
+                "the prefix does not match that of log {lost}, which has {folder}"
+            )));
         }
 
         let node = self.node_of(lost);
@@ -146,7 +151,9 @@ impl Process {
             }
             let address = site.address_of(member).unwrap_or_default();
             let copy = node.copied_bytes(&address).await.map_err(|error| {
-                refused(format!("node {member} has to say first that it has no copy: {error}"))
+                refused(format!(
+                    "cannot check that node {member} has no copy of log {lost}: {error}"
+                ))
             })?;
             if copy.is_some() && node_with_copy.is_none() {
                 node_with_copy = Some(member);
@@ -164,7 +171,9 @@ impl Process {
         let (log, mut list) = self.current_list().await?;
         let Some(entry) = list.logs.iter_mut().find(|entry| entry.number == request.log) else {
             let text = match request.log {
-                1 => "the limits of log 1 are in the configuration of the nodes".to_owned(),
+                1 => "the retention limits of log 1 cannot be changed with `log set`: set them in \
+                      the configuration of each node"
+                    .to_owned(),
                 log => format!("there is no log {log}"),
             };
             return Err(refused(text));
@@ -183,7 +192,9 @@ impl Process {
     /// current.
     async fn current_list(&self) -> Result<(&Arc<Log>, LogList), Failure> {
         if self.node.site.log_number() != 1 {
-            return Err(refused("only log 1 has the list of logs"));
+            return Err(refused(
+                "this log does not store the list of logs: send the request to log 1",
+            ));
         }
         let log = self.node.log().ok_or_else(|| self.node.not_leading())?;
         let CommittedLogs { list, is_newest } = log.newest_logs().await?;
@@ -241,10 +252,10 @@ impl Process {
         for (log, result) in changes.join_all().await {
             if let Err(error) = result {
                 let text = format!(
-                    "log {log} has not changed its members yet, and log 1 keeps its own until \
-                     then: {error}. Run the command again. If no node has a copy of log {log}, \
-                     first restore it from the backup (`restore --log {log}`), or replace it by an \
-                     empty one (`log add --lost {log}`)"
+                    "the membership of log {log} has not changed yet, so that of log 1 is \
+                     unchanged too: {error}. Run the command again. If no node has a copy of log \
+                     {log}, first restore it from the backup (`restore --log {log}`), or replace \
+                     it with an empty log (`log add --lost {log}`)"
                 );
                 return Err(failure(Outcome::Unknown, Reason::Busy, text));
             }
@@ -263,7 +274,8 @@ impl Process {
         check_prefix(&request.folder)?;
         if request.confirm.is_some_and(|first| first != next) {
             return Err(refused(format!(
-                "the next log is log {next}: look first what it would do"
+                "the confirmed log number does not match: the next log is log {next}. Run the \
+                 command without --confirm to see its plan"
             )));
         }
 
@@ -272,8 +284,8 @@ impl Process {
         let peers = config.replicas().collect::<Vec<_>>();
         if members.len() >= 2 && members != peers {
             return Err(refused(format!(
-                "a log begins on the nodes in `peer`, but the members are {}: set `peer` to these \
-                 on all nodes, and restart them",
+                "a new log is created on the nodes in `peer`, but these differ from the members \
+                 ({}): set `peer` to the members on all nodes, and restart them",
                 list_of(&members)
             )));
         }
@@ -283,11 +295,14 @@ impl Process {
         let added = request.count.max(1);
         let replaced = usize::from(request.lost.is_some());
         if count + added as usize - replaced > LOGS_MAX as usize {
-            return Err(refused(format!("there can be {LOGS_MAX} logs, and there are {count}")));
+            return Err(refused(format!(
+                "cannot add logs: there are {count} already, and the limit is {LOGS_MAX}"
+            )));
         }
         if next.saturating_add(added) > LOG_MAX + 1 {
             return Err(refused(format!(
-                "logs have numbers up to {LOG_MAX}, which are never used again"
+                "cannot add logs: their numbers would exceed the limit of {LOG_MAX}, and numbers \
+                 are never reused"
             )));
         }
 
@@ -296,7 +311,8 @@ impl Process {
         let memory_min = 2 * ClientMemory::bytes_min(config.engine.record_bytes_max);
         if config.client_memory_bytes < memory_min {
             return Err(refused(format!(
-                "several logs need `client_memory_bytes` of at least {memory_min}"
+                "`client_memory_bytes` is too low for several logs: raise it to at least \
+                 {memory_min}"
             )));
         }
 
@@ -309,10 +325,11 @@ impl Process {
         };
         if !can_elect_leaders {
             return Err(refused(
-                "several logs need `coordination = \"quorum\"`, or a single server",
+                "cannot add logs with this coordination: several logs require `coordination = \
+                 \"quorum\"`, or a single server",
             ));
         }
-        log.require_version(LOGS_VERSION, None, "other logs beside it")
+        log.require_version(LOGS_VERSION, None, "several logs")
     }
 
     /// Waits until all members of log 1 have opened these logs.
@@ -321,7 +338,8 @@ impl Process {
         let list = self.logs.list();
         while let Some(text) = logs.iter().find_map(|log| self.why_not_open(*log, &list)) {
             if Instant::now() > deadline {
-                let next = "Then run the same command again: it finishes, and makes no other log";
+                let next = "Once that is resolved, run the same command again: it finishes adding \
+                            the log, and creates no duplicate";
                 return Err(refused(format!("{text}. {next}")));
             }
             sleep(POLL_INTERVAL).await;
@@ -342,19 +360,19 @@ impl Process {
         let members = status.members;
         let reason = status
             .not_ready_because
-            .unwrap_or_else(|| format!("only the nodes {members:?} have it"));
-        Some(format!("log {log} is not open everywhere: {reason}"))
+            .unwrap_or_else(|| format!("it is only on the nodes {members:?}"));
+        Some(format!("log {log} is not open on all nodes yet: {reason}"))
     }
 }
 
 fn check_prefix(prefix: &str) -> Result<(), Failure> {
     if !prefix.ends_with('/') || prefix.len() < 2 {
-        return Err(refused("a folder is the start of names of streams, and ends with a /"));
+        return Err(refused(format!(
+            "invalid prefix {prefix:?}: a prefix must be a name followed by a /, such as orders/"
+        )));
     }
     if prefix.starts_with("__cairnlog/") {
-        return Err(refused(
-            "names that begin with __cairnlog/ are reserved: choose another folder",
-        ));
+        return Err(refused("the prefix __cairnlog/ is reserved: choose another prefix"));
     }
     Ok(())
 }

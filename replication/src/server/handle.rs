@@ -148,7 +148,8 @@ impl ServerConfig {
         let memory_min = ClientMemory::bytes_min(record_bytes_max);
         if self.client_memory_bytes < memory_min {
             return Err(ServerError::Config(format!(
-                "the memory for clients is {} bytes; records of {record_bytes_max} bytes need at least {memory_min}",
+                "`client_memory_bytes` is {}, which is too low: records of up to \
+                 {record_bytes_max} bytes need at least {memory_min} bytes",
                 self.client_memory_bytes
             )));
         }

@@ -338,7 +338,7 @@ async fn open(
     let config = &node.site.config;
     if matches!(config.coordination, Coordination::Register(_)) {
         let text =
-            "etcd keeps the leader of log 1 only: restart all nodes with `quorum` coordination";
+            "etcd coordination supports only log 1: restart all nodes with `quorum` coordination";
         return Err(ServerError::Config(text.to_owned()));
     }
 

@@ -497,7 +497,8 @@ impl Client {
             idle_checks = if is_needed && !is_active { idle_checks + 1 } else { 0 };
         }
 
-        let why = "idle while it held memory that other clients needed: try again";
+        let why = "the server disconnected this client, which was idle while it held memory that \
+                   other clients needed: try again";
         let address = self.connection.remote_addr().to_string();
         self.event_sink.emit(Event::new(EventKind::ClientCutOff).text("address", address));
         self.connection.close(why);

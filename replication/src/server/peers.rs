@@ -57,12 +57,14 @@ async fn status_of(
     // Fail fast if the peer is not connected: a request to a dead node would only time out.
     let address = match node.site.address_of(peer) {
         Some(address) if node.site.is_connected(peer) => address,
-        _ => return Err("it is not connected to this node".to_owned()),
+        _ => return Err("the node is not connected to this node".to_owned()),
     };
 
     let response = timeout(time_limit, node.client().status_of(&address)).await;
-    let response =
-        response.map_err(|_| format!("no status within {} ms", time_limit.as_millis()))?;
+    let response = response.map_err(|_| {
+        format!("no response to the status request within {} ms", time_limit.as_millis())
+    })?;
     let text = response.map_err(|error| error.to_string())?;
-    serde_json::from_str(&text).map_err(|error| format!("its status is not valid JSON: {error}"))
+    serde_json::from_str(&text)
+        .map_err(|error| format!("the node's status is not valid JSON: {error}"))
 }

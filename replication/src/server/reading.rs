@@ -148,7 +148,7 @@ pub(super) async fn read(
         match send_records(log, client, cursor, &mut records_left, sender).await {
             Ok((cursor, _)) if cursor.next_lsn() > Some(start) => next = cursor.next_lsn(),
             Ok(_) => {
-                let text = "the log was truncated meanwhile";
+                let text = "the log was truncated during the read";
                 return Err(failure(Outcome::Retryable, Reason::Busy, text).into());
             }
             // The client asked for the oldest record, and retention deleted it before anything was

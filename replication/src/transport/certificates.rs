@@ -172,7 +172,10 @@ pub fn make_development_certificates_for(
     hosts: &[String],
 ) -> Result<Vec<NodeId>, TransportError> {
     if nodes > NODES_MAX {
-        return Err(file_error(out, format!("at most {NODES_MAX} nodes")));
+        return Err(file_error(
+            out,
+            format!("cannot create certificates for {nodes} nodes: the limit is {NODES_MAX}"),
+        ));
     }
     let ca_folder = out.join("ca");
     let has_authority = ca_folder.symlink_metadata().is_ok();
@@ -184,7 +187,7 @@ pub fn make_development_certificates_for(
         .filter(|node| !has_authority || !folder_of(*node).join(KEY_FILE).exists())
         .collect();
     if missing.is_empty() {
-        let reason = format!("{nodes} nodes have certificates already: none is replaced");
+        let reason = format!("all {nodes} nodes already have certificates: nothing was replaced");
         return Err(file_error(&ca_folder, reason));
     }
 
@@ -238,9 +241,9 @@ fn hosts_file(authority: &Path, node: NodeId) -> PathBuf {
 fn params(common_name: &str, names: Vec<String>) -> Result<CertificateParams, TransportError> {
     let mut params = CertificateParams::new(names).map_err(crypto_error)?;
     params.distinguished_name.push(DnType::CommonName, common_name);
-    let now = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .map_err(|_| TransportError::Making("the clock stands before 1970".to_owned()))?;
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_err(|_| {
+        TransportError::Making("the system clock is set to a time before 1970".to_owned())
+    })?;
     let unix_epoch = date_time_ymd(1970, 1, 1);
     params.not_before = unix_epoch + now.saturating_sub(CLOCK_SKEW_ALLOWANCE);
     params.not_after = unix_epoch + now + VALIDITY;

@@ -230,7 +230,10 @@ impl Endpoint {
             return Err(file_error(&certificate, warning));
         }
         if security.node() != outgoing.security.node() {
-            return Err(file_error(&certificate, "it is another one's"));
+            return Err(file_error(
+                &certificate,
+                "the new certificate is for a different node than the current one",
+            ));
         }
 
         let limits = &self.inner.limits;
@@ -299,7 +302,7 @@ impl Endpoint {
         peer: NodeId,
         addresses: &[String],
     ) -> Result<PeerConnection, TransportError> {
-        let mut failure = connect_error(format!("node {peer}"), "it has no address");
+        let mut failure = connect_error(format!("node {peer}"), "no address is known for the node");
         for address in addresses {
             // A failed lookup is treated like one address that cannot be reached.
             let targets = self.resolve(address).await.unwrap_or_else(|error| vec![Err(error)]);
@@ -370,7 +373,7 @@ impl Endpoint {
                 Err(error) => failure = Some(error),
             }
         }
-        Err(failure.unwrap_or_else(|| connect_error(address, "it has no address")))
+        Err(failure.unwrap_or_else(|| connect_error(address, "the host name has no address")))
     }
 
     /// Whether `host:port` had several addresses at the last connection.

@@ -31,11 +31,14 @@ pub enum TransportError {
         reason: String,
     },
     /// A certificate could not be generated or used. Please report this as a bug.
-    #[error("a certificate could not be made or used: {0}")]
+    #[error("cannot create or use a certificate: {0}")]
     Making(String),
     /// No certificates are configured, so the connection is not authenticated, but other machines
     /// can reach this address. Configure certificates.
-    #[error("{0} is not a loopback address: use certificates")]
+    #[error(
+        "{0} is not a loopback address, so TLS certificates are required: configure them, or use a \
+         loopback address"
+    )]
     NotLoopback(SocketAddr),
     /// The socket could not be opened. Choose another address, or find the process that uses it.
     #[error("cannot listen on {address}: {source}")]
@@ -54,15 +57,16 @@ pub enum TransportError {
         reason: String,
     },
     /// The name in this address does not exist. Correct it.
-    #[error("cannot connect to {0}: this name does not exist")]
+    #[error("cannot connect to {0}: the host name does not exist")]
     UnknownName(String),
     /// One side does not accept the other's certificate, or received none. Use certificates from
     /// the same CA on both sides.
     #[error("certificate not accepted: {0}")]
     Untrusted(String),
     /// Another node responded. Correct the addresses.
-    #[error("expected node {wanted}, but {} answered",
-        found.map_or_else(|| "no node".to_owned(), |found| format!("node {found}")))]
+    #[error("expected node {wanted} at this address, but {} responded",
+        found.map_or_else(|| "a process that is not a \
+                              node".to_owned(), |found| format!("node {found}")))]
     NotThatNode {
         /// The requested node.
         wanted: NodeId,
@@ -70,7 +74,7 @@ pub enum TransportError {
         found: Option<NodeId>,
     },
     /// The connection or stream has ended. Connect again.
-    #[error("the connection has ended: {0}")]
+    #[error("the connection was closed: {0}")]
     Closed(String),
     /// The other side sent a malformed frame or message. Close the connection.
     #[error("malformed message: {0}")]
@@ -108,7 +112,8 @@ impl TransportError {
             return TransportError::Untrusted(error.to_string());
         }
         if code == REFUSED {
-            let reason = "the node opens its log, or has too many connections: try again";
+            let reason =
+                "the node is still opening its log, or has too many connections: try again";
             return TransportError::Closed(reason.to_owned());
         }
         TransportError::Closed(error.to_string())

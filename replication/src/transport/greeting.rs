@@ -121,7 +121,7 @@ pub(super) async fn call_peer(
     wanted: NodeId,
 ) -> Result<PeerConnection, TransportError> {
     let refuse_other_node = |found| {
-        connection.close(REFUSED, b"another node was called");
+        connection.close(REFUSED, b"the caller expected a different node at this address");
         TransportError::NotThatNode { wanted, found }
     };
     if verification == Verification::Certificates {
@@ -171,9 +171,14 @@ pub(super) async fn accept(
                 let permits = ClientPermits { _connection: permit, _client: client };
                 accept_client(connection, own, permits).await
             }
-            Err(_) => Err(refuse(&connection, "there are too many clients")),
+            Err(_) => {
+                Err(refuse(&connection, "the server has reached its limit of client connections"))
+            }
         },
-        _ => Err(refuse(&connection, "neither a node nor a client calls")),
+        _ => Err(refuse(
+            &connection,
+            "the caller uses neither the node protocol nor the client protocol",
+        )),
     }
 }
 
@@ -185,7 +190,7 @@ async fn accept_peer(
 ) -> Result<Accepted, TransportError> {
     let certified = certified_node(&connection);
     if verification == Verification::Certificates && certified.is_none() {
-        return Err(refuse(&connection, "this is not the certificate of a node"));
+        return Err(refuse(&connection, "the caller's certificate is not a node certificate"));
     }
 
     let streams = connection.accept_bi().await.map_err(TransportError::of_connection);
@@ -193,13 +198,18 @@ async fn accept_peer(
     let Greeting { node, version } = match read_greeting(&mut receive).await {
         Ok(greeting) => greeting,
         Err(error) => {
-            refuse(&connection, "this is no greeting");
+            refuse(&connection, "the caller's greeting is missing or malformed");
             return Err(error);
         }
     };
     let caller = match node {
         Some(caller) if verification == Verification::None || node == certified => caller,
-        _ => return Err(refuse(&connection, "the certificate is of another node")),
+        _ => {
+            return Err(refuse(
+                &connection,
+                "the caller's node ID is missing or does not match its certificate",
+            ));
+        }
     };
 
     send.write_all(&greeting(own)).await.map_err(TransportError::of_write)?;

@@ -33,7 +33,7 @@ const UNRESPONSIVE_PENALTY: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NameError {
     /// The resolver knows that the name does not exist, or has no address.
-    #[error("this name does not exist")]
+    #[error("the host name does not exist")]
     Unknown,
     /// The lookup failed or took too long. The next one may succeed.
     #[error("{0}")]
@@ -172,7 +172,7 @@ impl Names {
         if !found.addresses.is_empty() {
             Ok(found.in_connect_order())
         } else if has_timed_out {
-            Err(NameError::Failed("its name was not found in time".to_owned()))
+            Err(NameError::Failed("the lookup of the host name timed out".to_owned()))
         } else {
             Err(found.failure.clone().unwrap_or(NameError::Unknown))
         }
@@ -191,7 +191,8 @@ impl From<LookupError> for NameError {
 /// Queries the system's resolver. This call blocks.
 fn look_up(address: &str) -> Result<Vec<SocketAddr>, NameError> {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    let port = port.parse().map_err(|_| NameError::Failed("it has no port".to_owned()))?;
+    let port =
+        port.parse().map_err(|_| NameError::Failed("the address has no valid port".to_owned()))?;
     let hints = AddrInfoHints { socktype: SockType::DGram.into(), ..AddrInfoHints::default() };
 
     let mut addresses = Vec::new();

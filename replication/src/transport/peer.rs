@@ -83,7 +83,7 @@ struct Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.connection.close(CLOSED, b"it is not needed any more");
+        self.connection.close(CLOSED, b"the connection is no longer needed");
     }
 }
 
@@ -264,7 +264,8 @@ impl Receiving {
                     Step::More => {}
                     Step::Frame(frame) => return decode_control(&frame.body),
                     Step::End => {
-                        return Err(TransportError::Closed("the other side has finished".to_owned()));
+                        return Err(TransportError::Closed("the other side has finished \
+                                                           sending".to_owned()));
                     }
                 },
                 opened = connection.accept_uni() => {

@@ -304,7 +304,9 @@ impl Security {
     #[cfg(feature = "etcd")]
     pub(crate) fn for_calling_by_name(&self) -> Result<ClientConfig, TransportError> {
         let roots = self.roots.clone().ok_or_else(|| {
-            TransportError::Making("a throw-away certificate names no authority".to_owned())
+            TransportError::Making(
+                "a temporary self-signed certificate has no CA to verify servers with".to_owned(),
+            )
         })?;
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
@@ -410,7 +412,7 @@ fn read_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, TransportErro
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     let chain = chain.map_err(|error| file_error(file, error))?;
     if chain.is_empty() {
-        Err(file_error(file, "there is no certificate in it"))
+        Err(file_error(file, "the file contains no PEM certificate"))
     } else {
         Ok(chain)
     }

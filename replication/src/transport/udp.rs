@@ -24,13 +24,13 @@ pub(super) fn open(
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
     let mut warnings = Vec::new();
     if address.is_ipv6() && address.ip().is_unspecified() && socket.set_only_v6(false).is_err() {
-        warnings.push("the socket takes no IPv4".to_owned());
+        warnings.push("cannot enable IPv4 on the IPv6 socket, so it accepts only IPv6".to_owned());
     }
     if let Err(error) = set_largest(buffer_bytes, |bytes| socket.set_recv_buffer_size(bytes)) {
-        warnings.push(format!("the buffer for receiving could not be set: {error}"));
+        warnings.push(format!("cannot set the size of the UDP receive buffer: {error}"));
     }
     if let Err(error) = set_largest(buffer_bytes, |bytes| socket.set_send_buffer_size(bytes)) {
-        warnings.push(format!("the buffer for sending could not be set: {error}"));
+        warnings.push(format!("cannot set the size of the UDP send buffer: {error}"));
     }
     let granted = socket.recv_buffer_size()?.min(socket.send_buffer_size()?);
     // Linux adds its own overhead and reports twice the size.
@@ -43,8 +43,8 @@ pub(super) fn open(
             format!("net.core.rmem_max={buffer_bytes} net.core.wmem_max={buffer_bytes}")
         };
         warnings.push(format!(
-            "the UDP buffers have {} KiB of {} KiB, which slows transfers down: run `sysctl -w \
-             {limits}`, and restart the server",
+            "the UDP buffers are limited to {} KiB instead of the requested {} KiB, which slows \
+             transfers down: run `sysctl -w {limits}`, and restart the server",
             granted >> 10,
             buffer_bytes >> 10
         ));

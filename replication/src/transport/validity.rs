@@ -89,17 +89,17 @@ impl CertificateStatus {
         let now_ms = now_ms();
         let problem = if now_ms < self.starts_ms {
             let wait = format_duration(self.starts_ms - now_ms);
-            format!("is not valid yet: it starts in {wait}. Check the clock of this machine")
+            format!("is not valid yet: it becomes valid in {wait}. Check the clock of this machine")
         } else if now_ms > self.ends_ms {
-            format!("ended {} ago: replace it", format_duration(now_ms - self.ends_ms))
+            format!("expired {} ago: replace it", format_duration(now_ms - self.ends_ms))
         } else if self.ends_in_days().is_some() {
-            format!("ends in {}: replace it", format_duration(self.ends_ms - now_ms))
+            format!("expires in {}: replace it", format_duration(self.ends_ms - now_ms))
         } else {
             return None;
         };
         let subject = match &self.certificate[..] {
             "own" => "the certificate in cert.pem".to_owned(),
-            "authority" => "the authority in ca.pem".to_owned(),
+            "authority" => "the CA certificate in ca.pem".to_owned(),
             node => format!("the certificate of {}", node.replace('-', " ")),
         };
         Some(format!("{subject} {problem}"))
@@ -175,19 +175,24 @@ mod tests {
         let in_days = |days: u64| now_ms + days * DAY_MS + HOUR_MS / 2 - 1;
         assert_eq!(warning(0, in_days(31)), None);
         for (certificate, text) in [
-            (status(0, in_days(29)), "the certificate in cert.pem ends in 29 days: replace it"),
-            (status(0, in_days(1)), "the certificate in cert.pem ends in 24 hours: replace it"),
-            (status(0, in_days(0)), "the certificate in cert.pem ends in 29 minutes: replace it"),
+            (status(0, in_days(29)), "the certificate in cert.pem expires in 29 days: replace it"),
+            (status(0, in_days(1)), "the certificate in cert.pem expires in 24 hours: replace it"),
+            (
+                status(0, in_days(0)),
+                "the certificate in cert.pem expires in 29 minutes: replace it",
+            ),
             (
                 status(0, now_ms - 3 * DAY_MS),
-                "the certificate in cert.pem ended 3 days ago: replace it",
+                "the certificate in cert.pem expired 3 days ago: replace it",
             ),
         ] {
             assert_eq!(certificate.warning().as_deref(), Some(text));
         }
         assert!(warning(in_days(2), in_days(90)).unwrap().contains("not valid yet"));
         let of = |subject| CertificateStatus { certificate: String::from(subject), ..status(0, 0) };
-        assert!(of("node-2").warning().unwrap().starts_with("the certificate of node 2 ended"));
-        assert!(of("authority").warning().unwrap().starts_with("the authority in ca.pem ended"));
+        assert!(of("node-2").warning().unwrap().starts_with("the certificate of node 2 expired"));
+        assert!(
+            of("authority").warning().unwrap().starts_with("the CA certificate in ca.pem expired")
+        );
     }
 }

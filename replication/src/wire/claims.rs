@@ -87,7 +87,7 @@ impl Claim {
     pub(crate) fn check_lengths(&self) -> Result<(), StreamError> {
         let too_long = |field: &str| StreamError::Setting {
             name: field.to_owned(),
-            reason: format!("it exceeds the limit of {NAME_BYTES_MAX} bytes"),
+            reason: format!("the value exceeds the limit of {NAME_BYTES_MAX} bytes"),
         };
         check_length(&self.consumer, StreamError::Client)?;
         check_length(&self.stream, StreamError::Name)?;

@@ -47,8 +47,8 @@ fn check_locks_for_magic(magic: Option<u64>) -> io::Result<()> {
     if !magic.is_some_and(|magic| SMB.contains(&magic)) {
         return Ok(());
     }
-    let reason = "no log can be written on SMB (cifs): its locks let a reader block the writer; \
-                  use a local disk or NFS";
+    let reason = "SMB (cifs) is not supported for writing a log, because its locks let a reader \
+                  block the writer; use a local disk or NFS";
     Err(io::Error::new(io::ErrorKind::Unsupported, reason))
 }
 

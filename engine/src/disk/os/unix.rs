@@ -74,7 +74,7 @@ impl Directory {
         if file.metadata()?.is_file() {
             Ok(file)
         } else {
-            Err(io::Error::new(io::ErrorKind::InvalidInput, "the lock is not a regular file"))
+            Err(io::Error::new(io::ErrorKind::InvalidInput, "the lock file is not a regular file"))
         }
     }
 

@@ -108,7 +108,7 @@ fn blocking_calls_replace_a_ring_that_cannot_be_entered() {
             assert_eq!(probed_before.backend_name(), "blocking");
             assert!(OsDisk::open(&path, false, BackendChoice::Uring).is_err());
             let (log, report) = Log::open(&path, Config::with_segment_bytes(64 << 10)).unwrap();
-            assert!(report.backend_reason.contains("cannot be entered"), "{report:?}");
+            assert!(report.backend_reason.contains("io_uring_enter failed"), "{report:?}");
             let lsn = log.submit(b"through the queue").unwrap().wait().unwrap();
             assert_eq!(log.read(lsn).unwrap().bytes(), b"through the queue");
             log.close().unwrap();

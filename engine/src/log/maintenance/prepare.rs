@@ -138,9 +138,9 @@ impl LogShared {
         let lacks_space = made.as_ref().is_err_and(IoFailure::is_full);
         match (self.lacks_space.swap(lacks_space, Ordering::AcqRel), &made) {
             (false, Err(failure)) if lacks_space => {
-                event!(WARN, self.disk, "the disk has no space for a segment", error = failure);
+                event!(WARN, self.disk, "the disk has no space for a new segment", error = failure);
             }
-            (true, Ok(_)) => event!(INFO, self.disk, "the disk has space again"),
+            (true, Ok(_)) => event!(INFO, self.disk, "the disk has free space again"),
             _ => {}
         }
         let segment = made?;

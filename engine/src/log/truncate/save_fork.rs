@@ -86,7 +86,7 @@ impl LogShared {
             // After a failed directory sync it is unknown which entries are durable, so the log
             // must stop.
             let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());
-            let failure = IoFailure::new("write", "a fork", error);
+            let failure = IoFailure::new("write", "a fork file", error);
             if in_doubt { self.poison_with(failure) } else { ChangeError::NotTruncated(failure) }
         })?;
 

@@ -102,7 +102,8 @@ fn log_start(
         let belongs_here = |t: &Trailer| t.log_id == first.log_id && t.segment == *number;
         let Some(trailer) = trailer.filter(belongs_here) else {
             let reason = format!(
-                "segment {number}: header and trailer are damaged, so the start of the log is unknown"
+                "segment {number}: its header and trailer are corrupt, so the start of the log is \
+                 unknown"
             );
             return Err(RepairError::Impossible(reason));
         };

@@ -125,7 +125,7 @@ impl Plan {
 
         let superblock = &self.superblock;
         if self.has_new_superblock() || superblock.cut.is_pending() {
-            let reason = "the superblock is damaged, or of the middle of a truncation";
+            let reason = "the superblock is corrupt, or was copied in the middle of a truncation";
             return Err(cannot_end_early(reason));
         }
         if loss.base_lsn <= superblock.first_lsn {
@@ -196,7 +196,7 @@ impl Plan {
 /// The error for a copy whose log cannot be ended before its first lost record.
 fn cannot_end_early(reason: &str) -> RepairError {
     RepairError::Impossible(format!(
-        "{reason}; without `copy`, a repair keeps what follows the missing part"
+        "{reason}; a repair without the option `copy` keeps the records after the missing part"
     ))
 }
 

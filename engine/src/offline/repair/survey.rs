@@ -465,7 +465,10 @@ impl Survey<'_> {
             && header.segment != number
         {
             let other = header.segment;
-            let reason = format!("segment {number}: its file is that of segment {other}");
+            let reason = format!(
+                "the file of segment {number} contains segment {other}: check whether it was \
+                 renamed"
+            );
             return Err(unrepairable_error(reason));
         }
         Ok(())
@@ -488,7 +491,9 @@ impl Survey<'_> {
         if chain.checksum.is_some() && segment_bytes_are_possible(segment_bytes, block_bytes) {
             return Ok(chain.segment_header(segment_bytes));
         }
-        Err(unrepairable_error(format!("segment {number}: its place in the log is unknown")))
+        Err(unrepairable_error(format!(
+            "segment {number} has no usable header, and its position in the log cannot be derived"
+        )))
     }
 }
 

@@ -65,7 +65,9 @@ impl Examiner<'_> {
         {
             header = read_header(&*rebuilt, block_bytes)?;
             trailer = read_trailer(&*rebuilt, plain_bytes, block_bytes)?;
-            self.found.notes.push(format!("segment {number}: damaged, rebuilt from parity"));
+            self.found
+                .notes
+                .push(format!("segment {number} is corrupt, and was rebuilt from parity"));
         }
 
         let log_id = self.superblock.log_id;

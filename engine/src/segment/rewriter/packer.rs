@@ -102,7 +102,7 @@ impl Packer {
     ) -> io::Result<Arc<dyn DiskFile>> {
         let digest = std::mem::replace(&mut self.digest, DigestWriter::new()).finish();
         if self.expected_digest.is_some_and(|expected_digest| expected_digest != digest) {
-            return Err(io::Error::other("the records differ from those that were sealed"));
+            return Err(io::Error::other("the segment's records have changed since it was sealed"));
         }
 
         // The segment's header is added after its batches, so the frames are not yet in order.
@@ -145,7 +145,7 @@ impl Packer {
 
         match PackedFile::open(Arc::clone(file)) {
             Some(packed) if packed.is_tail_intact() => Ok(Arc::new(packed)),
-            _ => Err(io::Error::other("the packed file differs from what was written")),
+            _ => Err(io::Error::other("the compressed file does not read back as it was written")),
         }
     }
 }

@@ -117,7 +117,10 @@ pub(super) fn check_conditions(
         table.find_open(name)?;
     }
     if part.mark.as_ref().is_some_and(|mark| mark.len() > MARK_BYTES_MAX) {
-        return Err(StreamError::setting("mark", format!("at most {MARK_BYTES_MAX} bytes")));
+        return Err(StreamError::setting(
+            "mark",
+            format!("the value exceeds the limit of {MARK_BYTES_MAX} bytes"),
+        ));
     }
     check_content_type(name, part, target.settings())?;
 

@@ -77,7 +77,8 @@ fn check_request_count(part: &StreamAppend<'_>) -> Result<(), StreamError> {
     if requests > 1 || (requests == 0 && !part.records.is_empty()) {
         return Err(StreamError::setting(
             "by_producer",
-            "if one part of an append has it, each part with records needs it, once",
+            "it is missing or repeated in a part of the append: if one part has it, each part with \
+             records must have it exactly once",
         ));
     }
     Ok(())

@@ -107,7 +107,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
             || part.mark.is_some()
             || part.branch.is_some();
         if has_condition || !part.changes.iter().all(Change::applies_to_log) {
-            let reason = "the log itself takes records and positions only";
+            let reason = "a part that addresses the log itself has a condition or a change that \
+                          only streams support: it accepts only records and consumer offsets";
             return Err(StreamError::setting("to_log", reason));
         }
 
@@ -318,8 +319,11 @@ impl<'a: 't, 't> Planner<'a, 't> {
             });
         }
         if range.end == range.start || range.end > stream_end {
-            let reason =
-                format!("from {position}, a commit goes to another number up to {stream_end}");
+            let reason = format!(
+                "cannot move the consumer offset from {position} to {}: the new offset must differ \
+                 from the old one and be at most {stream_end}, the end of the stream",
+                range.end
+            );
             return Err(StreamError::setting("to", reason));
         }
 

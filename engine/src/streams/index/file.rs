@@ -132,7 +132,7 @@ impl IndexFile {
             && block_is_valid(&block, CHECKSUM_OFFSET)
             && Decoder::new(&block[NUMBER_OFFSET..]).take() == Ok(number);
         if !is_intact {
-            let text = format!("{}: block {number} is damaged", self.name);
+            let text = format!("{}: block {number} is corrupt", self.name);
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
 

@@ -95,7 +95,8 @@ impl Stream {
     /// Checks that a branch of this stream would not exceed [`EXTENTS_MAX`].
     pub(in crate::streams) fn check_branch_depth(&self) -> Result<(), StreamError> {
         if self.extents().count() >= EXTENTS_MAX {
-            let reason = format!("{EXTENTS_MAX} streams branch off each other already");
+            let reason =
+                format!("the chain of branches has reached the limit of {EXTENTS_MAX} streams");
             return Err(StreamError::setting("branch", reason));
         }
         Ok(())

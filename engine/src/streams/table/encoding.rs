@@ -235,7 +235,7 @@ impl StreamTable {
             return Ok(None);
         }
         if magic != MAGIC {
-            return Err(invalid("a newer version"));
+            return Err(invalid("its format is newer than this version supports"));
         }
 
         let (end_lsn, metadata) = read_head(input)?;
@@ -265,7 +265,7 @@ impl StreamTable {
             && is_name(&stream.name)
             && !self.slots_by_name.contains_key(&stream.name);
         if !is_valid {
-            return Err(invalid("an impossible stream"));
+            return Err(invalid("the entry of a stream is inconsistent"));
         }
 
         stream.consumers.intern_names(&mut self.consumer_names);
@@ -325,7 +325,8 @@ impl EncodedStream {
 
     fn decode(self) -> io::Result<Stream> {
         let EncodedStream { header, name, extras_json } = self;
-        let name = std::str::from_utf8(&name).map_err(|_| invalid("a name that is no text"))?;
+        let name =
+            std::str::from_utf8(&name).map_err(|_| invalid("a stream name is not valid UTF-8"))?;
         let extras = if extras_json.is_empty() { None } else { Some(from_json(&extras_json)?) };
 
         let mut stream = Stream {
@@ -354,7 +355,7 @@ fn read_head(input: &mut dyn Read) -> io::Result<(Lsn, Vec<u8>)> {
     input.read_exact(&mut bytes)?;
     let header: TableHeader = Decoder::new(&bytes).take()?;
     if !is_valid_lsn(header.end_lsn) {
-        return Err(invalid("an LSN"));
+        return Err(invalid("its LSN is out of range"));
     }
     Ok((header.end_lsn, read_bytes(input, header.metadata_bytes)?))
 }
@@ -362,7 +363,7 @@ fn read_head(input: &mut dyn Read) -> io::Result<(Lsn, Vec<u8>)> {
 /// Reads exactly `count` bytes. Allocates only for the bytes that the input really has.
 fn read_bytes(input: &mut dyn Read, count: u32) -> io::Result<Vec<u8>> {
     if count > JSON_BYTES_MAX {
-        return Err(invalid("a length"));
+        return Err(invalid("a length exceeds the limit"));
     }
     let mut bytes = Vec::new();
     input.take(count.into()).read_to_end(&mut bytes)?;
@@ -385,5 +386,5 @@ fn from_json<T: DeserializeOwned>(json: &[u8]) -> io::Result<T> {
 }
 
 fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the table of streams has {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("invalid stream table: {what}"))
 }

@@ -54,7 +54,7 @@ impl Manifest {
         bytes: &[u8],
     ) -> Result<(Manifest, u32), ManifestError> {
         let json = verify_checksum(bytes)?;
-        let not_a_manifest = |_| ManifestError::Damaged("it is no manifest");
+        let not_a_manifest = |_| ManifestError::Damaged("it is not valid manifest JSON");
         let StoredFormat { format } = serde_json::from_slice(json).map_err(not_a_manifest)?;
         if !(FORMAT_UNCOMPRESSED..=FORMAT).contains(&format) {
             return Err(ManifestError::Newer(format));
@@ -63,10 +63,10 @@ impl Manifest {
         let stored: StoredManifest = serde_json::from_slice(json).map_err(not_a_manifest)?;
         // A copier deletes these objects, so a forged name must not reach any other file.
         if !stored.removed.iter().all(|(name, _)| is_object_name(name)) {
-            return Err(ManifestError::Damaged("it names objects outside of the backup"));
+            return Err(ManifestError::Damaged("it refers to objects outside the backup"));
         }
         let manifest =
-            stored.decode().ok_or(ManifestError::Damaged("its parts contradict each other"))?;
+            stored.decode().ok_or(ManifestError::Damaged("its entries contradict each other"))?;
         Ok((manifest, format))
     }
 }

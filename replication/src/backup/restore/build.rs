@@ -339,17 +339,19 @@ fn unavailable_error(manifest: &Manifest, end_lsn: Lsn) -> RestoreError {
     let ranges = ranges.map(|Range { start, end }| format!("{start} to {end}"));
     let ranges = ranges.collect::<Vec<_>>().join(", and ");
     let possible = if ranges.is_empty() {
-        "it has no checkpoint yet".to_owned()
+        "the backup has no checkpoint yet".to_owned()
     } else {
-        format!("it can end at LSN {ranges}")
+        format!("the possible end LSNs are {ranges}")
     };
     RestoreError::Unavailable(format!(
-        "the backup cannot restore the log up to LSN {end_lsn}: {possible}"
+        "cannot restore the log up to LSN {end_lsn} from this backup: {possible}"
     ))
 }
 
 fn conflicting_restore_error() -> RestoreError {
-    let text = format!("the folder `{UNFINISHED}` holds another restore: delete it first");
+    let text = format!(
+        "the directory `{UNFINISHED}` contains a different, unfinished restore: delete it first"
+    );
     RestoreError::Unavailable(text)
 }
 

@@ -29,7 +29,8 @@ pub(super) fn select_logs(
 ) -> Result<Vec<SelectedLog>, RestoreError> {
     let logs = logs_in(store).map_err(BackupError::from)?;
     if logs.len() > 1 && matches!(options.target, Target::Lsn(_)) {
-        let text = "the backup has several logs, and LSNs count in each: restore it to a time";
+        let text = "cannot restore to an LSN, because the backup has several logs, each with its \
+                    own LSNs: restore to a time instead";
         return Err(RestoreError::Unavailable(text.to_owned()));
     }
     let manifests = logs.iter().map(|(_, store)| load_manifest(store, options));
@@ -78,8 +79,8 @@ fn resolve_end_lsn(
     let mut starts = manifest.spans.iter().filter_map(|span| span.start);
     if starts.any(|start| start.at.lsn == batch.base_lsn && start.time_ms >= time_ms) {
         return Err(RestoreError::Unavailable(format!(
-            "the backup lacks the records before LSN {}, which were appended after the requested \
-             time",
+            "cannot restore to the requested time: it may fall into a gap of the backup, which \
+             lacks the records before LSN {}",
             batch.base_lsn
         )));
     }

@@ -113,8 +113,8 @@ impl S3Store {
         {
             if self.put_if(LOCK, &[], mode)?.is_some() {
                 let reason = format!(
-                    "the store ignores conditional writes ({header}), so two logs could get mixed: \
-                     use another store or a newer version of it"
+                    "the object store ignores conditional writes ({header}), so two logs could \
+                     overwrite each other's backup: upgrade the store, or use another one"
                 );
                 return Err(StoreError::new("use", self.path(LOCK).as_ref(), reason));
             }
@@ -151,8 +151,7 @@ fn describe_error(error: &Error) -> String {
     };
     match (xml_element("Code"), xml_element("Message")) {
         (Some(code), _) if code == "InvalidObjectState" => {
-            "the object is in cold storage: have the store bring it back (`aws s3api \
-             restore-object`), and try again"
+            "the object is in cold storage: restore it (`aws s3api restore-object`), and try again"
                 .to_owned()
         }
         (Some(code), Some(message)) => format!("{code}: {message}"),

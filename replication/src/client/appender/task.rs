@@ -114,7 +114,8 @@ impl AppenderTask {
                 Event::LaneOpened(Err(error)) => self.switch_server(error),
                 Event::Response(frame) => self.handle_response(frame),
                 Event::LaneBroken { reason } => {
-                    let text = format!("the lane to {} broke: {reason}", self.route.target());
+                    let text =
+                        format!("the connection to {} was lost: {reason}", self.route.target());
                     self.window.handle_broken_lane(&text);
                     self.switch_server(ClientError::retryable(text));
                 }
@@ -327,7 +328,7 @@ impl AppenderTask {
     }
 
     fn handle_deadline(&mut self) {
-        if self.try_extend_deadline(&ClientError::timed_out("no server has answered")) {
+        if self.try_extend_deadline(&ClientError::timed_out("no server responded in time")) {
             return;
         }
         let last_error = self.last_error.take().map(|error| self.route.last_error(error));

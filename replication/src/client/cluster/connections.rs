@@ -243,7 +243,7 @@ impl Cluster {
             let lane = timeout_at(step_deadline, link.open()).await;
             let response = match lane {
                 Ok(Ok(lane)) => self.request_on_lane(lane, address, frame, step_deadline).await,
-                _ => Err(ClientError::retryable(format!("{address} does not answer"))),
+                _ => Err(ClientError::retryable(format!("{address} does not respond"))),
             };
 
             match response {
@@ -303,7 +303,7 @@ impl Cluster {
                 // A cached connection may have broken long ago, so retry once on a new one.
                 Ok(Err(_)) => has_retried = true,
                 Err(_) if step_deadline == deadline => {
-                    break "no lane could be opened in time".to_owned();
+                    break "no QUIC stream could be opened in time".to_owned();
                 }
                 // The connection is full, so the next round makes another one.
                 Err(_) => {}

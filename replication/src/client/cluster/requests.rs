@@ -79,7 +79,7 @@ impl Cluster {
                 decode_and_check(frame).map_err(|error| explain_old_version(address, error))
             }
             Some(Err(text)) => {
-                Err(ClientError::unknown(format!("the lane to {address} broke: {text}")))
+                Err(ClientError::unknown(format!("the connection to {address} was lost: {text}")))
             }
             None => {
                 let error = ClientError::timed_out(format!("{address} did not answer in time"));
@@ -152,7 +152,7 @@ impl Cluster {
             return Ok(());
         }
 
-        let error = too_old_error(address, &format!("has no {feature}"));
+        let error = too_old_error(address, &format!("does not support {feature}"));
         let is_final =
             self.config.servers.iter().all(|server| self.is_old_or_unreachable(&state, server));
         Err(if is_final { error } else { error.with_outcome(Outcome::Retryable) })
@@ -204,13 +204,15 @@ pub(super) fn explain_old_version(address: &str, error: ClientError) -> ClientEr
         Some("logs" | "add_logs" | "set_log") => {
             too_old_error(address, "does not support several logs")
         }
-        Some(part) => too_old_error(address, &format!("does not know `{part}`")),
+        Some(part) => too_old_error(address, &format!("does not support `{part}`")),
         None => error,
     }
 }
 
 fn too_old_error(address: &str, limitation: &str) -> ClientError {
-    ClientError::permanent(format!("the version of {address} {limitation}{UPGRADE_ADVICE}"))
+    ClientError::permanent(format!(
+        "the server at {address} runs a version that {limitation}{UPGRADE_ADVICE}"
+    ))
 }
 
 /// Returns the response, or its error if it is a failure or a refusal.
@@ -219,7 +221,9 @@ pub(in crate::client) fn check_response(response: Response) -> Result<Response, 
         Response::Failed(failure) => Err(failure.into()),
         Response::StreamRefused(json) => match serde_json::from_str::<StreamRefusal>(&json) {
             Ok(refusal) => Err(refusal.into()),
-            Err(_) => Err(ClientError::unknown("the refusal cannot be understood")),
+            Err(_) => Err(ClientError::unknown(
+                "the server rejected the request with an error that this client cannot decode",
+            )),
         },
         response => Ok(response),
     }
@@ -233,7 +237,7 @@ pub(in crate::client) fn decode_and_check(frame: Vec<u8>) -> Result<Response, Cl
     match decode_response(&frame.into()) {
         Ok(response) => check_response(response),
         Err(fault) => {
-            Err(ClientError::unknown(format!("the answer cannot be understood: {fault}")))
+            Err(ClientError::unknown(format!("cannot decode the server's response: {fault}")))
         }
     }
 }

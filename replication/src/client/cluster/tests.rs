@@ -105,7 +105,7 @@ async fn a_request_that_all_servers_lack_is_refused_at_once() {
             let (error, took) = ask_new(&fake, servers, &request).await;
             assert_eq!(error.outcome(), Outcome::Final, "{servers:?}: {error}");
             assert!(
-                error.to_string().ends_with(&format!("has no {feature}: upgrade it")),
+                error.to_string().ends_with(&format!("does not support {feature}: upgrade it")),
                 "{error}"
             );
             assert!(took < Duration::from_secs(1), "{servers:?}: {took:?}");
@@ -121,8 +121,12 @@ async fn a_request_that_all_servers_lack_is_refused_at_once() {
 fn a_server_that_lacks_a_part_of_a_request_is_named() {
     let told =
         |text: &str| requests::explain_old_version("n:1", ClientError::permanent(text)).to_string();
-    let old =
-        |part| format!("cannot be done: the version of n:1 does not know `{part}`: upgrade it");
+    let old = |part| {
+        format!(
+            "request failed: the server at n:1 runs a version that does not support `{part}`: \
+             upgrade it"
+        )
+    };
     assert_eq!(
         told("unknown field `stream_id`, expected `stream` at line 1 column 2"),
         old("stream_id")
@@ -130,7 +134,8 @@ fn a_server_that_lacks_a_part_of_a_request_is_named() {
     assert_eq!(told("unknown variant `advance`, expected one of `set`, `trim`"), old("advance"));
     assert_eq!(
         told("this version does not know the request: unknown variant `add_logs`, expected `info`"),
-        "cannot be done: the version of n:1 does not support several logs: upgrade it"
+        "request failed: the server at n:1 runs a version that does not support several logs: \
+         upgrade it"
     );
-    assert_eq!(told("unknown producer"), "cannot be done: unknown producer");
+    assert_eq!(told("unknown producer"), "request failed: unknown producer");
 }

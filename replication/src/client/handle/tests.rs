@@ -486,7 +486,7 @@ async fn an_appender_without_a_sequence_ends_at_a_break() {
     assert_eq!(outcomes, [Ok(()), Ok(()), unknown, unknown, unknown]);
     let refused = appender.submit(&records(&["6"])).await.expect_err("it is over");
     assert_eq!(refused.outcome(), Outcome::Final);
-    assert!(refused.to_string().contains("in front of this one failed"));
+    assert!(refused.to_string().contains("an earlier append failed"));
     assert_eq!(fake.texts(), ["1", "2", "3"], "nothing is behind the gap");
 }
 

@@ -35,7 +35,7 @@ pub(super) enum RequestError {
     #[error("the node did not respond in time")]
     Late,
     /// The node has replaced the addressed voter, or has not opened it yet.
-    #[error("the node does not have this voter at the moment")]
+    #[error("the node has not opened this voter yet, or has replaced it")]
     NotNow,
     /// The response cannot be decoded.
     #[error("the response is malformed")]

@@ -25,10 +25,12 @@ impl Register {
     /// # Errors
     /// The text is not a register, or has a newer format.
     pub fn from_json(text: &str) -> Result<Register, StoreError> {
-        let json: RegisterJson = serde_json::from_str(text)
-            .map_err(|error| StoreError(format!("it does not contain a register: {error}")))?;
-        Register::try_from(json)
-            .map_err(|field| StoreError(format!("its field `{field}` is invalid")))
+        let json: RegisterJson = serde_json::from_str(text).map_err(|error| {
+            StoreError(format!("the stored value is not valid epoch store JSON: {error}"))
+        })?;
+        Register::try_from(json).map_err(|field| {
+            StoreError(format!("the field `{field}` of the stored value is invalid"))
+        })
     }
 }
 

@@ -74,7 +74,7 @@ impl NodeLoop {
         let random = (self.outputs.random)();
         self.failover.handle_epoch_response(self.now_ms, random, number, grant, &self.node);
         if !is_granted && self.node.role() == RoleKind::Follower {
-            self.finish_promotion(Err("the register did not grant an epoch".to_owned()));
+            self.finish_promotion(Err("the epoch store did not grant a new epoch".to_owned()));
         }
     }
 
@@ -99,9 +99,10 @@ impl NodeLoop {
             return conflict.to_string();
         }
         let text = if self.node.missing().is_some() {
-            "this directory has lost records: the node must first fetch them from a leader"
+            "this node has lost records, and must fetch them from a leader before it can become \
+             the leader"
         } else {
-            "this node does not vote: its directory is not a member of the cluster"
+            "this node is not a voter: its data directory is not a member of the cluster"
         };
         text.to_owned()
     }

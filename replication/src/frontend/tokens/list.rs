@@ -104,7 +104,7 @@ pub enum TokenFileError {
         error: io::Error,
     },
     /// The file is longer than 4 MiB.
-    #[error("{}: it has more than {FILE_BYTES_MAX} bytes", .path.display())]
+    #[error("{}: the token file exceeds the limit of {FILE_BYTES_MAX} bytes", .path.display())]
     TooLong {
         /// The token file.
         path: PathBuf,
@@ -132,13 +132,13 @@ pub enum InvalidTokens {
         message: String,
     },
     /// [`Token::sha256`] is not a SHA-256 hash in lowercase hexadecimal digits.
-    #[error("sha256 of the token {name:?} has not 64 digits from 0 to f")]
+    #[error("the `sha256` of the token {name:?} is not 64 lowercase hexadecimal digits")]
     Hash {
         /// The name of the token.
         name: String,
     },
     /// [`Token::expires`] is not a time.
-    #[error("expires of the token {name:?} is no time like 2027-12-31T23:59:59Z")]
+    #[error("the `expires` of the token {name:?} is not a timestamp like 2027-12-31T23:59:59Z")]
     Expiry {
         /// The name of the token.
         name: String,

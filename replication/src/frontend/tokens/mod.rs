@@ -135,7 +135,7 @@ impl Token {
 
 /// The operating system provides no random numbers, so no secret can be generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the system has no random numbers")]
+#[error("cannot generate a token: the operating system provides no random numbers")]
 #[non_exhaustive]
 pub struct RandomUnavailable;
 
@@ -149,7 +149,7 @@ fn string_or_datetime<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a time like 2027-12-31T23:59:59Z")]
+    #[serde(untagged, expecting = "expected a timestamp like 2027-12-31T23:59:59Z")]
     enum Time {
         Text(String),
         Toml(Datetime),
@@ -164,7 +164,7 @@ fn string_or_datetime<'de, D: Deserializer<'de>>(
 /// Accepts a list of prefixes, or a single prefix without brackets.
 fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "expected a list of texts like [\"orders/\"]")]
+    #[serde(untagged, expecting = "expected a list of prefixes like [\"orders/\"]")]
     enum Prefixes {
         One(String),
         Many(Vec<String>),

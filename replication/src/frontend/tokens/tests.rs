@@ -57,11 +57,11 @@ fn a_reload_revokes_only_changed_tokens() {
 fn mistakes_are_named() {
     for (text, expected) in [
         ("[[token]]\nname = 1", "line 2: "),
-        ("[[token]]\nname = \"a\"\nsha256 = \"1\"", "sha256 of the token \"a\""),
-        (&file_with("expires = \"soon\""), "expires of the token"),
+        ("[[token]]\nname = \"a\"\nsha256 = \"1\"", "`sha256` of the token \"a\""),
+        (&file_with("expires = \"soon\""), "`expires` of the token"),
         (&file_with("write = []"), "unknown field `write`"),
-        ("[[token]]\nname = \"a\"\nread = 7", "line 3: expected a list of texts"),
-        ("[[token]]\nexpires = 2027", "line 2: expected a time like 2027-12-31T23:59:59Z"),
+        ("[[token]]\nname = \"a\"\nread = 7", "line 3: expected a list of prefixes"),
+        ("[[token]]\nexpires = 2027", "line 2: expected a timestamp like 2027-12-31T23:59:59Z"),
     ] {
         let error = Tokens::parse(text).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");

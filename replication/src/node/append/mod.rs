@@ -165,7 +165,7 @@ impl Appends {
 
     /// The failure of a request that has waited for [`WAIT_MAX`].
     fn timeout_failure(&self) -> Failure {
-        let text = "this node does not know yet which records it has";
+        let text = "this node is still loading the state that it needs to check appends";
         match &*self.table_error.lock() {
             None => failure(Outcome::Retryable, Reason::Busy, text),
             Some(error) => failure(Outcome::Retryable, Reason::Storage, format!("{text}: {error}")),
@@ -245,7 +245,8 @@ impl Log {
         // The event loop may have started another epoch since the check in `try_admit`. Then the
         // records belong to the new epoch, and the progress of `epoch` says nothing about them.
         if has_write && self.replica().epoch() != epoch {
-            let text = "the epoch ended while the records were appended: they may be stored or not";
+            let text =
+                "the leader's epoch ended during the append: the records may or may not be stored";
             return Err(failure(Outcome::Unknown, Reason::NotLeading(None), text));
         }
         Ok(SubmittedAppend { response, is_refused })

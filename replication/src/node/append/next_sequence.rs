@@ -39,7 +39,8 @@ impl Log {
                 let level = self.wait_for_level(&AckTarget { ack, epoch, lsns: last_lsns }).await?;
                 if level.ack < ack {
                     // The client would regard these records as safe, and not send them again.
-                    let text = "too few nodes have the last records of this producer: try again";
+                    let text = "the last records of this producer have not reached the requested \
+                                ack level yet: try again";
                     return Err(failure(Outcome::Retryable, Reason::Busy, text));
                 }
                 next_sequence
@@ -68,8 +69,8 @@ impl Log {
             Ok(None) => Ok(()),
             Ok(Some(next)) => {
                 let text = format!(
-                    "the log has records of this producer up to number {next}, but they are too \
-                     old to be remembered: use a new name for further records"
+                    "the state of this producer has expired, although the log has its records up \
+                     to sequence number {next}: use a new producer name for further records"
                 );
                 Err(failure(Outcome::Final, Reason::UnknownProducer, text))
             }

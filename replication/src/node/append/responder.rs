@@ -225,6 +225,6 @@ fn response_of(acknowledgement: Acknowledgement) -> TimedResponse {
 
 /// The failure for an append whose responder has ended.
 pub(crate) fn no_response() -> Failure {
-    let text = "the storage of this node failed: the records may be stored or not";
+    let text = "the storage of this node failed: the records may or may not be stored";
     failure(Outcome::Unknown, Reason::Storage, text)
 }

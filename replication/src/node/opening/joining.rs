@@ -84,7 +84,7 @@ impl Opening {
             match step {
                 // `Step::Found` asks this node to found (create) the new log.
                 Some(Step::Found) if !self.may_begin => {
-                    self.node.report_waiting_for("a node that has this log");
+                    self.node.report_waiting_for("a node that has a copy of this log");
                 }
                 Some(Step::Found) => {
                     let log_id = match site.config.engine.log_id {
@@ -99,7 +99,8 @@ impl Opening {
                     return Ok(NewLog { log_id, lineage_id });
                 }
                 Some(Step::Disagrees(peer)) => {
-                    let reason = format!("node {peer}, which is configured with other nodes");
+                    let reason =
+                        format!("node {peer}, which is configured with a different list of peers");
                     self.node.report_waiting_for(&reason);
                 }
                 None => {}
@@ -119,7 +120,8 @@ impl Opening {
                 return;
             }
             self.node.report_waiting_for(&format!(
-                "room for {} MB in {}, which has {} MB: mount its disk, or make room",
+                "{} MB of free space in {}, which has only {} MB: mount its disk, or free some \
+                 space",
                 needed_bytes.unwrap_or(0) / BYTES_PER_MB,
                 site.config.directory.display(),
                 free_bytes / BYTES_PER_MB
@@ -154,7 +156,7 @@ impl Opening {
         let site = &self.node.site;
         let summary = storage.summary();
         self.node.report_waiting_for(
-            "all other nodes, to learn whether they have continued without this one",
+            "all other nodes, to check whether they have continued the log without this node",
         );
         let own_log = LogIdentity { log_id: summary.log_id, directory: summary.incarnation };
         let mut events = self.receive_peer_events(Some(own_log));

@@ -234,9 +234,10 @@ fn cluster_state_of(storage: &Storage, own: NodeId) -> Result<ClusterState, Serv
     };
     match state.members.node_of(storage.identity().incarnation) {
         Some(other) if other != own => Err(ServerError::Config(format!(
-            "this is the directory of node {other}, or a copy of it. Start it as that node \
-             (--node-id {other}). If it was restored, do that again with --node-id {own}. If other \
-             nodes have the log, node {own} fills an empty directory from them"
+            "this is the data directory of node {other}, or a copy of it, but this server is node \
+             {own}. Start it with --node-id {other}. If the directory was restored, restore it \
+             again with --node-id {own}. If other nodes have the log, start node {own} with an \
+             empty directory, and it copies the log from them"
         ))),
         _ => Ok(state),
     }

@@ -62,7 +62,7 @@ impl Log {
         loop {
             // Only the newest request drives a change. Older requests give up.
             if self.newest_member_request.load(Ordering::SeqCst) != this_request {
-                let text = "another change has replaced this one";
+                let text = "a newer membership change has superseded this one";
                 return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
             }
             match self.advance_change(change, deadline) {
@@ -71,10 +71,10 @@ impl Log {
                 Err(failure) => return Response::Failed(failure),
             }
             if Instant::now() > deadline {
-                let text = "the change is not done yet, and may still happen. A new node must get \
-                            all records first, and the remaining nodes must be connected. Ask \
-                            again. A node with another log never gets them: its event \
-                            `peer_is_strange` has the next step";
+                let text = "the membership change has not finished yet, and may still take effect. \
+                            A new node must catch up first, and the remaining nodes must be \
+                            connected. Retry the command. A node that has a different log never \
+                            catches up: see its event `peer_is_strange` for the next step";
                 return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
             }
             tokio::time::sleep(STEP_PAUSE).await;
@@ -145,9 +145,10 @@ fn rejection_reason(
     change: MembershipChange,
 ) -> Option<String> {
     if matches!(config.coordination, Coordination::Manual) {
-        let text = "members can change only with `--coordination quorum` or --etcd. Restart all \
-                    servers with it, and with all of them as --peer. All must be running. If none \
-                    leads after that, `promote` this one";
+        let text = "the membership cannot be changed under manual coordination. Restart all \
+                    servers with `--coordination quorum` or --etcd, and with every server listed \
+                    as --peer. All of them must be running. If no leader is elected after that, \
+                    `promote` this node";
         return Some(text.to_owned());
     }
     if change.counts {
@@ -160,18 +161,20 @@ fn rejection_reason(
 fn reason_not_to_add(config: &ServerConfig, status: &NodeStatus, node: NodeId) -> Option<String> {
     if !config.peers.contains_key(&node) && !status.connected.contains(&node) {
         return Some(format!(
-            "node {node} is not connected: start it with all servers, itself included, as --peer"
+            "node {node} is not connected: start it, and list all servers, including itself, as \
+             --peer"
         ));
     }
     if status.foreign.contains(&node) {
         return Some(format!(
-            "node {node} has another log, or belongs to a cluster that was given up (`promote \
-             --force`): restart it with `serve --adopt`, and add it when it has all records"
+            "node {node} has another log, or belongs to a cluster that was abandoned by `promote \
+             --force`: restart it with `serve --adopt`, and add it when it has caught up"
         ));
     }
     if status.members.len() >= MEMBERS_MAX {
         return Some(format!(
-            "a cluster has at most {MEMBERS_MAX} members: remove another one first"
+            "cannot add node {node}: the cluster has reached the limit of {MEMBERS_MAX} members. \
+             Remove a member first"
         ));
     }
     None
@@ -183,11 +186,15 @@ fn reason_not_to_remove(
     node: NodeId,
 ) -> Option<String> {
     if node == config.node {
-        return Some(format!("node {node} leads: make another node lead first (`handover`)"));
+        return Some(format!(
+            "cannot remove node {node} while it is the leader: make another node the leader first \
+             (`handover`)"
+        ));
     }
     if status.members.len() <= MEMBERS_MIN {
         return Some(format!(
-            "a cluster needs at least {MEMBERS_MIN} members to survive the loss of one"
+            "cannot remove node {node}: a cluster needs at least {MEMBERS_MIN} members to survive \
+             the loss of one"
         ));
     }
     None
@@ -217,9 +224,9 @@ mod tests {
             (3, 98, true, "node 98 is not connected"),
             (3, 97, true, "`serve --adopt`"),
             (MEMBERS_MAX - 1, 99, true, ""),
-            (MEMBERS_MAX, 99, true, "at most"),
+            (MEMBERS_MAX, 99, true, "has reached the limit"),
             (MEMBERS_MIN + 1, 2, false, ""),
-            (MEMBERS_MIN + 1, 1, false, "node 1 leads"),
+            (MEMBERS_MIN + 1, 1, false, "node 1 while it is the leader"),
             (MEMBERS_MIN, 2, false, "at least"),
         ] {
             let text = refused(&config, members, number, counts);

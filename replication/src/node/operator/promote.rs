@@ -33,7 +33,7 @@ impl Log {
         let Ok(Ok(election)) = timeout(ELECTION_TIMEOUT, receiver).await else {
             // The election has timed out, the event loop has ended, or a later request has replaced
             // this one.
-            let text = "the result is unknown: ask for the status of this node";
+            let text = "the result of the election is unknown: check the status of this node";
             return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
         };
         let report = match election {
@@ -73,20 +73,22 @@ impl Log {
     }
 }
 
-/// The warning about the records that a promotion of this node may truncate. In the text, "behind"
-/// an LSN means after it, and a "fork" is the file in which a node saves truncated records.
+/// The warning about the records that a promotion of this node may truncate.
 fn loss_warning(status: &Status) -> String {
     match status.leader {
-        Some(leader) if leader == status.node_id => "this node leads already".to_owned(),
+        Some(leader) if leader == status.node_id => "this node is already the leader".to_owned(),
         Some(leader) => format!(
-            "records behind LSN {} leave the log if node {leader} acknowledged them at `local` or \
-             `buffered` and has not sent them yet. Only node {leader} knows how many. It keeps them \
-             in a fork when it returns. Records acknowledged at `quorum` or `all` are safe",
+            "records from LSN {} on are removed from the log if node {leader} acknowledged them at \
+             `local` or `buffered` and has not replicated them yet. Only node {leader} knows how \
+             many there are. It saves them in a fork file when it rejoins. Records acknowledged at \
+             `quorum` or `all` are safe",
             status.durable_lsn
         ),
-        None => "records leave the log if an earlier leader acknowledged them at `local` or \
-                 `buffered`, and none of the voting replicas has them. Records acknowledged at \
-                 `quorum` or `all` are safe"
-            .to_owned(),
+        None => {
+            "records are removed from the log if an earlier leader acknowledged them at `local` or \
+             `buffered`, and none of the voting replicas has them. Records acknowledged at \
+             `quorum` or `all` are safe"
+                .to_owned()
+        }
     }
 }

@@ -104,8 +104,8 @@ impl Site {
         let address = self.peers.number_taken_by()?;
         let node = self.config.node;
         Some(format!(
-            "another server is connected as node {node}, from {address}: stop one of them, or give \
-             this one another `node_id` and its certificate"
+            "another server is connected as node {node}, from {address}: stop one of the two, or \
+             give this server another `node_id` and a matching certificate"
         ))
     }
 }
@@ -133,12 +133,12 @@ impl Log {
         if let Some(reason) = &status.refused {
             let directory = self.site.config.directory.display();
             return Some(format!(
-                "this node refuses records: {reason}. Correct this, for example by making room on \
-                 the disk of {directory}: the node then continues without a restart"
+                "this node cannot store records: {reason}. Fix the cause, for example by freeing \
+                 space on the disk of {directory}: the node then continues without a restart"
             ));
         }
         if self.is_loading_streams() {
-            return Some("the node still reads the list of streams".to_owned());
+            return Some("the node is still loading the list of streams".to_owned());
         }
         match status.role {
             Role::Leader => self.why_leader_is_not_ready(status),
@@ -164,16 +164,18 @@ impl Log {
         let needed = commit_quorum(status.members.len().max(1));
         if available < needed {
             let next_step = match &status.absent(self.site.config.node)[..] {
-                [] => "they do not store records: check their disks".to_owned(),
+                [] => "the followers are connected, but do not store records: check their disks"
+                    .to_owned(),
                 nodes => format!("start {}", list_of(nodes)),
             };
             return Some(format!(
-                "{available} of the {needed} replicas for a quorum keep up: {next_step}"
+                "only {available} of the {needed} replicas needed for a quorum are in sync: \
+                 {next_step}"
             ));
         }
 
         if !status.has_committed {
-            return Some("nothing is committed yet in the epoch of this leader".to_owned());
+            return Some("this leader has not committed anything in its epoch yet".to_owned());
         }
         None
     }
@@ -187,19 +189,27 @@ impl Log {
             // Rolling restarts and node replacements proceed once a node is ready, so report
             // readiness only after the set of voters is stable.
             if self.site.are_voters_changing() {
-                return Some("the node cannot vote yet, or removed nodes still can".to_owned());
+                return Some(
+                    "the set of voters is changing: this node cannot vote yet, or removed nodes \
+                     can still vote"
+                        .to_owned(),
+                );
             }
             if let Some(lsn) = status.lacks_lsn {
-                return Some(format!("the node catches up with the records before LSN {lsn}"));
+                return Some(format!("the node is catching up on the records before LSN {lsn}"));
             }
         }
         // Until this learner is a member, the cluster cannot lose another node.
         if status.role == Role::Learner && self.will_join(status) {
-            return Some("the node must get all records before it counts".to_owned());
+            return Some(
+                "the node is a learner, and must catch up before it becomes a voter".to_owned(),
+            );
         }
         // The node is ready unless it is still repairing corrupt records.
         let lsn = status.missing_lsn?;
-        Some(format!("the node gets damaged records below LSN {lsn} from its leader"))
+        Some(format!(
+            "the node is fetching corrupt or lost records before LSN {lsn} from the leader"
+        ))
     }
 
     /// Whether this learner will become a member without an operator, once it has all records.
@@ -213,11 +223,11 @@ impl Log {
         let nodes = list_of(awaited);
         let advice = match self.site.config.coordination {
             Coordination::Manual => {
-                "Restart all nodes with `coordination = \"quorum\"`, at least until they count"
+                "Restart all nodes with `coordination = \"quorum\"`, at least until they are voters"
             }
-            _ => "Start them, or restart this node without them in `peer`",
+            _ => "Start them, or remove them from `peer` and restart this node",
         };
-        format!("only this node counts for a quorum, until all records are on {nodes}. {advice}")
+        format!("this node is the only voter until all records are replicated to {nodes}. {advice}")
     }
 
     /// The text for a node that knows no leader.
@@ -229,7 +239,7 @@ impl Log {
         };
         let which_log = match self.number() {
             1 => String::new(),
-            log => format!(". This is about log {log} alone: commands need `--log {log}`"),
+            log => format!(". This affects only log {log}: add `--log {log}` to these commands"),
         };
         format!("there is no leader: {reason}{which_log}")
     }
@@ -239,8 +249,8 @@ impl Log {
         let foreign = self.site.peers.foreign();
         if !foreign.is_empty() {
             return format!(
-                "the log of {} is another one. To join, move this directory elsewhere, and start \
-                 again",
+                "this node has a different log than {}. To join them, move this node's data \
+                 directory elsewhere, and restart it",
                 list_of(&foreign)
             );
         }
@@ -250,9 +260,10 @@ impl Log {
             return format!("this node has not formed or joined a cluster yet: {missing}");
         }
         if self.engine().end_lsn() > Lsn::FIRST {
-            let text = "the cluster is not formed yet. This log has records, and so has that of \
-                        another node. One of them can become the first node: keep the others' \
-                        directories elsewhere, and start them with empty ones";
+            let text = "the cluster is not formed yet, because both this node and another node \
+                        already have records. Choose the node whose records to keep, move the data \
+                        directories of the others elsewhere, and start those nodes with empty \
+                        directories";
             return text.to_owned();
         }
         "the cluster is not formed yet".to_owned()
@@ -268,7 +279,10 @@ pub(super) fn followers_in_service(status: &NodeStatus) -> usize {
 /// they may well be running: a node that joins a cluster dials the members only after 2 s.
 fn explain_unreachable(nodes: &[NodeId]) -> String {
     let nodes = list_of(nodes);
-    format!("there is no connection to {nodes} yet. If this lasts, check the servers and `peer`")
+    format!(
+        "there is no connection to {nodes} yet. If this persists, check those servers and the \
+         setting `peer`"
+    )
 }
 
 /// The warning if the certificate of this node is not currently valid. No client or node then

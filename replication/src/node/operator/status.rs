@@ -103,7 +103,7 @@ impl Log {
         let not_ready_because = if is_live {
             self.why_not_ready(&protocol, &certificates)
         } else {
-            Some("the storage failed or does not answer".to_owned())
+            Some("the storage has failed or is not responding".to_owned())
         };
         let refuses_because = match protocol.conflict {
             Some(conflict) => Some(conflict.to_string()),
@@ -238,12 +238,20 @@ fn counters(stats: &Stats, protocol: &NodeStatus) -> Vec<(&'static str, &'static
         ("scrubbed_bytes_total", "Bytes read by the scrub.", stats.scrubbed_bytes),
         ("scrub_rounds_total", "Rounds of the scrub.", stats.scrub_rounds),
         ("scrub_failures_total", "Segments that the scrub could not read.", stats.scrub_failures),
-        ("units_damaged_total", "Damaged blocks found.", stats.units_damaged),
-        ("units_mended_total", "Damaged blocks repaired from parity.", stats.units_mended),
-        ("segments_damaged", "Segments with unrepaired damage.", stats.segments_damaged),
-        ("damage_found_total", "Segments found with damage beyond parity.", stats.damage_found),
+        ("units_damaged_total", "Corrupt blocks found.", stats.units_damaged),
+        ("units_mended_total", "Corrupt blocks repaired from parity.", stats.units_mended),
+        ("segments_damaged", "Segments with unrepaired corruption.", stats.segments_damaged),
+        (
+            "damage_found_total",
+            "Segments found with more corruption than parity can repair.",
+            stats.damage_found,
+        ),
         ("segments_spliced_total", "Segments repaired from other nodes.", stats.segments_spliced),
-        ("spliced_bytes_total", "Bytes fetched for these repairs.", stats.spliced_bytes),
+        (
+            "spliced_bytes_total",
+            "Bytes fetched from other nodes to repair segments.",
+            stats.spliced_bytes,
+        ),
         (
             "segments_mismatched",
             "Segments in which nodes hold different records.",

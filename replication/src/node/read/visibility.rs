@@ -65,7 +65,8 @@ impl Log {
             Ok(Ok(progress)) if progress.led.is_some() => Ok(()),
             Ok(_) => Err(self.not_leading()),
             Err(_) => {
-                let text = "too few followers answer, so another node may lead";
+                let text = "this node cannot confirm that it is still the leader: too few \
+                            followers respond";
                 Err(failure(Outcome::Retryable, Reason::NotLeading(None), text))
             }
         }
@@ -154,8 +155,8 @@ impl Log {
         if range.end >= min_lsn {
             return Ok(());
         }
-        let cause = ": records behind its end were lost or belonged to an earlier log, or are not \
-                     written yet";
+        let cause = ": the records after its end are not written yet, were lost, or belonged to an \
+                     earlier log";
         Err(out_of_range(from, range, cause))
     }
 }
@@ -166,7 +167,7 @@ pub(crate) fn out_of_range(lsn: Lsn, range: LsnRange, cause: &str) -> Failure {
     let content = if range.is_empty() {
         format!("which is empty; the next record has LSN {}", range.end)
     } else {
-        format!("which has LSN {} up to, not including, {}", range.start, range.end)
+        format!("which has the LSNs from {} up to, not including, {}", range.start, range.end)
     };
     let text = format!("LSN {lsn} is not in the log, {content}{cause}");
     failure(Outcome::Final, Reason::OutOfRange(range), text)

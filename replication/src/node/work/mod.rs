@@ -160,7 +160,7 @@ impl LeaderClaims {
 impl Log {
     /// Whether all nodes are known to accept a claim with a holder.
     pub(crate) fn all_support_holders(&self) -> bool {
-        self.require_version(CLAIMS_VERSION, None, "holders of claims").is_ok()
+        self.require_version(CLAIMS_VERSION, None, "claim holders").is_ok()
     }
 
     /// On the leader: gives the next records to a worker. `None` if no records arrive within
@@ -174,7 +174,10 @@ impl Log {
     ) -> Result<Option<Grant>, RequestError> {
         wanted.check_lengths().map_err(RequestError::Refused)?;
         if let Some(node) = self.site.peers.replica_older_than(LOGS_VERSION) {
-            let text = format!("the version of node {node} would forget positions{UPGRADE_ADVICE}");
+            let text = format!(
+                "cannot claim records: node {node} runs an old version that would lose consumer \
+                 offsets{UPGRADE_ADVICE}"
+            );
             return Err(failure(Outcome::Final, Reason::Busy, text).into());
         }
 
@@ -256,7 +259,8 @@ impl Log {
             work(&mut state.claims, streams, now_ms).map(Some)
         });
         result.await?.ok_or_else(|| {
-            let text = "the leader is changing, and the claims of the workers move to the new one";
+            let text = "the leader is changing, and the open claims are being transferred to the \
+                        new leader";
             failure(Outcome::Retryable, Reason::Busy, text).into()
         })
     }

@@ -186,7 +186,8 @@ impl Log {
                 return Ok(ClaimsPage::default());
             }
             if !state.is_ready || log.led() == Some(state.epoch) {
-                let text = "the claims of this node can still change";
+                let text =
+                    "this node cannot hand over its claims yet, because they can still change";
                 return Err(failure(Outcome::Retryable, Reason::Busy, text));
             }
             let claims = state.claims.export_page(skip, PAGE_CLAIMS, log.handle.now_ms());

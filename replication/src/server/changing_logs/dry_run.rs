@@ -68,8 +68,8 @@ impl PrefixUsage {
             self.consumers.iter().take(CONSUMERS_LISTED_MAX).map(String::as_str).collect();
         let more = if self.consumers.len() > CONSUMERS_LISTED_MAX { ", and others" } else { "" };
         Some(format!(
-            "these consumers process streams below {prefix}, and can store the results of a new \
-             stream only in its log: {}{more}",
+            "these consumers process streams under {prefix}, and the results for a new stream must \
+             go to a stream in the same log: {}{more}",
             names.join(", ")
         ))
     }
@@ -103,18 +103,22 @@ impl Process {
         if usage.streams > 0 {
             let count = usage.streams;
             let at_least = if count < STREAMS_COUNTED_MAX { "" } else { "at least " };
-            let text = format!("{at_least}{count} streams below {prefix} stay where they are");
+            let text = format!(
+                "{at_least}{count} existing streams under {prefix} stay in their current log"
+            );
             effects.push(effect("stay", text));
         }
-        let text =
-            format!("one append cannot name a new stream below {prefix} and any stream outside");
+        let text = format!(
+            "an atomic append cannot combine a new stream under {prefix} with a stream outside \
+             that prefix"
+        );
         effects.push(effect("appends", text));
         if let Some(text) = usage.effect_on_workers(prefix) {
             effects.push(effect("workers", text));
         }
         if !readers.is_empty() {
             let text = format!(
-                "these consumers read the whole log 1, and do not get the new streams: {readers}"
+                "these consumers read all of log 1, and will not receive the new streams: {readers}"
             );
             effects.push(effect("readers", text));
         }
@@ -181,7 +185,7 @@ pub(super) fn effects_of_limits(entry: &LogEntry, status: &Status) -> Vec<(Strin
 
     let is_expiry_paused = status.streams.as_ref().is_some_and(|streams| streams.expiry_paused);
     if entry.retain_seconds.is_some() && is_expiry_paused {
-        let text = "the age limit removes nothing until `cairnlog stream resume-expiry`";
+        let text = "the age limit deletes nothing until you run `cairnlog stream resume-expiry`";
         effects.push(effect("paused", text));
     }
     effects

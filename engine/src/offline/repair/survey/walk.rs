@@ -159,7 +159,8 @@ impl Walk {
         let has_space = (marker_end..=chain.data_end).contains(&end_offset);
         if !has_space || lsn < chain.lsn {
             return Err(format!(
-                "its valid part ends at offset {} with LSN {}, and cannot continue with LSN {lsn}",
+                "its valid data ends at offset {} with LSN {}, which does not fit the next known \
+                 LSN, {lsn}",
                 chain.offset, chain.lsn
             ));
         }

@@ -29,7 +29,7 @@ pub(super) fn configure(builder: AmazonS3Builder) -> Result<AmazonS3Builder, &'s
     let is_role_disabled = std::env::var("AWS_EC2_METADATA_DISABLED")
         .is_ok_and(|value| value.eq_ignore_ascii_case("true"));
     if is_role_disabled {
-        return Err("no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+        return Err("no S3 credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
     }
     Ok(builder)
 }
