@@ -20,6 +20,7 @@ use crate::common::{electing, node, some_leader, start_again, start_all, until};
 
 clocked_tests!(
     a_folder_has_a_log_of_its_own,
+    the_plan_describes_old_programs_by_what_they_lack,
     one_append_reaches_one_log,
     workers_get_records_of_all_logs,
     a_log_that_is_missing_stays_closed,
@@ -90,6 +91,21 @@ async fn texts(streams: &NodeStreams, name: &str) -> Vec<String> {
 async fn names(streams: &NodeStreams, prefix: &str) -> Vec<(u32, String)> {
     let found = streams.list(prefix, None, 10).await.unwrap();
     found.into_iter().map(|info| (info.log, info.name)).collect()
+}
+
+/// A version number would mislead: "0.1" includes the current version, and builds with and without
+/// support for several logs both report 0.1.0.
+async fn the_plan_describes_old_programs_by_what_they_lack() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = start_again(&single(folder.path())).await;
+    let client = connect(&server, None).await;
+    let effects = client.add_logs(&new_logs("debug/")).await.unwrap().effects;
+    for subject in ["programs", "going back"] {
+        let (_, text) = effects.iter().find(|(about, _)| about == subject).unwrap();
+        assert!(text.contains("without support for several logs"), "{text}");
+        assert!(!text.contains("0.1"), "{text}");
+    }
+    server.shutdown().await.unwrap();
 }
 
 /// Streams that exist stay in their log, and all new ones of the folder get the new log.

@@ -124,9 +124,12 @@ impl Process {
         }
         effects.push(effect(
             "programs",
-            "clients of version 0.1 reach the new streams over HTTP only",
+            "clients without support for several logs can reach the new streams only over HTTP",
         ));
-        effects.push(effect("going back", "older versions cannot open log 1 afterwards"));
+        effects.push(effect(
+            "going back",
+            "versions without support for several logs cannot open log 1 afterwards",
+        ));
         Ok(effects)
     }
 
