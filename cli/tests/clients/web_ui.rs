@@ -1,9 +1,10 @@
 //! The private routes of the web UI: the tree of prefixes, the consumers by lag, and the details of
-//! a stream.
+//! a stream. The last test uses them in a browser.
 
 use std::io::{Write, read_to_string};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -228,4 +229,33 @@ fn a_witness_lists_the_tree_and_refers_to_other_nodes_for_consumers() {
     assert_eq!(witness.tree(""), json!(["a/", "b"]));
     let (status, reason) = witness.send("GET", "/page/api/lag", "");
     assert!(status == 503 && reason.contains("use another node"), "{status} {reason}");
+}
+
+/// Prepares the cluster that `page-cluster.test.mjs` describes, and runs that script.
+#[test]
+fn a_browser_shows_the_cluster() {
+    let Some(programs) = super::programs() else { return };
+    if Command::new("chromium").arg("--version").output().is_err() {
+        eprintln!("skipped: the program chromium is not installed");
+        return;
+    }
+    let _turn = super::PROCESSORS.lock();
+    let scratch = Scratch::new();
+    let file = scratch.path().join("tokens.toml");
+    let admin = token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);
+    let narrow = token(&file, &["narrow", "--read", "eu/"]);
+
+    let mut cluster = Cluster::automatic(Loopback, &["--token-file", file.to_str().unwrap()]);
+    cluster.add_log(2, "eu/");
+    cluster.lead(1, 1);
+    cluster.lead(2, 1);
+    let mut create = cluster.client("stream create", &[1]);
+    create.args(["eu/orders", "--content-type", "application/json", "--keep-for", "36h"]);
+    answer(create.args(["--keep-bytes", "1GiB", "--expire-idle", "7d"]));
+    cluster.kill(3);
+
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/page-cluster.test.mjs");
+    let mut test = super::node(&scratch, &programs, script);
+    test.env("SERVER_URL", format!("http://{}", cluster.nodes[&2].http));
+    answer(test.env("TOKEN", admin).env("NARROW_TOKEN", narrow));
 }

@@ -1,96 +1,140 @@
 // Requests to the server, and the loop that repeats them.
 
+/** @import { ErrorBody } from "./responses.d.ts" */
+
 import { plainText } from "./text.js";
 import { askForToken, currentToken, offerToken } from "./token.js";
 
-const TIMEOUT_MS = 10_000;
+/** Longer than the 12 s after which the server itself reports that a log has no leader. */
+const TIMEOUT_MS = 15_000;
+const APPEND_TIMEOUT_MS = 30_000;
 
-/** The server has answered with an error. `message` is its text, `status` the HTTP status, and `answer` its JSON. */
-class Refusal extends Error {
+/** The server has responded with an error. `status` is the HTTP status, and `body` the JSON of the response. */
+export class ResponseError extends Error {
+    /**
+     * @param {Response} response
+     * @param {string} text
+     */
     constructor({ status, headers }, text) {
-        // A proxy in between may answer with a page of its own.
+        // A proxy may respond with an HTML page of its own.
         const type = headers.get("content-type") ?? "";
-        const answer = type.startsWith("application/json") ? JSON.parse(text) : {};
-        const message = type.startsWith("text/plain") ? text.trim() : answer.message;
-        super(plainText(message || `The server answers with status ${status}.`));
+        /** @type {ErrorBody} */
+        const body = type.startsWith("application/json") ? JSON.parse(text) : {};
+        const message = type.startsWith("text/plain") ? text.trim() : body.message;
+        super(plainText(message || `The request failed with HTTP status ${status}.`));
         this.status = status;
-        this.answer = answer;
+        this.body = body;
     }
 }
 
-/** The server cannot be reached, or has not answered in time. */
-export class NoAnswer extends Error {}
+/** The server is unreachable, or the request has timed out. */
+export class NoResponse extends Error {}
 
+/** @param {unknown} error */
+export const isForbidden = (error) => error instanceof ResponseError && error.status === 403;
+
+/**
+ * The message of an error, as a sentence.
+ * @param {unknown} error
+ */
+export function messageOf(error) {
+    const message = error instanceof Error ? error.message : String(error);
+    return message.replace(/^[a-z]+ /, (word) => word[0].toUpperCase() + word.slice(1)).replace(/\.?$/, ".");
+}
+
+/** @param {number} ms */
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-/** Gets JSON. `parameters` become the query; a request with `wait` may take that many seconds longer. */
-export async function get(path, parameters = {}, signal = undefined, headers = {}) {
-    const timeout_ms = TIMEOUT_MS + (parameters.wait ?? 0) * 1000;
-    const text = await request(`${path}?${new URLSearchParams(parameters)}`, { signal, timeout_ms, headers });
-    return JSON.parse(text);
+/**
+ * Requests JSON.
+ * @param {string} path
+ * @param {Record<string, string | number>} parameters The query. With `wait`, the request may take that many seconds longer.
+ * @param {AbortSignal} signal
+ * @param {Record<string, string>} headers
+ */
+export async function get(path, parameters, signal, headers = {}) {
+    const timeout_ms = TIMEOUT_MS + Number(parameters.wait ?? 0) * 1000;
+    const query = new URLSearchParams(Object.entries(parameters).map(([name, value]) => [name, String(value)]));
+    return JSON.parse(await request(`${path}?${query}`, { signal, timeout_ms, headers }));
 }
 
+/**
+ * @param {string} path
+ * @param {string} contentType
+ * @param {string} body
+ */
 export async function post(path, contentType, body) {
     const headers = { "content-type": contentType };
-    await request(path, { method: "POST", headers, body, timeout_ms: 3 * TIMEOUT_MS });
+    await request(path, { method: "POST", headers, body, timeout_ms: APPEND_TIMEOUT_MS });
 }
 
-/** Returns the text of the answer. While the server wants a token, the request waits for the user and starts again. */
+/**
+ * Returns the body of the response. If the server requires a token, waits for the user to enter one, and retries.
+ * @param {string} path
+ * @param {{ signal?: AbortSignal, timeout_ms: number, headers: Record<string, string>, method?: string, body?: string }} options
+ */
 async function request(path, { signal, timeout_ms, headers, ...options }) {
     for (;;) {
         signal?.throwIfAborted();
         const token = currentToken();
-        const authorization = token ? { authorization: `Bearer ${token}` } : {};
-        const ending = new AbortController();
-        const end = () => ending.abort();
-        const timer = setTimeout(end, timeout_ms);
-        signal?.addEventListener("abort", end);
+        const controller = new AbortController();
+        const abort = () => controller.abort();
+        const timer = setTimeout(abort, timeout_ms);
+        signal?.addEventListener("abort", abort);
         let response, text;
         try {
             response = await fetch(path, {
                 ...options,
-                headers: { ...headers, ...authorization },
+                headers: token ? { ...headers, authorization: `Bearer ${token}` } : headers,
                 cache: "no-store",
-                signal: ending.signal,
+                signal: controller.signal,
             });
             text = await response.text();
         } catch (error) {
             signal?.throwIfAborted();
-            throw new NoAnswer("The server does not answer.", { cause: error });
+            throw new NoResponse("The server does not respond.", { cause: error });
         } finally {
             clearTimeout(timer);
-            signal?.removeEventListener("abort", end);
+            signal?.removeEventListener("abort", abort);
         }
         if (response.ok) return text;
-        const refusal = new Refusal(response, text);
-        if (refusal.status === 403) offerToken();
-        if (refusal.status !== 401) throw refusal;
-        // Another request may have got a new token meanwhile.
-        if (token === currentToken()) await askForToken(refusal.message);
+        const error = new ResponseError(response, text);
+        if (error.status === 403) offerToken();
+        if (error.status !== 401) throw error;
+        // The user may have entered a new token for another request in the meantime.
+        if (token === currentToken()) await askForToken(messageOf(error));
     }
 }
 
 /**
- * Runs `task` now, `interval_ms` after each end of it, and whenever the returned function is called. It rests while the
- * tab is hidden.
+ * Returns the controls of a loop that runs `task`, waits for `interval_ms`, and runs it again. `start` aborts a run in
+ * flight, and begins a new one at once. The loop pauses while the tab is hidden.
+ * @param {number} interval_ms
+ * @param {(signal: AbortSignal) => Promise<void>} task
  */
 export function repeat(interval_ms, task) {
-    let timer;
-    let isRunning = false;
-    let isOutdated = false;
-    async function run() {
-        isOutdated = true;
-        if (isRunning) return;
-        clearTimeout(timer);
-        isRunning = true;
-        while (isOutdated) {
-            isOutdated = false;
-            await task().catch(reportError);
-        }
-        isRunning = false;
-        if (!document.hidden) timer = setTimeout(run, interval_ms);
+    /** @type {AbortController | null} `null` while the loop is stopped. */
+    let controller = null;
+
+    /** @param {AbortSignal} signal */
+    async function run(signal) {
+        do {
+            await task(signal).catch(reportError);
+            await sleep(interval_ms);
+        } while (!signal.aborted && !document.hidden);
     }
-    document.addEventListener("visibilitychange", () => (document.hidden ? clearTimeout(timer) : run()));
-    run();
-    return run;
+    function stop() {
+        controller?.abort();
+        controller = null;
+    }
+    function start() {
+        stop();
+        controller = new AbortController();
+        run(controller.signal);
+    }
+
+    document.addEventListener("visibilitychange", () => {
+        if (controller && !document.hidden) start();
+    });
+    return { start, stop };
 }

@@ -1,151 +1,173 @@
-// The cluster: the problems of all logs on all nodes, charts of the last minutes, and recent events.
+// The cluster: its problems and figures, charts of the last minutes, each log on each node, and recent events.
+
+/** @import { Archive, Cluster, Log, NodeEvent, NodeStatus, Replica } from "./responses.d.ts" */
 
 import { Chart, roundBytesMax, roundMax } from "./chart.js";
-import { byId, element, fillList, setText, setTime } from "./dom.js";
+import { byId, element, fact, numberCell, render, setText, timeElement } from "./dom.js";
+import { linkToStreams } from "./fragment.js";
 import { bytes, dateTime, duration, number, plural } from "./format.js";
-import { plainText } from "./text.js";
+import { markedText, plainText } from "./text.js";
+
+/** @param {number} value */
+const milliseconds = (value) => `${value.toLocaleString("en", { maximumSignificantDigits: 2 })} ms`;
 
 const records = new Chart("Records per second", [""], number, roundMax);
 const traffic = new Chart("Bytes per second", [""], bytes, roundBytesMax);
 const latency = new Chart("Append latency", ["p50", "p99"], milliseconds, roundMax);
 byId("charts").append(records.figure, traffic.figure, latency.figure);
 
-function milliseconds(value) {
-    return `${value.toLocaleString("en", { maximumSignificantDigits: 2 })} ms`;
-}
-
-/** Shows an answer of `page/api/cluster`. */
+/** @param {Cluster} cluster */
 export function showCluster({ status, problems, logs, replicas, samples, events }) {
     const version = status.build_commit ? `${status.version}+${status.build_commit}` : status.version;
-    const hasOneLog = logs.length === 1;
-    setText(byId("node"), [`node ${status.node_id}`, hasOneLog && status.role, version].filter(Boolean).join(" · "));
-    fillList(byId("problems"), problems, () => element("li"), setText);
-    const count = byId("problem-count");
-    count.hidden = problems.length === 0;
-    setText(count, plural(problems.length, "problem"));
+    setText(byId("node"), [`Node ${status.node_id}`, logs.length === 1 && status.role, version].filter(Boolean).join(" · "));
+    showHealth(problems.length);
+    render(byId("problems"), problems.map((problem) => element("li", {}, plainText(problem))));
 
+    // A node has no role while it opens its log.
     const isOpen = Boolean(status.role);
-    for (const id of ["facts", "nodes"]) byId(id).hidden = !isOpen;
+    for (const id of ["facts", "replica-panel", "log-panel"]) byId(id).hidden = !isOpen;
     if (isOpen) {
-        fillList(byId("facts"), factsOf(status, logs), newFact, fillFact);
-        byId("log-column").hidden = hasOneLog;
-        const rows = replicas.map((replica) => ({ ...replica, hasOneLog, isOwn: replica.node_id === status.node_id }));
-        fillList(byId("nodes").tBodies[0], rows, newReplica, fillReplica);
+        render(byId("facts"), factsOf(status, logs));
+        showReplicas(logs, replicas, status.node_id);
+        render(byId("log-rows"), logs.map(logRow));
     }
-    byId("logs").hidden = hasOneLog;
-    fillList(byId("logs").tBodies[0], hasOneLog ? [] : logs, newLog, fillLog);
+
     const { end_ms, interval_ms } = samples;
     records.update([samples.records], end_ms, interval_ms);
     traffic.update([samples.bytes], end_ms, interval_ms);
     latency.update([samples.append_p50_ms, samples.append_p99_ms], end_ms, interval_ms);
-    fillList(byId("events"), events.toReversed(), newEvent, fillEvent);
+    render(byId("events"), events.toReversed().map(eventItem));
 }
 
-const sum = (objects, field) => objects.reduce((total, object) => total + (object[field] ?? 0), 0);
-const highest = (objects, field) => Math.max(...objects.map((object) => object[field] ?? 0));
+/**
+ * Shows the number of problems in the header, where every view has it.
+ * @param {number | null} problems `null` if it is unknown.
+ */
+export function showHealth(problems) {
+    const health = byId("health");
+    health.hidden = problems === null;
+    health.className = problems ? "badge bad" : "badge good";
+    setText(health, problems ? plural(problems, "problem") : "Healthy");
+}
 
-/** The figures of all logs together. `status` is that of this node, and `logs` are as their leaders know them. */
+/** @param {(number | null | undefined)[]} values */
+const sum = (values) => values.map((value) => value ?? 0).reduce((total, value) => total + value, 0);
+
+/** @param {(number | null)[]} values */
+const highest = (values) => Math.max(...values.map((value) => value ?? 0));
+
+/**
+ * @param {string} name
+ * @param {Node | string} value
+ * @param {string} detail
+ */
+const tile = (name, value, detail) => fact(name, element("strong", {}, value), element("small", {}, detail));
+
+/**
+ * The figures of all logs together.
+ * @param {NodeStatus} status The status of this node.
+ * @param {Log[]} logs The logs as their leaders report them.
+ */
 function factsOf(status, logs) {
     const own = [status, ...(status.logs ?? [])];
-    const archives = own.map((log) => log.archive).filter(Boolean);
-    const streams = logs.map((log) => log.streams).filter(Boolean);
-    const backups = logs.map((log) => log.backup).filter(Boolean);
-    const hasStreams = streams.length > 0;
+    const archives = own.flatMap((log) => log.archive ?? []);
+    const streams = logs.flatMap((log) => log.streams ?? []);
+    const backups = logs.flatMap((log) => log.backup ?? []);
+    /** @param {"streams" | "bytes" | "dead_bytes" | "consumers" | "lag"} field */
+    const total = (field) => sum(streams.map((log) => log[field]));
     return [
-        ...leadersOf(logs),
-        ["Records at risk", riskOf(logs)],
-        [logs.length === 1 ? "Log on this node" : "Logs on this node", bytes(sum(own, "log_bytes"))],
-        ["Saved by packing", archives.length > 0 && savedOf(archives)],
-        ["Streams", hasStreams ? `${number(sum(streams, "streams"))} (${bytes(sum(streams, "bytes"))})` : "none"],
-        ["Removed, still on disk", hasStreams && bytes(sum(streams, "dead_bytes"))],
-        ["Consumers", hasStreams && `${number(sum(streams, "consumers"))} (${plural(sum(streams, "lag"), "record")} behind)`],
-        ["Backup", backups.length > 0 ? `${duration(highest(backups, "age_ms"))} behind` : "none"],
-    ].filter(([, value]) => value !== false);
-}
-
-/** Epochs and LSNs count in each log, so with several logs they are in the table of logs. */
-function leadersOf(logs) {
-    if (logs.length > 1) {
-        return [["Logs with a leader", `${logs.filter((log) => log.leader).length} of ${logs.length}`]];
-    }
-    const [{ leader, epoch, commit_lsn }] = logs;
-    return [
-        ["Leader", leader ? `node ${leader}` : "none"],
-        ["Epoch", number(epoch)],
-        ["Commit LSN", number(commit_lsn)],
+        tile("Streams", element("a", { href: "#streams" }, number(total("streams"))), `${bytes(total("bytes"))} of records`),
+        tile("Consumer lag", element("a", { href: "#consumers" }, number(total("lag"))), plural(total("consumers"), "consumer")),
+        riskTile(logs),
+        tile("Disk, this node", bytes(sum(own.map((log) => log.log_bytes))), `${bytes(total("dead_bytes"))} of deleted records`),
+        archives.length > 0 && compressionTile(archives),
+        backups.length > 0
+            ? tile("Backup", duration(highest(backups.map((backup) => backup.age_ms))), "behind the log")
+            : tile("Backup", "none", "no backup is running"),
     ];
 }
 
-/** What packing old segments saves, and would save. */
-function savedOf(archives) {
-    const saved = sum(archives, "packed") ? bytes(sum(archives, "plain_bytes") - sum(archives, "bytes")) : "nothing";
-    const more = sum(archives, "could_save_bytes");
-    return more ? `${saved}, ${bytes(more)} possible` : saved;
+/**
+ * What the compression of old segments saves, and could save.
+ * @param {Archive[]} archives
+ */
+function compressionTile(archives) {
+    const isUsed = archives.some((archive) => archive.packed);
+    const saved = isUsed ? sum(archives.map((archive) => archive.plain_bytes - archive.bytes)) : 0;
+    const possible = sum(archives.map((archive) => archive.could_save_bytes));
+    return tile("Saved by compression", bytes(saved), possible ? `${bytes(possible)} more is possible` : "on this node");
 }
 
-/** Records that would be lost if the leaders died now. */
-function riskOf(logs) {
-    if (logs.some((log) => !log.leader)) return "unknown";
-    const atRisk = sum(logs, "at_risk_records");
-    if (!atRisk) return "none";
-    return `${number(atRisk)} (${bytes(sum(logs, "at_risk_bytes"))}, for ${duration(highest(logs, "at_risk_ms"))})`;
+/**
+ * The records that would be lost if the leaders failed now.
+ * @param {Log[]} logs
+ */
+function riskTile(logs) {
+    const name = "Records at risk";
+    if (logs.some((log) => !log.leader)) return tile(name, "unknown", "a log has no leader");
+    const atRisk = sum(logs.map((log) => log.at_risk_records));
+    if (!atRisk) return tile(name, "0", "if a leader fails now");
+    const size = bytes(sum(logs.map((log) => log.at_risk_bytes)));
+    return tile(name, number(atRisk), `${size}, for ${duration(highest(logs.map((log) => log.at_risk_ms)))}`);
 }
 
-const newFact = () => element("div", "", element("dt"), element("dd"));
-
-function fillFact(fact, [name, value]) {
-    setText(fact.firstChild, name);
-    setText(fact.lastChild, value);
+/**
+ * Shows a matrix with a row for each log, and a column for each node.
+ * @param {Log[]} logs
+ * @param {Replica[]} replicas Sorted by node ID.
+ * @param {number} ownId
+ */
+function showReplicas(logs, replicas, ownId) {
+    /** @param {number} log */
+    const replicasOf = (log) => replicas.filter((replica) => replica.log === log);
+    const heads = replicasOf(1).map(({ node_id, address, version }) => {
+        const details = element("small", {}, [address, version].filter(Boolean).join(" · "));
+        return element("th", { scope: "col" }, `Node ${node_id}${node_id === ownId ? " (this node)" : ""}`, details);
+    });
+    render(byId("replica-heads"), [element("td"), ...heads]);
+    const rows = logs.map(({ log }) => {
+        return element("tr", {}, element("th", { scope: "row" }, `Log ${log}`), ...replicasOf(log).map(replicaCell));
+    });
+    render(byId("replica-rows"), rows);
 }
 
-const numberCells = (count) => Array.from({ length: count }, () => element("td", "number"));
-
-function newReplica() {
-    const name = element("th", "", element("span"), element("small"));
-    name.scope = "row";
-    return element("tr", "", name, element("td"), element("td"), ...numberCells(3));
+/** @param {Replica} replica */
+function replicaCell({ node_id, state, ready, problems, behind_bytes, behind_ms, durable_lsn }) {
+    const isLeader = state === "leader";
+    const tone = ready ? (isLeader ? "leader" : "") : "bad";
+    const progress = [];
+    if (durable_lsn !== null) progress.push(`durable LSN ${number(durable_lsn)}`);
+    if (behind_bytes) progress.push(`${bytes(behind_bytes)} and ${duration(behind_ms ?? 0)} behind`);
+    else if (behind_bytes === 0 && ready && !isLeader) progress.push("in sync");
+    return element(
+        "td",
+        { "data-node": `Node ${node_id}` },
+        element("span", { class: `badge ${tone}` }, state),
+        element("small", {}, progress.join(" · ")),
+        ...problems.map((problem) => element("small", { class: "bad" }, plainText(problem))),
+    );
 }
 
-function fillReplica(row, replica) {
-    const [name, log, state, behindBytes, behindTime, lsn] = row.children;
-    const ifKnown = (value, format) => (value === null ? "–" : format(value));
-    setText(name.firstChild, `${replica.node_id}${replica.isOwn ? " (this node)" : ""}`);
-    setText(name.lastChild, replica.log === 1 ? replica.address ?? "" : "");
-    log.hidden = replica.hasOneLog;
-    setText(log, String(replica.log));
-    setText(state, replica.state);
-    state.className = replica.ready ? "" : "bad";
-    setText(behindBytes, ifKnown(replica.behind_bytes, bytes));
-    setText(behindTime, ifKnown(replica.behind_ms, duration));
-    setText(lsn, ifKnown(replica.durable_lsn, number));
+/** @param {Log} log */
+function logRow({ log, folder, leader, epoch, commit_lsn, streams, log_bytes }) {
+    const prefix = folder
+        ? element("a", { class: "name", href: linkToStreams(folder) }, ...markedText(folder))
+        : element("span", { class: "faint" }, log === 1 ? "default" : "–");
+    return element(
+        "tr",
+        {},
+        element("th", { scope: "row" }, String(log)),
+        element("td", {}, prefix),
+        element("td", { class: leader ? "" : "bad" }, leader ? `node ${leader}` : "none"),
+        numberCell(number(epoch ?? 0), "optional"),
+        numberCell(number(commit_lsn ?? 0), "optional"),
+        numberCell(number(streams?.streams ?? 0)),
+        numberCell(bytes(log_bytes ?? 0)),
+    );
 }
 
-function newLog() {
-    const name = element("th");
-    name.scope = "row";
-    return element("tr", "", name, element("td"), ...numberCells(5));
-}
-
-function fillLog(row, { log, folder, leader, epoch, commit_lsn, streams, log_bytes }) {
-    const texts = [
-        log,
-        log === 1 ? "everything else" : folder ?? "–",
-        leader ?? "none",
-        number(epoch),
-        number(commit_lsn),
-        number(streams?.streams ?? 0),
-        bytes(log_bytes),
-    ];
-    texts.forEach((text, at) => setText(row.children[at], String(text)));
-}
-
-const newEvent = () => element("li", "", element("time"), element("span"), element("span"));
-
-function fillEvent(item, { time_ms, level, event, text }) {
-    const [time, mark, sentence] = item.children;
-    setTime(time, time_ms, dateTime(time_ms));
-    setText(mark, level);
-    mark.className = `level ${level}`;
-    setText(sentence, plainText(text));
-    item.title = event;
+/** @param {NodeEvent} event */
+function eventItem({ time_ms, level, event, text }) {
+    const mark = element("span", { class: `level ${level}` }, level);
+    return element("li", { title: event }, timeElement(time_ms, dateTime(time_ms)), mark, element("span", {}, plainText(text)));
 }

@@ -1,68 +1,95 @@
-// Starts the page: shows what the URL's fragment names, and keeps the state of the cluster current.
+// Starts the web UI: shows the view that the URL's fragment selects, and keeps the state of the cluster current.
 
-import { get, repeat } from "./api.js";
-import { showCluster } from "./cluster.js";
+/** @import { Cluster } from "./responses.d.ts" */
+
+import { get, isForbidden, messageOf, repeat } from "./api.js";
+import { showCluster, showHealth } from "./cluster.js";
+import { closeConsumers, openConsumers } from "./consumers.js";
 import { byId, setText } from "./dom.js";
+import { readFragment } from "./fragment.js";
 import { clock, setServerTime } from "./format.js";
-import { openStream } from "./stream.js";
+import { closeStream, openStream } from "./stream.js";
+import { closeStreams, openStreams } from "./streams.js";
 import { plainText } from "./text.js";
 
 const REFRESH_MS = 2000;
 
-/** Fragments: `#` is the cluster, `#streams` the list, and `#stream=NAME&record=NUMBER` a stream. */
+/**
+ * @typedef {object} View
+ * @property {string} id The ID of its section, and the field of the fragment that selects it.
+ * @property {string} tab The ID of the link that is marked as current.
+ * @property {string} [title] The default is the value of the field.
+ * @property {(fields: URLSearchParams) => void} [open]
+ * @property {() => void} [close]
+ */
+
+/** @type {View} */
+const CLUSTER = { id: "cluster", tab: "to-cluster", title: "Cluster" };
+/** @type {View[]} */
+const VIEWS = [
+    { id: "stream", tab: "to-streams", open: openStream, close: closeStream },
+    { id: "streams", tab: "to-streams", title: "Streams", open: openStreams, close: closeStreams },
+    { id: "consumers", tab: "to-consumers", title: "Consumers", open: openConsumers, close: closeConsumers },
+    CLUSTER,
+];
+
 function showFragment() {
-    const [, encoded, record] = location.hash.match(/^#stream=([^&]*)(?:&record=(\d+))?$/) ?? [];
-    const name = encoded ? decoded(encoded) : null;
-    const view = name !== null ? "stream" : location.hash === "#streams" ? "streams" : "cluster";
-    document.body.dataset.view = view;
-    for (const target of ["cluster", "streams"]) {
-        const link = byId(`to-${target}`);
-        if (target === view) link.setAttribute("aria-current", "page");
-        else link.removeAttribute("aria-current");
+    const fields = readFragment();
+    const view = VIEWS.find(({ id, title }) => (title ? fields.has(id) : fields.get(id))) ?? CLUSTER;
+    for (const other of VIEWS) {
+        other.close?.();
+        byId(other.id).hidden = other !== view;
+        byId(other.tab).removeAttribute("aria-current");
     }
-    document.title = name === null ? "Cairnlog" : `${plainText(name)} – Cairnlog`;
-    openStream(name, record === undefined ? null : Number(record));
+    byId(view.tab).setAttribute("aria-current", "page");
+    document.title = `${view.title ?? plainText(fields.get(view.id) ?? "")} – Cairnlog`;
+    view.open?.(fields);
 }
 
-function decoded(text) {
+/** @type {number | null} */
+let lastResponse_ms = null;
+
+/** @param {AbortSignal} signal */
+async function refreshCluster(signal) {
+    /** @type {Cluster} */
+    let cluster;
     try {
-        return decodeURIComponent(text);
-    } catch {
-        return text;
+        cluster = await get("page/api/cluster", {}, signal);
+    } catch (error) {
+        if (!signal.aborted) showFailure(error);
+        return;
     }
+    lastResponse_ms = Date.now();
+    setServerTime(cluster.now_ms);
+    showCluster(cluster);
+    setText(byId("cluster-note"), "");
+    setText(byId("connection"), "");
+    byId("cluster-state").hidden = false;
+    byId("cluster-state").classList.remove("stale");
 }
 
-let lastAnswer_ms = null;
-
-async function refreshCluster() {
-    const { answer, error } = await get("page/api/cluster").then(
-        (answer) => ({ answer }),
-        (error) => ({ error }),
-    );
-    if (answer) {
-        lastAnswer_ms = Date.now();
-        setServerTime(answer.now_ms);
-        showCluster(answer);
+/** @param {unknown} error */
+function showFailure(error) {
+    showHealth(null);
+    if (isForbidden(error)) {
+        setText(byId("cluster-note"), messageOf(error));
+        setText(byId("connection"), "");
+        byId("cluster-state").hidden = true;
+        return;
     }
-    // A token may have no right to see the cluster. Streams can still be used.
-    const isForbidden = error?.status === 403;
-    setText(byId("cluster-note"), isForbidden ? error.message : "");
-    byId("cluster-state").hidden = lastAnswer_ms === null || isForbidden;
-
-    const isOutdated = Boolean(error) && !isForbidden;
-    const since = lastAnswer_ms === null ? "" : ` This page shows the state of ${clock(lastAnswer_ms)}.`;
-    setText(byId("no-answer"), isOutdated ? `${error.message.replace(/\.?$/, ".")}${since} Trying again.` : "");
-    byId("no-answer").hidden = !isOutdated;
+    const since = lastResponse_ms === null ? "" : ` The last update was at ${clock(lastResponse_ms)}.`;
+    setText(byId("connection"), `${messageOf(error)}${since} Retrying.`);
+    byId("cluster-state").classList.add("stale");
 }
 
 byId("skip").addEventListener("click", () => byId("content").focus());
 addEventListener("hashchange", () => {
     showFragment();
-    if (document.body.dataset.view !== "stream") return;
     scrollTo(0, 0);
     byId("content").scrollTo(0, 0);
-    // On a narrow screen, the list with the link that had the focus is hidden now.
-    if (document.activeElement.getClientRects().length === 0) byId("content").focus();
+    // The link that had the focus may be in a view that is hidden now.
+    const focused = document.activeElement;
+    if (focused === document.body || focused?.getClientRects().length === 0) byId("content").focus();
 });
 showFragment();
-repeat(REFRESH_MS, refreshCluster);
+repeat(REFRESH_MS, refreshCluster).start();

@@ -1,37 +1,61 @@
 // One record as a row: JSON is indented, other text stays as it is, and bytes are shown in hex.
 
-import { element, setText, setTime } from "./dom.js";
-import { bytes, dateTime, number } from "./format.js";
-import { hexDump, indentJson, showText } from "./text.js";
+/** @import { StreamRecord } from "./responses.d.ts" */
 
-/** At most so much of a record is kept to be shown. */
+import { element, render, setText, timeElement } from "./dom.js";
+import { bytes, dateTime, number } from "./format.js";
+import { hexDump, indentJson, markedText } from "./text.js";
+
+/** Only this much of a record is kept, to be shown and searched. */
 const KEPT_BYTES_MAX = 64 * 1024;
 const FOLDED_LINES = 12;
 const FOLDED_LENGTH = 1000;
-/** So much of a record is formatted to show it folded. */
+/** This much of a record is formatted to show it folded. */
 const START_LENGTH = 2 * FOLDED_LENGTH;
 
-/** `link` leads to this record, and `isJson` tells whether the stream holds JSON. */
+/** @type {WeakMap<HTMLElement, string>} The stored text of each row, which may be folded or indented on the screen. */
+const storedTexts = new WeakMap();
+
+/**
+ * @param {StreamRecord} record
+ * @param {string} link The link to this record.
+ * @param {boolean} isJson Whether the content type of the stream is JSON.
+ */
 export function recordRow({ seq_num, timestamp, body }, link, isJson) {
-    const name = element("a", "sequence", number(seq_num));
-    name.href = link;
-    const time = element("time");
-    const size = element("span", "size");
-    const row = element("li", "", name, time, size);
-    row.dataset.sequence = seq_num;
-    if (body === undefined) {
-        row.append(element("div", "content", "This page shows records up to 1 MiB. Use: cairnlog read"));
+    const row = element("li", { "data-offset": String(seq_num) }, element("a", { class: "offset", href: link }, number(seq_num)));
+    if (body === undefined || timestamp === undefined) {
+        const note = "This record exceeds the web UI's limit of 1 MiB. Use `cairnlog read`.";
+        row.append(element("span"), element("span"), element("div", { class: "content faint" }, note));
         return row;
     }
-    setTime(time, timestamp, `${dateTime(timestamp)}.${String(timestamp % 1000).padStart(3, "0")}`);
     const binary = atob(body);
-    setText(size, bytes(binary.length));
     const kept = textOrBytes(binary);
-    row.append(content(kept, binary.length, isJson || containsJson(kept)));
+    if (typeof kept === "string") storedTexts.set(row, kept);
+    row.append(
+        timeElement(timestamp, `${dateTime(timestamp)}.${String(timestamp % 1000).padStart(3, "0")}`),
+        element("span", { class: "size" }, bytes(binary.length)),
+        content(kept, binary.length, isJson || (typeof kept === "string" && containsJson(kept))),
+    );
     return row;
 }
 
-/** The start of a record as text. If it is none, or has a NUL, which `grep` takes for binary too: its bytes. */
+/**
+ * Hides the rows that contain `text` neither as stored nor as shown, ignoring case. Returns the number of other rows.
+ * @param {HTMLElement[]} rows
+ * @param {string} text
+ */
+export function applyFilter(rows, text) {
+    const pattern = new RegExp(text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "i");
+    for (const row of rows) {
+        row.hidden = !pattern.test(storedTexts.get(row) ?? "") && !pattern.test(row.querySelector("pre")?.textContent ?? "");
+    }
+    return rows.filter((row) => !row.hidden).length;
+}
+
+/**
+ * The start of a record as text. Returns bytes if it is not valid UTF-8, or contains a NUL, as `grep` decides.
+ * @param {string} binary One character for each byte.
+ */
 function textOrBytes(binary) {
     const kept = Uint8Array.from(binary.slice(0, KEPT_BYTES_MAX), (character) => character.charCodeAt(0));
     if (kept.includes(0)) return kept;
@@ -44,6 +68,7 @@ function textOrBytes(binary) {
     }
 }
 
+/** @param {string} text */
 function containsJson(text) {
     if (!/^\s*[[{]/.test(text)) return false;
     try {
@@ -54,29 +79,36 @@ function containsJson(text) {
     }
 }
 
-/** The content with a button if it is long. Only the shown part is formatted. */
+/**
+ * The content with a button if it is long. Only the shown part is formatted.
+ * @param {string | Uint8Array} kept
+ * @param {number} size
+ * @param {boolean} isJson
+ */
 function content(kept, size, isJson) {
-    const body = element("pre", typeof kept === "string" ? "" : "binary");
+    const body = element("pre", { class: typeof kept !== "string" && "binary" });
     const start = readable(kept, isJson, START_LENGTH);
     const folded = start.slice(0, FOLDED_LENGTH).split("\n", FOLDED_LINES).join("\n");
-    showText(body, folded);
+    render(body, markedText(folded));
     const isLong = folded.length < start.length || kept.length > START_LENGTH;
-    if (!isLong) return element("div", "content", body);
+    if (!isLong) return element("div", { class: "content" }, body);
 
     const more = size > KEPT_BYTES_MAX ? `Show the first ${bytes(KEPT_BYTES_MAX)}` : "Show all";
-    const button = element("button", "fold", more);
-    button.type = "button";
-    button.setAttribute("aria-expanded", "false");
+    const button = element("button", { type: "button", class: "fold", "aria-expanded": "false" }, more);
     button.addEventListener("click", () => {
         const unfolds = button.getAttribute("aria-expanded") === "false";
-        showText(body, unfolds ? readable(kept, isJson) : folded);
+        body.replaceChildren(...markedText(unfolds ? readable(kept, isJson) : folded));
         button.setAttribute("aria-expanded", String(unfolds));
         setText(button, unfolds ? "Show less" : more);
     });
-    return element("div", "content", body, button);
+    return element("div", { class: "content" }, body, button);
 }
 
-/** The first `length` characters or bytes of a record, or all that is kept. */
+/**
+ * The first `length` characters or bytes of a record, or all that is kept.
+ * @param {string | Uint8Array} kept
+ * @param {boolean} isJson
+ */
 function readable(kept, isJson, length = Infinity) {
     if (typeof kept === "string") {
         const text = kept.slice(0, length);

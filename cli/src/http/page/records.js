@@ -1,201 +1,278 @@
-// The records of a stream, newest first: a range without gaps, which grows at both ends.
+// The records of a stream, newest first: a range without gaps, which grows at both ends. The filter hides rows of it.
 
-import { get, NoAnswer, sleep } from "./api.js";
-import { byId, setText } from "./dom.js";
-import { number } from "./format.js";
-import { recordRow } from "./record.js";
-import { linkTo } from "./streams.js";
+/** @import { RecordBatch, Stream, StreamRecord } from "./responses.d.ts" */
+/** @typedef {{ records: StreamRecord[], next: number }} Loaded Records, and the offset after them. */
 
-/** Records that are loaded at once: about so many bytes, at most so many records. */
+import { get, messageOf, NoResponse, ResponseError, sleep } from "./api.js";
+import { byId, setText, typedById } from "./dom.js";
+import { linkToStream } from "./fragment.js";
+import { number, plural } from "./format.js";
+import { applyFilter, recordRow } from "./record.js";
+
+/** One page has about this many bytes, and at most `PAGE_MAX` records. */
 const PAGE_BYTES = 4 << 20;
 const PAGE_MAX = 100;
 const SHOWN_MAX = 1000;
 const WAIT_S = 20;
 const RETRY_MS = 2000;
-/** New records are shown twice a second at most. */
+/** New records are shown at most twice a second. */
 const PAUSE_MS = 500;
-/** New records are marked for a moment, unless the whole page would blink. */
-const MARKED_MAX = 10;
+/** New records are highlighted for 2 s, unless there are so many that the whole list would blink. */
+const HIGHLIGHTED_MAX = 10;
 
 const list = byId("records");
 const note = byId("records-note");
-const follow = byId("follow");
-const newer = byId("newer");
-const older = byId("older");
+const filter = typedById("filter", HTMLInputElement);
+const follow = typedById("follow", HTMLInputElement);
+const newer = typedById("newer", HTMLButtonElement);
+const older = typedById("older", HTMLButtonElement);
+
+/** Whether the newest rows have been scrolled out of sight. */
+const isScrolled = () => list.getBoundingClientRect().top < byId("record-bar").getBoundingClientRect().bottom - 1;
+
+/** A user who has scrolled down reads older records, which must not move. */
+const isFollowing = () => follow.checked && !isScrolled() && !document.hidden;
 
 export class RecordList {
-    /** Follows the newest records, or shows those up to number `last`. It ends when `signal` is aborted. */
-    constructor(stream, isJson, last, signal) {
-        this.stream = stream.name;
-        this.isJson = isJson;
-        this.signal = signal;
-        this.target = last;
-        this.setInfo(stream);
-        follow.checked = last === null;
-        follow.addEventListener("change", () => this.followNewest(), { signal });
-        newer.addEventListener("click", () => this.showNewer(), { signal });
-        older.addEventListener("click", () => this.showOlder(), { signal });
+    #controller = new AbortController();
+    /** The stream has the offsets from `start` to before `end`. */
+    start = 0;
+    end = 0;
+    /** The list has the offsets from `first` to before `next`. */
+    first = 0;
+    next = 0;
+    isClosed = false;
+    pageRecords = PAGE_MAX;
+    /** Whether the next request jumps to the newest page, instead of continuing at `next`. */
+    skips = true;
 
-        this.restart(last === null ? -1 : Math.min(Math.max(last, this.start) + 1, this.end));
-        if (last !== null) this.showOlder();
+    /**
+     * @param {Stream} stream
+     * @param {boolean} isJson
+     * @param {number | null} target Shows the records up to this offset. `null` follows the newest records.
+     */
+    constructor(stream, isJson, target) {
+        this.name = stream.name;
+        this.isJson = isJson;
+        this.target = target;
+        this.signal = this.#controller.signal;
+        this.setStream(stream);
+        follow.checked = target === null;
+        const options = { signal: this.signal };
+        follow.addEventListener("change", () => follow.checked && this.follow(), options);
+        newer.addEventListener("click", () => this.showNewer(), options);
+        older.addEventListener("click", () => this.showOlder(), options);
+
+        setText(note, "Loading…");
+        this.restart(target === null ? -1 : Math.min(Math.max(target, this.start) + 1, this.end));
+        if (target !== null) this.showTarget();
         this.run();
     }
 
-    /** Tells which records the stream has now. */
-    setInfo({ first_seq_num, next_seq_num, bytes, closed }) {
+    close() {
+        this.#controller.abort();
+        list.replaceChildren();
+    }
+
+    /**
+     * Updates which records the stream has.
+     * @param {Stream} stream
+     */
+    setStream({ first_seq_num, next_seq_num, bytes, closed }) {
         this.start = first_seq_num;
         this.end = next_seq_num;
         this.isClosed = closed;
         const count = next_seq_num - first_seq_num;
-        this.page = Math.ceil(Math.min(PAGE_MAX, (PAGE_BYTES * count) / Math.max(bytes, 1))) || PAGE_MAX;
+        this.pageRecords = Math.ceil(Math.min(PAGE_MAX, (PAGE_BYTES * count) / Math.max(bytes, 1))) || PAGE_MAX;
     }
 
-    /** Shows no records, as if those before `sequence` were next to be loaded. */
-    restart(sequence) {
+    /**
+     * Empties the list, and places it at `offset`.
+     * @param {number} offset
+     */
+    restart(offset) {
         list.replaceChildren();
-        this.first = sequence;
-        this.next = sequence;
+        this.first = offset;
+        this.next = offset;
         this.skips = true;
-        this.showButtons();
+        this.showStatus();
     }
 
-    /** A reader who has scrolled down reads older records, which must not move. */
-    isFollowing() {
-        const isScrolled = list.getBoundingClientRect().top < byId("record-bar").getBoundingClientRect().bottom - 1;
-        return follow.checked && !isScrolled && !document.hidden;
+    follow() {
+        follow.checked = true;
+        this.skips = true;
+        this.scrollToNewest();
     }
 
-    followNewest() {
-        if (!follow.checked) return;
-        this.skips = true;
-        byId("stream").scrollIntoView();
+    scrollToNewest() {
+        if (isScrolled()) byId("record-panel").scrollIntoView();
     }
 
     async run() {
         while (!this.signal.aborted) {
-            if (!this.isFollowing()) {
+            if (!isFollowing()) {
                 this.showButtons();
                 await sleep(PAUSE_MS / 2);
                 continue;
             }
-            const isEnd = await this.loadNewest().catch((error) => this.report(error));
-            if (isEnd) return;
+            const isComplete = await this.loadNewest().catch((error) => this.report(error));
+            if (isComplete) return;
             await sleep(PAUSE_MS);
         }
     }
 
-    /** Returns whether the stream is closed and all its records are shown. */
+    /** Returns whether the stream is closed and its last record is shown. */
     async loadNewest() {
         const { skips } = this;
-        const answer = skips
-            ? await this.loadRange(Math.max(this.end - this.page, this.start), this.end)
+        const loaded = skips
+            ? await this.loadRange(Math.max(this.end - this.pageRecords, this.start), this.end)
             : await this.load({ seq_num: this.next, count: PAGE_MAX, wait: WAIT_S });
-        if (!this.isFollowing()) return false;
-        this.add(answer);
-        setText(note, this.next === this.start ? "This stream has no records." : "");
+        if (this.signal.aborted || !isFollowing()) return false;
+        this.add(loaded);
+        this.clearNote();
         // If records arrive faster than they are shown, the next request skips to the newest.
-        this.skips = !skips && this.end - this.next > this.page;
+        this.skips = !skips && this.end - this.next > this.pageRecords;
         return this.isClosed && this.next === this.end;
     }
 
-    /** Returns records, and the number of the next one. A record that is too long for the server's answers has no body. */
+    /**
+     * @param {{ seq_num: number, count: number, wait?: number }} query
+     * @returns {Promise<Loaded>}
+     */
     async load(query) {
-        if ([".", ".."].includes(this.stream)) {
-            throw new Error("A browser cannot ask for a stream with this name. Use: cairnlog read");
+        if ([".", ".."].includes(this.name)) {
+            throw new Error("A browser cannot request a stream with this name. Use `cairnlog read`.");
         }
-        const path = `v1/streams/${encodeURIComponent(this.stream)}/records`;
-        const asked = get(path, query, this.signal, { "s2-format": "base64" });
-        const { records = [], tail } = await asked.catch((error) => {
-            const { next_seq_num, tail } = error.answer ?? {};
-            if (next_seq_num) return { records: [{ seq_num: next_seq_num - 1 }] };
-            // There are no records from this number on.
-            if (tail) return { tail };
+        const path = `v1/streams/${encodeURIComponent(this.name)}/records`;
+        /** @type {RecordBatch} */
+        const { records = [], tail } = await get(path, query, this.signal, { "s2-format": "base64" }).catch((error) => {
+            if (!(error instanceof ResponseError)) throw error;
+            // The record is too long for a response.
+            if (error.body.next_seq_num) return { records: [{ seq_num: error.body.next_seq_num - 1 }] };
+            // There are no records from this offset on.
+            if (error.body.tail) return { tail: error.body.tail };
             throw error;
         });
-        const next = records.length > 0 ? records.at(-1).seq_num + 1 : tail.seq_num;
+        this.signal.throwIfAborted();
+        const last = records.at(-1);
+        const next = last ? last.seq_num + 1 : (tail?.seq_num ?? query.seq_num);
         this.end = Math.max(this.end, tail?.seq_num ?? next);
         return { records, next };
     }
 
-    /** Loads the records from `from` to `to`. The server may need several answers for long records. */
+    /**
+     * Loads the records from `from` to before `to`. Long records may take several requests.
+     * @param {number} from
+     * @param {number} to
+     * @returns {Promise<Loaded>}
+     */
     async loadRange(from, to) {
         const records = [];
         let next = from;
         while (next < to) {
-            const answer = await this.load({ seq_num: next, count: to - next });
-            if (answer.records.length === 0) break;
-            records.push(...answer.records.filter(({ seq_num }) => seq_num < to));
-            next = Math.min(answer.next, to);
+            const loaded = await this.load({ seq_num: next, count: to - next });
+            if (loaded.records.length === 0) break;
+            records.push(...loaded.records.filter(({ seq_num }) => seq_num < to));
+            next = Math.min(loaded.next, to);
         }
         return { records, next };
     }
 
-    /** Shows an answer above the shown records, or instead of them if there is a gap. */
+    /**
+     * Shows records above the others, or instead of them if there is a gap.
+     * @param {Loaded} loaded
+     */
     add({ records, next }) {
         const from = records[0]?.seq_num ?? next;
         if (from > this.next || next < this.next) this.restart(from);
-        const fresh = records.filter((record) => record.seq_num >= this.next);
-        const rows = fresh.map((record) => this.row(record)).reverse();
-        const isUpdate = list.childElementCount > 0 && rows.length <= MARKED_MAX;
+        const rows = this.rowsOf(records.filter((record) => record.seq_num >= this.next));
+        const isUpdate = list.childElementCount > 0 && rows.length <= HIGHLIGHTED_MAX;
         if (isUpdate) rows.forEach((row) => row.classList.add("fresh"));
         list.prepend(...rows);
         this.next = next;
-        while (list.childElementCount > SHOWN_MAX) {
-            this.first = Number(list.lastElementChild.dataset.sequence) + 1;
-            list.lastElementChild.remove();
+        for (const row of [...list.querySelectorAll("li")].slice(SHOWN_MAX).toReversed()) {
+            this.first = Number(row.dataset.offset) + 1;
+            row.remove();
         }
-        this.showButtons();
+        this.showStatus();
     }
 
-    row(record) {
-        const row = recordRow(record, `${linkTo(this.stream)}&record=${record.seq_num}`, this.isJson);
-        if (record.seq_num === this.target) row.classList.add("target");
-        return row;
+    /**
+     * Returns the rows of records, newest first.
+     * @param {StreamRecord[]} records
+     */
+    rowsOf(records) {
+        return records.toReversed().map((record) => {
+            const row = recordRow(record, linkToStream(this.name, record.seq_num), this.isJson);
+            row.classList.toggle("target", record.seq_num === this.target);
+            return row;
+        });
+    }
+
+    async showTarget() {
+        await this.showOlder();
+        // On a narrow screen, the records begin below the details of the stream.
+        list.querySelector(".target")?.scrollIntoView({ block: "nearest" });
     }
 
     async showOlder() {
         const to = this.first;
         await this.whileBusy(older, async () => {
-            const { records } = await this.loadRange(Math.max(to - this.page, this.start), to);
+            const { records } = await this.loadRange(Math.max(to - this.pageRecords, this.start), to);
             if (to !== this.first) return;
-            list.append(...records.map((record) => this.row(record)).reverse());
+            list.append(...this.rowsOf(records));
             this.first = records[0]?.seq_num ?? this.start;
+            this.clearNote();
         });
     }
 
     async showNewer() {
-        if (follow.checked) {
-            byId("stream").scrollIntoView();
-            return;
-        }
+        if (follow.checked) return this.scrollToNewest();
         const from = this.next;
         await this.whileBusy(newer, async () => {
-            const answer = await this.loadRange(from, Math.min(from + this.page, this.end));
-            if (from === this.next) this.add(answer);
+            const loaded = await this.loadRange(from, Math.min(from + this.pageRecords, this.end));
+            if (from === this.next) this.add(loaded);
         });
     }
 
+    /**
+     * @param {HTMLButtonElement} button
+     * @param {() => Promise<void>} task
+     */
     async whileBusy(button, task) {
         button.disabled = true;
         await task().catch((error) => this.report(error));
         button.disabled = false;
-        if (!this.signal.aborted) this.showButtons();
+        if (!this.signal.aborted) this.showStatus();
+    }
+
+    /** Applies the filter, and updates the controls. Call it after the rows or the filter have changed. */
+    showStatus() {
+        const rows = [...list.querySelectorAll("li")];
+        const matches = applyFilter(rows, filter.value);
+        setText(byId("filter-count"), filter.value ? `${number(matches)} of ${plural(rows.length, "loaded record")}` : "");
+        this.showButtons();
     }
 
     showButtons() {
         const missing = this.end - this.next;
-        newer.hidden = missing <= 0 || this.isFollowing();
+        newer.hidden = missing <= 0 || isFollowing();
         setText(newer, `${number(missing)} newer`);
         older.hidden = this.first <= this.start;
         const isTrimmed = older.hidden && this.start > 0;
-        setText(byId("oldest"), isTrimmed ? `Records before ${number(this.start)} were removed.` : "");
+        setText(byId("oldest"), isTrimmed ? `Records before offset ${number(this.start)} were removed.` : "");
     }
 
+    clearNote() {
+        setText(note, this.end === this.start ? "This stream has no records." : "");
+    }
+
+    /** @param {unknown} error */
     async report(error) {
         if (this.signal.aborted) return;
         this.skips = true;
-        // A notice on top of the page reports a server that does not answer.
-        if (!(error instanceof NoAnswer)) setText(note, error.message);
+        // The notice at the top of the window reports a server that does not respond.
+        if (!(error instanceof NoResponse)) setText(note, messageOf(error));
         await sleep(RETRY_MS);
     }
 }

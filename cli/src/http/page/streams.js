@@ -1,97 +1,195 @@
-// The list of streams: search by the start of the name, in pages.
+// The streams as a tree of prefixes. Only the expanded prefixes are loaded, with one page of each.
 
-import { get, NoAnswer, repeat } from "./api.js";
-import { byId, element, fillList, setText } from "./dom.js";
-import { age, bytes, plural } from "./format.js";
-import { plainText, showText } from "./text.js";
+/** @import { StreamSummary, TreePage } from "./responses.d.ts" */
 
-const PAGE = 50;
-const REFRESH_MS = 2000;
+import { repeat } from "./api.js";
+import { buttonOf, byId, element, numberCell, render, timeElement, typedById } from "./dom.js";
+import { linkToStream, linkToStreams, replaceFragment } from "./fragment.js";
+import { age, bytes, number } from "./format.js";
+import { Pager } from "./pager.js";
+import { markedText, plainText } from "./text.js";
 
-const prefix = byId("prefix");
-const note = byId("streams-note");
-const list = byId("stream-list");
-const previous = byId("previous-streams");
-const next = byId("next-streams");
+const REFRESH_MS = 3000;
+/** Each expanded prefix takes a request in every refresh. Beyond this number, the oldest one collapses. */
+const EXPANDED_MAX = 20;
+const COLUMNS = "8";
 
-/** For the shown page and each one before it, the name that it begins behind. */
-let starts = [""];
-/** The name that the next page begins behind. */
-let end = "";
-let selected = null;
+const search = typedById("prefix", HTMLInputElement);
+const body = byId("stream-rows");
 
-export const linkTo = (name) => `#stream=${encodeURIComponent(name)}`;
+/** @type {string[]} The expanded prefixes, oldest first. */
+let expanded = [];
+/** @type {Map<string, Pager<TreePage>>} The levels of the tree, by prefix. The prefix of the root is the search text. */
+const levels = new Map();
+/** @type {string | null} The level whose first row gets the focus when its new page has arrived. */
+let turnedLevel = null;
 
-async function load() {
-    const search = prefix.value;
-    const after = starts.at(-1);
-    const isCurrent = () => search === prefix.value && after === starts.at(-1);
-    try {
-        const answer = await get("v1/streams", { prefix: search, start_after: after, limit: PAGE });
-        if (isCurrent()) show(answer, search);
-    } catch (error) {
-        // A notice on top of the page reports a server that does not answer.
-        if (error instanceof NoAnswer || !isCurrent()) return;
-        show({ streams: [], has_more: false }, search);
-        setText(note, error.message);
+const refresher = repeat(REFRESH_MS, (signal) => loadLevel(search.value, signal));
+
+/** @param {URLSearchParams} fields */
+export function openStreams(fields) {
+    const prefix = fields.get("prefix") ?? "";
+    if (prefix !== search.value) levels.clear();
+    search.value = prefix;
+    expanded = fields.getAll("open").slice(-EXPANDED_MAX);
+    update();
+}
+
+export const closeStreams = refresher.stop;
+
+/** Applies a change of the search, of the expanded prefixes or of a page. */
+function update() {
+    for (const prefix of levels.keys()) {
+        if (prefix !== search.value && !expanded.includes(prefix)) levels.delete(prefix);
+    }
+    const link = linkToStreams(search.value, expanded);
+    replaceFragment(link);
+    byId("to-streams").setAttribute("href", link);
+    show();
+    refresher.start();
+}
+
+/** @param {string} prefix */
+function levelOf(prefix) {
+    const level = levels.get(prefix) ?? new Pager("page/api/tree", { prefix });
+    levels.set(prefix, level);
+    return level;
+}
+
+/**
+ * Loads a level, and then the expanded levels in its page.
+ * @param {string} prefix
+ * @param {AbortSignal} signal
+ * @returns {Promise<void>}
+ */
+async function loadLevel(prefix, signal) {
+    const level = levelOf(prefix);
+    await level.load(signal);
+    if (signal.aborted) return;
+    show();
+    if (level.error || !level.page) return;
+    const children = level.page.entries.filter(({ name, stream }) => !stream && expanded.includes(name));
+    await Promise.all(children.map(({ name }) => loadLevel(name, signal)));
+}
+
+function show() {
+    render(body, rowsOf(search.value, 0));
+    if (turnedLevel === null || levelOf(turnedLevel).isTurning) return;
+    const first = [...body.querySelectorAll("tr")].find((row) => row.dataset.level === turnedLevel);
+    const control = first?.querySelector("a, button");
+    if (control instanceof HTMLElement) control.focus();
+    turnedLevel = null;
+}
+
+/**
+ * @param {string} prefix
+ * @param {number} depth
+ * @returns {HTMLTableRowElement[]}
+ */
+function rowsOf(prefix, depth) {
+    const level = levelOf(prefix);
+    const entries = level.page?.entries ?? [];
+    /** @type {(className: string, content: Node | string) => HTMLTableRowElement} */
+    const wideRow = (className, content) =>
+        element("tr", { "data-level": prefix }, element("td", { colspan: COLUMNS, class: className }, indented(depth, content)));
+
+    const rows = [];
+    if (level.error) rows.push(wideRow("bad", element("span", { role: "alert" }, level.error)));
+    else if (entries.length === 0) rows.push(wideRow(depth === 0 ? "empty" : "faint", reasonForNone(prefix)));
+
+    for (const { name, stream } of entries) {
+        // The root shows whole names. So does a stream whose name is the prefix itself.
+        const label = (depth > 0 && name.slice(prefix.length)) || name;
+        const cells = stream ? streamCells(name, label, depth, stream) : [prefixCell(name, label, depth)];
+        rows.push(element("tr", { "data-level": prefix, class: level.error ? "stale" : false }, ...cells));
+        if (!stream && expanded.includes(name)) rows.push(...rowsOf(name, depth + 1));
+    }
+
+    const buttons = level.buttons();
+    if (buttons) rows.push(wideRow("", buttons));
+    return rows;
+}
+
+/** @param {string} prefix */
+function reasonForNone(prefix) {
+    const level = levelOf(prefix);
+    if (!level.page) return "Loading…";
+    if (!level.isFirst()) return "There are no more streams.";
+    if (prefix) return "No stream that you can read has this prefix.";
+    return "There are no streams that you can read. To create one, run: cairnlog stream create NAME";
+}
+
+/**
+ * @param {number} depth
+ * @param {(Node | string | false)[]} content
+ */
+function indented(depth, ...content) {
+    const guides = Array.from({ length: depth }, () => element("span", { class: "guide" }));
+    return element("div", { class: "branch" }, ...guides, ...content);
+}
+
+/**
+ * @param {string} name
+ * @param {string} label
+ * @param {number} depth
+ */
+function prefixCell(name, label, depth) {
+    const attributes = { type: "button", class: "prefix", value: name, "aria-expanded": String(expanded.includes(name)) };
+    const toggle = element("button", attributes, element("span", { class: "name" }, ...markedText(label)));
+    return element("th", { scope: "row", colspan: COLUMNS }, indented(depth, toggle));
+}
+
+/**
+ * @param {string} name
+ * @param {string} label
+ * @param {number} depth
+ * @param {StreamSummary} stream
+ */
+function streamCells(name, label, depth, stream) {
+    const link = element("a", { class: "name", href: linkToStream(name), title: plainText(name) }, ...markedText(label));
+    const closed = stream.closed && element("span", { class: "badge" }, "closed");
+    return [
+        element("th", { scope: "row" }, indented(depth, link, closed)),
+        numberCell(number(stream.records)),
+        numberCell(bytes(stream.bytes)),
+        numberCell(stream.consumers > 0 ? number(stream.consumers) : "–", "optional"),
+        numberCell(stream.lag_max === null ? "–" : number(stream.lag_max), "optional"),
+        numberCell(number(stream.log), "optional"),
+        element("td", { class: "optional faint type" }, stream.content_type ?? "–"),
+        numberCell(timeElement(stream.created_ms, `${age(stream.created_ms)} ago`), "optional"),
+    ];
+}
+
+search.addEventListener("input", () => {
+    levels.clear();
+    turnedLevel = null;
+    update();
+});
+
+body.addEventListener("click", (event) => {
+    const button = buttonOf(event);
+    if (!button) return;
+    if (!button.classList.contains("prefix")) {
+        turnedLevel = button.closest("tr")?.dataset.level ?? "";
+        levelOf(turnedLevel).turn(button.value);
+    } else if (expanded.includes(button.value)) {
+        expanded = expanded.filter((prefix) => !prefix.startsWith(button.value));
+    } else {
+        expand(button.value);
+    }
+    update();
+});
+
+/** @param {string} prefix */
+function expand(prefix) {
+    expanded.push(prefix);
+    if (expanded.length <= EXPANDED_MAX) return;
+    const oldest = expanded.find((other) => !prefix.startsWith(other));
+    if (oldest !== undefined) {
+        expanded = expanded.filter((other) => !other.startsWith(oldest));
+    } else {
+        // All expanded prefixes lead to this one, so it becomes the root.
+        search.value = prefix;
+        expanded = [];
     }
 }
-
-function show({ streams, has_more }, search) {
-    fillList(list, streams, newStream, fillStream);
-    markSelected();
-    end = streams.at(-1)?.name ?? "";
-    previous.disabled = starts.length === 1;
-    next.disabled = !has_more;
-    byId("stream-pages").hidden = previous.disabled && next.disabled;
-    setText(note, streams.length > 0 ? "" : reasonForNone(search));
-}
-
-function reasonForNone(search) {
-    if (starts.length > 1) return "No more streams.";
-    return search ? "No stream has a name that starts with this text." : "No streams yet.";
-}
-
-function newStream() {
-    const cells = ["count", "size", "age", "type"].map((name) => element("span", name));
-    return element("li", "", element("a", "", element("span", "name"), ...cells));
-}
-
-function fillStream(item, stream) {
-    const link = item.firstChild;
-    const [name, count, size, created, type] = link.children;
-    if (link.dataset.name !== stream.name) {
-        link.dataset.name = stream.name;
-        link.href = linkTo(stream.name);
-        showText(name, stream.name);
-        name.title = plainText(stream.name);
-    }
-    const records = stream.next_seq_num - stream.first_seq_num;
-    setText(count, plural(records, "record"));
-    setText(size, bytes(stream.bytes));
-    setText(created, age(Date.parse(stream.created_at)));
-    setText(type, `${stream.closed ? "closed, " : ""}${stream.content_type ?? "no type"}`);
-}
-
-export function selectStream(name) {
-    selected = name;
-    markSelected();
-}
-
-function markSelected() {
-    for (const link of list.querySelectorAll("a")) {
-        if (link.dataset.name === selected) link.setAttribute("aria-current", "true");
-        else link.removeAttribute("aria-current");
-    }
-}
-
-const refresh = repeat(REFRESH_MS, load);
-
-function turnTo(pages) {
-    starts = pages;
-    refresh();
-}
-
-prefix.addEventListener("input", () => turnTo([""]));
-previous.addEventListener("click", () => turnTo(starts.slice(0, -1)));
-next.addEventListener("click", () => turnTo([...starts, end]));

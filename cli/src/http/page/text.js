@@ -1,32 +1,35 @@
 // Records and names as text that cannot act: control characters become visible, and nothing becomes markup.
 
+import { element } from "./dom.js";
+
 /** Characters without a form of their own, or that change the order of the text beside them. */
+// oxlint-disable-next-line no-control-regex -- Finding control characters is the purpose.
 const HIDDEN = /[\0-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]+/g;
 
+/** @param {string} hidden */
 function escaped(hidden) {
-    const escape = (character) => {
-        const code = character.charCodeAt(0).toString(16);
-        return code.length <= 2 ? `\\x${code.padStart(2, "0")}` : `\\u${code.padStart(4, "0")}`;
-    };
-    return Array.from(hidden, escape).join("");
+    const codes = Array.from(hidden, (character) => character.charCodeAt(0).toString(16));
+    return codes.map((code) => (code.length <= 2 ? `\\x${code.padStart(2, "0")}` : `\\u${code.padStart(4, "0")}`)).join("");
 }
 
-/** Puts `text` into `node`, with hidden characters as marked escapes. */
-export function showText(node, text) {
-    const parts = document.createDocumentFragment();
+/**
+ * Returns `text` as content for an element, with hidden characters as marked escapes.
+ * @param {string} text
+ */
+export function markedText(text) {
+    const parts = [];
     let shown = 0;
     for (const { 0: hidden, index } of text.matchAll(HIDDEN)) {
-        const mark = document.createElement("span");
-        mark.className = "hidden-character";
-        mark.textContent = escaped(hidden);
-        parts.append(text.slice(shown, index), mark);
+        parts.push(text.slice(shown, index), element("span", { class: "hidden-character" }, escaped(hidden)));
         shown = index + hidden.length;
     }
-    parts.append(text.slice(shown));
-    node.replaceChildren(parts);
+    return [...parts, text.slice(shown)];
 }
 
-/** The same as plain text, for titles and labels. */
+/**
+ * Returns `text` with hidden characters as escapes, for titles and labels.
+ * @param {string} text
+ */
 export const plainText = (text) => text.replace(HIDDEN, escaped);
 
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"?|[[\]{},:]|[^\s"[\]{},:]+/gs;
@@ -36,11 +39,13 @@ const JSON_INDENTS_MAX = 20;
 /**
  * Indents JSON. Objects and lists that fit into a line stay in one. The tokens are copied: parsed numbers would lose
  * digits. JSON without its end is accepted, and deep nesting costs no stack.
+ * @param {string} text
  */
 export function indentJson(text) {
     const tokens = text.match(JSON_TOKEN) ?? [];
     const spaced = tokens.map((token) => (token === ":" || token === "," ? `${token} ` : token));
     const groupEnds = endsOfGroups(spaced);
+    /** @type {string[]} */
     const lines = [];
     let line = "";
     let depth = 0;
@@ -70,23 +75,30 @@ export function indentJson(text) {
     return [...lines, line].join("\n");
 }
 
-/** For the start of each object and list that has an end: where that is, and the length of all of it in one line. */
+/**
+ * Maps the first token of each complete object and array to its last token, and to its length on one line.
+ * @param {string[]} tokens
+ */
 function endsOfGroups(tokens) {
+    /** @type {Map<number, { end: number, length: number }>} */
     const ends = new Map();
+    /** @type {{ at: number, length: number }[]} */
     const open = [];
     let length = 0;
     tokens.forEach((token, at) => {
         if (token === "{" || token === "[") open.push({ at, length });
         length += token.length;
-        if ((token === "}" || token === "]") && open.length > 0) {
-            const start = open.pop();
-            ends.set(start.at, { end: at, length: length - start.length });
-        }
+        const start = token === "}" || token === "]" ? open.pop() : undefined;
+        if (start) ends.set(start.at, { end: at, length: length - start.length });
     });
     return ends;
 }
 
-/** Lines of an offset, `columns` bytes in hex, and the same bytes as ASCII. */
+/**
+ * Lines of an offset, `columns` bytes in hex, and the same bytes as ASCII.
+ * @param {Uint8Array} bytes
+ * @param {number} columns
+ */
 export function hexDump(bytes, columns) {
     const lines = [];
     for (let at = 0; at < bytes.length; at += columns) {

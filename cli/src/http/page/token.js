@@ -1,37 +1,34 @@
 // The access token, and the form that asks for it. The token lives as long as the tab, and is never in a URL.
 
-import { byId } from "./dom.js";
+import { byId, typedById } from "./dom.js";
 
 const KEY = "cairnlog-token";
 const form = byId("token-form");
-const field = byId("token");
+const field = typedById("token", HTMLInputElement);
 const change = byId("change-token");
 const forget = byId("forget-token");
 
-let given = later();
-let isNeeded = false;
-
-/** A promise, and the function that resolves it. */
-function later() {
-    let resolve;
-    const promise = new Promise((done) => (resolve = done));
-    return { promise, resolve };
-}
+/** @type {(() => void)[]} The requests that wait for a token. */
+const waiting = [];
 
 export const currentToken = () => sessionStorage.getItem(KEY);
 
-/** Shows the form with the server's reason, and returns when the user has entered a token. */
+/**
+ * Shows the form with the server's reason, and returns when the user has entered a token.
+ * @param {string} reason
+ * @returns {Promise<void>}
+ */
 export function askForToken(reason) {
-    isNeeded = true;
     showForm(reason);
-    return given.promise;
+    return new Promise((resolve) => waiting.push(resolve));
 }
 
-/** Lets the user enter another token, after an answer that the current one has no right. */
+/** Lets the user enter another token, after a response that the current one lacks a permission. */
 export function offerToken() {
     change.hidden = false;
 }
 
+/** @param {string} reason */
 function showForm(reason) {
     byId("token-reason").textContent = reason;
     forget.hidden = !currentToken();
@@ -46,7 +43,7 @@ form.addEventListener("submit", (event) => {
     event.preventDefault();
     const token = field.value.trim();
     if (!/^[\x21-\x7e]+$/.test(token)) {
-        byId("token-reason").textContent = "A token has only ASCII characters, and no spaces.";
+        byId("token-reason").textContent = "This token is not valid: it contains a space or a character that is not ASCII.";
         return;
     }
     sessionStorage.setItem(KEY, token);
@@ -54,13 +51,11 @@ form.addEventListener("submit", (event) => {
     byId("token-reason").textContent = "";
     form.hidden = true;
     change.hidden = false;
-    isNeeded = false;
-    given.resolve();
-    given = later();
+    for (const resume of waiting.splice(0)) resume();
 });
 
 change.addEventListener("click", () => {
-    if (form.hidden || isNeeded) {
+    if (form.hidden || waiting.length > 0) {
         showForm(byId("token-reason").textContent);
         field.focus();
     } else {

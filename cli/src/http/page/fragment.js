@@ -1,0 +1,56 @@
+// The fragment of the URL, which holds the state of the view, so that links and reloads keep it:
+//
+// #                                          the cluster
+// #streams&prefix=TEXT&open=PREFIX&open=…    the tree of streams
+// #consumers&search=TEXT                     all consumers
+// #stream=NAME&record=OFFSET&filter=TEXT     one stream
+
+/** @param {string} text */
+function decode(text) {
+    try {
+        return decodeURIComponent(text);
+    } catch {
+        return text;
+    }
+}
+
+/** The fields of the fragment. Unlike in a query, `+` does not stand for a space. */
+export function readFragment() {
+    const fields = new URLSearchParams();
+    for (const field of location.hash.slice(1).split("&")) {
+        const [name, ...value] = field.split("=");
+        fields.append(name, decode(value.join("=")));
+    }
+    return fields;
+}
+
+/**
+ * @param {string} name
+ * @param {string} value
+ */
+const field = (name, value) => (value ? `&${name}=${encodeURIComponent(value)}` : "");
+
+/**
+ * @param {string} prefix
+ * @param {string[]} expanded
+ */
+export function linkToStreams(prefix, expanded = []) {
+    return `#streams${field("prefix", prefix)}${expanded.map((name) => field("open", name)).join("")}`;
+}
+
+/** @param {string} search */
+export const linkToConsumers = (search) => `#consumers${field("search", search)}`;
+
+/**
+ * @param {string} name
+ * @param {number | null} record
+ */
+export function linkToStream(name, record = null, filter = "") {
+    return `#stream=${encodeURIComponent(name)}${field("record", String(record ?? ""))}${field("filter", filter)}`;
+}
+
+/**
+ * Stores a change within the current view, without a new entry in the browser's history.
+ * @param {string} link
+ */
+export const replaceFragment = (link) => history.replaceState(null, "", link);

@@ -1,0 +1,175 @@
+// The responses of the server, as far as the web UI reads them. Only the type checker uses this file.
+
+/** `page/api/cluster`: see `cluster.rs`. */
+export interface Cluster {
+    now_ms: number;
+    status: NodeStatus;
+    problems: string[];
+    logs: Log[];
+    replicas: Replica[];
+    samples: Samples;
+    events: NodeEvent[];
+}
+
+export interface LogStatus {
+    role?: string;
+    log_bytes?: number;
+    archive?: Archive | null;
+}
+
+/** The top level describes log 1, and `logs` the other logs. */
+export interface NodeStatus extends LogStatus {
+    node_id: number;
+    version: string;
+    build_commit?: string | null;
+    logs?: LogStatus[];
+}
+
+export interface Archive {
+    packed: number;
+    bytes: number;
+    plain_bytes: number;
+    could_save_bytes: number | null;
+}
+
+export interface Log {
+    log: number;
+    /** The prefix of the log's streams. */
+    folder: string | null;
+    leader: number | null;
+    epoch: number | null;
+    commit_lsn: number | null;
+    log_bytes: number | null;
+    streams: { streams: number; bytes: number; dead_bytes: number; consumers: number; lag: number } | null;
+    backup: { age_ms: number | null } | null;
+    at_risk_records: number | null;
+    at_risk_bytes: number | null;
+    at_risk_ms: number | null;
+}
+
+export interface Replica {
+    node_id: number;
+    log: number;
+    address: string | null;
+    version: string | null;
+    state: string;
+    ready: boolean;
+    problems: string[];
+    behind_bytes: number | null;
+    behind_ms: number | null;
+    durable_lsn: number | null;
+}
+
+/** Oldest first. `null` is a moment without a value. */
+export type Series = (number | null)[];
+
+export interface Samples {
+    end_ms: number;
+    interval_ms: number;
+    records: Series;
+    bytes: Series;
+    append_p50_ms: Series;
+    append_p99_ms: Series;
+}
+
+export interface NodeEvent {
+    time_ms: number;
+    level: string;
+    event: string;
+    text: string;
+}
+
+/** `page/api/tree`: see `streams.rs`. An entry without a stream is a prefix. */
+export interface TreePage {
+    entries: { name: string; stream: StreamSummary | null }[];
+    next: string | null;
+}
+
+export interface StreamSummary {
+    log: number;
+    records: number;
+    bytes: number;
+    created_ms: number;
+    closed: boolean;
+    content_type: string | null;
+    consumers: number;
+    lag_max: number | null;
+}
+
+/** `page/api/lag`: see `streams.rs`. */
+export interface LagPage {
+    consumers: RankedConsumer[];
+    total: number;
+    next: string | null;
+}
+
+export interface Consumer {
+    name: string;
+    next: number;
+    lag: number;
+    time_ms: number;
+}
+
+export interface RankedConsumer extends Consumer {
+    /** `null` for a consumer of a whole log. */
+    stream: string | null;
+    log: number;
+    first: number;
+    end: number;
+}
+
+/** `page/api/consumers`: see `streams.rs`. */
+export interface StreamDetails {
+    log: number;
+    first: number;
+    end: number;
+    settings: {
+        content_type?: string;
+        retain_bytes?: number;
+        retain_seconds?: number;
+        expire_idle_seconds?: number;
+        expire_at_ms?: number;
+    };
+    overruled: string | null;
+    branch_offset: number | null;
+    consumers: Consumer[];
+    claims: [claim: Claim, left_ms: number][];
+}
+
+export interface Claim {
+    consumer: string;
+    from: number;
+    to: number;
+    attempt: number;
+}
+
+/** An element of `v1/streams`. */
+export interface Stream {
+    name: string;
+    created_at: string;
+    first_seq_num: number;
+    next_seq_num: number;
+    bytes: number;
+    closed: boolean;
+    content_type: string | null;
+}
+
+/** `v1/streams/NAME/records`. */
+export interface RecordBatch {
+    records?: StreamRecord[];
+    tail?: { seq_num: number };
+}
+
+/** A record that is too long for a response has only its offset. */
+export interface StreamRecord {
+    seq_num: number;
+    timestamp?: number;
+    /** In base64. */
+    body?: string;
+}
+
+export interface ErrorBody {
+    message?: string;
+    next_seq_num?: number;
+    tail?: { seq_num: number };
+}
