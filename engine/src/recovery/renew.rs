@@ -5,10 +5,10 @@
 //!
 //! A fresh file is needed if readers hold the old file, if the old file must be kept, or if the
 //! disk cannot read or write one of its blocks. Without `O_DIRECT`, opening the log rewrites all
-//! unsealed segments (DURABILITY.md, the last assumption): after a failed write-back, the page cache
-//! may hold bytes that look clean and are not on disk, and a sync does not report that. Only bytes
-//! that are written again and synced are known to be durable. If the disk has no space for a fresh
-//! file, they are written again in place: a full log must open, so that it can be trimmed.
+//! unsealed segments (DURABILITY.md, the last assumption): after a failed write-back, the page
+//! cache may hold bytes that look clean and are not on disk, and a sync does not report that. Only
+//! bytes that are written again and synced are known to be durable. If the disk has no space for a
+//! fresh file, they are written again in place: a full log must open, so that it can be trimmed.
 //!
 //! Invariants
 //!  RENEW-1. The fresh file replaces the old one only after all batches have been copied, synced

@@ -8,8 +8,8 @@
 //! *chain* is the sequence of valid batches. A segment is *started* once it has a header or a
 //! batch.
 //!
-//! The rules are in DURABILITY.md, "Unreadable blocks". An unreadable block cannot be dismissed as a
-//! torn write, because a torn write leaves readable bytes, and the block may hide evidence. It is
+//! The rules are in DURABILITY.md, "Unreadable blocks". An unreadable block cannot be dismissed as
+//! a torn write, because a torn write leaves readable bytes, and the block may hide evidence. It is
 //! ignored only if readable blocks show that nothing was written there, or if it lies after an
 //! unfinished cut. Otherwise recovery fails with the I/O error or, on a replica that can fetch the
 //! records again, reports damage. This module only reads; `recovery::cut` later zeroes the blocks
