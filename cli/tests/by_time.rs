@@ -39,7 +39,7 @@ fn check_periods(read: impl Fn() -> Command) {
     for (index, time) in times.iter().enumerate().step_by(3) {
         for (ms, from) in [(*time, index), (*time + 1, index + 1)] {
             let since = read().args(["--since", &at(ms)]).output().unwrap();
-            let message = format!("cairnlog: records since {}\n", at(ms).replace(".000", ""));
+            let message = format!("cairnlog: reading the records since {}\n", at(ms).replace(".000", ""));
             assert_eq!(String::from_utf8_lossy(&since.stderr), message);
             assert_eq!(text(since), all[from..].concat());
             let until = read().args(["--until", &at(ms)]).output().unwrap();
@@ -133,7 +133,7 @@ fn times_are_local() {
     let output = read.args(["--since", "2025-07-01 14:03", "--until", "2025-10-26 02:30"]).output();
     assert_eq!(
         String::from_utf8(output.unwrap().stderr).unwrap(),
-        "cairnlog: records since 2025-07-01T14:03:00+02:00, until 2025-10-26T02:30:00+02:00\n"
+        "cairnlog: reading the records since 2025-07-01T14:03:00+02:00, until 2025-10-26T02:30:00+02:00\n"
     );
     let unknown = cairnlog("read", directory).args(["--since", "noon"]).output().unwrap();
     assert_code(&unknown, 2);

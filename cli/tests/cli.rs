@@ -307,7 +307,7 @@ fn retention_drops_the_oldest() {
     assert!(numbers.ends_with(&left) && !left.is_empty());
     let output = cairnlog("read", &scratch.log()).args(["--from", "1"]).output().unwrap();
     assert_code(&output, 2);
-    assert!(complaint(&output).contains("..200001"));
+    assert!(complaint(&output).contains("not including, 200001"));
     answer(&mut cairnlog("verify", &scratch.log()));
 }
 

@@ -113,10 +113,10 @@ fn tokens_have_rights() {
     let admin = token(&file, &["admin", "--read", "", "--append", "", "--manage", ""]);
     let twice = bare("token").args(["shop", "--read", "a", "--file"]).arg(&file).output().unwrap();
     assert_code(&twice, 2);
-    assert!(complaint(&twice).contains("has a token \"shop\""));
+    assert!(complaint(&twice).contains("has a token named \"shop\""));
     let mut old = bare("token");
     let old = old.args(["old", "--read", "", "--expires", "2001-02-03", "--file"]).arg(&file);
-    assert!(complaint(&old.output().unwrap()).contains("is over"));
+    assert!(complaint(&old.output().unwrap()).contains("is in the past"));
     let node = serve(&scratch, &["--token-file", file.to_str().unwrap()]);
     let ask_as = |method: &str, name: &str, token: &str| {
         let path = format!("/v1/stream/{name}");

@@ -335,13 +335,13 @@ fn the_environment_takes_precedence_over_the_file() {
         assert_code(&output, 2);
         complaint(&output)
     };
-    assert!(refused(None, None).contains("no node 7"));
+    assert!(refused(None, None).contains("not list this node (node 7)"));
     let named = refused(None, Some("8"));
-    assert!(named.contains("no node 8") && named.contains("CAIRNLOG_NODE_ID"), "{named}");
-    assert!(refused(Some("9"), Some("8")).contains("no node 9"));
+    assert!(named.contains("not list this node (node 8)") && named.contains("CAIRNLOG_NODE_ID"), "{named}");
+    assert!(refused(Some("9"), Some("8")).contains("not list this node (node 9)"));
     std::fs::write(&file, "node_id = 7\npeer = ['1=127.0.0.1:1']\nadopt = true\ngso = true\n")
         .unwrap();
-    assert!(refused(None, None).contains("no node 7"));
+    assert!(refused(None, None).contains("not list this node (node 7)"));
     for text in ["speed = 1\n", "retain_bytes = '1M'\n", "dir = [\n"] {
         std::fs::write(&file, text).unwrap();
         assert!(refused(None, None).contains("cairnlog.toml: "), "{text}");

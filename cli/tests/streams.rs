@@ -299,7 +299,7 @@ fn a_server_has_streams_and_gets_some_back() {
         assert_eq!(read, lines_of(2991..3000).as_bytes());
     }
     let said = refused(&mut restore("back/"), 1);
-    assert!(said.contains("\"back/eu\" exists already"), "{said}");
+    assert!(said.contains("\"back/eu\" already exists"), "{said}");
     let mut restore = cairnlog("restore", &scratch.path().join("all"));
     let output = restore.args(["--from", backup]).output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
@@ -435,7 +435,7 @@ fn a_reader_of_a_directory_ends_if_nothing_can_come() {
         std::fs::read_to_string(both).unwrap()
     };
     let shown = trim("2");
-    assert!(shown.starts_with('{') && shown.ends_with("processed them: 1 to 1\n"), "{shown}");
+    assert!(shown.starts_with('{') && shown.ends_with("processed them: offsets 1 to 1\n"), "{shown}");
     let read = |args: &[&str]| {
         text(on("read", &place).args(["--stream", "a"]).args(args).output().unwrap())
     };
@@ -495,7 +495,7 @@ fn a_trim_keeps_what_a_consumer_of_the_log_needs() {
     commit("30000");
     let (first, said): (u64, String) = trim();
     assert!(
-        (10_000..=30_000).contains(&first) && said.contains("\"archive\" needs them"),
+        (10_000..=30_000).contains(&first) && said.contains("\"archive\" has not processed them"),
         "{said}"
     );
     answer(&mut stream("remove-consumer", "", &[&place[..], &["--consumer", "archive"]].concat()));
@@ -595,7 +595,7 @@ fn a_folder_gets_a_log_of_its_own() {
     assert_eq!(answer(&mut read("1", "debug/old")), b"before\nstill here\n");
     let missing = read("3", "debug/new").output().unwrap();
     assert_code(&missing, 2);
-    assert!(String::from_utf8_lossy(&missing.stderr).contains("there is no log 3 in"));
+    assert!(String::from_utf8_lossy(&missing.stderr).contains("log 3 does not exist in"));
     let node = start();
     eventually("the limits of log 2", || {
         let lines = listed(&node);

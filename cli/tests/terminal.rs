@@ -454,7 +454,7 @@ fn kept_lines_stay_with_their_stream() {
     assert_code(&append(&bills, "two\n"), 1);
     let refused = |output: std::process::Output, place: &str| {
         let said = String::from_utf8(output.stderr).unwrap();
-        let expected = format!("keeps 1 lines for {place}");
+        let expected = format!("has 1 unsent lines for {place}");
         assert!(output.status.code() == Some(2) && said.contains(&expected), "{said}");
     };
     refused(append(&mails, "three\n"), "the stream \"bills\"");

@@ -49,12 +49,14 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     let segments: u64 = archives.iter().map(|archive| archive.packed).sum();
     let bytes = archives.iter().map(|archive| archive.plain_bytes).sum();
     let effect = if has_several_logs {
-        "The directory has several logs, so versions with only one still refuse it"
+        "The directory has several logs, so versions that support only one log still cannot open \
+         it"
     } else {
-        "Versions without packing can open this log, if they support its other features"
+        "Versions without compression can open this log, if they support its other features"
     };
     let text = format!(
-        "unpacked {segments} segments: {}. {effect}. To keep segments plain, set `pack = false`\n",
+        "unpacked {segments} segments: {}. {effect}. To keep segments uncompressed, set \
+         `pack = false`\n",
         BinaryBytes(bytes)
     );
     output::print_as(args.format, &text, &json!({ "segments": segments, "bytes": bytes }))

@@ -142,7 +142,7 @@ impl<'a> ClusterHealth<'a> {
                 problems.push(Problem::new(
                     log,
                     Kind::NotReady,
-                    "the node does not report this log",
+                    "this log is missing from the node's status",
                 ));
             }
         }
@@ -198,7 +198,8 @@ mod tests {
         assert_eq!(health.logs(), [1, 4]);
         assert_eq!(health.problems(&knowing), []);
         assert_eq!(health.problems(&witness), []);
-        let expected = Problem::new(4, Kind::NotReady, "the node does not report this log");
+        let expected =
+            Problem::new(4, Kind::NotReady, "this log is missing from the node's status");
         assert_eq!(health.problems(&late), [expected]);
         assert_eq!(ClusterHealth::of([&witness]).logs(), [1, 2, 4]);
     }

@@ -196,7 +196,8 @@ fn work_with(cluster: &Cluster<Loopback>, program: Option<&Path>, stream: &str) 
         work.stderr(std::process::Stdio::piped());
     }
     let mut worker = Worker::spawn(&mut work);
-    worker.hear("will be redelivered in 2 s");
+    // Both versions print this part of the message.
+    worker.hear(" in 2 s: the command failed");
     eventually("a result", || {
         match get(&cluster.nodes[&1], &format!("streams/{results}/records?seq_num=0")) {
             (200, found) if bodies(&found) == ["a"] => Ok(()),

@@ -231,7 +231,7 @@ fn endless_output_fails_at_the_limit() {
         order(&shop.node, number, &["a"]);
         let flags = ["--results", "mails", "--failed", "aside", "--attempts", "1"];
         let said = shop.work_once(&flags, script);
-        assert!(said.contains(&format!("it has printed more than {limit}")), "{said}");
+        assert!(said.contains(&format!("its output exceeds {limit}")), "{said}");
     }
     assert_eq!(shop.read("mails"), [""; 0]);
 }
@@ -321,7 +321,7 @@ fn only_the_bad_record_is_a_dead_letter() {
     let script =
         "lines=$(cat); echo $lines >>runs; case $lines in *bad*) exit 3; esac; echo $lines";
     let mut worker = Worker::spawn(&mut shop.work(&flags, script));
-    worker.hear("record 2 of \"orders/7\" goes to \"aside\": the command failed: exit code 3");
+    worker.hear("record 2 of \"orders/7\" was moved to the dead-letter stream \"aside\": the command failed: exit code 3");
     eventually("all results", || match shop.read("mails") {
         mails if mails == ["a", "b", "c"] => Ok(()),
         mails => Err(format!("{mails:?}")),
@@ -346,7 +346,7 @@ fn a_record_that_has_killed_its_worker_is_not_run_again() {
     assert_eq!(bodies(&post(&shop.node, "claim", &wanted).1), ["fatal"]);
     let mut worker =
         Worker::spawn(&mut shop.work(&["--failed", "aside", "--attempts", "1"], ": >ran"));
-    worker.hear("goes to \"aside\"");
+    worker.hear("was moved to the dead-letter stream \"aside\"");
     worker.end();
     assert!(!shop.file("ran").exists());
 }

@@ -85,7 +85,7 @@ impl OutageReporter {
             && reported_at.is_some()
         {
             let seconds = began_at.elapsed().as_secs();
-            print_message(format_args!("{}, after {seconds} s", self.messages.on_end));
+            print_message(format_args!("{}, after an outage of {seconds} s", self.messages.on_end));
         }
     }
 }

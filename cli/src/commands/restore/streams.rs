@@ -28,7 +28,7 @@ const LENGTH_BYTES: usize = 4;
 
 /// The shared ending of the error messages about a deleted stream.
 const DELETED_ADVICE: &str =
-    "before the time that was restored: to recover it, use an earlier --to-time and another --dir";
+    "before the restore point: to recover it, use an earlier --to-time and another --dir";
 
 /// Copies the stream `name`, or if there is none, all streams whose names begin with `name`.
 pub(super) fn copy(

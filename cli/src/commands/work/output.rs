@@ -129,10 +129,10 @@ impl Output {
         self.newlines += bytes.iter().filter(|byte| **byte == b'\n').count();
         let advice = "which is the limit for --results: print less, or lower --count";
         if self.bytes.len() + bytes.len() > BYTES_MAX {
-            return Err(format!("it has printed more than {} MiB, {advice}", BYTES_MAX >> 20));
+            return Err(format!("its output exceeds {} MiB, {advice}", BYTES_MAX >> 20));
         }
         if self.newlines > RECORDS_MAX {
-            return Err(format!("it has printed more than {RECORDS_MAX} lines, {advice}"));
+            return Err(format!("its output exceeds {RECORDS_MAX} lines, {advice}"));
         }
         self.bytes.extend_from_slice(bytes);
         Ok(())
