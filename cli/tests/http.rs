@@ -197,7 +197,7 @@ fn a_changed_file_is_used() {
     becomes(&second, 404);
     let good = fs::read_to_string(&file).unwrap();
     fs::write(&file, "[[token]").unwrap();
-    node.wait_for_log(&[" warning: ", "the tokens stay as they were", "tokens.toml: line 1"]);
+    node.wait_for_log(&[" warning: ", "previous tokens remain in use", "tokens.toml: line 1"]);
     assert_eq!(code(&second), 404);
     fs::write(&file, good.replace("2999", "2001")).unwrap();
     becomes(&second, 401);
@@ -295,11 +295,11 @@ fn limits_are_told() {
     assert_eq!(ask(&node, "PUT", "/v1/stream/a", &[JSON], "").0, 201);
     // The client gets the reason when it has sent everything.
     let refused = post(&[JSON], &"x".repeat(20 << 20));
-    assert_eq!((refused.0, refused.text()), (413, "a request has at most 16777216 bytes\n"));
+    assert_eq!((refused.0, refused.text().contains("limit of 16777216 bytes")), (413, true));
     assert_eq!(ask(&node, "POST", "/v1/stream/none", &[JSON], &"1".repeat(9 << 20)).0, 404);
     let refused = post(&[JSON], &format!("[{}0]", "0,".repeat(65_536)));
     assert_eq!(refused.0, 413);
-    assert!(refused.text().contains("at most 65536 messages, this one has 65537"));
+    assert!(refused.text().contains("65537 messages, and exceeds the limit of 65536"));
     assert_eq!(post(&[JSON], &format!("[{}0]", "0,".repeat(65_535))).0, 204);
     let long = format!("\"{}\"", "x".repeat(16 << 20 >> 1));
     assert_eq!(post(&[JSON], &long).0, 204, "a long message");
@@ -778,7 +778,8 @@ fn open_files_are_enough() {
         let files = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
         let files: Vec<_> = files.split_whitespace().collect();
         assert_eq!(files[3], files[4], "the soft limit and the hard one");
-        let warnings = node.log_lines().iter().filter(|line| line.contains("300 files")).count();
+        let warnings =
+            node.log_lines().iter().filter(|line| line.contains("open files is 300")).count();
         assert_eq!(warnings, usize::from(warns));
         node.stop();
     }
@@ -849,7 +850,7 @@ fn offsets_notice_a_rollback() {
     assert_eq!(read(&first).text(), "new");
     assert_eq!(read(&third).text(), "");
     let gone = read(&second);
-    assert_eq!((gone.0, gone.text().contains("read from -1")), (410, true), "{gone:?}");
+    assert_eq!((gone.0, gone.text().contains("read from offset=-1")), (410, true), "{gone:?}");
     // Some programs count on.
     let (sequence, mark) = third.split_once('_').unwrap();
     assert_eq!(read(&format!("{sequence}_{:016}", mark.parse::<u64>().unwrap() + 1)).0, 200);

@@ -119,7 +119,7 @@ fn each_door_names_the_other_one() {
     for path in ["stream/tea/records?seq_num=0", "stream/tea/records/tail"] {
         assert!(refused("GET", path, 404).contains("/v1/streams/NAME/records"));
     }
-    assert!(refused("GET", "stream", 404).contains("/v1/streams lists all"));
+    assert!(refused("GET", "stream", 404).contains("the API is at /v1/streams"));
     assert!(refused("GET", "streams/tea/green", 404).contains("/v1/stream/NAME"));
     assert!(refused("POST", "streams/tea", 405).contains("/v1/stream/NAME"));
     assert!(!refused("GET", "stream/tea", 404).contains("/v1"), "it would not help");
@@ -162,12 +162,12 @@ fn what_cannot_be_stored_is_refused() {
         assert!(status == 422 && json["message"].as_str().unwrap().contains(named), "{json}");
     };
     refused(json!({"records": [{"body": "a", "headers": [["k", "v"]]}]}), "headers");
-    refused(json!({"records": [{"body": {"fruit": "plum"}}]}), "JSON in a text");
+    refused(json!({"records": [{"body": {"fruit": "plum"}}]}), "to a JSON string");
     refused(json!({"records": [{"body": "a", "timestamp": 7}]}), "timestamp");
     refused(json!({"records": [{"body": "a"}], "fencing_token": "t"}), "fencing_token");
     refused(json!({"records": [{"body": "a"}], "match_seqnum": 0}), "match_seqnum");
-    refused(json!({"records": []}), "1 to 1000");
-    refused(json!({"records": records(&["a"; 1001])}), "at most 1000");
+    refused(json!({"records": []}), "the array is empty");
+    refused(json!({"records": records(&["a"; 1001])}), "limit of 1000");
     assert_eq!(get(&node, "streams/a/records?seqnum=0").0, 422);
     assert_eq!(get(&node, "streams/a/records?seq_num=x").0, 400);
     assert_eq!(ask_with(&node, "POST", "streams/a/records", "", "{").0, 400);
@@ -247,12 +247,12 @@ fn refused_appends_take_little_memory() {
     let one = "streams/a/records";
     let several = "log/append";
     for (path, start, item, end, named) in [
-        (one, "{\"records\":[", "{}", "]}", "at most 1000 records"),
-        (one, "{\"records\":[{\"body\":[", "[]", "]}]}", "JSON in a text"),
+        (one, "{\"records\":[", "{}", "]}", "limit of 1000 records"),
+        (one, "{\"records\":[{\"body\":[", "[]", "]}]}", "to a JSON string"),
         (one, "{\"records\":[{\"headers\":[", "[]", "]}]}", "headers"),
-        (several, "[{\"stream\":\"a\",\"records\":[", "{}", "]}]", "at most 65536 records"),
-        (several, "[", "{\"stream\":\"a\"}", "]", "at most 65536 parts"),
-        (several, "[", "{\"stream\":\"a\",\"records\":[{},{},{},{}]}", "]", "as many records"),
+        (several, "[{\"stream\":\"a\",\"records\":[", "{}", "]}]", "limit of 65536 records"),
+        (several, "[", "{\"stream\":\"a\"}", "]", "limit of 65536 parts"),
+        (several, "[", "{\"stream\":\"a\",\"records\":[{},{},{},{}]}", "]", "parts or records"),
     ] {
         let items = (8 << 20) / (item.len() + 1);
         let body = format!("{start}{}{item}{end}", format!("{item},").repeat(items));

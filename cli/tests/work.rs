@@ -140,7 +140,7 @@ fn wrong_claims_are_refused() {
         (r#"{"prefix": ""}"#, "consumer"),
         (r#"{"consumer": "c"}"#, "prefix"),
         (r#"{"consumer": "c", "prefix": "", "stream": "a"}"#, "prefix"),
-        (r#"{"consumer": "c", "prefix": "", "limit": 1001}"#, "limit: 1001 is not from 1 to 1000"),
+        (r#"{"consumer": "c", "prefix": "", "limit": 1001}"#, "1001 is outside the range 1 to"),
         (r#"{"consumer": "c", "prefix": "", "seconds": 0}"#, "seconds"),
         (r#"{"consumer": "c", "prefix": "", "wait": 31}"#, "wait"),
         (r#"{"consumer": "c", "prefix": "", "waits": 3}"#, "waits"),

@@ -50,9 +50,9 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 fn to_http_error(error: AccessError) -> HttpError {
     match error {
         AccessError::NotLocal => forbidden(format!(
-            "{error}: for others, start the server with --token-file and --tls-dir"
+            "{error}: to allow remote clients, start the server with --token-file and --tls-dir"
         )),
-        AccessError::NotEncrypted => forbidden(format!("streams need https: {error}")),
+        AccessError::NotEncrypted => forbidden(format!("{error}: use HTTPS")),
         AccessError::TokenMissing => {
             unauthorized(format!("{error}: send the header `Authorization: Bearer TOKEN`"))
         }
@@ -78,7 +78,8 @@ fn check_origin(headers: &HeaderMap) -> Result<(), HttpError> {
         None => "another site".to_owned(),
     };
     Err(forbidden(format!(
-        "pages of {site} may not use the streams of this machine: {TOKEN_ADVICE}"
+        "a cross-origin request from {site} was rejected, because a server without tokens accepts \
+         only web pages from localhost: {TOKEN_ADVICE}"
     )))
 }
 
@@ -98,9 +99,9 @@ fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), HttpError> {
         return Ok(());
     }
     Err(forbidden(format!(
-        "the header `Host: {host}` names another machine, and without tokens only programs that \
-         ask for localhost may use streams: {TOKEN_ADVICE}. Or ask for localhost. A proxy that does \
-         so lets all its visitors use all streams"
+        "the request for `Host: {host}` was rejected, because a server without tokens accepts only \
+         requests for localhost: use localhost in the URL, or {TOKEN_ADVICE}. Do not let a proxy \
+         rewrite the host to localhost: all its clients would get access to all streams"
     )))
 }
 
@@ -109,8 +110,8 @@ fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), HttpError> {
 fn check_not_forwarded(headers: &HeaderMap) -> Result<(), HttpError> {
     let Some((name, value)) = proxy_header(headers) else { return Ok(()) };
     Err(forbidden(format!(
-        "a proxy passed this request on (`{name}` is {value:?}), perhaps for another machine, and \
-         without tokens only programs on this machine may use streams: {TOKEN_ADVICE}"
+        "the request came through a proxy (`{name}` is {value:?}), but a server without tokens \
+         accepts only local clients: {TOKEN_ADVICE}"
     )))
 }
 

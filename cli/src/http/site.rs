@@ -165,7 +165,10 @@ impl Site {
             if let Some(reason) = &error
                 && error != last_error
             {
-                warn(format!("the tokens stay as they were: {reason}"));
+                warn(format!(
+                    "reloading the token file failed, so the previous tokens remain in use: \
+                     {reason}"
+                ));
             }
             last_error = error;
         }
@@ -225,7 +228,7 @@ impl Site {
     async fn call_api(&self, api: Api, caller: Caller, request: Request<Body>) -> Reply {
         let permissions = authorize(&self.config.access, caller, request.uri(), request.headers())?;
         let Some(streams) = self.streams.get() else {
-            return Err(HttpError::retry_later("the log is being opened: try again"));
+            return Err(HttpError::retry_later("the node is still opening its log: retry"));
         };
         let resources = &self.config.resources;
         let context = Context { streams, resources, permissions: &permissions, caller };
@@ -299,7 +302,7 @@ fn check_host_header(request: &Request<Body>) -> Result<(), HttpError> {
     let count = request.headers().get_all(HOST).iter().count();
     if request.version() == Version::HTTP_11 && count != 1 {
         return Err(HttpError::bad_request(format!(
-            "HTTP/1.1 needs the header `Host` once, and this request has it {count} times"
+            "the request has {count} `Host` headers, but HTTP/1.1 requires exactly one"
         )));
     }
     Ok(())
@@ -309,8 +312,8 @@ fn respond_with_file(request: &Request<Body>) -> Response<Body> {
     match page::File::at(request.uri().path()) {
         Some(file) => file.respond(request.method()),
         None => {
-            let message =
-                "there is nothing here: a stream is at /v1/stream/NAME, and /v1/streams lists all";
+            let message = "unknown path: the API is at /v1/streams, and /openapi.yaml describes \
+                it. Durable Streams clients use /v1/stream/NAME";
             HttpError::new(StatusCode::NOT_FOUND, message).into_response()
         }
     }

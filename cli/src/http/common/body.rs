@@ -135,12 +135,16 @@ impl Buffer {
 }
 
 fn too_long_error() -> HttpError {
-    let message = format!("a request has at most {BODY_BYTES_MAX} bytes");
+    let message = format!(
+        "the request body exceeds the limit of {BODY_BYTES_MAX} bytes: split it into several \
+         requests"
+    );
     HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message)
 }
 
 fn too_slow_error() -> HttpError {
-    let message = format!("the body did not come within {} s", BODY_TIME_MAX.as_secs());
+    let message =
+        format!("the request body was not received within {} s: retry", BODY_TIME_MAX.as_secs());
     HttpError::new(StatusCode::REQUEST_TIMEOUT, message)
 }
 
@@ -148,6 +152,8 @@ fn too_slow_error() -> HttpError {
 fn read_error(error: &axum::Error) -> HttpError {
     match compression::find_member_limit_error(error) {
         Some(limit) => HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, limit.to_string()),
-        None => HttpError::bad_request(format!("the body is incomplete: {error}")),
+        None => {
+            HttpError::bad_request(format!("the request body is truncated or corrupt: {error}"))
+        }
     }
 }

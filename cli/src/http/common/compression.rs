@@ -44,8 +44,9 @@ pub(super) fn decompress(headers: &HeaderMap, body: Body) -> Result<Body, HttpEr
         "gzip" | "x-gzip" => Ok(Body::from_stream(gunzip(compressed))),
         "deflate" => Ok(Body::from_stream(ReaderStream::new(ZlibDecoder::new(compressed)))),
         _ => {
-            let message =
-                format!("content-encoding: {encoding:?} is none of gzip, deflate and identity");
+            let message = format!(
+                "content-encoding: {encoding:?} is not supported: use gzip, deflate or identity"
+            );
             let http_error = HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message);
             Err(http_error.with_header("accept-encoding", "gzip, deflate"))
         }

@@ -55,8 +55,8 @@ impl HttpError {
     /// A precondition of the request has failed (412).
     pub(in crate::http) fn condition_failed(stream: &str) -> HttpError {
         let message = format!(
-            "the stream {stream:?} is not as the condition of the request says: look at it, then \
-             decide again"
+            "the precondition of the request failed for stream {stream:?}: read the stream's \
+             current state before you retry"
         );
         HttpError::new(StatusCode::PRECONDITION_FAILED, message)
     }
@@ -65,7 +65,7 @@ impl HttpError {
     /// if the request has stored nothing.
     pub(in crate::http) fn deleted_concurrently(stream: &str) -> HttpError {
         HttpError::retry_later(format!(
-            "the stream {stream:?} was deleted during this request: try again"
+            "the stream {stream:?} was deleted during this request: retry"
         ))
     }
 

@@ -14,10 +14,12 @@ pub(in crate::http) fn header<'a>(
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     let Ok(text) = value.to_str() else {
-        return Err(HttpError::bad_request(format!("{name}: use ASCII text")));
+        return Err(HttpError::bad_request(format!(
+            "{name}: the header contains characters that are not ASCII"
+        )));
     };
     if values.next().is_some() {
-        return Err(HttpError::bad_request(format!("{name}: the request has it more than once")));
+        return Err(HttpError::bad_request(format!("{name}: the header occurs more than once")));
     }
     Ok(Some(text))
 }

@@ -80,8 +80,8 @@ pub(crate) fn raise_open_files() -> Option<String> {
         return None;
     }
     Some(format!(
-        "this process may open {files} files, which limits connections over HTTP to {}: raise the \
-         hard limit of open files",
+        "the limit on open files is {files}, which allows only {} HTTP connections: raise the hard \
+         limit (ulimit -Hn, or LimitNOFILE in systemd)",
         Limits::default().connections
     ))
 }

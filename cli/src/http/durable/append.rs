@@ -79,12 +79,16 @@ fn split_into_records<'a>(
         if options.closes_stream {
             return Ok(Vec::new());
         }
-        let message = "the body is empty: send at least one byte, or close the stream";
+        let message = "the request body is empty: send at least one byte, or close the stream";
         return Err(HttpError::bad_request(message));
     }
 
     let content_type = match options.content_type {
-        None | Some("") => return Err(HttpError::bad_request("content-type: it is missing")),
+        None | Some("") => {
+            return Err(HttpError::bad_request(
+                "content-type: the header is missing: send the stream's content type",
+            ));
+        }
         Some(content_type) => content_type,
     };
     let records = messages::split(body, &StreamSettings::default().content_type(content_type))?;

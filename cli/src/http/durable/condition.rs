@@ -39,7 +39,7 @@ pub(super) fn is_conditional(headers: &HeaderMap) -> Result<bool, HttpError> {
     let has_etags = headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH);
     if !has_etags && headers.contains_key(IF_UNMODIFIED_SINCE) {
         return Err(HttpError::bad_request(
-            "if-unmodified-since: streams have no such time, send if-match with an ETag",
+            "if-unmodified-since: the header is not supported: send if-match with an ETag",
         ));
     }
     Ok(has_etags)

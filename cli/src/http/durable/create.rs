@@ -65,7 +65,10 @@ pub(super) async fn put(context: &Context<'_>, name: &str, request: Request<Body
                 return Err(HttpError::condition_failed(&info.name));
             }
             if let Some(property) = configuration.first_difference(&info) {
-                let message = format!("the stream {:?} exists with another {property}", info.name);
+                let message = format!(
+                    "the stream {:?} already exists with a different {property}",
+                    info.name
+                );
                 return Err(HttpError::new(StatusCode::CONFLICT, message));
             }
             Ok(configuration.to_response(StatusCode::OK, Offset::end_of(streams, &info)))

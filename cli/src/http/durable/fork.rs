@@ -40,7 +40,9 @@ impl Fork {
         let sub_offset = headers::number(headers, "stream-fork-sub-offset")?;
         let Some(path) = header(headers, "stream-forked-from")? else {
             if offset.is_some() || sub_offset.is_some() {
-                return Err(HttpError::bad_request("stream-fork-offset needs stream-forked-from"));
+                return Err(HttpError::bad_request(
+                    "the header stream-forked-from is missing, but the request has a fork offset",
+                ));
             }
             return Ok(None);
         };
@@ -74,7 +76,10 @@ impl Fork {
         let source = &self.source.settings;
         let content_type = content_type_of(source);
         if requested.content_type.as_ref().is_some_and(|requested| !source.has_type(requested)) {
-            let message = format!("the source of the fork has the content type {content_type}");
+            let message = format!(
+                "the content type differs from that of the source stream, {content_type}: omit \
+                 the header content-type"
+            );
             return Err(HttpError::new(StatusCode::CONFLICT, message));
         }
 
@@ -112,7 +117,7 @@ impl Fork {
 async fn look_up_source(context: &Context<'_>, path: &str) -> Result<StreamInfo, HttpError> {
     let Some(name) = stream_name(path) else {
         return Err(HttpError::bad_request(format!(
-            "stream-forked-from: {path:?} is no path like {PATH_PREFIX}NAME"
+            "stream-forked-from: {path:?} is not a path of the form {PATH_PREFIX}NAME"
         )));
     };
     context.permissions.check(Permission::Read, &name)?;
@@ -140,12 +145,16 @@ async fn sequence_at(
             // `verify` returns `None` if the offset does not belong to the source.
             let is_trimmed = offset.sequence() < source.sequences.start;
             if is_trimmed || offset.verify(streams, source).await?.is_none() {
-                let message = "stream-fork-offset: the source does not have this offset";
+                let message = format!(
+                    "stream-fork-offset: the source stream does not contain the offset {offset}"
+                );
                 return Err(HttpError::bad_request(message));
             }
             Ok(offset.sequence())
         }
-        None => Err(HttpError::bad_request("stream-fork-offset: it is none that this server gave")),
+        None => Err(HttpError::bad_request(format!(
+            "stream-fork-offset: {offset:?} was not issued by this server"
+        ))),
     }
 }
 
@@ -191,7 +200,7 @@ fn check_in_bounds(source: &StreamInfo, point: Point) -> Result<Point, HttpError
 }
 
 fn past_the_end_error() -> HttpError {
-    HttpError::bad_request("stream-fork-sub-offset: it is behind the end of the source")
+    HttpError::bad_request("stream-fork-sub-offset: the value is past the end of the source stream")
 }
 
 /// Moves a point forward by a number of bytes, record by record.

@@ -62,7 +62,7 @@ pub(super) fn number(headers: &HeaderMap, name: &'static str) -> Result<Option<u
             Ok(Some(number))
         }
         _ => Err(HttpError::bad_request(format!(
-            "{name}: {text:?} is no whole number from 0 to {NUMBER_MAX}"
+            "{name}: {text:?} is not an integer from 0 to {NUMBER_MAX}"
         ))),
     }
 }
@@ -81,7 +81,7 @@ pub(super) fn ack(headers: &HeaderMap) -> Result<Ack, HttpError> {
         }
     }
     Err(HttpError::bad_request(format!(
-        "cairnlog-ack: {text:?} is none of buffered, local, quorum and all"
+        "cairnlog-ack: {text:?} is not an ack level: use buffered, local, quorum or all"
     )))
 }
 
@@ -101,10 +101,11 @@ pub(super) fn producer(headers: &HeaderMap) -> Result<Option<Producer<'_>>, Http
     let number = number(headers, "producer-seq")?;
     match (id, epoch, number) {
         (None, None, None) => Ok(None),
-        (Some(""), ..) => Err(HttpError::bad_request("producer-id: it is empty")),
+        (Some(""), ..) => Err(HttpError::bad_request("producer-id: the header is empty")),
         (Some(id), Some(epoch), Some(number)) => Ok(Some(Producer { id, epoch, number })),
         _ => Err(HttpError::bad_request(
-            "producer-id, producer-epoch and producer-seq belong together",
+            "the request has only some of the headers producer-id, producer-epoch and \
+             producer-seq: send all three",
         )),
     }
 }
@@ -123,9 +124,9 @@ pub(super) fn settings(headers: &HeaderMap) -> Result<StreamSettings, HttpError>
         // The log does not support a TTL of 0, so it is rounded up to one second.
         (Some(seconds), None) => Ok(settings.expire_idle_seconds(seconds.max(1))),
         (None, Some(text)) => Ok(settings.expire_at_ms(parse_expiry_ms(text)?)),
-        (Some(_), Some(_)) => {
-            Err(HttpError::bad_request("stream-ttl and stream-expires-at exclude each other"))
-        }
+        (Some(_), Some(_)) => Err(HttpError::bad_request(
+            "the request has both stream-ttl and stream-expires-at: send only one",
+        )),
     }
 }
 
@@ -134,7 +135,8 @@ pub(super) fn settings(headers: &HeaderMap) -> Result<StreamSettings, HttpError>
 fn parse_expiry_ms(text: &str) -> Result<u64, HttpError> {
     let time = DateTime::parse_from_rfc3339(text.trim()).map_err(|error| {
         HttpError::bad_request(format!(
-            "stream-expires-at: {text:?} is no time like 2027-01-31T23:59:59Z: {error}"
+            "stream-expires-at: {text:?} is not an RFC 3339 timestamp such as \
+             2027-01-31T23:59:59Z: {error}"
         ))
     })?;
     Ok(u64::try_from(time.timestamp_millis()).unwrap_or(0).max(1))

@@ -51,7 +51,10 @@ fn check_element_count(array: &[u8]) -> Result<(), HttpError> {
     }
     let count = serde_json::from_slice::<Vec<IgnoredAny>>(array).map_err(invalid_json_error)?.len();
     if count > RECORDS_MAX {
-        let message = format!("a request has at most {RECORDS_MAX} messages, this one has {count}");
+        let message = format!(
+            "the array has {count} messages, and exceeds the limit of {RECORDS_MAX}: split it into \
+             several requests"
+        );
         return Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
     }
     Ok(())
@@ -61,7 +64,7 @@ fn invalid_json_error(error: serde_json::Error) -> HttpError {
     let reason = error.to_string();
     let has_several_values = reason.starts_with("trailing characters");
     let advice = if has_several_values { ". For several messages, send an array" } else { "" };
-    HttpError::bad_request(format!("the body is no JSON: {reason}{advice}"))
+    HttpError::bad_request(format!("the request body is not valid JSON: {reason}{advice}"))
 }
 
 #[cfg(test)]

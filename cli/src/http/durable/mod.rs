@@ -53,13 +53,13 @@ fn stream_name(path: &str) -> Option<String> {
 /// Dispatches a request by its method.
 pub(super) async fn respond(context: &Context<'_>, request: Request<Body>) -> Reply {
     let Some(name) = stream_name(request.uri().path()) else {
-        let message = "the name of the stream is empty, or no UTF-8 text";
+        let message = "the stream name is empty, or is not valid percent-encoded UTF-8";
         return Err(HttpError::bad_request(message));
     };
     // The protocol reserves these names for its subscription API.
     if name == "__ds" || name.starts_with("__ds/") {
-        let message =
-            "this server has no subscriptions: names that begin with __ds are reserved for them";
+        let message = "subscriptions are not supported, and the path __ds is reserved for them: \
+            use another stream name";
         return Err(HttpError::new(StatusCode::NOT_IMPLEMENTED, message));
     }
 
@@ -88,8 +88,11 @@ async fn delete(context: &Context<'_>, name: &str, headers: &HeaderMap) -> Reply
 }
 
 fn method_not_allowed() -> HttpError {
-    HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "use GET, HEAD, POST, PUT or DELETE")
-        .with_header("allow", "GET, HEAD, POST, PUT, DELETE, OPTIONS")
+    HttpError::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method not allowed: use GET, HEAD, POST, PUT or DELETE",
+    )
+    .with_header("allow", "GET, HEAD, POST, PUT, DELETE, OPTIONS")
 }
 
 /// Points to the S2 API if the client has probably left out the `s` of `/v1/streams/`.
@@ -98,7 +101,6 @@ fn with_s2_path_hint(http_error: HttpError, name: &str) -> HttpError {
     if http_error.status() != StatusCode::NOT_FOUND || !looks_like_s2 {
         return http_error;
     }
-    http_error.with_hint(
-        "Records with numbers are at /v1/streams/NAME/records, with / in the name as %2F",
-    )
+    http_error
+        .with_hint("Did you mean /v1/streams/NAME/records? Encode each / in the name as %2F there")
 }

@@ -29,18 +29,27 @@ impl Query {
         for (name, text) in query_pairs(uri) {
             match name.as_str() {
                 "offset" => match Start::parse(&text) {
-                    Some(start) if query.start.is_none() => query.start = Some(start),
-                    // The offset is malformed, or the query contains more than one offset.
-                    _ => {
+                    Some(_) if query.start.is_some() => {
+                        return Err(HttpError::bad_request(
+                            "offset: the parameter occurs more than once",
+                        ));
+                    }
+                    Some(start) => query.start = Some(start),
+                    None => {
                         return Err(HttpError::bad_request(format!(
-                            "offset: {text:?} is none that this server gave, nor -1 or now"
+                            "offset: {text:?} was not issued by this server: use -1, now, or the \
+                             Stream-Next-Offset of a response"
                         )));
                     }
                 },
                 "live" => match text.as_str() {
                     "long-poll" => query.live = Some(LiveMode::LongPoll),
                     "sse" => query.live = Some(LiveMode::Events),
-                    _ => return Err(HttpError::bad_request("live: use long-poll or sse")),
+                    _ => {
+                        return Err(HttpError::bad_request(format!(
+                            "live: {text:?} is not supported: use long-poll or sse"
+                        )));
+                    }
                 },
                 // This server issues only numeric cursors, so any other cursor is ignored.
                 "cursor" => query.cursor = text.parse().ok(),
@@ -49,7 +58,9 @@ impl Query {
         }
 
         if query.live.is_some() && query.start.is_none() {
-            return Err(HttpError::bad_request("live: it needs an offset"));
+            return Err(HttpError::bad_request(
+                "the query has `live` but no `offset`: add offset=-1 or offset=now",
+            ));
         }
         Ok(query)
     }

@@ -104,7 +104,7 @@ fn resume_position(headers: &HeaderMap, query: &Query) -> Result<Option<Start>, 
     match Start::parse(id) {
         Some(start) => Ok(Some(start)),
         None => Err(HttpError::bad_request(format!(
-            "last-event-id: {id:?} is none that this server gave"
+            "last-event-id: {id:?} was not issued by this server"
         ))),
     }
 }
@@ -121,11 +121,15 @@ async fn resolve_start(
         Start::Beginning if !info.sequences.is_empty() => Ok(Offset::first(first)),
         Start::Beginning | Start::Now => Ok(Offset::end_of(streams, info)),
         Start::At(offset) if offset.sequence() < first => {
-            let message = format!("the records before number {first} were removed: read from -1");
+            let message = format!(
+                "the records at this offset were deleted, and the stream now begins at record \
+                 {first}: read from offset=-1"
+            );
             Err(HttpError::new(StatusCode::GONE, message))
         }
         Start::At(offset) => offset.verify(streams, info).await?.ok_or_else(|| {
-            let message = "the stream no longer has the records before this offset: read from -1";
+            let message = "the offset does not match the stream, which may have been recreated, \
+                rolled back or restored: read from offset=-1";
             HttpError::new(StatusCode::GONE, message)
         }),
     }

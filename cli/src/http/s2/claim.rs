@@ -65,7 +65,8 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
         }
         _ => {
             return Err(HttpError::invalid(
-                "use one of stream, prefix and renew. The prefix \"\" stands for all streams",
+                "the request does not have exactly one of the fields stream, prefix and renew: to \
+                 claim from all streams, send the prefix \"\"",
             ));
         }
     };
@@ -84,7 +85,7 @@ impl ClaimRequest {
         let seconds = self.seconds.unwrap_or(DEFAULT_CLAIM_SECONDS);
         check_range("seconds", seconds, 1..=CLAIM_SECONDS_MAX)?;
         if self.consumer.is_empty() {
-            return Err(HttpError::invalid("consumer: it is missing"));
+            return Err(HttpError::invalid("consumer: the field is missing or empty"));
         }
         let limit = self.limit.unwrap_or(CLAIM_RECORDS_MAX);
         check_range("limit", limit, 1..=CLAIM_RECORDS_MAX)?;
@@ -100,7 +101,7 @@ fn check_range(field: &str, value: u64, range: RangeInclusive<u64>) -> Result<()
         return Ok(());
     }
     let (min, max) = range.into_inner();
-    Err(HttpError::invalid(format!("{field}: {value} is not from {min} to {max}")))
+    Err(HttpError::invalid(format!("{field}: {value} is outside the range {min} to {max}")))
 }
 
 async fn renew(context: &Context<'_>, claim: &Claim, seconds: Option<u64>) -> Reply {
@@ -111,7 +112,8 @@ async fn renew(context: &Context<'_>, claim: &Claim, seconds: Option<u64>) -> Re
         return Ok(response::json(StatusCode::OK, NO_RECORDS));
     }
 
-    let message = "the records were committed, or another worker has claimed them: claim again";
+    let message = "the claim was lost, because its records were committed or another worker has \
+        claimed them: claim again";
     let json = json!({"stream": claim.stream, "code": "invalid", "message": message});
     Err(HttpError::new(StatusCode::PRECONDITION_FAILED, message).with_json(json))
 }

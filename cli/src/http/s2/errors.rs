@@ -16,7 +16,7 @@ pub(super) fn unknown_path(message: &str) -> HttpError {
 }
 
 pub(super) fn method_not_allowed(allowed: &'static str) -> HttpError {
-    HttpError::new(StatusCode::METHOD_NOT_ALLOWED, format!("use {allowed}"))
+    HttpError::new(StatusCode::METHOD_NOT_ALLOWED, format!("method not allowed: use {allowed}"))
         .with_header("allow", allowed)
 }
 

@@ -94,13 +94,14 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
         "/v1/log/append" => append::to_several_streams(context, request).await,
         "/v1/log/claim" => Box::pin(claim::post(context, request)).await,
         "/v1/log/records" => Box::pin(prefix::get(context, request)).await,
-        _ if path.starts_with(LOG_PATH) => Err(unknown_path(
-            "there is nothing here: use /v1/log/append, /v1/log/claim or /v1/log/records",
-        )),
+        _ if path.starts_with(LOG_PATH) => {
+            Err(unknown_path("unknown path: use /v1/log/append, /v1/log/claim or /v1/log/records"))
+        }
         // Only `ACCOUNT_PATHS` remain, because the caller has checked `handles_path`.
         _ => Err(HttpError::new(
             StatusCode::NOT_IMPLEMENTED,
-            "this server has no accounts: basins are folders of names, and need no creation",
+            "the account API of S2 is not supported: a basin is a prefix of stream names here, and \
+             does not have to be created",
         )),
     }
 }
@@ -115,7 +116,10 @@ fn stream_to_append_to<'a>(method: &Method, rest: &'a str) -> Option<&'a str> {
 fn full_name(basin: &Basin, encoded_name: &str) -> Result<String, HttpError> {
     match percent_decode(encoded_name) {
         Some(name) => Ok(basin.full_name(name)),
-        None => Err(HttpError::bad_request("the name is no UTF-8 text").with_code("bad_path")),
+        None => Err(HttpError::bad_request(format!(
+            "the stream name {encoded_name:?} is not valid percent-encoded UTF-8"
+        ))
+        .with_code("bad_path")),
     }
 }
 
@@ -143,8 +147,8 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
         ([], Method::PATCH) => streams::reconfigure(context, &name, request).await,
         ([], Method::DELETE) => streams::delete(context, &name).await,
         ([], _) => {
-            let message = "use GET, PUT, PATCH or DELETE. To append, use /v1/streams/NAME/records \
-                with JSON, or /v1/stream/NAME";
+            let message = "method not allowed: use GET, PUT, PATCH or DELETE. To append, POST to \
+                /v1/streams/NAME/records, or to /v1/stream/NAME for Durable Streams";
             let http_error = HttpError::new(StatusCode::METHOD_NOT_ALLOWED, message);
             Err(http_error.with_header("allow", "GET, HEAD, PUT, PATCH, DELETE"))
         }
@@ -156,8 +160,8 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
         (["records", "tail"], Method::GET) => read::get_tail(context, &name).await,
         (["records", "tail"], _) => Err(method_not_allowed("GET, HEAD")),
         _ => Err(unknown_path(
-            "there is nothing here: use /v1/streams/NAME or /v1/streams/NAME/records, with / in \
-             the name as %2F. /v1/stream/NAME takes names as they are, and speaks Durable Streams",
+            "unknown path: use /v1/streams/NAME or /v1/streams/NAME/records, and encode each / in \
+             the name as %2F. Durable Streams clients use /v1/stream/NAME",
         )),
     }
 }

@@ -37,7 +37,7 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
     fields.finish()?;
     let Some(prefix) = prefix else {
         return Err(HttpError::invalid(
-            "prefix: it is missing. An empty one stands for all streams",
+            "the query parameter `prefix` is missing: send an empty prefix to read all streams",
         ));
     };
     context.permissions.check(Permission::Read, &prefix)?;
@@ -52,8 +52,8 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
     let format = Format::of(headers)?;
 
     let Some(reader) = context.streams.open_prefix(&prefix, position).await? else {
-        let message = "records behind this place were removed, by retention, rollback or restore: \
-            read without `after`";
+        let message = "records after this cursor were deleted by retention, a rollback or a \
+            restore: omit `after` to read from the oldest record";
         return Err(HttpError::new(StatusCode::GONE, message));
     };
     let read = PrefixRead {
@@ -150,7 +150,8 @@ fn decode_position(text: &str) -> Result<PrefixPosition, HttpError> {
     if text.is_empty() {
         return Ok(PrefixPosition::default());
     }
-    let invalid = || HttpError::invalid(format!("after: {text:?} is none that this server gave"));
+    let invalid =
+        || HttpError::invalid(format!("after: the cursor {text:?} was not issued by this server"));
     let json = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid())?;
     serde_json::from_slice(&json).map_err(|_| invalid())
 }

@@ -62,9 +62,9 @@ impl Format {
         match header(headers, "s2-format")? {
             None | Some("raw") => Ok(Format::Text),
             Some("base64") => Ok(Format::Base64),
-            Some(other) => {
-                Err(HttpError::invalid(format!("s2-format: {other:?} is neither raw nor base64")))
-            }
+            Some(other) => Err(HttpError::invalid(format!(
+                "s2-format: {other:?} is not supported: use raw or base64"
+            ))),
         }
     }
 
@@ -72,9 +72,9 @@ impl Format {
     pub(super) fn decode(self, body: String) -> Result<Vec<u8>, HttpError> {
         match self {
             Format::Text => Ok(body.into_bytes()),
-            Format::Base64 => BASE64_STANDARD
-                .decode(body)
-                .map_err(|error| HttpError::invalid(format!("body: it is no base64: {error}"))),
+            Format::Base64 => BASE64_STANDARD.decode(body).map_err(|error| {
+                HttpError::invalid(format!("body: the value is not valid base64: {error}"))
+            }),
         }
     }
 

@@ -50,8 +50,8 @@ pub(super) fn check_no_unsupported_options(request: &Request<Body>) -> Result<()
 
 fn unsupported_option(name: &str) -> HttpError {
     HttpError::invalid(format!(
-        "{name}: this route supports no such header or query: use match_seq_num in the body of an \
-         append, or /v1/stream/NAME"
+        "{name}: this header or query parameter is not supported on this route: for a conditional \
+         append, send match_seq_num in the body. Durable Streams clients use /v1/stream/NAME"
     ))
 }
 
@@ -61,8 +61,7 @@ pub(super) fn check_media_types(headers: &HeaderMap) -> Result<(), HttpError> {
     if let Some(session) =
         media_types(headers, CONTENT_TYPE).find(|media_type| media_type.starts_with("s2s/"))
     {
-        let message =
-            format!("content-type: sessions in frames ({session}) are not supported: use JSON");
+        let message = format!("content-type: S2 sessions ({session}) are not supported: use JSON");
         return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
 
@@ -102,7 +101,9 @@ pub(super) fn check_log_route(
     method: &'static str,
 ) -> Result<(), HttpError> {
     if !Basin::of(request.headers())?.prefix.is_empty() {
-        return Err(HttpError::invalid("s2-basin: this route takes full names of streams"));
+        return Err(HttpError::invalid(
+            "s2-basin: the header is not supported on /v1/log routes: send full stream names",
+        ));
     }
     if request.method() != method {
         return Err(method_not_allowed(method));
@@ -120,7 +121,7 @@ impl Basin {
     pub(super) fn of(headers: &HeaderMap) -> Result<Basin, HttpError> {
         let prefix = match header(headers, "s2-basin")? {
             None | Some(ROOT_BASIN) => String::new(),
-            Some("") => return Err(HttpError::invalid("s2-basin: it is empty")),
+            Some("") => return Err(HttpError::invalid("s2-basin: the header is empty")),
             Some(name) => format!("{}/", name.trim_end_matches('/')),
         };
         Ok(Basin { prefix })
@@ -155,7 +156,7 @@ pub(super) async fn json_body<T: DeserializeOwned>(
     let (head, body) = request.into_parts();
     let content_type = header(&head.headers, "content-type")?.unwrap_or_default();
     if content_type.contains("proto") {
-        let message = format!("{content_type} is not supported: send JSON");
+        let message = format!("content-type: {content_type} is not supported: send JSON");
         return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
 
@@ -169,7 +170,7 @@ pub(super) async fn json_body<T: DeserializeOwned>(
         Ok(value) => Ok(JsonBody { value: Some(value), received }),
         Err(error) if error.is_data() => Err(HttpError::invalid(error.to_string())),
         Err(error) => {
-            Err(HttpError::bad_request(format!("the body is no JSON: {error}"))
+            Err(HttpError::bad_request(format!("the request body is not valid JSON: {error}"))
                 .with_code("bad_json"))
         }
     }
@@ -191,14 +192,16 @@ impl QueryFields {
         let Some(text) = self.take_text(name) else { return Ok(None) };
         match text.parse() {
             Ok(number) => Ok(Some(number)),
-            Err(_) => Err(HttpError::bad_request(format!("{name}: {text:?} is no whole number"))),
+            Err(_) => Err(HttpError::bad_request(format!(
+                "{name}: {text:?} is not an unsigned 64-bit integer"
+            ))),
         }
     }
 
     /// Rejects any unconsumed parameter, so that a misspelt condition is not ignored.
     pub(super) fn finish(self) -> Result<(), HttpError> {
         match self.0.keys().next() {
-            Some(name) => Err(HttpError::invalid(format!("{name:?} is unknown here"))),
+            Some(name) => Err(HttpError::invalid(format!("unknown query parameter {name:?}"))),
             None => Ok(()),
         }
     }

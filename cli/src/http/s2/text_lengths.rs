@@ -64,8 +64,9 @@ fn too_long_error(field: Option<String>, string: &[u8]) -> HttpError {
     let start = String::from_utf8_lossy(&string[1..QUOTED_BYTES]);
     let bytes_without_quotes = string.len() - 2;
     HttpError::invalid(format!(
-        "{field}the text that begins with {start:?} has {bytes_without_quotes} bytes: a name has \
-         at most 1024 bytes, and only the body of a record more than {STRING_BYTES_MAX}"
+        "{field}the string that begins with {start:?} has {bytes_without_quotes} bytes, and is too \
+         long: the limit is 1024 bytes for names, and {STRING_BYTES_MAX} for other strings except \
+         record bodies"
     ))
 }
 

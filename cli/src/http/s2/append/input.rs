@@ -1,5 +1,4 @@
-//! The JSON bodies of appends in the S2 API. serde puts the names of these types into error
-//! responses, so renaming a type changes the API.
+//! The JSON bodies of appends in the S2 API.
 //!
 //! An append to several streams consists of one *part* for each stream. Besides adding records, a
 //! part can commit the position of a consumer. A worker uses this to store its results atomically
@@ -20,7 +19,7 @@ use crate::http::s2::records::Format;
 
 /// An append to one stream.
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "an object with the field `records`")]
 pub(super) struct Input {
     #[serde(deserialize_with = "deserialize_records::<_, BATCH_RECORDS_MAX>")]
     pub(super) records: Vec<Record>,
@@ -35,7 +34,7 @@ pub(super) struct Parts(#[serde(deserialize_with = "deserialize_parts")] pub(sup
 
 /// The part of a multi-stream append that applies to one stream.
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "an object with the field `stream`")]
 pub(super) struct Part {
     pub(super) stream: String,
     /// Creates the stream if it does not exist.
@@ -78,7 +77,7 @@ pub(super) fn decode(records: Vec<Record>, format: Format) -> Result<Vec<Vec<u8>
             return Err(unsupported_field_error(index, "headers"));
         }
         if record.timestamp.is_some() {
-            return Err(unsupported_field_error(index, "a timestamp of the client"));
+            return Err(unsupported_field_error(index, "client timestamps"));
         }
         contents.push(format.decode(record.body)?);
     }
@@ -87,7 +86,7 @@ pub(super) fn decode(records: Vec<Record>, format: Format) -> Result<Vec<Vec<u8>
 
 fn unsupported_field_error(index: usize, field: &str) -> HttpError {
     HttpError::invalid(format!(
-        "record {index}: this server cannot store {field}: put it into the body"
+        "record {index}: {field} are not supported: put the data into the record's body"
     ))
 }
 
@@ -99,7 +98,7 @@ fn deserialize_body<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String
         type Value = String;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a text as body: send other values as JSON in a text")
+            f.write_str("a string as the record's body: serialize other values to a JSON string")
         }
 
         fn visit_str<E>(self, text: &str) -> Result<String, E> {
@@ -115,7 +114,8 @@ fn deserialize_records<'de, D: Deserializer<'de>, const LIMIT: usize>(
 ) -> Result<Vec<Record>, D::Error> {
     deserializer.deserialize_seq(BoundedList {
         limit: LIMIT,
-        description: "records",
+        items: "records",
+        limited: "records",
         count_records: |_| 1,
     })
 }
@@ -123,7 +123,8 @@ fn deserialize_records<'de, D: Deserializer<'de>, const LIMIT: usize>(
 fn deserialize_parts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Part>, D::Error> {
     deserializer.deserialize_seq(BoundedList {
         limit: RECORDS_MAX,
-        description: "parts, and as many records",
+        items: "parts, one for each stream",
+        limited: "parts or records",
         count_records: |part: &Part| part.records.len(),
     })
 }
@@ -131,8 +132,10 @@ fn deserialize_parts<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<P
 /// Parses a list, and fails as soon as its items, or the records in them, exceed the limit.
 struct BoundedList<T> {
     limit: usize,
-    /// Completes two error messages: "a list of ..." and "an append has at most N ...".
-    description: &'static str,
+    /// What the list contains, for error messages.
+    items: &'static str,
+    /// What the limit applies to, for error messages.
+    limited: &'static str,
     /// Returns the number of records in one item.
     count_records: fn(&T) -> usize,
 }
@@ -141,7 +144,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedList<T> {
     type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a list of {}", self.description)
+        write!(f, "an array of {}", self.items)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Vec<T>, A::Error> {
@@ -151,7 +154,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedList<T> {
             records += (self.count_records)(&item);
             items.push(item);
             if items.len() > self.limit || records > self.limit {
-                let message = format!("an append has at most {} {}", self.limit, self.description);
+                let message =
+                    format!("the append exceeds the limit of {} {}", self.limit, self.limited);
                 return Err(A::Error::custom(message));
             }
         }

@@ -2,7 +2,7 @@
 //! append consists of one *part* for each stream, and a part can also commit the position of a
 //! consumer.
 //!
-//! Bounds: as in S2, an append to one stream is limited to [`BATCH_RECORDS_MAX`] records and
+//! Bounds: as in S2, an append to one stream is limited to `BATCH_RECORDS_MAX` records and
 //! [`BATCH_BYTES_MAX`] bytes. An append to several streams is subject only to the general request
 //! limits. The limit on the number of records also applies to the number of parts.
 
@@ -17,10 +17,10 @@ use cairnlog_replication::frontend::{Permission, Permissions};
 use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError, StreamSettings};
 
 use self::input::{Input, Part, Parts};
+use super::BATCH_BYTES_MAX;
 use super::errors::error_json;
 use super::records::{Format, RECORD_OVERHEAD_BYTES};
 use super::request::{JsonBody, check_log_route, json_body};
-use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::http::common::{Context, HttpError, Reply, response};
 
 pub(super) async fn to_one_stream(
@@ -34,11 +34,13 @@ pub(super) async fn to_one_stream(
     let JsonBody { value, received: _received } = json_body(context, request).await?;
     let Some(Input { records, match_seq_num, fencing_token }) = value else {
         return Err(HttpError::invalid(
-            "the body is empty: send {\"records\": [{\"body\": TEXT}]}",
+            "the request body is empty: send {\"records\": [{\"body\": TEXT}]}",
         ));
     };
     if fencing_token.is_some() {
-        return Err(HttpError::invalid("fencing_token: it is not supported: use match_seq_num"));
+        return Err(HttpError::invalid(
+            "fencing_token: fencing tokens are not supported: use match_seq_num",
+        ));
     }
     let records = input::decode(records, format)?;
     check_batch_size(&records)?;
@@ -55,14 +57,16 @@ pub(super) async fn to_one_stream(
 /// Rejects a batch that is empty or too large. The parser has already limited the number of
 /// records.
 fn check_batch_size(records: &[Vec<u8>]) -> Result<(), HttpError> {
-    let count = records.len();
+    if records.is_empty() {
+        return Err(HttpError::invalid("records: the array is empty: send at least one record"));
+    }
     let bytes: usize = records.iter().map(|record| record.len() + RECORD_OVERHEAD_BYTES).sum();
-    if count > 0 && bytes <= BATCH_BYTES_MAX {
+    if bytes <= BATCH_BYTES_MAX {
         return Ok(());
     }
     Err(HttpError::invalid(format!(
-        "an append has 1 to {BATCH_RECORDS_MAX} records and at most {BATCH_BYTES_MAX} bytes, with \
-         {RECORD_OVERHEAD_BYTES} for each record: this one has {count} and {bytes}"
+        "the append has {bytes} bytes, including {RECORD_OVERHEAD_BYTES} for each record, and \
+         exceeds the limit of {BATCH_BYTES_MAX}: split it, or use /v1/log/append"
     )))
 }
 
@@ -74,7 +78,7 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
     let mut parts = match value {
         Some(Parts(parts)) if !parts.is_empty() => parts,
         _ => {
-            let message = "the body is empty: send a list of parts, one for each stream";
+            let message = "the request body is empty: send an array with one part for each stream";
             return Err(HttpError::invalid(message));
         }
     };
@@ -123,11 +127,19 @@ fn build_append<'a>(
             permissions.check(Permission::Read, stream)?;
             append = append.committing_from(consumer, from..to);
         }
-        _ => return Err(HttpError::invalid("consumer, from and to belong together")),
+        _ => {
+            return Err(HttpError::invalid(format!(
+                "the part for stream {stream:?} has only some of the fields `consumer`, `from` and \
+                 `to`: send all three to commit a consumer offset"
+            )));
+        }
     }
 
     if !needs_append_permission && !part.create {
-        return Err(HttpError::invalid(format!("the part for the stream {stream:?} does nothing")));
+        return Err(HttpError::invalid(format!(
+            "the part for stream {stream:?} has no effect: add records, create, match_seq_num or a \
+             consumer offset"
+        )));
     }
     Ok(append)
 }

@@ -109,13 +109,13 @@ impl EventId {
             Some(text) => text,
         };
         let Some(id) = EventId::parse(text) else {
-            let message = format!("last-event-id: {text:?} is none that this server gave");
+            let message = format!("last-event-id: {text:?} was not issued by this server");
             return Err(HttpError::invalid(message));
         };
         if id.stream_id != info.id.get() {
             let message = format!(
-                "the stream of the event {text} was deleted, and {:?} is a new one: read from \
-                 seq_num=0",
+                "the stream {:?} was deleted and recreated after the event {text}: read from \
+                 seq_num=0, without Last-Event-ID",
                 info.name
             );
             return Err(HttpError::new(StatusCode::GONE, message).with_code("stream_not_found"));

@@ -59,8 +59,9 @@ pub(super) async fn get_tail(context: &Context<'_>, name: &str) -> Reply {
 fn record_too_long(stream: &str, sequence: u64, bytes: usize) -> HttpError {
     let next_sequence = sequence + 1;
     let message = format!(
-        "record {sequence} has {bytes} bytes, and this route returns at most {RECORD_BYTES_MAX}: \
-         read it at /v1/stream/{stream}, and go on here with seq_num={next_sequence}"
+        "record {sequence} has {bytes} bytes, and exceeds this route's limit of \
+         {RECORD_BYTES_MAX}: read it at /v1/stream/{stream}, or skip it with \
+         seq_num={next_sequence}"
     );
     let json = json!({"code": "invalid", "message": message, "next_seq_num": next_sequence});
     HttpError::invalid(message).with_json(json)

@@ -46,14 +46,19 @@ impl Query {
             (Some(sequence), None, None) => Start::Sequence(sequence),
             (None, Some(time_ms), None) => Start::Time(time_ms),
             (None, None, offset) => Start::TailOffset(offset.unwrap_or(0)),
-            _ => return Err(HttpError::invalid("use one of seq_num, timestamp and tail_offset")),
+            _ => {
+                return Err(HttpError::invalid(
+                    "the query has more than one of seq_num, timestamp and tail_offset: send only \
+                     one",
+                ));
+            }
         };
         if let Some(time_ms) = timestamp
             && let Some(until_ms) = until_ms
             && time_ms >= until_ms
         {
             return Err(HttpError::invalid(format!(
-                "timestamp: {time_ms} is not before until, {until_ms}"
+                "the time range is empty: timestamp={time_ms} is not before until={until_ms}"
             )));
         }
 

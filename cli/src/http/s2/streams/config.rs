@@ -66,7 +66,7 @@ impl Config {
         match self.retention_policy {
             None => Ok(settings),
             Some(Retention::Age(0)) => {
-                Err(HttpError::invalid("retention_policy: age: it is at least 1 s"))
+                Err(HttpError::invalid("retention_policy: age: 0 is below the minimum of 1 second"))
             }
             Some(Retention::Age(seconds)) => Ok(settings.retain_seconds(seconds)),
             Some(Retention::Infinite(_)) => Ok(settings.retain_seconds(None)),
@@ -78,12 +78,13 @@ impl Config {
             && (mode.as_ref().is_some_and(|mode| mode != "arrival") || *uncapped == Some(true))
         {
             return Err(HttpError::invalid(
-                "timestamping: this server stores the time of arrival: use the mode arrival",
+                "timestamping: client timestamps are not supported: use the mode arrival, without \
+                 uncapped",
             ));
         }
         if let Some(DeleteOnEmpty { min_age_secs: Some(1..) }) = self.delete_on_empty {
             return Err(HttpError::invalid(
-                "delete_on_empty: this server does not delete empty streams",
+                "delete_on_empty: deleting empty streams is not supported: omit the field",
             ));
         }
         Ok(())

@@ -124,7 +124,7 @@ pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Rep
 /// Creates a stream that must not exist yet.
 pub(super) async fn create(context: &Context<'_>, basin: &Basin, request: Request<Body>) -> Reply {
     let Some(Create { stream, config }) = json_body(context, request).await?.value else {
-        return Err(HttpError::invalid("the body is empty: send {\"stream\": NAME}"));
+        return Err(HttpError::invalid("the request body is empty: send {\"stream\": NAME}"));
     };
     let name = basin.full_name(stream);
     check_may_create(context, basin, &name)?;
@@ -203,7 +203,7 @@ fn check_may_create(context: &Context<'_>, basin: &Basin, name: &str) -> Result<
     let bytes = basin.relative_name(name).len();
     if !(1..=NAME_BYTES_MAX).contains(&bytes) {
         return Err(HttpError::invalid(format!(
-            "stream: the name has {bytes} bytes, and takes 1 to {NAME_BYTES_MAX}"
+            "stream: the name has {bytes} bytes, outside the range 1 to {NAME_BYTES_MAX}"
         )));
     }
     Ok(())
