@@ -182,6 +182,23 @@ fn what_cannot_be_stored_is_refused() {
     assert_eq!(get(&node, "basins").0, 501);
 }
 
+#[test]
+fn malformed_input_is_not_read_as_a_default() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let settings = json!({"retention_policy": {"age": 60}});
+    ask(&node, "PUT", "streams/a", settings.clone());
+    for path in ["streams?prefix=100%", "log/records?prefix=%ff", "streams/a/records?clamp=yes"] {
+        let (status, error) = get(&node, path);
+        assert_eq!((status, &error["code"]), (400, &json!("bad_query")), "{path}");
+    }
+    assert_eq!(get(&node, "streams/a/records?seq_num=9&clamp=True&count=0").0, 200);
+    assert_eq!(ask(&node, "PUT", "streams/a", json!([])).0, 422);
+    assert_eq!(ask(&node, "PATCH", "streams/a", json!([null])).0, 422);
+    assert_eq!(get(&node, "streams/a").1["retention_policy"], settings["retention_policy"]);
+    assert_eq!(ask(&node, "POST", "log/records?prefix=a", Value::Null).0, 405);
+}
+
 /// S2API-1.
 #[test]
 fn changes_refuse_conditions_of_the_other_door() {

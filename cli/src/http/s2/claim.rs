@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::WAIT_SECONDS_MAX;
+use super::json_object::Object;
 use super::records::{Format, JsonRecord};
 use super::request::{JsonBody, check_log_route, json_body};
 use crate::http::common::{Context, HttpError, Reply, response};
@@ -27,8 +28,7 @@ const NO_RECORDS: &str = r#"{"records":[]}"#;
 
 /// The body of a request. Exactly one of `stream`, `prefix` and `renew` must be set.
 #[derive(Debug, Default, Deserialize)]
-// serde puts the `expecting` text into error responses, so "struct Wanted" is part of the API.
-#[serde(default, deny_unknown_fields, expecting = "struct Wanted")]
+#[serde(default, deny_unknown_fields)]
 struct ClaimRequest {
     consumer: String,
     stream: Option<String>,
@@ -40,7 +40,7 @@ struct ClaimRequest {
     /// How many seconds to wait for records.
     wait: Option<u64>,
     /// An existing claim to renew or release.
-    renew: Option<Claim>,
+    renew: Option<Object<Claim>>,
 }
 
 pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply {
@@ -48,7 +48,7 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
     let format = Format::of(request.headers())?;
     // `_received` keeps the memory of the body reserved until this function returns.
     let JsonBody { value, received: _received } = json_body(context, request).await?;
-    let request: ClaimRequest = value.unwrap_or_default();
+    let Object(request): Object<ClaimRequest> = value.unwrap_or_default();
 
     let options = match (&request.stream, &request.prefix, &request.renew) {
         (Some(stream), None, None) => {
@@ -59,7 +59,7 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
             context.permissions.check_claim(prefix)?;
             ClaimOptions::of_folder(&request.consumer, prefix)
         }
-        (None, None, Some(claim)) => {
+        (None, None, Some(Object(claim))) => {
             context.permissions.check_claim(&claim.stream)?;
             return renew(context, claim, request.seconds).await;
         }

@@ -25,6 +25,7 @@
 mod append;
 mod claim;
 mod errors;
+mod json_object;
 mod prefix;
 mod read;
 mod records;
@@ -72,11 +73,9 @@ pub(super) fn handles_path(path: &str) -> bool {
 /// Appends are the most frequent requests. The futures of the other handlers are boxed, so that
 /// they do not enlarge this function's future.
 pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -> Reply {
-    match *request.method() {
-        Method::GET => {}
-        // HEAD is handled as GET, and the router strips the body from the response.
-        Method::HEAD => *request.method_mut() = Method::GET,
-        _ => check_no_unsupported_options(&request)?,
+    // HEAD is handled as GET, and the router strips the body from the response.
+    if request.method() == Method::HEAD {
+        *request.method_mut() = Method::GET;
     }
     check_media_types(request.headers())?;
 
@@ -145,7 +144,10 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
         ([], Method::GET) => streams::get_config(context, &name).await,
         ([], Method::PUT) => streams::create_or_update(context, &basin, &name, request).await,
         ([], Method::PATCH) => streams::reconfigure(context, &name, request).await,
-        ([], Method::DELETE) => streams::delete(context, &name).await,
+        ([], Method::DELETE) => {
+            check_no_unsupported_options(&request)?;
+            streams::delete(context, &name).await
+        }
         ([], _) => {
             let message = "method not allowed: use GET, PUT, PATCH or DELETE. To append, POST to \
                 /v1/streams/NAME/records, or to /v1/stream/NAME for Durable Streams";

@@ -30,7 +30,7 @@ use crate::http::common::{Context, HttpError, Reply, response};
 
 pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply {
     check_log_route(&request, "GET")?;
-    let mut fields = QueryFields::of(request.uri());
+    let mut fields = QueryFields::of(request.uri())?;
     let prefix = fields.take_text("prefix");
     let after = fields.take_text("after").unwrap_or_default();
     let wait_seconds = fields.take_number("wait")?.unwrap_or(0);

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::errors::method_not_allowed;
 use super::text_lengths;
 use crate::http::common::body::{self, ReceivedBody};
-use crate::http::common::request::{header, query_pairs};
+use crate::http::common::request::{header, percent_decode, query_pairs};
 use crate::http::common::response::EVENT_STREAM;
 use crate::http::common::{Context, HttpError};
 
@@ -148,11 +148,13 @@ pub(super) struct JsonBody<T> {
     pub(super) received: ReceivedBody,
 }
 
-/// Receives the body and parses it as JSON, whatever its content type says.
+/// Receives the body of a mutating request and parses it as JSON, whatever its content type says.
+/// Rejects the request if it has options outside of the body.
 pub(super) async fn json_body<T: DeserializeOwned>(
     context: &Context<'_>,
     request: Request<Body>,
 ) -> Result<JsonBody<T>, HttpError> {
+    check_no_unsupported_options(&request)?;
     let (head, body) = request.into_parts();
     let content_type = header(&head.headers, "content-type")?.unwrap_or_default();
     if content_type.contains("proto") {
@@ -180,8 +182,16 @@ pub(super) async fn json_body<T: DeserializeOwned>(
 pub(super) struct QueryFields(BTreeMap<String, String>);
 
 impl QueryFields {
-    pub(super) fn of(uri: &Uri) -> QueryFields {
-        QueryFields(query_pairs(uri).collect())
+    /// Fails if the query cannot be decoded. Otherwise a malformed prefix would be read as the
+    /// empty prefix, which matches all streams.
+    pub(super) fn of(uri: &Uri) -> Result<QueryFields, HttpError> {
+        let query = uri.query().unwrap_or_default();
+        if percent_decode(query).is_none() {
+            return Err(HttpError::bad_request(format!(
+                "the query {query:?} is not valid percent-encoded UTF-8: encode each % as %25"
+            )));
+        }
+        Ok(QueryFields(query_pairs(uri).collect()))
     }
 
     pub(super) fn take_text(&mut self, name: &str) -> Option<String> {
@@ -195,6 +205,15 @@ impl QueryFields {
             Err(_) => Err(HttpError::bad_request(format!(
                 "{name}: {text:?} is not an unsigned 64-bit integer"
             ))),
+        }
+    }
+
+    /// An absent parameter is false. The case is ignored, because Python writes `True`.
+    pub(super) fn take_boolean(&mut self, name: &str) -> Result<bool, HttpError> {
+        let Some(text) = self.take_text(name) else { return Ok(false) };
+        match text.to_ascii_lowercase().parse() {
+            Ok(value) => Ok(value),
+            Err(_) => Err(HttpError::bad_request(format!("{name}: {text:?} is not true or false"))),
         }
     }
 

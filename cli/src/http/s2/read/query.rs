@@ -36,7 +36,7 @@ pub(super) struct Query {
 
 impl Query {
     pub(super) fn parse(uri: &Uri) -> Result<Query, HttpError> {
-        let mut fields = QueryFields::of(uri);
+        let mut fields = QueryFields::of(uri)?;
         let seq_num = fields.take_number("seq_num")?;
         let timestamp = fields.take_number("timestamp")?;
         let tail_offset = fields.take_number("tail_offset")?;
@@ -64,7 +64,7 @@ impl Query {
 
         let query = Query {
             start,
-            clamp_to_tail: fields.take_text("clamp").is_some_and(|value| value == "true"),
+            clamp_to_tail: fields.take_boolean("clamp")?,
             records_max: fields.take_number("count")?,
             metered_bytes_max: fields.take_number("bytes")?,
             until_ms,

@@ -1,5 +1,4 @@
-//! Converts between the configuration of a stream in the S2 API and [`StreamSettings`]. serde puts
-//! the names of these types into error responses, so renaming a type changes the API.
+//! Converts between the configuration of a stream in the S2 API and [`StreamSettings`].
 
 use cairnlog_replication::StreamSettings;
 use serde::de::IgnoredAny;
@@ -7,6 +6,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use crate::http::common::HttpError;
+use crate::http::s2::json_object::Object;
 
 /// The configuration in a request. `None` means that the request omits the field, which leaves the
 /// setting unchanged.
@@ -15,8 +15,8 @@ use crate::http::common::HttpError;
 pub(super) struct Config {
     #[serde(deserialize_with = "null_as_infinite")]
     retention_policy: Option<Retention>,
-    timestamping: Option<Timestamping>,
-    delete_on_empty: Option<DeleteOnEmpty>,
+    timestamping: Option<Object<Timestamping>>,
+    delete_on_empty: Option<Object<DeleteOnEmpty>>,
     /// Accepted, but without effect.
     storage_class: Option<StorageClass>,
 }
@@ -74,7 +74,7 @@ impl Config {
     }
 
     fn check_supported(&self) -> Result<(), HttpError> {
-        if let Some(Timestamping { mode, uncapped }) = &self.timestamping
+        if let Some(Object(Timestamping { mode, uncapped })) = &self.timestamping
             && (mode.as_ref().is_some_and(|mode| mode != "arrival") || *uncapped == Some(true))
         {
             return Err(HttpError::invalid(
@@ -82,7 +82,7 @@ impl Config {
                  uncapped",
             ));
         }
-        if let Some(DeleteOnEmpty { min_age_secs: Some(1..) }) = self.delete_on_empty {
+        if let Some(Object(DeleteOnEmpty { min_age_secs: Some(1..) })) = self.delete_on_empty {
             return Err(HttpError::invalid(
                 "delete_on_empty: deleting empty streams is not supported: omit the field",
             ));

@@ -22,6 +22,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::config::Config;
+use super::json_object::Object;
 use super::request::{Basin, QueryFields, json_body};
 use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
 
@@ -34,7 +35,7 @@ const NAME_BYTES_MAX: usize = 512;
 #[serde(deny_unknown_fields)]
 struct Create {
     stream: String,
-    config: Option<Config>,
+    config: Option<Object<Config>>,
 }
 
 /// A stream's metadata, as returned by the list and create requests.
@@ -96,7 +97,7 @@ impl ProvisionResult {
 
 /// Lists the streams that match the query's prefix and that the client may read, sorted by name.
 pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Reply {
-    let mut fields = QueryFields::of(uri);
+    let mut fields = QueryFields::of(uri)?;
     let prefix = basin.full_name(fields.take_text("prefix").unwrap_or_default());
     let start_after = match fields.take_text("start_after") {
         Some(name) if !name.is_empty() => Some(basin.full_name(name)),
@@ -123,12 +124,13 @@ pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Rep
 
 /// Creates a stream that must not exist yet.
 pub(super) async fn create(context: &Context<'_>, basin: &Basin, request: Request<Body>) -> Reply {
-    let Some(Create { stream, config }) = json_body(context, request).await?.value else {
+    let Some(Object(Create { stream, config })) = json_body(context, request).await?.value else {
         return Err(HttpError::invalid("the request body is empty: send {\"stream\": NAME}"));
     };
     let name = basin.full_name(stream);
     check_may_create(context, basin, &name)?;
-    let settings = config.unwrap_or_default().apply(StreamSettings::default())?;
+    let Object(config) = config.unwrap_or_default();
+    let settings = config.apply(StreamSettings::default())?;
 
     let created = create_new(context.streams, &name, settings).await?;
     Ok(ProvisionResult::Created.to_response(&created, basin))
@@ -144,9 +146,10 @@ pub(super) async fn create_or_update(
 ) -> Reply {
     use StreamError::{Deleted, Exists, Expired, Unknown};
 
-    let config: Option<Config> = json_body(context, request).await?.value;
+    let config: Option<Object<Config>> = json_body(context, request).await?.value;
     check_may_create(context, basin, name)?;
-    let requested = config.map(|config| config.apply(StreamSettings::default())).transpose()?;
+    let requested =
+        config.map(|Object(config)| config.apply(StreamSettings::default())).transpose()?;
 
     for _ in 0..ATTEMPTS_MAX {
         match create_new(context.streams, name, requested.clone().unwrap_or_default()).await {
@@ -178,7 +181,8 @@ pub(super) async fn reconfigure(
     name: &str,
     request: Request<Body>,
 ) -> Reply {
-    let config: Config = json_body(context, request).await?.value.unwrap_or_default();
+    let Object(config): Object<Config> =
+        json_body(context, request).await?.value.unwrap_or_default();
     context.permissions.check(Permission::Manage, name)?;
 
     let info = context.streams.look(name, StreamUse::Look).await?;
