@@ -204,6 +204,9 @@ impl Site {
         if let Err(http_error) = check_host_header(&request) {
             return http_error.into_response();
         }
+        if request.uri().path() == s2::openapi::PATH {
+            return self.respond_with_openapi(&request);
+        }
         let Some(api) = Api::for_path(request.uri().path()) else {
             return respond_with_file(&request);
         };
@@ -220,6 +223,17 @@ impl Site {
         if let Some(producer) = producer {
             producer.prevent_retries(&mut response);
         }
+        cors::add_headers(response.headers_mut(), allowed_origin);
+        response
+    }
+
+    /// The description is public, but has the same CORS headers as the API.
+    fn respond_with_openapi(&self, request: &Request<Body>) -> Response<Body> {
+        let mut response = match *request.method() {
+            Method::OPTIONS => cors::preflight(request.headers()),
+            _ => s2::openapi::respond(request.method()),
+        };
+        let allowed_origin = cors::allowed_origin(&self.config.access, request.headers());
         cors::add_headers(response.headers_mut(), allowed_origin);
         response
     }

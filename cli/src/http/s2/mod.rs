@@ -10,6 +10,7 @@
 //! | `/v1/log/append`, for several streams | `append` |
 //! | `/v1/log/claim` | `claim`, which leases records to workers |
 //! | `/v1/log/records`, for a prefix | `prefix` |
+//! | `/openapi.yaml`, which describes these routes | `openapi` |
 //!
 //! S2 groups streams into *basins*, which map to prefixes of stream names here.
 //!
@@ -26,6 +27,7 @@ mod append;
 mod claim;
 mod errors;
 mod json_object;
+pub(super) mod openapi;
 mod prefix;
 mod read;
 mod records;

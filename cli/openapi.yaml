@@ -1,0 +1,1113 @@
+openapi: 3.1.0
+info:
+  title: Cairnlog HTTP API
+  version: "1"
+  summary: Append to streams, read them, and use them as work queues.
+  description: |
+    Every node serves this API, and forwards writes to the leader. Reads are linearizable. The routes below `/v1/streams` are compatible with
+    the JSON API of S2, version 1. The routes below `/v1/log` are extensions.
+
+    - An *offset* (`seq_num`) is the number of a record in its stream. Offsets begin at 0 and have no gaps. The *tail* is the end of a stream.
+    - Timestamps are assigned by the server, in milliseconds since 1970.
+    - A request body is parsed as JSON whatever its `Content-Type`, may be compressed with `gzip` or `deflate`, and has at most 16 MiB.
+      Unknown fields are rejected with 422.
+    - A request that changes something is also rejected with 422 if it has a query string, or one of the headers `If-Match`, `If-None-Match`,
+      `If-Unmodified-Since`, `Idempotency-Key`, `Producer-*`, `Stream-*`, `Cairnlog-Ack` and `S2-Encryption-Key`.
+    - `HEAD` works wherever `GET` does. Below `/v1`, `OPTIONS` is a CORS preflight. Any other method gets 405.
+
+    The Durable Streams protocol, at `/v1/stream/NAME` (singular), has its own specification.
+  license:
+    name: MIT or Apache-2.0
+    identifier: MIT OR Apache-2.0
+servers:
+  - url: /
+    description: The node that served this file. The default address of a node is `http://127.0.0.1:7480`.
+security:
+  - token: []
+  - {}
+tags:
+  - name: streams
+    description: Create, list, configure and delete streams.
+  - name: records
+    description: Append and read the records of one stream.
+  - name: log
+    description: Atomic appends to several streams, work queues, and reads of a prefix.
+  - name: node
+    description: Health, status and metrics of one node. These routes need no token.
+
+paths:
+  /v1/streams:
+    parameters:
+      - $ref: "#/components/parameters/Basin"
+    get:
+      operationId: listStreams
+      tags: [streams]
+      summary: List streams
+      description: Lists the streams that the token may read, sorted by name.
+      parameters:
+        - name: prefix
+          in: query
+          description: Lists only the streams whose names begin with this string.
+          schema: {type: string, default: ""}
+          example: orders/
+        - name: start_after
+          in: query
+          description: Lists only the names that sort after this one. To get the next page, send the last name of the previous page.
+          schema: {type: string}
+        - name: limit
+          in: query
+          description: The maximum number of streams. 0, or a value above 1,000, means 1,000.
+          schema: {type: integer, format: uint64, minimum: 0, default: 1000}
+      responses:
+        "200":
+          description: One page of streams.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/StreamList"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    post:
+      operationId: createStream
+      tags: [streams]
+      summary: Create a stream
+      description: Creates a stream that must not exist yet. Requires the permission `manage`.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/CreateStream"}
+      responses:
+        "201": {$ref: "#/components/responses/Created"}
+        "409":
+          description: The stream already exists. The code is `resource_already_exists`.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Error"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "408": {$ref: "#/components/responses/RequestTimeout"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+
+  /v1/streams/{stream}:
+    parameters:
+      - $ref: "#/components/parameters/Stream"
+      - $ref: "#/components/parameters/Basin"
+    put:
+      operationId: ensureStream
+      tags: [streams]
+      summary: Create a stream, or replace its settings
+      description: |
+        Creates the stream if it does not exist. Otherwise a body replaces the stream's retention, so `{}` resets it to infinite, and a request
+        without a body changes nothing. The request is idempotent. Requires the permission `manage`.
+      requestBody:
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/ConfigChange"}
+      responses:
+        "200":
+          description: The stream already existed.
+          headers:
+            s2-provision-result:
+              description: Whether the request has changed the settings.
+              required: true
+              schema: {type: string, enum: [updated, noop]}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Stream"}
+        "201": {$ref: "#/components/responses/Created"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "408": {$ref: "#/components/responses/RequestTimeout"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+    get:
+      operationId: getStreamConfig
+      tags: [streams]
+      summary: Get the settings of a stream
+      description: Requires the permission `read`.
+      responses:
+        "200":
+          description: The current settings.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Config"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    patch:
+      operationId: updateStreamConfig
+      tags: [streams]
+      summary: Change the settings of a stream
+      description: Changes only the settings that the body contains. Requires the permission `manage`.
+      requestBody:
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/ConfigChange"}
+      responses:
+        "200":
+          description: The new settings.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Config"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "408": {$ref: "#/components/responses/RequestTimeout"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+    delete:
+      operationId: deleteStream
+      tags: [streams]
+      summary: Delete a stream
+      description: Deletes the stream with its records and consumer offsets. Requires the permission `manage`.
+      responses:
+        "202":
+          description: The deletion is committed. The status is 202 because S2 clients expect it.
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+
+  /v1/streams/{stream}/records:
+    parameters:
+      - $ref: "#/components/parameters/Stream"
+      - $ref: "#/components/parameters/Basin"
+      - $ref: "#/components/parameters/Format"
+    post:
+      operationId: append
+      tags: [records]
+      summary: Append records
+      description: |
+        Appends a batch of records atomically, at the ack level `quorum`. A retry can store the records twice, unless the request has
+        `match_seq_num`. Requires the permission `append`.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/Append"}
+      responses:
+        "200":
+          description: The records are committed.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Appended"}
+        "409": {$ref: "#/components/responses/Closed"}
+        "412":
+          description: The tail is not at `match_seq_num`. Nothing was stored.
+          content:
+            application/json:
+              schema:
+                type: object
+                additionalProperties: false
+                required: [seq_num_mismatch]
+                properties:
+                  seq_num_mismatch: {$ref: "#/components/schemas/Offset", description: The offset that the next record gets.}
+              example: {seq_num_mismatch: 3}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "408": {$ref: "#/components/responses/RequestTimeout"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+    get:
+      operationId: read
+      tags: [records]
+      summary: Read records
+      description: |
+        Returns one batch of at most 1,000 records and 1 MiB. With `Accept: text/event-stream`, sends batches as they are committed.
+        Requires the permission `read`.
+
+        Send at most one of `seq_num`, `timestamp` and `tail_offset`. **Without any of them, the read starts at the tail, so a plain GET gets
+        416.** Send `seq_num=0` to read from the beginning.
+      parameters:
+        - name: seq_num
+          in: query
+          description: Starts at this offset. If that record was deleted, the read starts at the oldest remaining record.
+          schema: {$ref: "#/components/schemas/Offset"}
+          example: 0
+        - name: timestamp
+          in: query
+          description: Starts at the first record whose timestamp is at least this value. Must be less than `until`.
+          schema: {$ref: "#/components/schemas/Timestamp"}
+        - name: tail_offset
+          in: query
+          description: Starts this many records before the tail.
+          schema: {$ref: "#/components/schemas/Count"}
+        - name: clamp
+          in: query
+          description: Moves a start that is past the tail to the tail. This is useful with `wait` and with events.
+          schema: {type: boolean, default: false}
+        - name: count
+          in: query
+          description: The maximum number of records.
+          schema: {$ref: "#/components/schemas/Count"}
+        - name: bytes
+          in: query
+          description: The maximum size of the records. Each record counts as its length plus 8 bytes.
+          schema: {$ref: "#/components/schemas/Count"}
+        - name: until
+          in: query
+          description: Stops before the first record whose timestamp is at least this value.
+          schema: {$ref: "#/components/schemas/Timestamp"}
+        - name: wait
+          in: query
+          description: |
+            Long polling: the seconds to wait at the tail for a record. A value above 30 means 30. For events, it is the idle timeout, and a
+            value above 86,400 means 86,400. Without `wait`, events end at the tail if the read has `count`, `bytes` or `until`.
+          schema: {$ref: "#/components/schemas/Count"}
+        - $ref: "#/components/parameters/LastEventId"
+      responses:
+        "200":
+          description: |
+            A batch of records. It is empty if `wait` has passed, if a limit excludes the first record, or if all records from `seq_num` on
+            were deleted.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Batch"}
+            text/event-stream:
+              schema:
+                description: |
+                  Server-sent events:
+
+                  - `batch` has `records`, and `tail` if the server knows that the batch ends there. Its `id` resumes the read.
+                  - `ping` has the server's `timestamp`, and the reader's position as `tail`. It is sent after 10 s without records.
+                  - `error` has an `Error`, and ends the response. Reconnect if its code is `server_draining`.
+                  - An unnamed event with the data `[DONE]` ends a complete read: a limit is reached, or the stream is closed.
+              example: |
+                event: batch
+                data: {"records":[{"seq_num":0,"timestamp":1798031618037,"body":"a plum"}]}
+                id: 0,1,14,1
+
+                data: [DONE]
+        "204":
+          description: The read that `Last-Event-ID` resumes is already complete. This status stops a browser from reconnecting.
+        "416":
+          description: The start is past the tail, or it is at the tail and the request has no `wait`.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Tail"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
+  /v1/streams/{stream}/records/tail:
+    parameters:
+      - $ref: "#/components/parameters/Stream"
+      - $ref: "#/components/parameters/Basin"
+    get:
+      operationId: getTail
+      tags: [records]
+      summary: Get the tail of a stream
+      description: Returns the offset that the next record gets, and the timestamp of the last record. Requires the permission `read`.
+      responses:
+        "200":
+          description: The tail.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Tail"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
+  /v1/log/append:
+    parameters:
+      - $ref: "#/components/parameters/Format"
+    post:
+      operationId: appendAtomically
+      tags: [log]
+      summary: Append to several streams atomically
+      description: |
+        Applies all parts, or none. A part can create its stream, append records, check the tail, and commit a consumer offset. Each stream
+        may occur once, and all streams must be in the same log. The parts have at most 65,536 records in total.
+
+        A part requires the permission `append`, unless it only creates its stream. `create` requires `manage`, and `consumer` also `read`.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: array
+              minItems: 1
+              maxItems: 65536
+              items: {$ref: "#/components/schemas/Part"}
+            example:
+              - {stream: orders/17, create: true, match_seq_num: 0, records: [{body: a plum}]}
+              - {stream: overview, create: true, records: [{body: "17: a plum"}]}
+      responses:
+        "200":
+          description: All parts are committed. The array has one result for each part, in the order of the request.
+          content:
+            application/json:
+              schema:
+                type: array
+                minItems: 1
+                items:
+                  description: A part without records has only the tail.
+                  oneOf:
+                    - $ref: "#/components/schemas/Appended"
+                    - $ref: "#/components/schemas/Tail"
+        "409": {$ref: "#/components/responses/Closed"}
+        "412":
+          description: A condition of one part has failed. Nothing was stored.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Mismatch"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "408": {$ref: "#/components/responses/RequestTimeout"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+
+  /v1/log/claim:
+    parameters:
+      - $ref: "#/components/parameters/Format"
+    post:
+      operationId: claim
+      tags: [log]
+      summary: Claim records for a worker, or renew a claim
+      description: |
+        Leases the next unprocessed records of one stream to one worker of a consumer group. The worker completes the claim by sending
+        `commit` as a part of `/v1/log/append`, together with its results. Requires the permissions `read` and `append`.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/ClaimRequest"}
+      responses:
+        "200":
+          description: The claimed records. If there is no work, and after a renewal, the response is only an empty `records`.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Claim"}
+        "412":
+          description: The claim cannot be renewed, because its records were committed or another worker has claimed them.
+          content:
+            application/json:
+              schema:
+                type: object
+                additionalProperties: false
+                required: [code, message, stream]
+                properties:
+                  code: {type: string, enum: [invalid]}
+                  message: {type: string}
+                  stream: {type: string, description: The stream of the claim.}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "408": {$ref: "#/components/responses/RequestTimeout"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+
+  /v1/log/records:
+    parameters:
+      - $ref: "#/components/parameters/Format"
+    get:
+      operationId: readPrefix
+      tags: [log]
+      summary: Read all streams with a prefix
+      description: |
+        Returns the records of all streams whose names begin with a prefix, in the order of the log. A response has at most 1,000 records, and
+        at most 1 MiB or one longer record. Requires the permission `read` for the prefix.
+      parameters:
+        - name: prefix
+          in: query
+          required: true
+          description: The beginning of the stream names. The empty string matches all streams.
+          schema: {type: string}
+          example: orders/
+        - name: after
+          in: query
+          description: The opaque cursor `after` of the previous response. Without it, the read starts at the oldest record.
+          schema: {type: string}
+        - name: wait
+          in: query
+          description: "Long polling: the seconds to wait for a record. A value above 30 means 30. Events ignore it."
+          schema: {$ref: "#/components/schemas/Count"}
+        - $ref: "#/components/parameters/LastEventId"
+      responses:
+        "200":
+          description: A batch of records, which may be empty.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/PrefixBatch"}
+            text/event-stream:
+              schema:
+                description: |
+                  Server-sent events, until the client disconnects. The `id` of an event is a cursor.
+
+                  - An unnamed event has one `PrefixRecord`.
+                  - `ping` has the server's `timestamp`. It is sent after at most 10 s without records.
+                  - `error` has an `Error`, and ends the response. Reconnect if its code is `server_draining`.
+              example: |
+                id: eyIxIjpbNDkzMzc5MSwzXX0
+                data: {"stream":"orders/17","seq_num":0,"timestamp":1798031618037,"body":"a plum"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+
+  /livez:
+    get:
+      operationId: getLiveness
+      tags: [node]
+      summary: Liveness probe
+      description: Fails only if this process should be restarted, whatever the state of the other nodes.
+      security: []
+      responses:
+        "200":
+          description: The process works. This includes the time in which it opens its log.
+          content:
+            text/plain:
+              schema: {type: string}
+              example: live
+        "503": {$ref: "#/components/responses/ProbeFailed"}
+
+  /readyz:
+    get:
+      operationId: getReadiness
+      tags: [node]
+      summary: Readiness probe
+      description: Fails if a load balancer should not send requests to this node.
+      security: []
+      responses:
+        "200":
+          description: The node is ready.
+          content:
+            text/plain:
+              schema: {type: string}
+              example: ready
+        "503": {$ref: "#/components/responses/ProbeFailed"}
+
+  /status:
+    get:
+      operationId: getStatus
+      tags: [node]
+      summary: Get the status of this node
+      description: The response contains stream names only if the client may read all streams.
+      security: []
+      responses:
+        "200":
+          description: The status.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Status"}
+        "503":
+          description: The log is being opened or closed, so the status has only its required fields.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Status"}
+
+  /metrics:
+    get:
+      operationId: getMetrics
+      tags: [node]
+      summary: Get the metrics of this node
+      description: The response contains stream names only if the client may read all streams.
+      security: []
+      responses:
+        "200":
+          description: Metrics in the text format of Prometheus.
+          content:
+            text/plain:
+              schema: {type: string}
+              example: cairnlog_ready 1
+
+  /openapi.yaml:
+    get:
+      operationId: getOpenApi
+      tags: [node]
+      summary: Get this description
+      description: Returns the description of the API that this node's version serves.
+      security: []
+      responses:
+        "200":
+          description: This file.
+          content:
+            application/yaml: {}
+
+components:
+  securitySchemes:
+    token:
+      type: http
+      scheme: bearer
+      description: |
+        A token from `cairnlog token`, with the permissions `read`, `append` and `manage` for prefixes of stream names. A server without
+        `--token-file` needs no token, and accepts only clients on its own machine.
+
+  parameters:
+    Stream:
+      name: stream
+      in: path
+      required: true
+      description: The name of the stream, with each `/` encoded as `%2F`. `PUT` accepts at most 512 bytes.
+      schema: {$ref: "#/components/schemas/Name"}
+      example: cart
+    Basin:
+      name: s2-basin
+      in: header
+      description: Makes stream names relative to the prefix `BASIN/`. The basin `cairnlog` contains all streams.
+      schema: {type: string, minLength: 1, default: cairnlog}
+    Format:
+      name: s2-format
+      in: header
+      description: The encoding of record bodies, in the request and the response. With `raw`, a read replaces invalid UTF-8 with U+FFFD.
+      schema: {type: string, enum: [raw, base64], default: raw}
+    LastEventId:
+      name: Last-Event-ID
+      in: header
+      description: Resumes server-sent events after the event with this `id`, and overrides the start in the query. A JSON read ignores it.
+      schema: {type: string}
+
+  responses:
+    Created:
+      description: The stream was created.
+      headers:
+        s2-provision-result:
+          required: true
+          schema: {type: string, enum: [created]}
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Stream"}
+    BadRequest:
+      description: The path (`bad_path`), the JSON syntax (`bad_json`), or the query, a header or the body's compression (`bad_query`) is malformed.
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    Unauthorized:
+      description: The token is missing, unknown or expired. The code is `authn`.
+      headers:
+        WWW-Authenticate:
+          required: true
+          schema: {type: string, enum: [Bearer]}
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    Forbidden:
+      description: |
+        The token lacks a permission, a remote client did not use HTTPS, or the server has no tokens and the client is not local. The code is
+        `permission_denied`.
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    NotFound:
+      description: The stream was never created, was deleted, or has expired (`stream_not_found`), or the path is unknown (`bad_path`).
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    NotAcceptable:
+      description: "`Accept` allows only protobuf. The code is `bad_header`."
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    RequestTimeout:
+      description: The request body was not received within 60 s. The code is `request_timeout`.
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    Closed:
+      description: The stream is closed, and accepts no more records. The code is `invalid`.
+      headers:
+        Stream-Closed:
+          required: true
+          schema: {type: string, enum: ["true"]}
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    Gone:
+      description: |
+        The requested records were deleted, or the stream was deleted and its branches still hold its name (`invalid`). Or the stream was
+        recreated after the event of `Last-Event-ID` (`stream_not_found`).
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    TooLarge:
+      description: The request body exceeds 16 MiB after decompression, or the log cannot store an append of this size. The code is `invalid`.
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    UnsupportedMediaType:
+      description: The request uses protobuf, an S2 session, or a `Content-Encoding` other than `gzip` and `deflate`. The code is `bad_header`.
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    Invalid:
+      description: |
+        A field or parameter is unknown, unsupported or out of range, or the next record is too long for this route. Or the log needs an
+        operator, for example after corruption. The code is `invalid`. A retry does not help.
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    Unavailable:
+      description: The node cannot serve the request now, for example during an election. Nothing was stored, so retry. The code is `unavailable`.
+      headers:
+        Retry-After: {$ref: "#/components/headers/RetryAfter"}
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    OutcomeUnknown:
+      description: The request may or may not have been committed. The code is `upstream_timeout`.
+      headers:
+        Retry-After: {$ref: "#/components/headers/RetryAfter"}
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    ProbeFailed:
+      description: The probe has failed. The body is the reason.
+      content:
+        text/plain:
+          schema: {type: string}
+
+  headers:
+    RetryAfter:
+      description: The seconds to wait before a retry.
+      required: true
+      schema: {type: integer, minimum: 1}
+
+  schemas:
+    Name:
+      description: The name of a stream or consumer, with 1 to 1,024 bytes and no control characters. No stream begins with `__cairnlog/`.
+      type: string
+      minLength: 1
+      maxLength: 1024
+    Offset:
+      description: The number of a record in its stream.
+      type: integer
+      format: uint64
+      minimum: 0
+    Timestamp:
+      description: Milliseconds since 1970.
+      type: integer
+      format: uint64
+      minimum: 0
+    Count:
+      type: integer
+      format: uint64
+      minimum: 0
+    Position:
+      type: object
+      additionalProperties: false
+      required: [seq_num, timestamp]
+      properties:
+        seq_num: {$ref: "#/components/schemas/Offset"}
+        timestamp: {$ref: "#/components/schemas/Timestamp"}
+    Tail:
+      type: object
+      additionalProperties: false
+      required: [tail]
+      properties:
+        tail:
+          $ref: "#/components/schemas/Position"
+          description: The offset that the next record gets, and the timestamp of the last record, or 0 if there is none.
+      examples:
+        - tail: {seq_num: 2, timestamp: 1798031618037}
+
+    CreateStream:
+      type: object
+      additionalProperties: false
+      required: [stream]
+      properties:
+        stream:
+          description: The name, with 1 to 512 bytes and no control characters. The prefix `__cairnlog/` is reserved.
+          type: string
+          minLength: 1
+          maxLength: 512
+        config:
+          oneOf:
+            - $ref: "#/components/schemas/ConfigChange"
+            - type: "null"
+      examples:
+        - {stream: clicks, config: {retention_policy: {age: 86400}}}
+    Stream:
+      type: object
+      additionalProperties: false
+      required: [name, created_at, deleted_at, first_seq_num, next_seq_num, bytes, closed, content_type]
+      properties:
+        name: {type: string, description: "The name, relative to the basin."}
+        created_at: {type: string, format: date-time}
+        deleted_at: {type: "null", description: "Always null, because deletion is immediate."}
+        first_seq_num: {$ref: "#/components/schemas/Offset", description: The offset of the oldest record that is retained.}
+        next_seq_num: {$ref: "#/components/schemas/Offset", description: The offset that the next record gets.}
+        bytes: {$ref: "#/components/schemas/Count", description: The size of the stream's records.}
+        closed: {type: boolean, description: A closed stream accepts no more records.}
+        content_type: {type: [string, "null"], description: "The content type, if the command line or Durable Streams has set one."}
+      examples:
+        - name: cart
+          created_at: "2026-12-23T13:13:38.037Z"
+          deleted_at: null
+          first_seq_num: 0
+          next_seq_num: 2
+          bytes: 12
+          closed: false
+          content_type: null
+    StreamList:
+      type: object
+      additionalProperties: false
+      required: [streams, has_more]
+      properties:
+        streams:
+          type: array
+          maxItems: 1000
+          items: {$ref: "#/components/schemas/Stream"}
+        has_more: {type: boolean, description: Whether there is another page.}
+    RetentionPolicy:
+      description: How long the stream retains its records. The default is infinite.
+      oneOf:
+        - type: object
+          additionalProperties: false
+          required: [age]
+          properties:
+            age: {type: integer, format: uint64, minimum: 1, description: Records are deleted after this many seconds.}
+        - type: object
+          additionalProperties: false
+          required: [infinite]
+          properties:
+            infinite: {description: Records are not deleted by age. The value is an empty object; in a request it is ignored.}
+    Config:
+      type: object
+      additionalProperties: false
+      required: [retention_policy, storage_class, timestamping]
+      properties:
+        retention_policy: {$ref: "#/components/schemas/RetentionPolicy"}
+        storage_class: {type: string, enum: [standard]}
+        timestamping:
+          type: object
+          additionalProperties: false
+          required: [mode, uncapped]
+          properties:
+            mode: {type: string, enum: [arrival]}
+            uncapped: {type: boolean, enum: [false]}
+      examples:
+        - {retention_policy: {age: 86400}, storage_class: standard, timestamping: {mode: arrival, uncapped: false}}
+    ConfigChange:
+      description: Only `retention_policy` has an effect. The other fields are accepted for S2 clients.
+      type: object
+      additionalProperties: false
+      properties:
+        retention_policy:
+          description: Null means infinite.
+          oneOf:
+            - $ref: "#/components/schemas/RetentionPolicy"
+            - type: "null"
+        storage_class: {type: [string, "null"], enum: [standard, express, null]}
+        timestamping:
+          type: [object, "null"]
+          additionalProperties: false
+          properties:
+            mode: {type: [string, "null"], enum: [arrival, null]}
+            uncapped: {type: [boolean, "null"], enum: [false, null]}
+        delete_on_empty:
+          type: [object, "null"]
+          additionalProperties: false
+          properties:
+            min_age_secs: {type: [integer, "null"], enum: [0, null]}
+      examples:
+        - retention_policy: {age: 86400}
+
+    NewRecord:
+      type: object
+      additionalProperties: false
+      properties:
+        body:
+          description: Text, or base64 if `s2-format` says so. In a stream of the type `application/json`, it must contain one JSON value.
+          type: string
+          default: ""
+        headers: {type: array, maxItems: 0, items: {}, description: Record headers are not supported.}
+        timestamp: {type: "null", description: Client timestamps are not supported.}
+    Append:
+      type: object
+      additionalProperties: false
+      required: [records]
+      properties:
+        records:
+          description: At most 1 MiB in total. Each record counts as its length plus 8 bytes.
+          type: array
+          minItems: 1
+          maxItems: 1000
+          items: {$ref: "#/components/schemas/NewRecord"}
+        match_seq_num: {$ref: "#/components/schemas/MatchSeqNum"}
+        fencing_token: {type: "null", description: Fencing tokens are not supported. Use `match_seq_num`.}
+      examples:
+        - records: [{body: a plum}, {body: a pear}]
+    MatchSeqNum:
+      description: Makes the append conditional. It succeeds only if this is the offset that the stream's next record gets.
+      type: [integer, "null"]
+      format: uint64
+      minimum: 0
+    Appended:
+      type: object
+      additionalProperties: false
+      required: [start, end, tail]
+      properties:
+        start: {$ref: "#/components/schemas/Position", description: The first appended record.}
+        end: {$ref: "#/components/schemas/Position", description: "The offset after the last appended record, and that record's timestamp."}
+        tail: {$ref: "#/components/schemas/Position", description: "The tail at the commit, which equals `end`."}
+      examples:
+        - start: {seq_num: 0, timestamp: 1798031618037}
+          end: {seq_num: 2, timestamp: 1798031618037}
+          tail: {seq_num: 2, timestamp: 1798031618037}
+    Record:
+      type: object
+      additionalProperties: false
+      required: [seq_num, timestamp, body]
+      properties:
+        seq_num: {$ref: "#/components/schemas/Offset"}
+        timestamp: {$ref: "#/components/schemas/Timestamp"}
+        body: {type: string, description: "Text, or base64 if `s2-format` says so."}
+    Batch:
+      type: object
+      additionalProperties: false
+      required: [records, tail]
+      properties:
+        records:
+          type: array
+          maxItems: 1000
+          items: {$ref: "#/components/schemas/Record"}
+        tail: {$ref: "#/components/schemas/Position", description: The end of the stream. More records follow if the batch ends before it.}
+      examples:
+        - records: [{seq_num: 0, timestamp: 1798031618037, body: a plum}]
+          tail: {seq_num: 1, timestamp: 1798031618037}
+
+    Part:
+      description: |
+        The changes to one stream. A part needs at least one of `records`, `create`, `match_seq_num` and `consumer`. The fields `consumer`,
+        `from` and `to` must be sent together.
+      type: object
+      additionalProperties: false
+      required: [stream]
+      properties:
+        stream: {$ref: "#/components/schemas/Name", description: "The full name, without percent-encoding."}
+        create: {type: boolean, default: false, description: Creates the stream if it does not exist.}
+        records:
+          type: array
+          maxItems: 65536
+          items: {$ref: "#/components/schemas/NewRecord"}
+        match_seq_num: {$ref: "#/components/schemas/MatchSeqNum"}
+        consumer: {type: [string, "null"], minLength: 1, maxLength: 1024, description: The consumer whose offset this part commits.}
+        from: {type: [integer, "null"], format: uint64, minimum: 0, description: "The expected consumer offset, which is 0 for a new consumer."}
+        to: {type: [integer, "null"], format: uint64, minimum: 0, description: "The new consumer offset: not `from`, and not past the tail."}
+        id: {type: [string, "null"], description: The `id` of a claim. The append fails if the stream was deleted or recreated since the claim.}
+        holder: {description: "The `holder` of a claim. It is ignored, so the first worker that commits wins."}
+    Mismatch:
+      description: The stream whose condition has failed, and exactly one field with the actual value.
+      type: object
+      additionalProperties: false
+      required: [stream]
+      minProperties: 2
+      maxProperties: 2
+      properties:
+        stream: {type: string}
+        seq_num_mismatch: {$ref: "#/components/schemas/Offset", description: "`match_seq_num` has failed. This is the offset of the tail."}
+        position_mismatch: {$ref: "#/components/schemas/Offset", description: "`from` has failed. This is the consumer offset."}
+        id_mismatch: {type: [string, "null"], description: "`id` has failed. This is the stream's current id, or null if it does not exist."}
+      examples:
+        - {stream: orders/17, seq_num_mismatch: 1}
+
+    ClaimRequest:
+      description: Send exactly one of `stream`, `prefix` and `renew`. With `renew`, only `seconds` has an effect.
+      type: object
+      additionalProperties: false
+      properties:
+        consumer: {type: string, description: "The consumer group, which all workers of one job share. Required for a new claim."}
+        stream: {type: [string, "null"], description: Claims records of this stream.}
+        prefix: {type: [string, "null"], description: Claims records of any stream whose name begins with this string.}
+        renew:
+          description: The `commit` of a claim, unchanged. Extends that claim.
+          oneOf:
+            - $ref: "#/components/schemas/Commit"
+            - type: "null"
+        seconds:
+          description: The visibility timeout, during which no other worker gets the records. 0 is valid only with `renew`, and releases the claim.
+          type: [integer, "null"]
+          minimum: 0
+          maximum: 3600
+          default: 30
+        limit: {type: [integer, "null"], minimum: 1, maximum: 1000, default: 1000, description: The maximum number of records.}
+        wait: {type: [integer, "null"], minimum: 0, maximum: 30, default: 0, description: The seconds to wait for records.}
+      examples:
+        - {consumer: mailer, prefix: orders/}
+    Claim:
+      type: object
+      additionalProperties: false
+      required: [records]
+      dependentRequired:
+        commit: [attempt]
+        attempt: [commit]
+      properties:
+        records:
+          description: Consecutive records of one stream, with at most 1 MiB or one longer record.
+          type: array
+          maxItems: 1000
+          items: {$ref: "#/components/schemas/Record"}
+        attempt: {type: integer, minimum: 1, description: "How often the first record has been delivered, including this time."}
+        commit: {$ref: "#/components/schemas/Commit"}
+        missing:
+          description: Present if the records from `from` up to, but not including, `to` were deleted before the consumer processed them.
+          type: object
+          additionalProperties: false
+          required: [from, to]
+          properties:
+            from: {$ref: "#/components/schemas/Offset"}
+            to: {$ref: "#/components/schemas/Offset"}
+      examples:
+        - records: [{seq_num: 0, timestamp: 1798031618037, body: a plum}]
+          attempt: 1
+          commit: {stream: orders/17, id: 7d53b564-1, consumer: mailer, from: 0, to: 1, holder: 1-1}
+    Commit:
+      description: Identifies a claim. It is also a `Part` that commits the consumer offset.
+      type: object
+      additionalProperties: false
+      required: [stream, id, consumer, from, to]
+      properties:
+        stream: {$ref: "#/components/schemas/Name"}
+        id: {type: string, description: Distinguishes the stream from earlier and later streams with the same name.}
+        consumer: {$ref: "#/components/schemas/Name"}
+        from: {$ref: "#/components/schemas/Offset", description: The consumer offset before the claim.}
+        to: {$ref: "#/components/schemas/Offset", description: The offset after the last claimed record.}
+        holder:
+          description: Distinguishes this claim from later claims of the same records. It is absent while a node may still run version 0.1.0.
+          type: string
+
+    PrefixRecord:
+      type: object
+      additionalProperties: false
+      required: [stream, seq_num, timestamp, body]
+      properties:
+        stream: {type: string}
+        seq_num: {$ref: "#/components/schemas/Offset"}
+        timestamp: {$ref: "#/components/schemas/Timestamp"}
+        body: {type: string, description: "Text, or base64 if `s2-format` says so."}
+    PrefixBatch:
+      type: object
+      additionalProperties: false
+      required: [records, after, has_more]
+      properties:
+        records:
+          type: array
+          maxItems: 1000
+          items: {$ref: "#/components/schemas/PrefixRecord"}
+        after: {type: string, description: The cursor for the next request.}
+        has_more:
+          description: Continue while this is true, even after an empty batch. If false, the reader has every record acknowledged before the request.
+          type: boolean
+      examples:
+        - records: [{stream: orders/17, seq_num: 0, timestamp: 1798031618037, body: a plum}]
+          after: eyIxIjpbNDkzMzc5MSwzXX0
+          has_more: false
+
+    Status:
+      description: The most important fields. MONITORING.md in the manual describes all of them.
+      type: object
+      additionalProperties: true
+      required: [node_id, live, ready, not_ready_because, all_logs_ready, problems]
+      properties:
+        node_id: {$ref: "#/components/schemas/Count"}
+        live: {type: boolean, description: The result of `/livez`.}
+        ready: {type: boolean, description: The result of `/readyz`.}
+        not_ready_because: {type: [string, "null"]}
+        all_logs_ready: {type: boolean}
+        problems: {type: array, items: {type: object}, description: What needs an operator's attention on this node.}
+        version: {type: string}
+        role: {type: string, enum: [leader, follower, learner, candidate, witness]}
+        leader: {type: [integer, "null"], description: "The node ID of the leader of log 1, if this node knows it."}
+        members: {type: array, items: {type: integer}, description: The node IDs of the voters.}
+        epoch: {$ref: "#/components/schemas/Count"}
+        commit_lsn: {$ref: "#/components/schemas/Count", description: The records of log 1 below this LSN are committed.}
+
+    Error:
+      type: object
+      additionalProperties: false
+      required: [code, message]
+      properties:
+        code:
+          description: The kind of error. `server_draining` occurs only in events, where it replaces `unavailable`.
+          type: string
+          enum:
+            - authn
+            - bad_header
+            - bad_json
+            - bad_path
+            - bad_query
+            - invalid
+            - not_implemented
+            - permission_denied
+            - request_timeout
+            - resource_already_exists
+            - server_draining
+            - stream_not_found
+            - unavailable
+            - upstream_timeout
+        message: {type: string, description: An explanation for people. Its wording may change between versions.}
+        next_seq_num: {$ref: "#/components/schemas/Offset", description: "If a record is too long to read here, the offset that skips it."}
+      examples:
+        - {code: bad_query, message: 'seq_num: "x" is not an unsigned 64-bit integer'}
