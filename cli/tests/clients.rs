@@ -6,6 +6,8 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod common;
+#[path = "clients/openapi.rs"]
+mod openapi;
 #[path = "common/replicas.rs"]
 mod replicas;
 #[path = "clients/routes.rs"]

@@ -1,0 +1,151 @@
+"""Provokes the documented responses of a server, and validates each against the OpenAPI description that the server serves.
+
+Usage: responses.py URL TOKEN. The server must have no streams, and the token must have all permissions.
+"""
+
+import sys
+import time
+from typing import Any
+from urllib.parse import quote
+
+import requests
+import schemathesis
+from openapi_spec_validator import validate
+from schemathesis.specs.openapi import checks
+
+URL, TOKEN = sys.argv[1:]
+API = schemathesis.openapi.from_url(f"{URL}/openapi.yaml")
+CHECKS = [
+    checks.status_code_conformance,
+    checks.content_type_conformance,
+    checks.response_headers_conformance,
+    checks.response_schema_conformance,
+]
+# Every operation must reach each of these statuses that it documents. The others need a failure, or are left to the fuzzer.
+REQUIRED_STATUSES = {"200", "201", "202", "204", "401", "404", "406", "409", "412", "415", "416"}
+RECORDS = [{"body": "a plum"}, {"body": "a pear"}]
+METHODS = ["get", "put", "post", "patch", "delete"]
+OPERATIONS = {
+    operation["operationId"]: (path, method, operation)
+    for path, item in API.raw_schema["paths"].items()
+    for method, operation in item.items()
+    if method in METHODS
+}
+
+reached: set[tuple[str, str]] = set()
+
+
+def call(operation: str, status: int, stream: str = "", headers: dict[str, str] | None = None, **request: Any) -> Any:
+    """Sends a request that must get this status, and validates the response. Returns its JSON, or else its text."""
+    path, method, _ = OPERATIONS[operation]
+    case = API[path][method].Case(
+        path_parameters={"stream": quote(stream, safe="")} if "{stream}" in path else None,
+        headers={"Authorization": f"Bearer {TOKEN}", **(headers or {})},
+        **request,
+    )
+    response = case.call(base_url=URL)
+    assert response.status_code == status, f"{operation} {stream} {request}: {response.status_code} {response.text}"
+    case.validate_response(response, checks=CHECKS)
+    reached.add((operation, str(status)))
+    return response.json() if response.headers.get("content-type") == ["application/json"] else response.text
+
+
+def durable_streams(method: str, stream: str, headers: dict[str, str], body: bytes = b"") -> None:
+    """Prepares a state that the JSON API cannot produce."""
+    headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "text/plain", **headers}
+    requests.request(method, f"{URL}/v1/stream/{stream}", headers=headers, data=body, timeout=60).raise_for_status()
+
+
+def manage_streams() -> None:
+    one_day = {"retention_policy": {"age": 86400}}
+    call("createStream", 201, body={"stream": "shop/cart", "config": one_day})
+    call("createStream", 409, body={"stream": "shop/cart"})
+    call("ensureStream", 200, "shop/cart")
+    call("ensureStream", 200, "shop/cart", body={})
+    call("ensureStream", 201, "old")
+    assert call("listStreams", 200, query={"limit": 1})["has_more"]
+    assert call("listStreams", 200, headers={"s2-basin": "shop"})["streams"][0]["name"] == "cart"
+    call("getStreamConfig", 200, "old")
+    call("updateStreamConfig", 200, "old", body=one_day)
+    call("deleteStream", 202, "old")
+    for operation in ["getStreamConfig", "updateStreamConfig", "deleteStream", "read", "getTail"]:
+        call(operation, 404, "old")
+
+
+def append_and_read() -> None:
+    call("append", 200, "shop/cart", body={"records": RECORDS})
+    call("append", 412, "shop/cart", body={"records": RECORDS, "match_seq_num": 0})
+    call("append", 404, "missing", body={"records": RECORDS})
+    call("getTail", 200, "shop/cart")
+    call("read", 416, "shop/cart")
+    assert len(call("read", 200, "shop/cart", query={"seq_num": 0})["records"]) == 2
+    assert len(call("readPrefix", 200, query={"prefix": "shop/"})["records"]) == 2
+
+    accept, query = {"Accept": "text/event-stream"}, {"seq_num": 0, "count": 2}
+    events = call("read", 200, "shop/cart", accept, query=query)
+    resume = {**accept, "Last-Event-ID": events.split("\nid: ")[1].split("\n")[0]}
+    call("read", 204, "shop/cart", resume, query=query)
+    call("ensureStream", 201, "another")
+    call("read", 410, "another", resume, query=query)
+
+    durable_streams("PUT", "closed", {"Stream-Closed": "true"}, b"x" * (1 << 20))
+    call("append", 409, "closed", body={"records": RECORDS})
+    call("appendAtomically", 409, body=[{"stream": "closed", "records": RECORDS}])
+    assert call("read", 422, "closed", query={"seq_num": 0})["next_seq_num"] == 1
+
+    durable_streams("PUT", "source", {})
+    durable_streams("PUT", "branch", {"Stream-Forked-From": "/v1/stream/source"})
+    call("deleteStream", 202, "source")
+    call("createStream", 410, body={"stream": "source"})
+    for operation in ["ensureStream", "getStreamConfig", "updateStreamConfig", "deleteStream", "getTail"]:
+        call(operation, 410, "source")
+
+
+def share_work() -> None:
+    order = {"stream": "orders/1", "create": True, "match_seq_num": 0, "records": RECORDS}
+    call("appendAtomically", 200, body=[order])
+    assert "seq_num_mismatch" in call("appendAtomically", 412, body=[order])
+    call("appendAtomically", 404, body=[{"stream": "missing", "records": RECORDS}])
+
+    call("claim", 404, body={"consumer": "mailer", "stream": "missing"})
+    commit = call("claim", 200, body={"consumer": "mailer", "prefix": "orders/"})["commit"]
+    call("claim", 200, body={"renew": commit})
+    call("appendAtomically", 200, body=[commit, {"stream": "mails", "create": True, "records": RECORDS}])
+    call("claim", 412, body={"renew": commit})
+    assert "position_mismatch" in call("appendAtomically", 412, body=[commit])
+    assert call("appendAtomically", 412, body=[{**commit, "stream": "mails"}])["id_mismatch"]
+    assert call("appendAtomically", 412, body=[{**commit, "stream": "missing"}])["id_mismatch"] is None
+
+
+def claim_after_retention() -> None:
+    call("appendAtomically", 200, body=[{"stream": "short", "create": True, "records": RECORDS}])
+    call("updateStreamConfig", 200, "short", body={"retention_policy": {"age": 1}})
+    deadline = time.monotonic() + 60
+    while call("listStreams", 200, query={"prefix": "short"})["streams"][0]["first_seq_num"] < 2:
+        assert time.monotonic() < deadline, "the records did not expire"
+        time.sleep(0.1)
+    call("updateStreamConfig", 200, "short", body={"retention_policy": None})
+    call("append", 200, "short", body={"records": RECORDS})
+    assert call("claim", 200, body={"consumer": "mailer", "stream": "short"})["missing"] == {"from": 0, "to": 2}
+
+
+def call_every_operation() -> None:
+    for operation, (path, _, _) in OPERATIONS.items():
+        if path.startswith("/v1/"):
+            call(operation, 401, "another", {"Authorization": "Bearer unknown"})
+            call(operation, 406, "another", {"Accept": "application/protobuf"})
+            call(operation, 415, "another", {"Content-Type": "s2s/proto"})
+        else:
+            call(operation, 200, headers={"Authorization": ""})
+
+
+validate(API.raw_schema)
+manage_streams()
+append_and_read()
+share_work()
+claim_after_retention()
+call_every_operation()
+
+documented = {(name, status) for name, (_, _, operation) in OPERATIONS.items() for status in operation["responses"]}
+missed = {(name, status) for name, status in documented - reached if status in REQUIRED_STATUSES}
+assert not missed, f"no request got these documented responses: {sorted(missed)}"
