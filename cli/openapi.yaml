@@ -56,8 +56,8 @@ paths:
           schema: {type: string}
         - name: limit
           in: query
-          description: The maximum number of streams. 0, or a value above 1,000, means 1,000.
-          schema: {type: integer, format: uint64, minimum: 0, default: 1000}
+          description: The maximum number of streams. The default is 1,000, which also replaces 0 and larger values.
+          schema: {$ref: "#/components/schemas/Count"}
       responses:
         "200":
           description: One page of streams.
@@ -745,15 +745,23 @@ components:
       type: integer
       format: uint64
       minimum: 0
+      maximum: 18446744073709551615
+    OptionalOffset:
+      type: [integer, "null"]
+      format: uint64
+      minimum: 0
+      maximum: 18446744073709551615
     Timestamp:
       description: Milliseconds since 1970.
       type: integer
       format: uint64
       minimum: 0
+      maximum: 18446744073709551615
     Count:
       type: integer
       format: uint64
       minimum: 0
+      maximum: 18446744073709551615
     Position:
       type: object
       additionalProperties: false
@@ -827,7 +835,7 @@ components:
           additionalProperties: false
           required: [age]
           properties:
-            age: {type: integer, format: uint64, minimum: 1, description: Records are deleted after this many seconds.}
+            age: {$ref: "#/components/schemas/Count", minimum: 1, description: Records are deleted after this many seconds.}
         - type: object
           additionalProperties: false
           required: [infinite]
@@ -881,7 +889,6 @@ components:
         body:
           description: Text, or base64 if `s2-format` says so. In a stream of the type `application/json`, it must contain one JSON value.
           type: string
-          default: ""
         headers: {type: array, maxItems: 0, items: {}, description: Record headers are not supported.}
         timestamp: {type: "null", description: Client timestamps are not supported.}
     Append:
@@ -895,15 +902,10 @@ components:
           minItems: 1
           maxItems: 1000
           items: {$ref: "#/components/schemas/NewRecord"}
-        match_seq_num: {$ref: "#/components/schemas/MatchSeqNum"}
+        match_seq_num: {$ref: "#/components/schemas/OptionalOffset", description: The append succeeds only if the tail is at this offset.}
         fencing_token: {type: "null", description: Fencing tokens are not supported. Use `match_seq_num`.}
       examples:
         - records: [{body: a plum}, {body: a pear}]
-    MatchSeqNum:
-      description: Makes the append conditional. It succeeds only if this is the offset that the stream's next record gets.
-      type: [integer, "null"]
-      format: uint64
-      minimum: 0
     Appended:
       type: object
       additionalProperties: false
@@ -947,15 +949,15 @@ components:
       required: [stream]
       properties:
         stream: {$ref: "#/components/schemas/Name", description: "The full name, without percent-encoding."}
-        create: {type: boolean, default: false, description: Creates the stream if it does not exist.}
+        create: {type: boolean, description: "If true, creates the stream if it does not exist."}
         records:
           type: array
           maxItems: 65536
           items: {$ref: "#/components/schemas/NewRecord"}
-        match_seq_num: {$ref: "#/components/schemas/MatchSeqNum"}
+        match_seq_num: {$ref: "#/components/schemas/OptionalOffset", description: The append succeeds only if the tail is at this offset.}
         consumer: {type: [string, "null"], minLength: 1, maxLength: 1024, description: The consumer whose offset this part commits.}
-        from: {type: [integer, "null"], format: uint64, minimum: 0, description: "The expected consumer offset, which is 0 for a new consumer."}
-        to: {type: [integer, "null"], format: uint64, minimum: 0, description: "The new consumer offset: not `from`, and not past the tail."}
+        from: {$ref: "#/components/schemas/OptionalOffset", description: "The expected consumer offset, which is 0 for a new consumer."}
+        to: {$ref: "#/components/schemas/OptionalOffset", description: "The new consumer offset: not `from`, and not past the tail."}
         id: {type: [string, "null"], description: The `id` of a claim. The append fails if the stream was deleted or recreated since the claim.}
         holder: {description: "The `holder` of a claim. It is ignored, so the first worker that commits wins."}
     Mismatch:
@@ -987,13 +989,14 @@ components:
             - $ref: "#/components/schemas/Commit"
             - type: "null"
         seconds:
-          description: The visibility timeout, during which no other worker gets the records. 0 is valid only with `renew`, and releases the claim.
+          description: |
+            The visibility timeout, during which no other worker gets the records. The default is 30. 0 is valid only with `renew`, and
+            releases the claim.
           type: [integer, "null"]
           minimum: 0
           maximum: 3600
-          default: 30
-        limit: {type: [integer, "null"], minimum: 1, maximum: 1000, default: 1000, description: The maximum number of records.}
-        wait: {type: [integer, "null"], minimum: 0, maximum: 30, default: 0, description: The seconds to wait for records.}
+        limit: {type: [integer, "null"], minimum: 1, maximum: 1000, description: "The maximum number of records. The default is 1,000."}
+        wait: {type: [integer, "null"], minimum: 0, maximum: 30, description: The seconds to wait for records. The default is 0.}
       examples:
         - {consumer: mailer, prefix: orders/}
     Claim:
