@@ -301,8 +301,8 @@ paths:
       responses:
         "200":
           description: |
-            A batch of records. It is empty if `wait` has passed, if a limit excludes the first record, or if all records from `seq_num` on
-            were deleted.
+            A batch of records. It is empty if `wait` has passed or the stream is closed, if a limit excludes the first record, or if all
+            records from `seq_num` on were deleted.
           content:
             application/json:
               schema: {$ref: "#/components/schemas/Batch"}

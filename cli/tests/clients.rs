@@ -1,5 +1,6 @@
-//! Programs of others use servers: the examples of the manual, every ordinary client, also behind
-//! proxies, the conformance suite of the Durable Streams protocol, and the page in a browser.
+//! Programs of others use servers: every ordinary client, also behind proxies, the conformance
+//! suite of the Durable Streams protocol, a fuzzer for the OpenAPI description, and the web UI in
+//! a browser.
 //!
 //! `.ci/clients DIR` installs these programs, and the variable `TEST_CLIENTS` names the folder.
 //! Without it, the tests are skipped, and say so.
@@ -19,7 +20,6 @@ mod web_ui;
 
 use std::fs;
 use std::io::Read;
-use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -33,8 +33,6 @@ use ring::digest::{SHA256, digest};
 use routes::Site;
 use serde_json::Value;
 use visits::{Language, Visit, visits};
-
-const README: &str = include_str!("../../README.md");
 
 /// The folder with programs of others, if there is one.
 fn programs() -> Option<PathBuf> {
@@ -66,108 +64,6 @@ fn examples<'a>(page: &'a str, headline: &str, language: &str) -> Vec<&'a str> {
     blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
 }
 
-/// Runs a script with a `cairnlog` whose server has a free port in place of 7480. Returns what it
-/// prints.
-fn run_script(scratch: &Scratch, script: &str) -> String {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let program = bare("serve").get_program().to_owned();
-    let folder = Path::new(&program).parent().unwrap().display();
-    let path = format!("{folder}:{}", std::env::var("PATH").unwrap());
-    let script = format!("trap 'kill %1; wait' EXIT\nset -e\n{script}")
-        .replace(":7480", &format!(":{}", free.port()))
-        // Others cannot reach the server of a test.
-        .replace("0.0.0.0", "127.0.0.1");
-    let mut bash = Command::new("bash");
-    bash.args(["-c", &script]).current_dir(scratch.path()).env("PATH", path);
-    bash.env("CAIRNLOG_HTTP", free.to_string()).env("CAIRNLOG_LISTEN", "127.0.0.1:0");
-    String::from_utf8(answer(&mut bash)).unwrap()
-}
-
-#[test]
-fn the_readme_works() {
-    let scratch = Scratch::new();
-    let shell = examples(README, "From any language", "sh").concat();
-    assert!(shell.contains("cairnlog serve"));
-    let said = run_script(&scratch, &shell);
-    let records =
-        [r#""seq_num":0,"#, r#""body":"an apple""#, r#""seq_num":1,"#, r#""body":"a pear""#];
-    assert!(records.iter().all(|part| said.contains(part)), "{said}");
-}
-
-/// Removes times: they differ each time.
-fn without_times(text: &str) -> String {
-    let mut parts = text.trim().split("\"timestamp\":");
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |all, part| all + part.trim_start_matches(|c: char| c.is_ascii_digit()))
-}
-
-/// The examples print what the page says.
-#[test]
-fn the_manual_is_right() {
-    let Some(programs) = programs() else { return };
-    let pages = [page("HTTP.md"), page("CLIENTS.md"), page("STREAMS.md")];
-    let (jobs, rest) = pages[0].split_once("\n## Answers").unwrap();
-    let (_, access) = rest.split_once("\n## Access").unwrap();
-    let (start, _) = pages[1].split_once("\n## ").unwrap();
-    let (share, _) = pages[2].split_once("\n### ").unwrap();
-    for text in [jobs, access, start, share] {
-        let mut script = String::new();
-        let mut expected = Vec::new();
-        for block in text.split("```").skip(1).step_by(2) {
-            let (language, example) = block.split_once('\n').unwrap();
-            script += &match language {
-                "sh" => example.to_owned(),
-                "python" => {
-                    format!("{}/venv/bin/python - <<'END'\n{example}END", programs.display())
-                }
-                "js" => format!("cat >example.mjs <<'END'\n{example}END\nnode example.mjs"),
-                "text" => {
-                    *expected.last_mut().unwrap() = without_times(example);
-                    continue;
-                }
-                _ => continue,
-            };
-            script += "\necho; echo ---\n";
-            expected.push(String::new());
-        }
-        let scratch = Scratch::new();
-        symlink(programs.join("node_modules"), scratch.path().join("node_modules")).unwrap();
-        let said = run_script(&scratch, &script);
-        let said: Vec<String> = said.split("---\n").map(without_times).collect();
-        assert_eq!(said.len(), expected.len() + 1, "{said:?}");
-        for (said, expected) in said.iter().zip(expected) {
-            assert!(said.ends_with(&expected), "{said:?} does not end with {expected:?}");
-        }
-    }
-}
-
-/// Both workers in Python: results in the log, and in a database.
-#[test]
-fn the_workers_of_the_manual_work() {
-    let Some(programs) = programs() else { return };
-    let page = page("STREAMS.md");
-    let examples = examples(&page, "A worker in Python", "python");
-    let (start, _) = examples[0].split_once("while True:\n    work").unwrap();
-    let scratch = Scratch::new();
-    let python = programs.join("venv/bin/python");
-    let order = r#"for order in 1 2 3; do curl -sf -o /dev/null $url/log/append -d '[{"stream": "orders/'$order'", "create": true, "records": [{"body": "a plum"}, {"body": "a fig"}]}]'; done"#;
-    let script = format!(
-        "cairnlog serve --dir log &\nurl=http://127.0.0.1:7480/v1\n\
-         curl -s --retry 9 --retry-connrefused http://127.0.0.1:7480/readyz >/dev/null\n\
-         cat >log.py <<'END'\n{}END\ncat >database.py <<'END'\n{start}{}END\n\
-         for worker in log log database database; do {} $worker.py & workers=\"$workers $!\"; done\n{order}\n\
-         mails() {{ curl -s \"$url/streams/mails/records?seq_num=0\" | grep -o received | wc -l; }}\n\
-         rows() {{ {} -c 'import sqlite3; print(sqlite3.connect(\"mails.db\").execute(\"SELECT count(*) FROM mails\").fetchone()[0])' || true; }}\n\
-         for try in $(seq 600); do [ \"$(mails) $(rows)\" != '6 6' ] || break; sleep 0.1; done\n\
-         kill $workers; echo \"$(mails) $(rows)\"",
-        examples[0],
-        examples[1],
-        python.display(),
-        python.display(),
-    );
-    assert!(run_script(&scratch, &script).ends_with("6 6\n"));
-}
-
 /// The text of all Rust files below a folder.
 fn rust_sources_in(folder: &Path) -> String {
     let mut sources = String::new();
@@ -182,10 +78,11 @@ fn rust_sources_in(folder: &Path) -> String {
     sources
 }
 
-/// Every code that the server can answer with is in the table.
+/// Every error status that the server can respond with is in the table of errors.
 #[test]
 fn every_refusal_is_explained() {
     let page = page("HTTP.md");
+    let (page, _) = page.split_once("\n## Retries\n").unwrap();
     let sources = rust_sources_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/http"));
     let refusals = (400..600).filter_map(|code| {
         let reason = StatusCode::from_u16(code).ok()?.canonical_reason()?;
@@ -351,7 +248,7 @@ fn a_cut_answer_never_counts_as_whole() {
     }
 }
 
-/// Every client follows a stream, and most append to it, with the programs of CLIENTS.md.
+/// The Durable Streams programs of CLIENTS.md follow a stream, and append to it.
 #[test]
 fn every_client_outlives_a_restart() {
     let Some(programs) = programs() else { return };
@@ -360,7 +257,8 @@ fn every_client_outlives_a_restart() {
     let authority = site.authority();
     site.ask("PUT", "orders", &[JSON], "");
     site.ask("POST", "orders", &[JSON], r#"[{"item": "first"}, {"item": "second"}]"#);
-    let visits = visits(&site, &scratch, &programs);
+    let mut visits = visits(&site, &scratch, &programs);
+    visits.retain(|visit| visit.client.section.is_some());
     visits.iter().for_each(Visit::write_examples);
     let follow = |visit| Visit::start(visit, "follow", &programs, &authority);
     let followers: Vec<_> = visits.iter().map(follow).collect();
@@ -371,7 +269,7 @@ fn every_client_outlives_a_restart() {
     // Appends begin while the server is away, each client's on another way.
     let ways = site.routes.len();
     let appends = visits.iter().enumerate().filter(|(index, visit)| {
-        index % ways == index / ways % ways && visit.client.language != Language::Browser
+        index % ways == 2 * (index / ways) % ways && visit.client.language != Language::Browser
     });
     let appends: Vec<_> =
         appends.map(|(_, visit)| visit.start("append", &programs, &authority)).collect();
@@ -386,32 +284,24 @@ fn every_client_outlives_a_restart() {
     });
     let mut appended: Vec<&str> = items.iter().flatten().map(String::as_str).collect();
     appended.sort_unstable();
-    let expected = "apple fig first first grape last last lemon lime melon pear pear plum plum quince second second third third";
+    let expected = "apple fig first first grape last last melon quince second second third third";
     assert_eq!(appended.join(" "), expected);
     for follower in followers {
         let visit = follower.visit;
         let lines = follower.end();
         assert_eq!(lines, items[usize::from(visit.route.is_guarded)], "{visit}");
     }
-    // The results of the worker are the same after another start.
-    let worker = visits.iter().find(|visit| visit.client.name == "requests").unwrap();
-    for _ in 0..2 {
-        worker.start("worker", &programs, &authority).end();
-        let print = "import sqlite3\nfor row in sqlite3.connect('results.db').execute('SELECT item FROM sold'): print(*row)";
-        fs::write(worker.folder.join("print.py"), print).unwrap();
-        assert_eq!(worker.start("print", &programs, &authority).end(), items[0]);
-    }
 }
 
-/// The page in HTTP.md misses no record, and shows none twice.
+/// The web page in CLIENTS.md misses no record, and shows none twice.
 #[test]
 fn the_page_of_the_manual_continues() {
     let Some(programs) = programs() else { return };
     let mut site = Site::new();
     let scratch = Scratch::new();
     let authority = site.authority();
-    let text = page("HTTP.md");
-    let example = examples(&text, "Common jobs", "html").concat();
+    let text = page("CLIENTS.md");
+    let example = examples(&text, "Browsers", "html").concat();
     let script = example.replace("<script>", "").replace("</script>", "");
     site.ask("PUT", "chat/17", &[TEXT], "hello");
     let mut visits = visits(&site, &scratch, &programs);

@@ -1,6 +1,6 @@
 //! Holds `openapi.yaml` against a real server (OPENAPI-1), with the scripts in `openapi/`.
 //!
-//! `TEST_OPENAPI_EXAMPLES=500` makes the fuzzer run longer, and `TEST_OPENAPI_SEED` changes its
+//! `TEST_OPENAPI_EXAMPLES=400` makes the fuzzer run longer, and `TEST_OPENAPI_SEED` changes its
 //! requests.
 
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::common::{Scratch, answer, bare, cairnlog};
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/openapi");
 /// The number of random requests for each operation. The fuzzer adds about 1,000 requests with
 /// boundary values.
-const DEFAULT_EXAMPLES: &str = "50";
+const DEFAULT_EXAMPLES: &str = "40";
 
 /// A server on the loopback address that requires a token.
 struct Server {

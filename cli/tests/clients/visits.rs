@@ -23,8 +23,8 @@ pub(crate) enum Language {
 /// A client that people use.
 pub(crate) struct Client {
     pub(crate) name: &'static str,
-    /// The headline of its examples in CLIENTS.md.
-    part: &'static str,
+    /// The heading of its Durable Streams programs in CLIENTS.md, if it has any.
+    pub(crate) section: Option<&'static str>,
     pub(crate) language: Language,
     /// How it reads `url` as text, and as JSON.
     reads: [&'static str; 2],
@@ -35,32 +35,32 @@ const FETCH: [&str; 2] = ["await (await fetch(url)).text()", "await (await fetch
 const CLIENTS: [Client; 7] = [
     Client {
         name: "curl",
-        part: "curl",
+        section: Some("Durable Streams: curl"),
         language: Language::Shell,
         reads: ["curl -s --compressed $url"; 2],
     },
     Client {
         name: "requests",
-        part: "Python: requests, httpx",
+        section: None,
         language: Language::Python,
         reads: ["requests.get(url).text", "requests.get(url).json()"],
     },
     Client {
         name: "httpx",
-        part: "Python: requests, httpx",
+        section: None,
         language: Language::Python,
         reads: ["httpx.get(url).text", "httpx.get(url).json()"],
     },
     Client {
         name: "pypi",
-        part: "Python: durable-streams",
+        section: Some("Durable Streams: Python"),
         language: Language::Python,
         reads: ["stream(url, live=False).read_text()", "stream(url, live=False).read_json()"],
     },
-    Client { name: "fetch", part: "JavaScript: fetch", language: Language::Node, reads: FETCH },
+    Client { name: "fetch", section: None, language: Language::Node, reads: FETCH },
     Client {
         name: "npm",
-        part: "JavaScript: @durable-streams/client",
+        section: Some("Durable Streams: JavaScript"),
         language: Language::Node,
         reads: [
             "await (await stream({ url, live: false })).text()",
@@ -69,7 +69,7 @@ const CLIENTS: [Client; 7] = [
     },
     Client {
         name: "chromium",
-        part: "Browsers: EventSource",
+        section: Some("Durable Streams: browsers"),
         language: Language::Browser,
         reads: FETCH,
     },
@@ -114,14 +114,9 @@ impl Visit {
             Language::Python => "python",
             Language::Node | Language::Browser => "js",
         };
-        for example in examples(&page("CLIENTS.md"), self.client.part, language) {
+        for example in examples(&page("CLIENTS.md"), self.client.section.unwrap(), language) {
             let name = example.lines().next().and_then(|line| line.split(' ').nth(1)).unwrap();
-            let mut text = example.replace("http://127.0.0.1:7480", &self.route.url);
-            if self.client.name == "httpx" {
-                // As the page says.
-                text = text.replace("requests.RequestException", "httpx.RequestError");
-                text = text.replace("requests", "httpx").replace("shop-1", "shop-5");
-            }
+            let text = example.replace("http://127.0.0.1:7480", &self.route.url);
             fs::write(self.folder.join(name.trim_end_matches(':')), text).unwrap();
         }
     }

@@ -23,6 +23,8 @@ session.headers["Authorization"] = f"Bearer {TOKEN}"
 def candidate_paths() -> set[str]:
     paths: set[str] = set()
     for file in Path(SOURCES).rglob("*.rs"):
+        if file.name == "tests.rs":
+            continue
         code = file.read_text().split("\n#[cfg(test)]\nmod tests {")[0]
         paths.update(re.findall(r'"(/[\w./-]*)"', code))
         # A slice pattern such as `["records", "tail"]` matches the segments after a stream's name.
