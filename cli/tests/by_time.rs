@@ -39,7 +39,8 @@ fn check_periods(read: impl Fn() -> Command) {
     for (index, time) in times.iter().enumerate().step_by(3) {
         for (ms, from) in [(*time, index), (*time + 1, index + 1)] {
             let since = read().args(["--since", &at(ms)]).output().unwrap();
-            let message = format!("cairnlog: reading the records since {}\n", at(ms).replace(".000", ""));
+            let message =
+                format!("cairnlog: reading the records since {}\n", at(ms).replace(".000", ""));
             assert_eq!(String::from_utf8_lossy(&since.stderr), message);
             assert_eq!(text(since), all[from..].concat());
             let until = read().args(["--until", &at(ms)]).output().unwrap();

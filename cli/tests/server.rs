@@ -337,7 +337,10 @@ fn the_environment_takes_precedence_over_the_file() {
     };
     assert!(refused(None, None).contains("not list this node (node 7)"));
     let named = refused(None, Some("8"));
-    assert!(named.contains("not list this node (node 8)") && named.contains("CAIRNLOG_NODE_ID"), "{named}");
+    assert!(
+        named.contains("not list this node (node 8)") && named.contains("CAIRNLOG_NODE_ID"),
+        "{named}"
+    );
     assert!(refused(Some("9"), Some("8")).contains("not list this node (node 9)"));
     std::fs::write(&file, "node_id = 7\npeer = ['1=127.0.0.1:1']\nadopt = true\ngso = true\n")
         .unwrap();

@@ -435,7 +435,10 @@ fn a_reader_of_a_directory_ends_if_nothing_can_come() {
         std::fs::read_to_string(both).unwrap()
     };
     let shown = trim("2");
-    assert!(shown.starts_with('{') && shown.ends_with("processed them: offsets 1 to 1\n"), "{shown}");
+    assert!(
+        shown.starts_with('{') && shown.ends_with("processed them: offsets 1 to 1\n"),
+        "{shown}"
+    );
     let read = |args: &[&str]| {
         text(on("read", &place).args(["--stream", "a"]).args(args).output().unwrap())
     };
