@@ -34,6 +34,7 @@ use super::values::{Format, LEVELS, Limits, Switch, one_of};
 ///   /                the web UI
 ///   /v1/streams      the JSON API: create, list, append to and read streams
 ///   /v1/log          atomic appends to several streams, reads by prefix, and work queues
+///   /openapi.yaml    the OpenAPI description of /v1/streams and /v1/log
 ///   /v1/stream/NAME  a stream, for clients of the Durable Streams protocol
 ///   /livez           liveness probe: whether this process works, regardless of other nodes
 ///   /readyz          readiness probe: whether this node can serve clients
