@@ -56,8 +56,8 @@ pub(crate) struct AppendArgs {
     /// (--dir) or acknowledged (--server). [default: local with --dir, quorum with --server]
     #[arg(long, value_parser = one_of(ACKS), env = "CAIRNLOG_ACK")]
     pub(crate) ack: Option<Ack>,
-    /// Print the LSN of each record as soon as it is acknowledged, one per line. If standard output
-    /// is closed, the command continues without printing.
+    /// Print the LSN of each record as soon as it is acknowledged, one per line. If standard output is
+    /// closed, the command continues without printing.
     #[arg(long)]
     pub(crate) print_lsn: bool,
     /// Idempotent producer ID, to append each line exactly once: 1 to 16 characters of A-Z a-z 0-9
@@ -290,8 +290,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "THREADS", default_value_t = 1,
           value_parser = value_parser!(u32).range(1..=4096))]
     pub(crate) writers: u32,
-    /// Appends that each writer keeps in flight, 1 to 65536; with --server up to 1024. No effect
-    /// with --dir and `--ack buffered`.
+    /// Appends that each writer keeps in flight, 1 to 65536; with --server up to 1024. No effect with --dir and
+    /// `--ack buffered`.
     #[arg(long, value_name = "APPENDS", default_value_t = 1,
           value_parser = value_parser!(u32).range(1..=65536))]
     pub(crate) in_flight: u32,

@@ -173,8 +173,7 @@ pub(crate) struct ServeArgs {
     /// 1,024. [default: 320MiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) client_memory_bytes: Option<u64>,
-    /// Bandwidth of the network. It determines the size of network buffers. [default: 125000000, 1
-    /// Gbit/s]
+    /// Bandwidth of the network. It determines the size of network buffers. [default: 125000000, 1 Gbit/s]
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) bandwidth_bytes_per_second: Option<u64>,
     /// Longest round-trip time to another node, 1 to 60000. Network buffers and timeouts are

@@ -95,7 +95,7 @@ enum Finding {
 fn verify_log(log: &ServerLog) -> Result<Finding, Failure> {
     let unusable = |kind, reason| Ok(Finding::Unusable { kind, reason });
     if log.is_another_log() {
-        let reason = format!("this is another log than log {}: check the links", log.number);
+        let reason = format!("the directory does not hold log {}: check the links", log.number);
         return unusable("another_log", reason);
     }
     let mut progress = Progress::of_bytes();

@@ -4,8 +4,7 @@
 # shellcheck source=cli/tests/manual/package.sh
 source "$CLONE/cli/tests/manual/package.sh"
 
-code cargo.1 >/dev/null
-echo "skipped: cargo.1: \`cargo install\` needs the network, and builds for minutes"
+elsewhere cargo.1 .ci/deep
 
 HOME=$PWD/home run cargo.2
 test -s home/.cargo/share/man/man1/cairnlog-serve.1

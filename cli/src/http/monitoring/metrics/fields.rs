@@ -99,7 +99,7 @@ pub(super) const LOG_METRICS: &[Metric] = &[
     Metric {
         name: "log_bytes",
         source: Field("/log_bytes"),
-        help: "Size of the log on the disk of this node.",
+        help: "Total length of the segments of the log on this node, before compression.",
     },
     Metric {
         name: "archive_packed_segments",
