@@ -514,7 +514,7 @@ fn numbers_of_bytes_are_readable() {
     let doctor = text("doctor");
     assert!(doctor.contains("a log with records 1 to 30000\n"), "{doctor}");
     let free = doctor.lines().find(|line| line.contains(" free ")).unwrap();
-    assert!(free.contains("iB: room for "), "{free}");
+    assert!(free.contains("iB: enough for "), "{free}");
     let verify = text("verify");
     let bytes = verify.lines().find(|line| line.starts_with("bytes ")).unwrap();
     assert!(bytes.ends_with(" KiB)"), "{bytes}");

@@ -227,7 +227,7 @@ fn digests_name_the_records_that_a_repair_gave_up() {
 
     let gone = "records 100 to 199, 300 to 399";
     assert!(complaint(&digest("new")).contains(gone));
-    for (file, code, expected) in [("new", 0, "whole lines 1 of 1"), ("old", 1, &gone[8..])] {
+    for (file, code, expected) in [("new", 0, "1 of 1 digests match"), ("old", 1, &gone[8..])] {
         let mut verify = cairnlog("verify", log);
         let output = verify.arg("--against").arg(scratch.path().join(file)).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{output:?}");
@@ -362,7 +362,7 @@ fn a_copy_of_a_log_in_use_has_all_earlier_records() {
     });
     assert!(appending.wait().unwrap().success());
     let refused = complaint(&feed(&mut cairnlog("append", &copy), b"more\n"));
-    assert!(refused.contains("with --copy"), "{refused}");
+    assert!(refused.contains("add --copy"), "{refused}");
     answer(cairnlog("repair", &copy).args(["--copy", "--confirm"]));
     answer(&mut cairnlog("verify", &copy));
     let records = answer(&mut cairnlog("read", &copy));

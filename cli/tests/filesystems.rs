@@ -89,7 +89,7 @@ fn a_mirrored_btrfs_returns_no_old_copies() {
             assert_eq!(records.iter().filter(|byte| **byte == b'\n').count(), 400);
         }
         let checked = cairnlog("doctor", &folder.join("log")).output().unwrap();
-        assert!(String::from_utf8_lossy(&checked.stdout).contains("btrfs on several devices"));
+        assert!(String::from_utf8_lossy(&checked.stdout).contains("btrfs spans several devices"));
     });
 }
 

@@ -115,7 +115,7 @@ fn another_cluster_is_given_up(mut cluster: Cluster<Loopback>, copy: &Path) {
     cluster.kill(3);
     let mut promote = cairnlog("promote", &cluster.directory(3));
     promote.args(["--force", "--keep-members"]);
-    assert!(text(promote.output().unwrap()).contains("can join this one with `serve --adopt`"));
+    assert!(text(promote.output().unwrap()).contains("can join this cluster with `serve --adopt`"));
     cluster.start(3);
     cluster.nodes.values().for_each(Node::wait_until_ready);
     append(&cluster, &[1, 2, 3], "seven\n");

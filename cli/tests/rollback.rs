@@ -167,7 +167,10 @@ fn digests_show_replaced_records() {
     pay(b"2: 900 to Ada\n3: 7 to Eve\n");
     let (code, said) = compare(&place, &[&payments], &[]);
     assert!(code == 1 && said.starts_with("verdict   changed\n"), "{said}");
-    assert!(said.contains("payments: records 0 to 1 are not those of 20"), "{said}");
+    assert!(
+        said.contains("payments: records 0 to 1 do not match the digest that was taken at 20"),
+        "{said}"
+    );
     let (code, said) = compare(&place, &[&chat], &["--format", "json"]);
     let said: Value = serde_json::from_str(&said).unwrap();
     assert!(
@@ -199,7 +202,7 @@ fn digests_of_a_server_are_those_of_its_directory() {
     let mut trim = bare("stream");
     answer(trim.args(["trim", "a/é b", "--before", "2000"]).args(place));
     let (code, said) = compare(&place, &[&stream], &[]);
-    assert!(code == 0 && said.contains("1 partly kept"), "{said}");
+    assert!(code == 0 && said.contains("1 not checked (records partly kept)"), "{said}");
     assert_eq!(compare(&place, &[&stream], &["--since", "yesterday"]).0, 1);
     let mut refused = bare("digest");
     let refused = refused.args(place).arg("--file").arg(scratch.path().join("plain"));

@@ -15,7 +15,7 @@ pub(crate) fn run(command: &CertCommand) -> Result<(), Failure> {
 
     let names: Vec<String> = new_nodes.iter().map(|node| format!("node-{node}")).collect();
     print_message(format_args!(
-        "created certificates in {0}: {1}; for clients: {0}/client",
+        "created certificates in {0}: {1}; clients use --tls-dir {0}/client",
         out.display(),
         names.join(", ")
     ));

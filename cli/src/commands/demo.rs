@@ -79,8 +79,11 @@ async fn run_steps(
 ) -> Result<(), Failure> {
     let leader = nodes.leader().await?;
     let directory = nodes.directory().display();
-    print_message(format_args!("three servers with certificates run in {directory}"));
-    print_message(format_args!("node {leader} leads after {}", format_ms(started_at.elapsed())));
+    print_message(format_args!("three servers are running with TLS in {directory}"));
+    print_message(format_args!(
+        "node {leader} became the leader after {}",
+        format_ms(started_at.elapsed())
+    ));
 
     let client = nodes.client(None, REQUEST_TIMEOUT).await?;
     let load = Load::default();
@@ -112,7 +115,10 @@ async fn replace_leader(nodes: &mut Nodes, leader: usize, load: &Load) -> Result
     nodes.kill(leader)?;
     print_message(format_args!("killed node {leader}, the leader, with kill -9"));
     let next = nodes.leader().await?;
-    print_message(format_args!("node {next} leads after {}", format_ms(killed_at.elapsed())));
+    print_message(format_args!(
+        "node {next} became the leader after {}",
+        format_ms(killed_at.elapsed())
+    ));
     sleep(LOAD_AFTER_KILL).await;
 
     nodes.start_node(leader)?;

@@ -113,7 +113,7 @@ fn parse_and_check(content: &[u8], subject: &Subject<'_>) -> Result<DigestFile, 
     };
     if file.stream() != subject.stream() {
         return Err(format!(
-            "this digest file was written for different records ({}): check --stream, or use \
+            "the digest file is for another stream (it covers: {}): correct --stream, or use \
              another --file",
             file.subject_name()
         ));

@@ -117,7 +117,9 @@ impl Report {
                     );
                     return Some(directory.to_owned());
                 }
-                Ok(Some(name)) => format!("not a log, and not empty: it contains {name:?}"),
+                Ok(Some(name)) => {
+                    format!("the directory is neither empty nor a log: it contains {name:?}")
+                }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     let mut parents = directory.ancestors().skip(1).map(or_current_directory);
                     let parent = parents.find(|path| path.is_dir())?;
@@ -141,7 +143,8 @@ impl Report {
                 if VOLATILE_FILE_SYSTEMS.contains(&&*kind) {
                     (Rating::Warn, format!("{kind}: in memory, so nothing survives a power cut"))
                 } else if REMOTE_FILE_SYSTEMS.contains(&&*kind) || kind.starts_with("fuse.") {
-                    let text = "durability depends on the server of this file system";
+                    let text = "a network or FUSE file system, so records are durable only if it \
+                                honors fsync";
                     (Rating::Warn, format!("{kind}: {text}"))
                 } else {
                     (Rating::Ok, kind)
@@ -155,8 +158,9 @@ impl Report {
             }
             // Detects a file system that may mirror its data across several devices.
             if has_copies(&opened) {
-                let text = "btrfs on several devices: it copies the log's files on write, to know \
-                            which copy is current; appends are faster on one device";
+                let text = "btrfs spans several devices, so copy-on-write must stay enabled for \
+                            the log's files, which slows down appends. For lower latency, use a \
+                            single device";
                 self.add_finding(Rating::Warn, "copies", text);
             }
         }
@@ -171,8 +175,7 @@ impl Report {
         let segments = bytes / Config::default().segment_bytes;
         let rating = if segments < SEGMENTS_MIN { Rating::Warn } else { Rating::Ok };
         let text = format!(
-            "{}: room for {segments} segments of the default size; --segment-bytes makes them \
-             smaller",
+            "{}: enough for {segments} segments of the default size (see --segment-bytes)",
             BinaryBytes(bytes)
         );
         self.add_finding(rating, "free", text);
@@ -207,8 +210,9 @@ impl Report {
         };
         let dsync = dsync_us.map_or("not supported".to_owned(), |us| format!("{us} µs"));
         let sync = if cfg!(target_os = "macos") { "F_FULLFSYNC" } else { "fdatasync" };
-        let text =
-            format!("RWF_DSYNC {dsync}, write and {sync} {write_sync_us} µs (medians, 4 KiB)");
+        let text = format!(
+            "median latency for 4 KiB: RWF_DSYNC {dsync}, write + {sync} {write_sync_us} µs"
+        );
         let rating = if best_us > SLOW_WRITE_US { Rating::Warn } else { Rating::Ok };
         self.add_finding(rating, "durable write", text);
     }
@@ -254,8 +258,8 @@ impl Report {
 
     fn as_text(&self) -> String {
         let verdict = match self.worst() {
-            Rating::Ok => "a log runs well here",
-            Rating::Warn => "a log runs here, with the warnings above",
+            Rating::Ok => "this machine and directory are suitable for a log",
+            Rating::Warn => "a log can run here, but see the warnings above",
             Rating::Fail => "a log cannot run here",
         };
         let verdict = Finding { rating: self.worst(), name: "verdict", text: verdict.to_owned() };
@@ -296,7 +300,8 @@ fn rate_existing_log(reader: &LogReader) -> (Rating, String) {
         }
         Verdict::Clean => (Rating::Ok, records),
         Verdict::TornTail { .. } => {
-            (Rating::Ok, format!("{records}; the next append removes a torn tail"))
+            let tail = "it ends with an incomplete write, which the next append removes";
+            (Rating::Ok, format!("{records}; {tail}"))
         }
         verdict => {
             let writer = if reader.writer_lives() { ", open in another process" } else { "" };

@@ -77,8 +77,8 @@ fn list(directory: &Path, forks: &[(Lsn, Epoch)], format: RecordFormat) -> Resul
         let time_ms = header.time_ms;
         let text = match format {
             RecordFormat::Raw => format!(
-                "LSN {lsn}..{end_lsn}, {records} records, up to epoch {epoch}, removed at \
-                 {time_ms} ms since 1970"
+                "LSN {lsn}..{end_lsn}, {records} records, up to epoch {epoch}, removed at Unix \
+                 time {time_ms} ms"
             ),
             RecordFormat::Json => json!({
                 "lsn": lsn,

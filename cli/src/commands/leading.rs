@@ -68,15 +68,15 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
         survivor => survivor.context(directory.display())?,
     };
     let warning = if args.keep_members {
-        "the nodes of the other cluster accept no appends from now on. They keep their records, \
-         and can join this one with `serve --adopt`"
+        "the nodes of the other cluster reject appends from now on. They keep their records, and \
+         can join this cluster with `serve --adopt`"
             .to_owned()
     } else {
         format!(
-            "records from LSN {} on that only other nodes had are lost, even if they were \
-             acknowledged at `quorum`. Their number is unknown here. If another node returns, \
-             restart it with `serve --adopt`: it accepts no appends before. If you use etcd, give \
-             this cluster a new --etcd-key",
+            "this node may lack records at LSN {} or later that other nodes had. Any such records \
+             are lost, even if they were acknowledged at `quorum`. If an old node returns, it \
+             rejects appends until you restart it with `serve --adopt`. If you use etcd, give the \
+             new cluster a new --etcd-key",
             survivor.commit_lsn
         )
     };

@@ -106,7 +106,10 @@ fn print_change(
         // Writing to a string does not fail.
         let _ = writeln!(text, "  {subject:<11} {effect}");
     }
-    text += &format!("nothing was changed: run the command again with --confirm{confirm_suffix}\n");
+    text += &format!(
+        "nothing was changed: to apply this, run the command again with \
+         --confirm{confirm_suffix}\n"
+    );
     output::print(&escape_controls(&text))
 }
 
@@ -255,7 +258,9 @@ mod tests {
         status["logs"][0]["members"] = json!([1, 2, 3]);
         let text = to_text(&ClusterHealth::of([&status]));
         assert!(
-            text.contains("the voters [1,2,3], but log 1 has [1,2,4]; run `cairnlog member` again"),
+            text.contains(
+                "[1,2,3], but those of log 1 are [1,2,4]; run the `cairnlog member` command again"
+            ),
             "{text}"
         );
         let limits = LogLimitArgs { retain_seconds: Some(3600), retain_bytes: Some(0) };

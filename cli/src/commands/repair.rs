@@ -44,8 +44,8 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     let may_be_copy = report.verdict.as_ref().is_some_and(may_be_copy);
     if !report.is_done && !args.copy && may_be_copy && other_replicas == 0 {
         output::print_message(
-            "if this directory is a file copy of a log that was in use, add --copy to truncate it \
-             before the missing records. Otherwise the disk has lost these records",
+            "if this directory was copied while the log was in use, add --copy to truncate the log \
+             before the missing records. If it is not a copy, the disk has lost these records",
         );
     }
     if report.is_done || report.steps.is_empty() { Ok(()) } else { Err(Exit::No.into()) }
@@ -87,10 +87,10 @@ fn as_text(report: &RepairReport) -> String {
     };
     match &report.verdict {
         Some(verdict) => line("end", verdict),
-        None => line("end", &"both copies of the superblock are damaged"),
+        None => line("end", &"both copies of the superblock are corrupt"),
     }
     if report.steps.is_empty() {
-        line("repair", &"nothing is damaged");
+        line("repair", &"no corruption was found");
     }
     for step in &report.steps {
         line(if report.is_done { "done" } else { "would" }, step);
@@ -102,7 +102,7 @@ fn as_text(report: &RepairReport) -> String {
         line("kept", name);
     }
     if !report.is_done && !report.steps.is_empty() {
-        line("", &"nothing was changed; use --confirm to carry this out");
+        line("", &"nothing was changed; add --confirm to perform these steps");
     }
     text
 }

@@ -67,8 +67,8 @@ fn restore_streams(
     streams::copy(directory, name, new_name, cluster, args.directory.format)?;
     if let Some(time) = earlier_end_time {
         print_message(format_args!(
-            "the streams were copied from an earlier restore in --dir, which has records up to \
-             {time}: for newer records, use an empty --dir"
+            "--dir already contained a restored log, so the streams were copied from that log, \
+             which ends at {time}. For newer records, use an empty --dir"
         ));
     }
     Ok(completeness)
@@ -87,8 +87,8 @@ fn check_earlier_restore(args: &RestoreArgs, reader: &LogReader) -> Result<(), F
     } else if reader.writer_lives() {
         "another process is writing to the log in this directory: use another --dir".to_owned()
     } else if args.to_lsn.is_some() || args.to_time.is_some() {
-        "the directory already contains an earlier restore: omit --to-lsn and --to-time to copy \
-         more streams from it, or use another --dir"
+        "cannot apply --to-lsn or --to-time, because --dir already contains a restored log: use an \
+         empty --dir, or omit these flags to copy streams from that log"
             .to_owned()
     } else {
         return Ok(());
@@ -276,16 +276,16 @@ fn print_next_step(args: &RestoreArgs, log: u32) {
     let node = args.node_id;
     if log == 1 {
         print_message(format_args!(
-            "next, start the restored node with `cairnlog serve --dir {} --node-id {node}`, and \
-             any other nodes with empty directories",
+            "next, start the restored node with `cairnlog serve --dir {} --node-id {node}`. In a \
+             cluster, start each other node with an empty data directory",
             args.directory.path.display(),
         ));
     } else {
         print_message(format_args!(
-            "only log {log} was restored; it belongs in `{LOGS_DIRECTORY}/{log}` in the directory \
-             of node {node}. Start that node, and start the other nodes with an empty \
-             `{LOGS_DIRECTORY}/{log}`. If another node still has a copy, delete the restored log \
-             instead, because it lacks the newest records. To resume backups of log {log}, set \
+            "only log {log} was restored. If another node still has log {log}, delete the restored \
+             log, because it lacks the newest records. Otherwise, start node {node} with the \
+             restored log in `{LOGS_DIRECTORY}/{log}` of its data directory, and the other nodes \
+             with an empty `{LOGS_DIRECTORY}/{log}`. To resume backups of log {log}, set \
              `backup_to` to a new URL"
         ));
     }

@@ -139,8 +139,8 @@ fn next_steps(directory: &Path, rolled_back: &RolledBack) -> Vec<String> {
     let epoch = forks.filter(|(lsn, _)| *lsn == removed.start).map(|(_, epoch)| epoch).max();
     let epoch = epoch.map(|epoch| format!(" --epoch {epoch}")).unwrap_or_default();
     let mut steps = vec![format!(
-        "to undo it, before anything is appended: `cairnlog fork --dir {} --lsn {}{epoch} \
-         --restore`",
+        "to undo the rollback (possible only until the next append): `cairnlog fork --dir {} --lsn \
+         {}{epoch} --restore`",
         directory.display(),
         removed.start
     )];

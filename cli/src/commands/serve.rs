@@ -78,7 +78,8 @@ fn configure_and_serve(args: &ServeArgs, event_log: &EventLog) -> Result<(), Fai
     let mut config = configuration::from_args(args)?;
     if config.engine.pack && config.engine.scrub_bytes_per_second == 0 {
         event_log.announce(warning(
-            "`pack` is on, but no segments are compressed, because `scrub_bytes_per_second` is 0",
+            "compression (`pack`) has no effect, because it runs as part of scrubbing, which is \
+             disabled: set `scrub_bytes_per_second` above 0",
         ));
     }
     config.events = Some(event_log.sender());

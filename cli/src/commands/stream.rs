@@ -257,8 +257,8 @@ pub(super) fn print_paused_expiry(directory: &Path) {
         .any(|(_, path)| StreamReader::some_expire(path).unwrap_or(false));
     if some_expire {
         print_message(
-            "expiry is paused, so that the recovered streams and records are not deleted: to \
-             resume it, run `cairnlog stream resume-expiry` on this log",
+            "stream expiry is paused, so that it does not delete the recovered streams and \
+             records. To resume expiry, run `cairnlog stream resume-expiry`",
         );
     }
 }

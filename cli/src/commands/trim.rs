@@ -73,11 +73,11 @@ pub(super) fn segment_bytes(directory: &Path) -> Option<u64> {
 
 fn check_trim_is_safe(log: &Log, directory: &Path) -> Result<(), Failure> {
     let reason = if !log.cell().is_empty() {
-        "cannot trim the log: it belongs to an application that stores its own state in it; let \
-         that application trim it"
+        "cannot trim the log: an application that embeds Cairnlog manages it, and may still need \
+         the records. Trim the log through that application"
     } else if log.checkpoints().len() == 1 || (log.has_streams() && log.checkpoints().is_empty()) {
-        "cannot trim the log yet: it has fewer than two checkpoints, so recovery from a corrupt \
-         checkpoint would need all records. Append to the log, and try again"
+        "cannot trim the log yet: trimming requires two checkpoints (state snapshots), in case one \
+         becomes corrupt, and the log has fewer. Append more records, and try again"
     } else {
         return Ok(());
     };

@@ -55,8 +55,8 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
         "Versions without compression can open this log, if they support its other features"
     };
     let text = format!(
-        "unpacked {segments} segments: {}. {effect}. To keep segments uncompressed, set \
-         `pack = false`\n",
+        "decompressed {segments} segments ({}). {effect}. To keep segments uncompressed, set `pack \
+         = false`\n",
         BinaryBytes(bytes)
     );
     output::print_as(args.format, &text, &json!({ "segments": segments, "bytes": bytes }))

@@ -62,7 +62,10 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
         // The damage may have caused this error, and the damage report matters more.
         Err(failure) if !is_intact => {
             let reason = failure.message.unwrap_or_default();
-            Comparison { texts: vec![format!("not compared: {reason}")], ..Comparison::default() }
+            Comparison {
+                texts: vec![format!("the digests were not compared: {reason}")],
+                ..Comparison::default()
+            }
         }
         comparison => comparison?,
     };
@@ -95,7 +98,11 @@ enum Finding {
 fn verify_log(log: &ServerLog) -> Result<Finding, Failure> {
     let unusable = |kind, reason| Ok(Finding::Unusable { kind, reason });
     if log.is_another_log() {
-        let reason = format!("the directory does not hold log {}: check the links", log.number);
+        let reason = format!(
+            "the directory of log {} contains a different log: check whether mounts or symbolic \
+             links were swapped",
+            log.number
+        );
         return unusable("another_log", reason);
     }
     let mut progress = Progress::of_bytes();
@@ -109,8 +116,10 @@ fn verify_log(log: &ServerLog) -> Result<Finding, Failure> {
         Err(error @ OpenError::Superblock { .. }) => unusable("no_superblock", error.to_string()),
         Err(error) if log.number == 1 => Err(Failure::open(&log.directory, &error)),
         Err(OpenError::NotFound(_) | OpenError::NotALog { .. }) => {
-            let reason = "the log is missing: mount its disk. A cluster fills an empty directory \
-                          from the other nodes. Use `restore --log` only if no node has a copy";
+            let reason = "the log's directory is missing or contains no log: check that its disk \
+                          is mounted. If the disk is lost, start the node with an empty directory \
+                          for this log, and the node copies the log from the others. If no node \
+                          has the log, use `restore --log`";
             unusable("missing", reason.to_owned())
         }
         Err(error) => unusable("unreadable", error.to_string()),
@@ -212,7 +221,11 @@ fn add_report(text: &mut String, report: &VerifyReport) {
     let mut line = |name: &str, value: &dyn Display| add_line(text, name, value);
     line("end", &report.verdict);
     if matches!(report.verdict, Verdict::TornTail { .. }) && report.writer_lives {
-        line("", &"another process has the log open: these are writes in flight");
+        line(
+            "",
+            &"another process is writing to the log, so the incomplete end is probably a write in \
+             progress",
+        );
     }
     let first = report.first_lsn;
     let end = report.end_lsn;
@@ -226,7 +239,7 @@ fn add_report(text: &mut String, report: &VerifyReport) {
     line(
         "files",
         &format_args!(
-            "{} checkpoints, {} parity, {} forks",
+            "{} checkpoints, {} parity files, {} fork files",
             report.checkpoints, report.parity_files, report.forks
         ),
     );
@@ -234,7 +247,13 @@ fn add_report(text: &mut String, report: &VerifyReport) {
         line("damage", &format_args!("{}: {}", file.name, file.fault));
     }
     for range in &report.lost {
-        line("lost", &format_args!("records {}..{}, marked by a repair", range.start, range.end));
+        line(
+            "lost",
+            &format_args!(
+                "records {}..{}, marked as lost by an earlier repair",
+                range.start, range.end
+            ),
+        );
     }
     for note in &report.notes {
         line("note", note);

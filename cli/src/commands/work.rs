@@ -51,8 +51,10 @@ use stop::{StopLevel, StopListener};
 const CLAIM_WAIT: Duration = Duration::from_secs(5);
 /// Pause after a claim has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const OUTAGE_MESSAGES: OutageMessages =
-    OutageMessages { on_start: "no leader has responded", on_end: "the servers respond again" };
+const OUTAGE_MESSAGES: OutageMessages = OutageMessages {
+    on_start: "no leader has responded",
+    on_end: "the servers are responding again",
+};
 
 pub(crate) fn run(args: &WorkArgs) -> Result<(), Failure> {
     let mut outputs = args.results.iter().chain(&args.failed);

@@ -219,7 +219,8 @@ impl Checker<'_> {
                 "is not connected"
             } else if follower["retained"] == false {
                 // The leader no longer retains the records that this follower needs.
-                "needs a full resync: the leader no longer has the records that it lacks"
+                "needs a full resync: the leader has already deleted the records that this \
+                 follower lacks"
             } else if follower["in_service"] == false {
                 "is lagging behind the leader"
             } else {
@@ -238,15 +239,15 @@ impl Checker<'_> {
         if status["folder"].is_null() {
             self.add(
                 Kind::Unfinished,
-                "`cairnlog log add` was interrupted before this log got its prefix: run that \
-                 command again",
+                "`cairnlog log add` was interrupted before a stream prefix was assigned to this \
+                 log: run that command again",
             );
         }
         let has_members = items(log_1, "members").next().is_some();
         if has_members && status["members"] != log_1["members"] {
             let text = format!(
-                "a membership change is incomplete: this log has the voters {}, but log 1 has {}; \
-                 run `cairnlog member` again",
+                "a membership change is incomplete: the voters of this log are the nodes {}, but \
+                 those of log 1 are {}; run the `cairnlog member` command again",
                 status["members"], log_1["members"]
             );
             self.add(Kind::MembersDiffer, &text);

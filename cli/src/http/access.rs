@@ -101,7 +101,8 @@ fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), HttpError> {
     Err(forbidden(format!(
         "the request for `Host: {host}` was rejected, because a server without tokens accepts only \
          requests for localhost: use localhost in the URL, or {TOKEN_ADVICE}. Do not let a proxy \
-         rewrite the host to localhost: all its clients would get access to all streams"
+         rewrite the host to localhost: that would give every client of the proxy access to all \
+         streams"
     )))
 }
 

@@ -73,7 +73,7 @@ grep -q '^0 2 ' orders.digests
 run cairnlog-verify.1
 prints cairnlog-verify.1 '^verdict +whole$'
 run cairnlog-verify.2
-prints cairnlog-verify.2 'orders/eu: whole lines 1 of 1'
+prints cairnlog-verify.2 'orders/eu: 1 of 1 digests match'
 run cairnlog-backup
 run cairnlog-backup-list
 prints cairnlog-backup-list '^ranges +first_lsn 1,'
@@ -100,7 +100,7 @@ eventually bash -c "cairnlog log list | grep '^2 .* 7 days'"
 run cairnlog-bench
 equal "$(stream_field bench '.bytes > 0')" true
 run cairnlog-doctor
-prints cairnlog-doctor 'verdict +a log runs'
+prints cairnlog-doctor 'verdict +(a log can run here|this machine and directory are suitable)'
 stop_servers
 
 # A log without a server.

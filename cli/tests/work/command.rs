@@ -131,7 +131,7 @@ fn a_signalled_run_is_not_committed() {
     // As a service manager does, which signals all processes of a service.
     let (mut worker, command) = start(3);
     kill_process(Pid::from_child(&worker.0), Signal::TERM).unwrap();
-    worker.hear("will exit after the current run");
+    worker.hear("will exit after the current batch");
     kill_process_group(command, Signal::TERM).unwrap();
     worker.hear("will be redelivered in 0 s");
     assert_eq!(worker.0.wait().unwrap().code(), Some(0));

@@ -200,7 +200,8 @@ impl Buffer {
         }
         match result {
             Err(failure) if unsent > 0 => Err(failure.with_note(&format!(
-                "{unsent} unsent lines remain in the buffer, and the next run sends them"
+                "{unsent} unsent lines remain in the buffer: run the command again with the same \
+                 --buffer to send them"
             ))),
             result => result,
         }

@@ -167,7 +167,7 @@ fn classify_failure(error: ClientError, policy: StoredLines) -> Failed {
     let mut failure = Failure::from(error);
     if are_lsns_forgotten {
         failure = failure.with_note(
-            "the servers no longer know the LSNs of some lines that were stored earlier: run the \
+            "some lines were stored earlier, and the servers no longer know their LSNs: run the \
              command again without --print-lsn",
         );
     }

@@ -105,8 +105,10 @@ impl Tally {
                 .with_note(&format!("lines stored at a lower acknowledgement level: {degraded}"));
         }
         if stored_after_failure > 0 {
-            failure =
-                failure.with_note(&format!("lines stored after the error: {stored_after_failure}"));
+            failure = failure.with_note(&format!(
+                "later lines that were already in flight, and were stored despite the error: \
+                     {stored_after_failure}"
+            ));
         }
         if self.has_unknown_outcome {
             failure = failure.with_note("it is unknown whether more lines were stored");
@@ -139,7 +141,7 @@ mod tests {
         let text = failure.message.unwrap();
         assert_eq!(failure.exit, Exit::No);
         assert!(text.contains("not the leader; lines stored: 3"), "{text}");
-        assert!(text.contains("stored after the error: 2"), "{text}");
+        assert!(text.contains("stored despite the error: 2"), "{text}");
         assert!(!text.contains("unknown"), "{text}");
 
         let mut tally = Tally::new(Ack::Quorum, None);

@@ -45,8 +45,8 @@ pub(super) fn run(args: &BenchArgs, directory: &Path) -> Result<(), Failure> {
         config.retain_bytes = Some(args.retain_bytes.unwrap_or(RETAIN_BYTES));
     } else {
         print_message(
-            "the log contains other records, or an earlier benchmark was interrupted: no segment \
-             is deleted, and the benchmark records stay in the log",
+            "the benchmark records will stay in the log: old segments are not deleted, because \
+             they may contain other data, or are left from an interrupted benchmark",
         );
     }
 

@@ -133,8 +133,8 @@ impl Writer {
             };
             let reached_ack = response?.ack;
             if reached_ack < self.load.ack {
-                let text = "the benchmark stopped, because the cluster is degraded: its \
-                            acknowledgement level is only";
+                let text = "the benchmark stopped, because the cluster is degraded: it \
+                            acknowledges appends only at the level";
                 return Err(Failure::no(format!("{text} {reached_ack}")));
             }
             phase.record(&mut latencies, start);

@@ -141,11 +141,11 @@ impl FileCheck {
         for state in [LineState::PartlyRemoved, LineState::Removed] {
             let lines = self.count(state);
             if lines > 0 {
-                removed += &format!(", {lines} {}", state.name());
+                removed += &format!(", {lines} not checked (records {})", state.name());
             }
         }
         let intact = self.count(LineState::Intact);
-        format!("{subject}: whole lines {intact} of {}{removed}", self.states.len())
+        format!("{subject}: {intact} of {} digests match{removed}", self.states.len())
     }
 }
 
@@ -199,12 +199,21 @@ fn describe_problem(
         LineState::Changed => {
             let mut lost = lost.to_vec();
             lost.retain(|lost| lost.start < line.numbers.end && line.numbers.start < lost.end);
-            let label = if lost.is_empty() { "" } else { ". Lost: " };
-            Some(format!("are not those of {written_at}{label}{}", format_ranges(&lost)))
+            let label = if lost.is_empty() { "" } else { ". Lost records: " };
+            Some(format!(
+                "do not match the digest that was taken at {written_at}{label}{}",
+                format_ranges(&lost)
+            ))
         }
         LineState::PartlyRemoved | LineState::Removed => {
             let must_be_kept = line.time.timestamp_millis() >= since?.ms().cast_signed();
-            must_be_kept.then(|| format!("of {written_at} are {}", state.name()))
+            must_be_kept.then(|| {
+                format!(
+                    "cannot be checked against the digest that was taken at {written_at}: after \
+                     retention or a trim, they are {}",
+                    state.name()
+                )
+            })
         }
     }
 }

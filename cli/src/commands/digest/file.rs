@@ -60,8 +60,9 @@ impl DigestFile {
         for (number, line) in (2_u64..).zip(lines.map(str::trim_end)) {
             if !line.is_empty() && !file.push(format!("{line}\n")) {
                 return Err(format!(
-                    "line {number} is invalid: expected `START END TIME DIGEST`, with START not \
-                     below the previous END. If a full disk has truncated the line, delete it"
+                    "line {number} is invalid: expected `START END TIME DIGEST`, where START is at \
+                     least the END of the previous line. If a full disk has truncated the line, \
+                     delete the line"
                 ));
             }
         }
@@ -122,7 +123,7 @@ impl DigestFile {
 
     /// What the file covers, for messages.
     pub(super) fn subject_name(&self) -> String {
-        self.stream().map_or("records without a stream".to_owned(), escape_controls)
+        self.stream().map_or("records outside of streams".to_owned(), escape_controls)
     }
 
     pub(super) fn to_text(&self) -> String {

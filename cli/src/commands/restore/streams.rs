@@ -175,7 +175,8 @@ async fn copy_one(
     let cleanup_note = match client.append_to_streams(&[delete], AppendOptions::default()).await {
         Ok(_) => format!("the stream {:?} was not copied", info.name),
         Err(_) => format!(
-            "the copy {name:?} is incomplete: delete that stream before you run the command again"
+            "the destination stream {name:?} is incomplete: delete it before you run the command \
+             again"
         ),
     };
     Err(failure.with_note(&cleanup_note))

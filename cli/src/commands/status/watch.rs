@@ -93,7 +93,7 @@ impl History {
 fn headline(health: &ClusterHealth<'_>) -> String {
     let leader_of = |log: u32| match health.leader(log) {
         Some(leader) => format!("node {} leads, epoch {}", leader["node_id"], leader["epoch"]),
-        None => "no leader answers".to_owned(),
+        None => "no leader responds".to_owned(),
     };
     let logs = health.logs();
     if logs.len() <= 1 {
@@ -146,7 +146,7 @@ mod tests {
         assert!(text.contains("p50 0.2, p99 1.5"), "{text}");
         assert!(text.contains("at risk    7 records"), "{text}");
         let text = history.advance(&ClusterHealth::of([]), round_start + Duration::from_secs(3));
-        assert!(text.starts_with("no leader answers\n"));
+        assert!(text.starts_with("no leader responds\n"));
     }
 
     #[test]
@@ -163,7 +163,7 @@ mod tests {
         history.advance(&ClusterHealth::of([&node(10)]), round_start);
         let text =
             history.advance(&ClusterHealth::of([&node(30)]), round_start + Duration::from_secs(1));
-        assert!(text.contains("log 2: node 2 leads, epoch 3; log 3: no leader answers"), "{text}");
+        assert!(text.contains("log 2: node 2 leads, epoch 3; log 3: no leader responds"), "{text}");
         assert!(text.contains("records/s  220 ") && text.contains("p99 9.0"), "{text}");
         assert!(text.contains("at risk    14 records"), "{text}");
     }

@@ -144,9 +144,9 @@ impl Worker<'_> {
         }
         if records.iter().any(|record| has_several_lines(record, self.args.format)) {
             print_message(format_args!(
-                "warning: record {first} of {stream:?} contains a newline, so the command \
-                 receives it in a run of its own, as several lines. Use --format json to get one \
-                 line per record"
+                "warning: record {first} of {stream:?} contains a newline, so it is passed to the \
+                 command alone, and arrives as several lines. Use --format json to get one line \
+                 per record"
             ));
         }
         let run = Run { args: self.args, stop: self.stop, claim: part, records };
@@ -193,7 +193,7 @@ impl Worker<'_> {
     ) -> Result<(), Halt> {
         let Some(appended) = self.stop.await_with_grace(StopLevel::Immediate, append).await else {
             print_message(
-                "the servers did not confirm the commit of the last run, so its records may be \
+                "the servers did not confirm the commit of the last batch, so its records may be \
                  processed again",
             );
             return Err(Halt::Abandoned);
@@ -205,8 +205,8 @@ impl Worker<'_> {
                 error @ (StreamError::Position { .. } | StreamError::Claim { .. }),
             )) => {
                 print_message(format_args!(
-                    "the result of the last run was discarded, because its commit was rejected: \
-                     {error}"
+                    "the command's result for the last batch was discarded, because the commit was \
+                     rejected: {error}"
                 ));
                 Err(Halt::Abandoned)
             }
@@ -214,7 +214,7 @@ impl Worker<'_> {
             Err(error) if self.args.once => Err(Halt::Unreachable(error.into())),
             Err(error) => {
                 print_message(format_args!(
-                    "the commit of the last run was not confirmed, so its records may be \
+                    "the commit of the last batch was not confirmed, so its records may be \
                      processed again: {error}"
                 ));
                 Err(Halt::Abandoned)
@@ -270,7 +270,7 @@ fn halt_for_rejected_result(error: ClientError) -> Halt {
 /// atomic append cannot span logs, so retrying is pointless.
 fn wrong_log_halt(flag: &str, error: &ClientError) -> Halt {
     let failure = Failure::from(format!(
-        "the worker is stopping, because it cannot append to the stream of {flag}: {error}"
+        "the worker is stopping, because it cannot append to the {flag} stream: {error}"
     ));
     let advice = format!(
         "for {flag}, choose a stream in the same log as the input streams (see `cairnlog log \

@@ -95,7 +95,9 @@ impl DeadLetter<'_> {
             "record {} of {:?} was moved to the dead-letter stream {failed:?}: {}",
             record.sequence,
             claim.stream,
-            reason.unwrap_or("its last attempt failed, or the claim of its worker expired")
+            reason.unwrap_or(
+                "it has no attempts left: the last one failed, or its worker stopped responding"
+            )
         ));
         Ok(())
     }
@@ -166,8 +168,8 @@ async fn append_with_origin(
 
 fn warn_of_missing_origin(origins: &str, error: &dyn Display) {
     print_message(format_args!(
-        "warning: the dead letter was stored, but its source could not be recorded in \
-         {origins:?}: {error}"
+        "warning: the record is in the dead-letter stream, but its original stream and offset \
+         could not be recorded in {origins:?}: {error}"
     ));
 }
 

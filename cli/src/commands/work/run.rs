@@ -110,7 +110,8 @@ impl Run<'_> {
     async fn wait_for_second_signal(&self) {
         self.stop.wait_for(StopLevel::Graceful).await;
         print_message(
-            "the worker will exit after the current run; send another signal to abort the run",
+            "the worker will exit after the current batch; send another signal to abort the \
+             command now",
         );
         self.stop.wait_for(StopLevel::Immediate).await;
     }
@@ -163,9 +164,9 @@ impl Run<'_> {
             let Claim { stream, to, .. } = self.claim;
             let first_unread = self.records[read].sequence;
             print_message(format_args!(
-                "warning: the command read only {read} of {count} records, but exited with code \
-                 0, so the unread records {first_unread} to {} of {stream:?} are committed too. \
-                 If the command handles one record per run, use --count 1",
+                "warning: the command read only {read} of {count} records, but exited with code 0, \
+                 so the unread records {first_unread} to {} of {stream:?} are committed too. If \
+                 the command handles only one record at a time, use --count 1",
                 to - 1
             ));
         }

@@ -67,8 +67,8 @@ impl fmt::Display for TooManyMembers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the gzip body exceeds the limit of {MEMBERS_MAX} members, or of {EMPTY_MEMBERS_MAX} \
-             empty ones: compress it as a whole"
+            "the request body has more than {MEMBERS_MAX} concatenated gzip members, or more than \
+             {EMPTY_MEMBERS_MAX} empty ones: compress the whole body in one pass"
         )
     }
 }

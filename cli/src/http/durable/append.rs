@@ -79,7 +79,8 @@ fn split_into_records<'a>(
         if options.closes_stream {
             return Ok(Vec::new());
         }
-        let message = "the request body is empty: send at least one byte, or close the stream";
+        let message = "the request body is empty: send at least one byte, or send \
+                       `Stream-Closed: true` to close the stream";
         return Err(HttpError::bad_request(message));
     }
 

@@ -123,7 +123,7 @@ impl Configuration {
         } else if !has_same_expiry {
             Some("expiry")
         } else if existing.is_closed != self.is_closed {
-            Some("closure status")
+            Some("open or closed state")
         } else if !has_same_source {
             Some("source")
         } else {

@@ -65,8 +65,8 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
         }
         _ => {
             return Err(HttpError::invalid(
-                "the request does not have exactly one of the fields stream, prefix and renew: to \
-                 claim from all streams, send the prefix \"\"",
+                "the request has none, or more than one, of the fields `stream`, `prefix` and \
+                 `renew`: send exactly one. To claim from all streams, send an empty `prefix`",
             ));
         }
     };

@@ -101,8 +101,8 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
         // Only `ACCOUNT_PATHS` remain, because the caller has checked `handles_path`.
         _ => Err(HttpError::new(
             StatusCode::NOT_IMPLEMENTED,
-            "the account API of S2 is not supported: a basin is a prefix of stream names here, and \
-             does not have to be created",
+            "the S2 API for accounts and basins is not supported: use a basin without creating it, \
+             because Cairnlog treats it as a prefix of stream names",
         )),
     }
 }

@@ -39,19 +39,22 @@ const UNSUPPORTED_HEADER_PREFIXES: [&str; 8] = [
 pub(super) fn check_no_unsupported_options(request: &Request<Body>) -> Result<(), HttpError> {
     for name in request.headers().keys().map(HeaderName::as_str) {
         if UNSUPPORTED_HEADER_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
-            return Err(unsupported_option(name));
+            return Err(unsupported_header(name));
         }
     }
     match query_pairs(request.uri()).next() {
-        Some((name, _)) => Err(unsupported_option(&name)),
+        Some((name, _)) => Err(HttpError::invalid(format!(
+            "{name}: the query parameter is not supported on this route: remove it. For a \
+             conditional append, send match_seq_num in the body"
+        ))),
         None => Ok(()),
     }
 }
 
-fn unsupported_option(name: &str) -> HttpError {
+fn unsupported_header(name: &str) -> HttpError {
     HttpError::invalid(format!(
-        "{name}: this header or query parameter is not supported on this route: for a conditional \
-         append, send match_seq_num in the body. Durable Streams clients use /v1/stream/NAME"
+        "{name}: the header is not supported on this route: remove it. For a conditional append, \
+         send match_seq_num in the body. For Durable Streams headers, use /v1/stream/NAME"
     ))
 }
 

@@ -62,8 +62,8 @@ impl BufferWriter {
             }
             if self.sender_token.strong_count() == 0 {
                 print_message(
-                    "the buffer is full and sending has stopped: the rest of the input is \
-                     discarded",
+                    "the rest of the input is discarded, because the buffer is full and its lines \
+                     are no longer being sent",
                 );
                 return Ok(Submitted::Stopped);
             }

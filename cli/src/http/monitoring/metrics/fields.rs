@@ -52,11 +52,11 @@ impl Metric {
 
 /// Metrics that are read from the status of each log.
 pub(super) const LOG_METRICS: &[Metric] = &[
-    Metric { name: "node_id", source: Field("/node_id"), help: "Number of this node." },
+    Metric { name: "node_id", source: Field("/node_id"), help: "ID of this node." },
     Metric {
         name: "live",
         source: Field("/live"),
-        help: "Whether the storage and the threads of this node work.",
+        help: "Liveness: 0 if the storage or a thread of this node has failed.",
     },
     Metric { name: "ready", source: Field("/ready"), help: "Whether this node can serve clients." },
     Metric {
@@ -72,19 +72,19 @@ pub(super) const LOG_METRICS: &[Metric] = &[
     Metric {
         name: "refuses",
         source: IsSet("/refuses_because"),
-        help: "Whether the log refuses records, for example on a full disk.",
+        help: "Whether the log rejects appends, for example because the disk is full.",
     },
     Metric {
         name: "lacks_records",
         source: IsSet("/missing_lsn"),
-        help: "Whether records that were durable on this node are damaged or lost.",
+        help: "Whether records that were durable on this node are corrupt or lost.",
     },
     Metric {
         name: "epoch",
         source: Field("/epoch"),
-        help: "Highest epoch that this node has promised.",
+        help: "Highest leader epoch (like Raft's term) in which this node has voted.",
     },
-    Metric { name: "first_lsn", source: Field("/first_lsn"), help: "Oldest record kept." },
+    Metric { name: "first_lsn", source: Field("/first_lsn"), help: "Oldest retained LSN." },
     Metric {
         name: "commit_lsn",
         source: Field("/commit_lsn"),
@@ -99,72 +99,73 @@ pub(super) const LOG_METRICS: &[Metric] = &[
     Metric {
         name: "log_bytes",
         source: Field("/log_bytes"),
-        help: "Total length of the segments of the log on this node, before compression.",
+        help: "Total size of the log's segments on this node, before compression.",
     },
     Metric {
         name: "archive_packed_segments",
         source: Field("/archive/packed"),
-        help: "Packed segments.",
+        help: "Number of compressed segments.",
     },
     Metric {
         name: "archive_waiting_segments",
         source: Field("/archive/waiting"),
-        help: "Old segments that are not packed.",
+        help: "Number of old segments that are not compressed.",
     },
     Metric {
         name: "archive_bytes",
         source: Field("/archive/bytes"),
-        help: "Length of the files of packed segments.",
+        help: "Size of the compressed segments on disk.",
     },
     Metric {
         name: "archive_plain_bytes",
         source: Field("/archive/plain_bytes"),
-        help: "Length of the plain files that they replace.",
+        help: "Original size of the compressed segments, before compression.",
     },
     Metric {
         name: "archive_could_save_bytes",
         source: Field("/archive/could_save_bytes"),
-        help: "About how much disk space packing all old segments would free.",
+        help: "Estimated disk space that compressing all old segments would free.",
     },
     Metric {
         name: "archive_fails",
         source: IsSet("/archive/error"),
-        help: "Whether a segment cannot be packed.",
+        help: "Whether compressing a segment has failed.",
     },
     Metric {
         name: "clock_ahead_seconds",
         source: Millis("/clock_ahead_ms"),
-        help: "How far the clock of this node is ahead of that of most nodes.",
+        help: "Clock skew: how far this node's clock is ahead of the majority's; negative if \
+               behind.",
     },
     Metric {
         name: "dates_ahead_seconds",
         source: Millis("/dates_ahead_ms"),
-        help: "How far the newest record is dated ahead of now.",
+        help: "How far the timestamp of the newest record is in the future.",
     },
     Metric {
         name: "at_risk_records",
         source: Field("/at_risk_records"),
-        help: "Records that no majority has.",
+        help: "Number of records that are not yet replicated to a majority of the nodes.",
     },
     Metric {
         name: "at_risk_bytes",
         source: Field("/at_risk_bytes"),
-        help: "Bytes of the log that no majority has.",
+        help: "Bytes of the log that are not yet replicated to a majority of the nodes.",
     },
     Metric {
         name: "at_risk_seconds",
         source: Millis("/at_risk_ms"),
-        help: "Time since a majority last had all records.",
+        help: "Time since a majority of the nodes last had all records.",
     },
     Metric {
         name: "failover_seconds",
         source: Millis("/failover_ms"),
-        help: "Estimated time without appends if this node failed now.",
+        help: "Estimated time for which appends would be unavailable if this leader failed now.",
     },
     Metric {
         name: "backup_age_seconds",
         source: Millis("/backup/age_ms"),
-        help: "Time since the backup had every committed record.",
+        help: "Backup lag: time since the backup last had every committed record.",
     },
     Metric {
         name: "backup_end_lsn",
@@ -180,24 +181,25 @@ pub(super) const LOG_METRICS: &[Metric] = &[
     Metric {
         name: "stream_bytes",
         source: Field("/streams/bytes"),
-        help: "Length of the records of all streams.",
+        help: "Total size of the records of all streams.",
     },
     Metric {
         name: "stream_dead_bytes",
         source: Field("/streams/dead_bytes"),
-        help: "Length of removed records in segments that other records need.",
+        help: "Size of deleted records that still use disk space, because their segments also \
+               contain live records.",
     },
     Metric {
         name: "stream_expiry_paused",
         source: IsSet("/streams/expiry_paused_because"),
-        help: "Whether streams do not expire before `cairnlog stream resume-expiry`, as \
-            after a restore.",
+        help: "Whether stream expiry is paused, for example after a restore. `cairnlog stream \
+               resume-expiry` resumes it.",
     },
     Metric { name: "consumers", source: Field("/streams/consumers"), help: "Number of consumers." },
     Metric {
         name: "consumers_lag_records",
         source: Field("/streams/lag"),
-        help: "Records that consumers have not processed.",
+        help: "Total consumer lag: the records that consumers have not processed yet.",
     },
 ];
 
@@ -211,17 +213,17 @@ pub(super) const FOLLOWER_METRICS: &[Metric] = &[
     Metric {
         name: "follower_behind_bytes",
         source: Field("/behind_bytes"),
-        help: "Bytes of the log that the follower does not have yet.",
+        help: "Replication lag: bytes of the log that the follower does not have yet.",
     },
     Metric {
         name: "follower_behind_seconds",
         source: Millis("/behind_ms"),
-        help: "Time since the follower had the whole log.",
+        help: "Replication lag: time since the follower last had all records.",
     },
     Metric {
         name: "follower_in_service",
         source: Field("/in_service"),
-        help: "Whether the ack level `all` waits for the follower.",
+        help: "Whether the follower is in sync, so that the ack level `all` waits for it.",
     },
     Metric {
         name: "follower_connected",
@@ -239,12 +241,12 @@ pub(super) const FOLLOWER_METRICS: &[Metric] = &[
 pub(super) const CONSUMER_METRICS: &[Metric] = &[Metric {
     name: "slow_consumer_lag_records",
     source: Field("/lag"),
-    help: "Records that one of the ten slowest consumers has not processed.",
+    help: "Consumer lag in records, for each of the ten slowest consumers.",
 }];
 
 /// Metrics that are read from each entry of `certificates`.
 pub(super) const CERTIFICATE_METRICS: &[Metric] = &[Metric {
     name: "certificate_end_seconds",
     source: Millis("/ends_ms"),
-    help: "When the certificate ends, in seconds since 1970.",
+    help: "Expiry time of the certificate, in Unix seconds.",
 }];

@@ -92,7 +92,7 @@ impl<'a> SampleWriter<'a> {
 
         // The field is missing while the log is not open, and `null` while no leader is known.
         if let Some(leader) = status.get("leader") {
-            let help = "Number of the leader; 0 if unknown.";
+            let help = "Node ID of the leader; 0 if unknown.";
             self.add("leader_node_id", help, &[], leader.as_u64().unwrap_or(0));
             for role in ROLES.map(Role::name) {
                 let help = "1 for the current role of this node.";
@@ -129,7 +129,7 @@ impl<'a> SampleWriter<'a> {
             let labels = [Label::new("event", kind)];
             self.add("events_total", "Number of events of each kind.", &labels, count);
             if is_error_event(kind) {
-                let help = "Number of events of each kind of level `error`.";
+                let help = "Number of events of each kind, for the level `error` only.";
                 self.add("error_events_total", help, &labels, count);
             }
         }

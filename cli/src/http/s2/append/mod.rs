@@ -65,8 +65,8 @@ fn check_batch_size(records: &[Vec<u8>]) -> Result<(), HttpError> {
         return Ok(());
     }
     Err(HttpError::invalid(format!(
-        "the append has {bytes} bytes, including {RECORD_OVERHEAD_BYTES} for each record, and \
-         exceeds the limit of {BATCH_BYTES_MAX}: split it, or use /v1/log/append"
+        "the append has {bytes} bytes (including {RECORD_OVERHEAD_BYTES} bytes of overhead per \
+         record), and exceeds the limit of {BATCH_BYTES_MAX}: split it, or use /v1/log/append"
     )))
 }
 
@@ -129,16 +129,16 @@ fn build_append<'a>(
         }
         _ => {
             return Err(HttpError::invalid(format!(
-                "the part for stream {stream:?} has only some of the fields `consumer`, `from` and \
-                 `to`: send all three to commit a consumer offset"
+                "the entry of `parts` for stream {stream:?} has only some of the fields \
+                 `consumer`, `from` and `to`: send all three to commit a consumer offset"
             )));
         }
     }
 
     if !needs_append_permission && !part.create {
         return Err(HttpError::invalid(format!(
-            "the part for stream {stream:?} has no effect: add records, create, match_seq_num or a \
-             consumer offset"
+            "the entry of `parts` for stream {stream:?} has no effect: add records, create, \
+             match_seq_num or a consumer offset"
         )));
     }
     Ok(append)

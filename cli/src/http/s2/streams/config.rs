@@ -78,8 +78,8 @@ impl Config {
             && (mode.as_ref().is_some_and(|mode| mode != "arrival") || *uncapped == Some(true))
         {
             return Err(HttpError::invalid(
-                "timestamping: client timestamps are not supported: use the mode arrival, without \
-                 uncapped",
+                "timestamping: client timestamps are not supported, because the server sets each \
+                 timestamp: omit the field `timestamping`",
             ));
         }
         if let Some(Object(DeleteOnEmpty { min_age_secs: Some(1..) })) = self.delete_on_empty {
