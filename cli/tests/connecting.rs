@@ -30,10 +30,11 @@ fn a_silent_server_is_reported_early() {
     let running = commands.map(|(arguments, seconds)| (arguments, seconds, start(arguments)));
     for (arguments, seconds, mut child) in running {
         let stderr = BufReader::new(child.stderr.take().unwrap());
-        let said = stderr.lines().map(Result::unwrap).find(|line| line.contains("answer"));
+        let said = stderr.lines().map(Result::unwrap).find(|line| line.contains("no response"));
         child.kill().unwrap();
         child.wait().unwrap();
-        let expected = format!("cairnlog: {address} does not answer, trying for {seconds} s");
+        let expected =
+            format!("cairnlog: no response from {address} yet; retrying for up to {seconds} s");
         assert_eq!(said, Some(expected), "{arguments:?}");
     }
     assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());

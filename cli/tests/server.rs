@@ -492,7 +492,7 @@ fn usage_is_checked() {
     assert_eq!(contents(scratch.path()), []);
     let output = bare("status").args(["--server", "127.0.0.1:1"]).output().unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
-    let early = "cairnlog: 127.0.0.1:1 does not answer, trying for 5 s\n";
+    let early = "cairnlog: no response from 127.0.0.1:1 yet; retrying for up to 5 s\n";
     assert_eq!(said, format!("{early}cairnlog: 127.0.0.1:1 does not answer\n"));
     // `--dir` takes precedence over `CAIRNLOG_SERVER`.
     append(&scratch.log(), "one\n");

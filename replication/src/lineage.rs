@@ -92,13 +92,17 @@ pub enum LineageError {
         lsn: Lsn,
     },
     /// The directory does not belong to a voting member, so its node id is unknown.
-    #[error("cannot determine the node ID: this directory does not belong to a voting member")]
+    #[error(
+        "cannot determine which node this data directory belongs to: the cluster membership that \
+         is stored in it does not list it as a voter"
+    )]
     Nameless,
     /// An operator has continued the log in another cluster, which gave up this directory's
     /// lineage.
     #[error(
-        "cannot keep the members: an operator abandoned this cluster, and another cluster has \
-         taken over the log. Without `--keep-members`, this directory can start a new cluster"
+        "cannot use `--keep-members`: an operator has replaced this directory's cluster with \
+         another one. Run the command without `--keep-members` to start a new cluster from this \
+         directory"
     )]
     GivenUp,
 }

@@ -328,21 +328,25 @@ impl Producers {
             Verdict::Duplicate(lsns) => Ok(SequenceCheck::Duplicate(lsns)),
             Verdict::Gap(next) => Err(Rejection::SequenceGap(next)),
             Verdict::Unknown => Err(Rejection::UnknownProducer(
-                "the producer is unknown or has expired, and the append does not start at sequence \
-                 number 0"
+                "cannot check the append for duplicates: the producer is unknown or its state has \
+                 expired, and the append does not start at sequence number 0. Use a new producer \
+                 ID for further records"
                     .to_owned(),
             )),
             Verdict::Forgotten => Err(Rejection::UnknownProducer(
-                "these records are duplicates of an append so old that its LSNs are no longer \
-                 known".to_owned(),
+                "these records were not appended again: an earlier append already stored their \
+                 sequence numbers. That append is too old for its LSNs to be returned"
+                    .to_owned(),
             )),
             Verdict::Partial(next) => Err(Rejection::OverlapsEarlierAppend(format!(
-                "the append partly repeats an earlier one: its records before sequence number \
-                 {next} are already in the log, the others are not"
+                "nothing was appended, because the append overlaps an earlier one: its records \
+                 before sequence number {next} are already in the log. Send only the records from \
+                 {next} on"
             ))),
             Verdict::Scattered => Err(Rejection::OverlapsEarlierAppend(
-                "these records are already in the log, but not at consecutive LSNs, so no single \
-                 LSN range can be returned".to_owned(),
+                "these records were not appended again: they are already in the log. Their LSNs \
+                 cannot be returned, because they are not consecutive"
+                    .to_owned(),
             )),
         }
     }

@@ -138,8 +138,8 @@ impl Rejection {
             Rejection::Invalid(text) => (*text).to_owned(),
             Rejection::NotLeading => AppendError::NotLeading.to_string(),
             Rejection::EpochEnded => {
-                "the leader's epoch ended before the records reached their ack level: they may or \
-                 may not be stored"
+                "this node lost leadership before the records reached the requested ack level: \
+                 they may or may not be stored"
                     .to_owned()
             }
             Rejection::UnexpectedLsn(next_lsn) => {

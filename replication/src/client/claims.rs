@@ -155,7 +155,8 @@ impl Client {
                     Err(_elapsed) => {
                         let number = config.log;
                         let text = format!(
-                            "log {number} did not respond in time, and may have records to claim"
+                            "cannot check whether log {number} has records to claim: it did not \
+                             respond in time"
                         );
                         ClientError::retryable(text)
                     }

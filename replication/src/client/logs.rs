@@ -256,7 +256,10 @@ impl LogSearch<'_> {
         if is_cycle {
             // One of the logs in the cycle does not have the newest list of logs yet.
             if Instant::now() > self.deadline {
-                let text = format!("log {log} has not received the newest list of logs yet");
+                let text = format!(
+                    "cannot find the stream's log yet: the logs disagree about where the stream \
+                     is, and redirect the request back to log {log}"
+                );
                 return Some(Err(ClientError::retryable(text)));
             }
             sleep(REDIRECT_CYCLE_PAUSE).await;

@@ -91,7 +91,7 @@ impl ClientConfig {
     /// # use cairnlog_replication::ClientConfig;
     /// let config = ClientConfig::new(["127.0.0.1:7400"])
     ///     .on_slow_connect(|slow| eprintln!("{slow}"));
-    /// // Prints: 127.0.0.1:7400 does not answer, trying for 30 s
+    /// // Prints: no response from 127.0.0.1:7400 yet; retrying for up to 30 s
     /// ```
     #[must_use]
     pub fn on_slow_connect(

@@ -285,9 +285,9 @@ impl Fetcher {
         }
 
         let text = format!(
-            "{server} has another log than the one that was read before: the log was recreated, or \
-             the server belongs to another cluster. The log ID is {found:032x}, not \
-             {expected:032x}"
+            "cannot continue reading from {server}: its log ID is {found:032x}, not \
+             {expected:032x}. It has another log: the log was recreated, or the server belongs to \
+             another cluster"
         );
         let why = Why { reason: Some(Reason::AnotherLog(found)), text };
         self.nodes_with_other_log += 1;
@@ -364,8 +364,8 @@ fn mismatch_error(mismatch: RecordMismatch) -> ClientError {
     match mismatch {
         RecordMismatch::Gap => ClientError::retryable("the server skipped records in its response"),
         RecordMismatch::Replaced(lsn) => ClientError::permanent(format!(
-            "the record at LSN {lsn} was replaced after it was read: the log has discarded that \
-             record, and possibly earlier ones"
+            "the record at LSN {lsn} was replaced after it was read: a failover or rollback \
+             truncated that record, and possibly earlier ones"
         )),
     }
 }

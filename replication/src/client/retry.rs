@@ -160,7 +160,7 @@ impl Route {
         match (error, &self.last_refusal) {
             (ClientError::Unreachable { servers, text, is_refused: false }, Some(why)) => {
                 let text =
-                    format!("{}; and {} cannot be reached: {text}", why.text, servers.join(", "));
+                    format!("{}; also cannot reach {}: {text}", why.text, servers.join(", "));
                 ClientError::Retryable(Why { reason: why.reason.clone(), text })
             }
             (error, _) => error,

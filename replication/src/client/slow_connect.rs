@@ -15,7 +15,7 @@ const SLOW_ROUND_TRIPS: u32 = 4;
 
 /// The client has not reached a server for 1 s, and keeps trying: see
 /// [`ClientConfig::on_slow_connect`](crate::ClientConfig::on_slow_connect). As text:
-/// `127.0.0.1:7400 does not answer, trying for 30 s`.
+/// `no response from 127.0.0.1:7400 yet; retrying for up to 30 s`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SlowConnect {
@@ -31,10 +31,10 @@ impl fmt::Display for SlowConnect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let SlowConnect { server, reason, deadline } = self;
         match reason {
-            None => write!(f, "{server} does not answer")?,
+            None => write!(f, "no response from {server} yet")?,
             Some(reason) => write!(f, "cannot reach {server} yet: {reason}")?,
         }
-        write!(f, ", trying for {} s", deadline.as_secs_f64())
+        write!(f, "; retrying for up to {} s", deadline.as_secs_f64())
     }
 }
 

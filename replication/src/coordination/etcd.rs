@@ -363,8 +363,10 @@ impl Endpoint {
                 Some(Tls { certificates: Arc::clone(certificates), server_name })
             }
             (Some("https"), None) => {
-                return Err("an https URL requires certificates, but none are configured for etcd"
-                    .to_owned());
+                return Err(
+                    "an https URL for etcd requires TLS certificates, but none are configured"
+                        .to_owned(),
+                );
             }
             _ => return Err(invalid_url()),
         };
@@ -483,7 +485,9 @@ impl HttpResponse {
         } else if text.contains("permission denied") {
             " (grant this etcd user read and write access to the key)"
         } else if text.contains("CommonName") {
-            " (authentication is on: use a client certificate without a CommonName, and a password)"
+            " (with authentication enabled, etcd rejects client certificates that have a \
+             CommonName: use a certificate without one, and log in with `etcd_user` and \
+             `etcd_password_file`)"
         } else {
             ""
         };

@@ -32,7 +32,8 @@ impl NodeStatus {
         if !self.register.newest.is_empty() {
             let nodes = list_of(&self.register.newest);
             return format!(
-                "{nodes} continued alone, and has records that this node lacks: start {nodes}"
+                "{nodes} continued alone while this node was unavailable, and has records that \
+                 this node lacks: start {nodes}"
             );
         }
         let absent = self.absent(own);
@@ -53,9 +54,9 @@ impl NodeStatus {
         let voters = connected - self.lacking.len();
         if voters < needed {
             return format!(
-                "the data directories of {} are new or have lost records: {voters} of {members} \
-                 members can vote, and {needed} are needed. Put the old directories back, or run \
-                 `promote --force` on the node with the most records",
+                "only {voters} of {members} members can vote, and {needed} are needed: the data \
+                 directories of {} are new or have lost records. Put the old directories back, or \
+                 run `promote --force` on the node with the most records",
                 list_of(&self.lacking)
             );
         }
@@ -111,9 +112,11 @@ impl NodeStatus {
             _ if self.is_manual => {
                 "Run `promote --force` on the node with the most records".to_owned()
             }
-            [] => "No node has all acknowledged records. Restore newer copies, or run `promote \
-                   --force` on the node with the most records"
-                .to_owned(),
+            [] => {
+                "No node has all acknowledged records. Restore newer copies of these directories, \
+                 or run `promote --force` on the node with the most records"
+                    .to_owned()
+            }
             absent => format!(
                 "All members are needed to find the newest records: start {}",
                 list_of(absent)
@@ -144,7 +147,8 @@ pub(super) fn explain_failed_campaign(reason: Reason, absent: &[NodeId]) -> Stri
             format!("epoch {} is already promised to node {}", promise.epoch, promise.leader.node)
         }
         Reason::NoMember => {
-            "this node is not a voter: it is not a member, or its directory has lost data"
+            "this node is not a voter: it is not a member of the cluster, or its data directory \
+             has lost records"
                 .to_owned()
         }
         Reason::Lineage => "another cluster has taken over this log".to_owned(),

@@ -85,12 +85,13 @@ kinds! {
     0 => Opened: Info, "opened", "the log is open";
     /// The log is open. Recovery removed a torn tail, which was never acknowledged. `verdict`, and
     /// the fields of `Opened`.
-    1 => OpenedTorn: Warn, "opened_torn", "the log is open; a torn tail was removed";
+    1 => OpenedTorn: Warn, "opened_torn",
+        "the log is open; an incomplete, unacknowledged write at its end (torn tail) was removed";
     /// The log is open, but records that were durable are corrupt or missing. Recovery truncated
     /// the log at the first of them, and saved the removed bytes next to the log. `verdict`, and
     /// the fields of `Opened`.
     2 => OpenedDamaged: Error, "opened_damaged",
-        "the log is open; its corrupt records were removed";
+        "the log is open, but it was truncated at the first corrupt or missing record";
     /// Both addresses are bound. The log is open, or the node waits for it. `node`, `quic`, `http`.
     3 => Serving: Info, "serving", "listening for clients and other nodes";
     /// The operator should check how this server is set up. `reason`.
@@ -133,7 +134,7 @@ kinds! {
     17 => LeaderHeard: Info, "leader_heard", "heartbeats from the leader arrive again";
     /// This node voted for another node: it accepts no other leader in this epoch, and no lower
     /// epoch. `node`, `epoch`.
-    18 => Promised: Info, "promised", "this node voted for another node as the leader of an epoch";
+    18 => Promised: Info, "promised", "this node voted for another node in a leader election";
     /// The leader acknowledges appends at level `local` although they request `quorum` or `all`.
     /// `reason`; `changes` if the state changed several times since the last event.
     19 => DegradedBegan: Warn, "degraded_began",
@@ -149,11 +150,12 @@ kinds! {
         "ack level `all` waits for this follower again";
     /// Retention no longer waits for a follower, which must replace its log. `node`.
     23 => FollowerLetGo: Warn, "follower_let_go",
-        "retention no longer keeps records for this lagging follower: it must rebuild its log";
+        "this follower lags too far: retention no longer keeps records for it, so it must rebuild \
+         its log";
     /// A peer needs records that this node has trimmed, and cannot rebuild its log from this node.
     /// `node`.
     24 => PeerTooFarBehind: Warn, "peer_too_far_behind",
-        "the peer needs records that this node has already trimmed";
+        "the peer cannot catch up: it needs old records that this node has already deleted";
     /// A peer's directory is an older copy of itself, for example after a restore from a backup.
     /// The peer does not count for a quorum until it has caught up. `node`.
     25 => PeerCameWithLess: Error, "peer_came_with_less",
@@ -163,7 +165,8 @@ kinds! {
     26 => PeerMisbehaved: Error, "peer_misbehaved", "the peer violated the protocol";
     /// A peer has another log, or another lineage of this one. They exchange no records. `node`.
     27 => PeerIsStrange: Error, "peer_is_strange",
-        "the peer has a different log, or a diverged history of this log: see `serve --adopt`";
+        "cannot replicate with the peer: it has a different log, or its history has diverged; see \
+         `serve --adopt`";
     /// A node was refused: the log has streams, which its version does not support. `node`.
     67 => PeerTooOld: Error, "peer_too_old",
         "the log has streams, which the peer's version does not support: upgrade the peer";
@@ -190,14 +193,16 @@ kinds! {
     /// The other nodes continued without this directory, in another lineage. The server renamed it.
     /// `directory`: its new name.
     28 => SetAside: Warn, "set_aside",
-        "the other nodes continued without this node, so its data directory was renamed";
+        "this node rejoins the cluster with an empty log, because the histories have diverged; \
+         its old data was moved to another directory";
     /// Operators continued this log in another lineage, so this node no longer leads, votes or
     /// acknowledges. `reason`, which also lists the ways to recover.
     58 => LineageStopped: Error, "lineage_stopped",
         "another cluster has taken over this log: this node no longer accepts appends or votes";
     /// The lineage of this node may continue, because an operator gave up the other one.
     59 => LineageResumed: Info, "lineage_resumed",
-        "an operator abandoned the competing cluster: this node resumes its work";
+        "an operator chose this cluster over the one that also claimed the log: this node accepts \
+         appends and votes again";
     /// A connection to a peer is open. `node`; `changes` if it changed several times since the last
     /// event.
     29 => Connected: Info, "connected", "connected to a peer";
@@ -212,7 +217,8 @@ kinds! {
     /// The log was replaced, and starts where the leader's does, with the leader's checkpoint.
     /// `state_lsn`; if the old log had other records, also the fields of `SuffixCut`.
     33 => LogBegunAnew: Warn, "log_begun_anew",
-        "rebuilt the log from the leader's checkpoint: it now starts where the leader's log starts";
+        "this node discarded its log, and replicates again from the leader's checkpoint \
+         (snapshot)";
     /// Old records were deleted from this node's disk. `first_lsn`, `end_lsn` (half-open),
     /// `first_time`, `last_time`: when the first and the last of them were appended, in UTC;
     /// `reason`: the setting that caused it.

@@ -150,7 +150,10 @@ pub enum AccessError {
     #[error("the server has no token file, so only clients on its own machine can access streams")]
     NotLocal,
     /// The client is on another machine, and has connected without TLS.
-    #[error("this connection from another machine is not encrypted, which would expose the token")]
+    #[error(
+        "access to streams from another machine requires TLS, to protect the access token, but \
+         this connection is not encrypted"
+    )]
     NotEncrypted,
     /// The client has sent no token.
     #[error("the request has no access token")]

@@ -83,7 +83,7 @@ impl LogHandle {
 
 fn no_current_copy() -> ClientError {
     ClientError::retryable(
-        "this node cannot list consumers, because it is a witness or its replica lags: use \
+        "this node cannot list consumers, because it is a witness or lags behind the leader: use \
          another node",
     )
 }

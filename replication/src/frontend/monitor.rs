@@ -22,7 +22,7 @@ const REDACTED_OVERRULED: &str =
     "the log's retention limit deletes records that a stream's own retention would keep";
 /// Replaces the status field `streams.held_back_because`, a warning that contains a stream name.
 const REDACTED_HELD_BACK: &str =
-    "an old record that is still needed prevents freeing the disk space of deleted records";
+    "the disk space of deleted records cannot be freed, because an older record is still retained";
 
 /// Reports the state of a node and of its cluster, for health checks and metrics.
 /// [`Server::monitor`] returns it.

@@ -330,8 +330,9 @@ async fn scan_remotely(
     let located = match client.scan_at_leader(scan).await {
         Err(error) if is_unsupported(&error) => {
             return Err(ClientError::retryable(format!(
-                "this node has no current copy of log {number}, and the leader's version cannot \
-                 serve the read on its behalf: use another node, or upgrade the leader"
+                "cannot read log {number}: this node has no up-to-date replica of it, and the \
+                 leader's version is too old for a forwarded read. Use another node, or upgrade \
+                 the leader"
             )));
         }
         result => result?,

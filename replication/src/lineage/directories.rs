@@ -59,8 +59,8 @@ pub(crate) fn set_aside(directory: &Path, identity: &Identity) -> io::Result<Pat
         let from = directory.display();
         let to = aside_path.display();
         let text = format!(
-            "cannot rename {from} to {to}: {error}. Move the files to another directory, and start \
-             again"
+            "cannot rename {from} to {to}: {error}. Move the contents of {from} elsewhere by \
+             hand, and start the server again"
         );
         io::Error::new(error.kind(), text)
     })?;

@@ -284,7 +284,7 @@ fn check_certificate(
     let subject = match security.node() {
         Some(node) if node == own => return Ok(()),
         Some(node) => format!("node {node}"),
-        None => "another purpose (it has no name like node-N.cairnlog)".to_owned(),
+        None => "a client or another program (it has no name like node-N.cairnlog)".to_owned(),
     };
     let text = format!("the certificate in {folder} is for {subject}, but this is node {own}");
     Err(ServerError::Config(text))

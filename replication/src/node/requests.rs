@@ -65,8 +65,8 @@ impl Log {
             | StreamRequest::WatchCommits
             | StreamRequest::AddLogs(_)
             | StreamRequest::SetLog(_) => {
-                let text =
-                    "this kind of request cannot be handled as a single request and response";
+                let text = "the client sent a request that the server does not accept on this \
+                            QUIC stream";
                 return Err(failure(Outcome::Final, Reason::Invalid, text).into());
             }
         };

@@ -89,19 +89,20 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Conflict::GivenUp => {
-                "an operator continued this log without this node (`promote --force`, `rollback` or `restore`), so \
-                 this node accepts no appends. To join the other cluster, restart this node with `serve --adopt`: its directory is \
-                 renamed and keeps all its records. To keep this log instead, stop this node, run \
-                 `promote --force --dir DIR` on its directory, start it, and restart all other nodes with \
-                 `serve --adopt`"
+                "an operator moved this log to a new cluster without this node (`promote \
+                 --force`, `rollback` or `restore`), so this node accepts no appends. To join the \
+                 new cluster, restart this node with `serve --adopt`, which keeps its old records \
+                 in a renamed directory. To keep this node's history instead, stop this node, run \
+                 `promote --force --dir DIR` on its directory, start it, and restart all other \
+                 nodes with `serve --adopt`"
             }
             Conflict::Disputed => {
-                "operators continued this log in two separate clusters (`promote --force`, \
-                 `rollback` or `restore`), so neither accepts appends. Choose the cluster to keep. \
-                 Stop one of its nodes, run `cairnlog promote --force --dir DIR --keep-members` on \
-                 the directory of that node, and start it: all nodes of that cluster then \
-                 continue, with all their records. The nodes of the other cluster stay stopped and \
-                 keep their records. They can join with `serve --adopt`"
+                "split brain: two separate clusters claim this log after `promote --force`, \
+                 `rollback` or `restore`, so neither accepts appends. Choose the cluster to keep. \
+                 Stop one of its nodes, run `cairnlog promote --force --dir DIR --keep-members` \
+                 on the directory of that node, and start it: all nodes of that cluster then \
+                 continue, with all their records. The nodes of the other cluster stay stopped \
+                 and keep their records. They can join with `serve --adopt`"
             }
         })
     }

@@ -93,8 +93,8 @@ pub(super) async fn serve(
                 responses
             }
             None => {
-                let text =
-                    "the client sent another kind of request on a QUIC stream that carries appends";
+                let text = "protocol error: the client sent a request other than an append on a \
+                            QUIC stream for appends";
                 vec![lane.refuse(failure(Outcome::Final, Reason::Invalid, text))]
             }
         };

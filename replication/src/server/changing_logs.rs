@@ -152,7 +152,8 @@ impl Process {
             let address = site.address_of(member).unwrap_or_default();
             let copy = node.copied_bytes(&address).await.map_err(|error| {
                 refused(format!(
-                    "cannot check that node {member} has no copy of log {lost}: {error}"
+                    "cannot verify that log {lost} is lost: node {member} may still have a \
+                     replica, and the request to it failed: {error}"
                 ))
             })?;
             if copy.is_some() && node_with_copy.is_none() {
@@ -192,9 +193,7 @@ impl Process {
     /// current.
     async fn current_list(&self) -> Result<(&Arc<Log>, LogList), Failure> {
         if self.node.site.log_number() != 1 {
-            return Err(refused(
-                "this log does not store the list of logs: send the request to log 1",
-            ));
+            return Err(refused("only log 1 can add or change logs: send the request to log 1"));
         }
         let log = self.node.log().ok_or_else(|| self.node.not_leading())?;
         let CommittedLogs { list, is_newest } = log.newest_logs().await?;
@@ -252,10 +251,10 @@ impl Process {
         for (log, result) in changes.join_all().await {
             if let Err(error) = result {
                 let text = format!(
-                    "the membership of log {log} has not changed yet, so that of log 1 is \
-                     unchanged too: {error}. Run the command again. If no node has a copy of log \
-                     {log}, first restore it from the backup (`restore --log {log}`), or replace \
-                     it with an empty log (`log add --lost {log}`)"
+                    "cannot finish the membership change in log {log}: {error}. Log 1 is changed \
+                     last, and still has its old members. Run the command again. If log {log} is \
+                     lost on all nodes, first restore it from the backup (`restore --log {log}`), \
+                     or replace it with an empty log (`log add --lost {log}`)"
                 );
                 return Err(failure(Outcome::Unknown, Reason::Busy, text));
             }
@@ -274,7 +273,7 @@ impl Process {
         check_prefix(&request.folder)?;
         if request.confirm.is_some_and(|first| first != next) {
             return Err(refused(format!(
-                "the confirmed log number does not match: the next log is log {next}. Run the \
+                "the number in --confirm does not match: the new log would be log {next}. Run the \
                  command without --confirm to see its plan"
             )));
         }
@@ -284,8 +283,9 @@ impl Process {
         let peers = config.replicas().collect::<Vec<_>>();
         if members.len() >= 2 && members != peers {
             return Err(refused(format!(
-                "a new log is created on the nodes in `peer`, but these differ from the members \
-                 ({}): set `peer` to the members on all nodes, and restart them",
+                "cannot add a log: the setting `peer` does not match the current members of the \
+                 cluster ({}). List exactly these members in `peer` on all nodes, and restart the \
+                 nodes",
                 list_of(&members)
             )));
         }
@@ -325,8 +325,8 @@ impl Process {
         };
         if !can_elect_leaders {
             return Err(refused(
-                "cannot add logs with this coordination: several logs require `coordination = \
-                 \"quorum\"`, or a single server",
+                "cannot add logs: a cluster with manual or etcd coordination supports only one \
+                 log. Restart all nodes with `coordination = \"quorum\"`",
             ));
         }
         log.require_version(LOGS_VERSION, None, "several logs")
@@ -360,7 +360,7 @@ impl Process {
         let members = status.members;
         let reason = status
             .not_ready_because
-            .unwrap_or_else(|| format!("it is only on the nodes {members:?}"));
+            .unwrap_or_else(|| format!("its members so far are the nodes {members:?}"));
         Some(format!("log {log} is not open on all nodes yet: {reason}"))
     }
 }

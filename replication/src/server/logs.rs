@@ -347,8 +347,8 @@ async fn open(
     node.set_closed_bytes(copy_bytes);
     if storage.is_none() && config.replicas().count() <= 1 {
         return Err(ServerError::Config(format!(
-            "there is no log in {}, but this server had one there. Mount its disk, copy the \
-             directory back, or restore this log from the backup (`restore --log`)",
+            "the log in {} is missing, and there is no other node to copy it from. Mount its \
+             disk, copy the directory back, or restore this log from the backup (`restore --log`)",
             config.directory.display()
         )));
     }

@@ -224,10 +224,15 @@ impl ClientMemory {
         #[expect(clippy::cast_precision_loss, reason = "it does not matter for metrics")]
         let as_metric = |bytes| bytes as f64;
         [
-            ("client_memory_bytes", "Memory reserved for clients.", as_metric(used as u64)),
+            (
+                "client_memory_bytes",
+                "Memory currently reserved for client connections, requests and responses, in \
+                 bytes.",
+                as_metric(used as u64),
+            ),
             (
                 "client_memory_max_bytes",
-                "Limit of the memory for clients.",
+                "Limit on the memory for client connections, requests and responses, in bytes.",
                 as_metric(self.bytes_max),
             ),
         ]

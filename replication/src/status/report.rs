@@ -246,9 +246,9 @@ impl LogStatus {
 }
 
 /// The value of `streams.expiry_paused_because`.
-const EXPIRY_PAUSED: &str = "the log was restored, rolled back, or continued in a new cluster. Run \
-                             `cairnlog stream resume-expiry` to let streams and their records \
-                             expire again";
+const EXPIRY_PAUSED: &str = "the log was restored, rolled back, or recovered with `promote \
+                             --force`. Run `cairnlog stream resume-expiry` to let streams and \
+                             their records expire again";
 
 fn certificate_to_json(status: &CertificateStatus) -> Value {
     json!({

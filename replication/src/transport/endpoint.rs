@@ -232,7 +232,7 @@ impl Endpoint {
         if security.node() != outgoing.security.node() {
             return Err(file_error(
                 &certificate,
-                "the new certificate is for a different node than the current one",
+                "the new certificate has a different node ID than the certificate in use",
             ));
         }
 

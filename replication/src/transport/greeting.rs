@@ -121,7 +121,8 @@ pub(super) async fn call_peer(
     wanted: NodeId,
 ) -> Result<PeerConnection, TransportError> {
     let refuse_other_node = |found| {
-        connection.close(REFUSED, b"the caller expected a different node at this address");
+        connection
+            .close(REFUSED, b"the connecting node expected a different node ID at this address");
         TransportError::NotThatNode { wanted, found }
     };
     if verification == Verification::Certificates {
@@ -177,7 +178,7 @@ pub(super) async fn accept(
         },
         _ => Err(refuse(
             &connection,
-            "the caller uses neither the node protocol nor the client protocol",
+            "the connection uses neither Cairnlog's node protocol nor its client protocol",
         )),
     }
 }
@@ -190,7 +191,10 @@ async fn accept_peer(
 ) -> Result<Accepted, TransportError> {
     let certified = certified_node(&connection);
     if verification == Verification::Certificates && certified.is_none() {
-        return Err(refuse(&connection, "the caller's certificate is not a node certificate"));
+        return Err(refuse(
+            &connection,
+            "the connecting side's certificate is not a node certificate",
+        ));
     }
 
     let streams = connection.accept_bi().await.map_err(TransportError::of_connection);
@@ -198,7 +202,7 @@ async fn accept_peer(
     let Greeting { node, version } = match read_greeting(&mut receive).await {
         Ok(greeting) => greeting,
         Err(error) => {
-            refuse(&connection, "the caller's greeting is missing or malformed");
+            refuse(&connection, "the connecting node sent no valid handshake message");
             return Err(error);
         }
     };
@@ -207,7 +211,7 @@ async fn accept_peer(
         _ => {
             return Err(refuse(
                 &connection,
-                "the caller's node ID is missing or does not match its certificate",
+                "the connecting node sent no node ID, or one that does not match its certificate",
             ));
         }
     };

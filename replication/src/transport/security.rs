@@ -305,7 +305,9 @@ impl Security {
     pub(crate) fn for_calling_by_name(&self) -> Result<ClientConfig, TransportError> {
         let roots = self.roots.clone().ok_or_else(|| {
             TransportError::Making(
-                "a temporary self-signed certificate has no CA to verify servers with".to_owned(),
+                "no CA certificate (ca.pem) is configured, so the server's certificate cannot be \
+                 verified"
+                    .to_owned(),
             )
         })?;
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())

@@ -57,7 +57,7 @@ async fn a_temporary_failure_is_retried() {
     let ((reached, texts), ()) = tokio::join!(reach(&fake), starts);
     assert_eq!(reached, Ok(()));
     let [text] = &texts[..] else { panic!("{texts:?}") };
-    assert!(text.ends_with("yet: no server is there, trying for 30 s"), "{text}");
+    assert!(text.ends_with("yet: no server is there; retrying for up to 30 s"), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +78,7 @@ async fn a_silent_server_is_reported_after_a_second() {
     };
     let ((reached, texts), ()) = tokio::join!(reach(&fake), starts);
     assert_eq!(reached, Ok(()));
-    assert_eq!(texts, ["a does not answer, trying for 30 s"]);
+    assert_eq!(texts, ["no response from a yet; retrying for up to 30 s"]);
 }
 
 /// Asks for what old servers lack. Returns the refusal, and how long it took.

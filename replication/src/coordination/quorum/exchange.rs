@@ -35,7 +35,10 @@ pub(super) enum RequestError {
     #[error("the node did not respond in time")]
     Late,
     /// The node has replaced the addressed voter, or has not opened it yet.
-    #[error("the node has not opened this voter yet, or has replaced it")]
+    #[error(
+        "the node cannot take part in elections at the moment: its epoch store is not open yet, \
+         or was recreated"
+    )]
     NotNow,
     /// The response cannot be decoded.
     #[error("the response is malformed")]

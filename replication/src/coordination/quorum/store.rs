@@ -269,10 +269,10 @@ impl Shared {
             }
 
             if started.elapsed() >= VOTER_DISCOVERY_TIMEOUT && voter.voters().is_empty() {
-                let text = "this node is not a voter, and cannot find a leader among the voters. \
-                            If the cluster used manual coordination until now, start every node \
-                            with `--coordination quorum`, or every node with `--coordination \
-                            manual`";
+                let text = "this node has not joined the election quorum, and cannot find the \
+                            nodes that form it. If the cluster used manual coordination until \
+                            now, start every node with `--coordination quorum`, or every node \
+                            with `--coordination manual`";
                 return Err(StoreError(text.to_owned()));
             }
             is_retry = true;

@@ -102,7 +102,8 @@ impl NodeLoop {
             "this node has lost records, and must fetch them from a leader before it can become \
              the leader"
         } else {
-            "this node is not a voter: its data directory is not a member of the cluster"
+            "this node is not a voter: it has not been added to the cluster, or its data \
+             directory was replaced"
         };
         text.to_owned()
     }

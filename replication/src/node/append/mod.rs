@@ -165,7 +165,8 @@ impl Appends {
 
     /// The failure of a request that has waited for [`WAIT_MAX`].
     fn timeout_failure(&self) -> Failure {
-        let text = "this node is still loading the state that it needs to check appends";
+        let text = "this node cannot accept appends yet: it is still loading the state of its \
+                    producers and streams";
         match &*self.table_error.lock() {
             None => failure(Outcome::Retryable, Reason::Busy, text),
             Some(error) => failure(Outcome::Retryable, Reason::Storage, format!("{text}: {error}")),
@@ -245,8 +246,8 @@ impl Log {
         // The event loop may have started another epoch since the check in `try_admit`. Then the
         // records belong to the new epoch, and the progress of `epoch` says nothing about them.
         if has_write && self.replica().epoch() != epoch {
-            let text =
-                "the leader's epoch ended during the append: the records may or may not be stored";
+            let text = "this node lost leadership during the append: the records may or may not \
+                        be stored";
             return Err(failure(Outcome::Unknown, Reason::NotLeading(None), text));
         }
         Ok(SubmittedAppend { response, is_refused })

@@ -69,8 +69,9 @@ impl Log {
             Ok(None) => Ok(()),
             Ok(Some(next)) => {
                 let text = format!(
-                    "the state of this producer has expired, although the log has its records up \
-                     to sequence number {next}: use a new producer name for further records"
+                    "cannot resume this producer: its deduplication state has expired. The log \
+                     has its records before sequence number {next}. Use a new producer name for \
+                     further records"
                 );
                 Err(failure(Outcome::Final, Reason::UnknownProducer, text))
             }

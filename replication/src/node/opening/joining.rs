@@ -84,7 +84,7 @@ impl Opening {
             match step {
                 // `Step::Found` asks this node to found (create) the new log.
                 Some(Step::Found) if !self.may_begin => {
-                    self.node.report_waiting_for("a node that has a copy of this log");
+                    self.node.report_waiting_for("a node that has a replica of this log");
                 }
                 Some(Step::Found) => {
                     let log_id = match site.config.engine.log_id {
@@ -99,8 +99,10 @@ impl Opening {
                     return Ok(NewLog { log_id, lineage_id });
                 }
                 Some(Step::Disagrees(peer)) => {
-                    let reason =
-                        format!("node {peer}, which is configured with a different list of peers");
+                    let reason = format!(
+                        "node {peer} to use the same `peer` setting as this node: it has a \
+                         different list of peers"
+                    );
                     self.node.report_waiting_for(&reason);
                 }
                 None => {}
@@ -120,8 +122,8 @@ impl Opening {
                 return;
             }
             self.node.report_waiting_for(&format!(
-                "{} MB of free space in {}, which has only {} MB: mount its disk, or free some \
-                 space",
+                "{} MB of free space in {}, which has only {} MB: mount the log's disk, or free \
+                 some space",
                 needed_bytes.unwrap_or(0) / BYTES_PER_MB,
                 site.config.directory.display(),
                 free_bytes / BYTES_PER_MB

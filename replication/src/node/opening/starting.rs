@@ -228,16 +228,16 @@ fn protocol_settings(
 /// node `own`.
 fn cluster_state_of(storage: &Storage, own: NodeId) -> Result<ClusterState, ServerError> {
     let Some(state) = storage.cluster_state() else {
-        let text = "the log belongs to another program, for example `cairnlog bench`: use an empty \
-                    directory";
+        let text = "the log in the data directory was not created by a server, but by another \
+                    program such as `cairnlog bench`: use an empty directory";
         return Err(ServerError::Config(text.to_owned()));
     };
     match state.members.node_of(storage.identity().incarnation) {
         Some(other) if other != own => Err(ServerError::Config(format!(
             "this is the data directory of node {other}, or a copy of it, but this server is node \
-             {own}. Start it with --node-id {other}. If the directory was restored, restore it \
-             again with --node-id {own}. If other nodes have the log, start node {own} with an \
-             empty directory, and it copies the log from them"
+             {own}. To run node {other}, pass --node-id {other}. To run node {own}, restore the \
+             backup again with --node-id {own}, or start with an empty directory if other nodes \
+             have the log"
         ))),
         _ => Ok(state),
     }

@@ -71,10 +71,10 @@ impl Log {
                 Err(failure) => return Response::Failed(failure),
             }
             if Instant::now() > deadline {
-                let text = "the membership change has not finished yet, and may still take effect. \
-                            A new node must catch up first, and the remaining nodes must be \
-                            connected. Retry the command. A node that has a different log never \
-                            catches up: see its event `peer_is_strange` for the next step";
+                let text = "the membership change has not finished yet, and may still take \
+                            effect. Retry the command when all members are connected and any new \
+                            node has caught up. If the new node never catches up, look for its \
+                            event `peer_is_strange`: it may have a different log";
                 return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
             }
             tokio::time::sleep(STEP_PAUSE).await;
@@ -146,9 +146,9 @@ fn rejection_reason(
 ) -> Option<String> {
     if matches!(config.coordination, Coordination::Manual) {
         let text = "the membership cannot be changed under manual coordination. Restart all \
-                    servers with `--coordination quorum` or --etcd, and with every server listed \
-                    as --peer. All of them must be running. If no leader is elected after that, \
-                    `promote` this node";
+                    servers with `--coordination quorum` or --etcd, and give each a --peer for \
+                    every server. If no leader is elected once all of them are running, `promote` \
+                    this node";
         return Some(text.to_owned());
     }
     if change.counts {
@@ -161,8 +161,8 @@ fn rejection_reason(
 fn reason_not_to_add(config: &ServerConfig, status: &NodeStatus, node: NodeId) -> Option<String> {
     if !config.peers.contains_key(&node) && !status.connected.contains(&node) {
         return Some(format!(
-            "node {node} is not connected: start it, and list all servers, including itself, as \
-             --peer"
+            "node {node} is not connected: start it with a --peer for every server, including \
+             itself"
         ));
     }
     if status.foreign.contains(&node) {

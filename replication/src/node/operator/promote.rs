@@ -78,17 +78,15 @@ fn loss_warning(status: &Status) -> String {
     match status.leader {
         Some(leader) if leader == status.node_id => "this node is already the leader".to_owned(),
         Some(leader) => format!(
-            "records from LSN {} on are removed from the log if node {leader} acknowledged them at \
-             `local` or `buffered` and has not replicated them yet. Only node {leader} knows how \
-             many there are. It saves them in a fork file when it rejoins. Records acknowledged at \
-             `quorum` or `all` are safe",
+            "promoting this node discards the records from LSN {} on that node {leader} \
+             acknowledged at `local` or `buffered` and has not replicated yet. Only node {leader} \
+             knows how many there are. It saves them in a fork file when it rejoins. Records \
+             acknowledged at `quorum` or `all` are safe",
             status.durable_lsn
         ),
-        None => {
-            "records are removed from the log if an earlier leader acknowledged them at `local` or \
-             `buffered`, and none of the voting replicas has them. Records acknowledged at \
-             `quorum` or `all` are safe"
-                .to_owned()
-        }
+        None => "promoting this node discards the records that an earlier leader acknowledged at \
+                 `local` or `buffered`, unless a replica that votes in this election has them. \
+                 Records acknowledged at `quorum` or `all` are safe"
+            .to_owned(),
     }
 }

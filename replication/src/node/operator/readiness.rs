@@ -175,7 +175,7 @@ impl Log {
         }
 
         if !status.has_committed {
-            return Some("this leader has not committed anything in its epoch yet".to_owned());
+            return Some("this leader has not committed anything since its election".to_owned());
         }
         None
     }
@@ -190,8 +190,8 @@ impl Log {
             // readiness only after the set of voters is stable.
             if self.site.are_voters_changing() {
                 return Some(
-                    "the set of voters is changing: this node cannot vote yet, or removed nodes \
-                     can still vote"
+                    "a membership change is in progress: this node cannot vote yet, or removed \
+                     nodes can still vote"
                         .to_owned(),
                 );
             }
@@ -208,7 +208,8 @@ impl Log {
         // The node is ready unless it is still repairing corrupt records.
         let lsn = status.missing_lsn?;
         Some(format!(
-            "the node is fetching corrupt or lost records before LSN {lsn} from the leader"
+            "the node is repairing its log: it fetches intact copies of corrupt or lost records \
+             before LSN {lsn} from the leader"
         ))
     }
 
@@ -239,7 +240,9 @@ impl Log {
         };
         let which_log = match self.number() {
             1 => String::new(),
-            log => format!(". This affects only log {log}: add `--log {log}` to these commands"),
+            log => format!(
+                ". This concerns log {log}: pass `--log {log}` to commands such as `promote`"
+            ),
         };
         format!("there is no leader: {reason}{which_log}")
     }
@@ -249,8 +252,8 @@ impl Log {
         let foreign = self.site.peers.foreign();
         if !foreign.is_empty() {
             return format!(
-                "this node has a different log than {}. To join them, move this node's data \
-                 directory elsewhere, and restart it",
+                "this node has a different log than {}. To join that cluster, move this node's \
+                 data directory elsewhere, and restart it",
                 list_of(&foreign)
             );
         }

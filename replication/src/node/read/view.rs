@@ -101,7 +101,8 @@ impl Log {
             progress.wait_for(|progress| progress.led.is_none() || progress.has_committed);
         if timeout(FIRST_COMMIT_TIMEOUT, first_commit).await.is_err() {
             // The commit LSN may not include all records of the previous leader yet.
-            let text = "the new leader has not committed anything in its epoch yet";
+            let text = "cannot serve the read yet: the new leader has not committed anything \
+                        since its election";
             return Err(failure(Outcome::Retryable, Reason::Busy, text));
         }
 

@@ -155,8 +155,8 @@ impl Log {
         if range.end >= min_lsn {
             return Ok(());
         }
-        let cause = ": the records after its end are not written yet, were lost, or belonged to an \
-                     earlier log";
+        let cause = ": the requested records have not been written yet, were lost, or belonged to \
+                     a log that was since recreated";
         Err(out_of_range(from, range, cause))
     }
 }

@@ -187,7 +187,8 @@ impl Log {
             }
             if !state.is_ready || log.led() == Some(state.epoch) {
                 let text =
-                    "this node cannot hand over its claims yet, because they can still change";
+                    "this node cannot transfer its claims to the new leader yet: it is still the \
+                     leader, or is still loading them";
                 return Err(failure(Outcome::Retryable, Reason::Busy, text));
             }
             let claims = state.claims.export_page(skip, PAGE_CLAIMS, log.handle.now_ms());

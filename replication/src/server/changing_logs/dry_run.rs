@@ -68,8 +68,8 @@ impl PrefixUsage {
             self.consumers.iter().take(CONSUMERS_LISTED_MAX).map(String::as_str).collect();
         let more = if self.consumers.len() > CONSUMERS_LISTED_MAX { ", and others" } else { "" };
         Some(format!(
-            "these consumers process streams under {prefix}, and the results for a new stream must \
-             go to a stream in the same log: {}{more}",
+            "for a new stream under {prefix}, these consumers can commit results only to streams \
+             in the same log as that stream: {}{more}",
             names.join(", ")
         ))
     }
@@ -164,8 +164,8 @@ impl Process {
         let config = &self.node.site.config;
         let url = config.backup.as_ref().map_or("URL".to_owned(), ToString::to_string);
         format!(
-            "if a backup has log {log}, do not replace the log. Stop this node, and run \
-             `cairnlog restore --from {url} --dir {} --log {log} --node-id {}`",
+            "if a backup has log {log}, restore the log instead of replacing it: stop this node, \
+             and run `cairnlog restore --from {url} --dir {} --log {log} --node-id {}`",
             config.directory.display(),
             config.node
         )
