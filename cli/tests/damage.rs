@@ -58,7 +58,7 @@ fn damage_is_reported_and_not_touched() {
 
     let output = feed(&mut cairnlog("append", &log), b"more\n");
     assert_code(&output, 2);
-    assert!(complaint(&output).contains("segment 1, offset "), "{output:?}");
+    assert!(complaint(&output).contains("segment 1, byte offset "), "{output:?}");
     let output = cairnlog("read", &log).output().unwrap();
     assert_code(&output, 1);
     assert_eq!(output.stdout, lines_of(1..101).as_bytes());
@@ -83,7 +83,7 @@ fn damage_is_reported_and_not_touched() {
     assert!(talk.contains("records 101..201 were skipped"), "{talk}");
     let output = cairnlog("read", &log).args(["--from", "250"]).output().unwrap();
     assert_code(&output, 1);
-    assert!(complaint(&output).contains("segment 1, offset "), "{output:?}");
+    assert!(complaint(&output).contains("segment 1, byte offset "), "{output:?}");
     let salvage = ["--from", "250", "--to", "290", "--salvage"];
     let output = cairnlog("read", &log).args(salvage).output().unwrap();
     assert_eq!(output.stdout, lines_of(250..290).as_bytes());

@@ -297,7 +297,8 @@ impl Config {
             return Err(ConfigError::new("segment_bytes", reason));
         }
         if self.portable_driver && self.backend == BackendChoice::Uring {
-            let reason = "io_uring is required, but `portable_driver` does not use it";
+            let reason = "io_uring cannot be combined with `portable_driver`: change one of the \
+                          two settings";
             return Err(ConfigError::new("backend", reason));
         }
         if self.record_bytes_max > RECORD_BYTES_MAX {

@@ -115,7 +115,7 @@ pub enum OpenError {
     Config(#[from] ConfigError),
     /// Another process or handle writes to this directory. Wait for it, or read with
     /// [`LogReader`](crate::LogReader).
-    #[error("{0}: another writer holds the lock of this log; stop that writer, or only read")]
+    #[error("{0}: another writer holds the lock of this log; stop that writer, or open read-only")]
     Locked(String),
     /// There is no log, and this open does not create one. Check the path, or set `create`.
     #[error("{0}: no log found")]
@@ -130,7 +130,7 @@ pub enum OpenError {
     },
     /// One of the log's file names refers to something that is not a regular file. Check that entry
     /// and remove it by hand.
-    #[error("{0}: not a regular file, but the log uses this name; move or remove it")]
+    #[error("{0}: not a regular file, but the log needs a file of this name; move or remove it")]
     NotAFile(String),
     /// A newer version wrote the file. Use that version.
     #[error("{file}: format version {version} is too new for this program; upgrade the program")]
@@ -144,7 +144,7 @@ pub enum OpenError {
     /// has promised to leaders. Nothing was changed. Repair the directory. Do not restore an older
     /// copy of the file: it would bring back older promises.
     #[error(
-        "{file}: the superblock cannot be used ({fault}); nothing was changed. Repair the \
+        "{file}: the log's metadata file cannot be used ({fault}); nothing was changed. Repair the \
          directory; do not restore an older copy of this file"
     )]
     Superblock {
@@ -164,7 +164,7 @@ pub enum OpenError {
     },
     /// The id of the log in the directory differs from [`Config::log_id`](crate::Config::log_id).
     /// Nothing was changed. Choose another directory.
-    #[error("{directory}: this is another log: its ID is {found:032x}, not {expected:032x}")]
+    #[error("{directory}: contains another log: its ID is {found:032x}, expected {expected:032x}")]
     AnotherLog {
         /// The directory.
         directory: String,
@@ -176,8 +176,8 @@ pub enum OpenError {
     /// The directory belongs to a replica. Records appended here would never reach the other
     /// replicas. Nothing was changed. Start its server, or only read.
     #[error(
-        "{0}: this log belongs to a server, so it cannot be written directly; append through that \
-         server or its leader. Reading the directory is allowed"
+        "{0}: this log belongs to a server, so it cannot be written directly; append through the \
+         cluster's leader. Reading the directory is allowed"
     )]
     Replica(String),
     /// The disk is full. Free some space and open again.
@@ -268,12 +268,14 @@ impl fmt::Display for AppendError {
             AppendError::NoSegment(failure) => {
                 write!(f, "cannot add a segment: {failure}")
             }
-            AppendError::InDoubt(failure) => {
-                write!(f, "the disk is full, but another replica may have the record: {failure}")
-            }
+            AppendError::InDoubt(failure) => write!(
+                f,
+                "the record may or may not be stored: the disk is full here ({failure}), but \
+                 another replica may have received the record. Check on the leader before you retry"
+            ),
             AppendError::Poisoned(failure) => write!(
                 f,
-                "the log is poisoned by an earlier failure and must be reopened: {failure}"
+                "the log is poisoned by a storage failure, and must be reopened: {failure}"
             ),
             AppendError::NotLeading => f.write_str("this replica is not the leader"),
             AppendError::Closed => f.write_str("the log is closed"),
@@ -313,7 +315,10 @@ pub enum ReadError {
     /// The log was truncated before the position of this reader: records that it has returned, from
     /// `lsn` on, may have been removed. Start again at `lsn`. A [`LogReader`](crate::LogReader) of
     /// another process needs a [`refresh`](crate::LogReader::refresh) first.
-    #[error("the log was truncated to LSN {lsn}, before the reader's LSN {next}: read again")]
+    #[error(
+        "cannot continue reading at LSN {next}: the log was truncated to LSN {lsn}. Read again \
+         from LSN {lsn}"
+    )]
     Truncated {
         /// The end of the log after the truncation.
         lsn: Lsn,
@@ -343,7 +348,7 @@ pub enum ReadError {
     Io(IoFailure),
     /// A tail has returned the last durable record of a log that has failed, and no more will come;
     /// see [`AppendError::Poisoned`]. Open the log again, and continue at the tail's position.
-    #[error("the log is poisoned by an earlier failure and must be reopened: {0}")]
+    #[error("the log is poisoned by a storage failure, and must be reopened: {0}")]
     Poisoned(#[source] IoFailure),
 }
 
@@ -361,7 +366,10 @@ pub enum ChangeError {
         durable_lsn: Lsn,
     },
     /// The cell holds at most 1024 bytes.
-    #[error("a value of {bytes} bytes exceeds the durable cell's limit of {bytes_max} bytes")]
+    #[error(
+        "cannot store {bytes} bytes in the durable cell (the application's metadata in the log): \
+         the limit is {bytes_max} bytes"
+    )]
     CellTooLarge {
         /// The given length.
         bytes: usize,
@@ -392,7 +400,8 @@ pub enum ChangeError {
     /// Every intact checkpoint is after this LSN, and the log was trimmed, so no state could be
     /// restored after the truncation. Truncate to `oldest_lsn` or later.
     #[error(
-        "cannot truncate to LSN {lsn}: it is before the oldest checkpoint, at LSN {oldest_lsn}"
+        "cannot truncate to LSN {lsn}: no checkpoint would remain to rebuild the state from. \
+         Truncate to LSN {oldest_lsn} or later"
     )]
     BeforeCheckpoints {
         /// The requested LSN.
@@ -415,7 +424,10 @@ pub enum ChangeError {
     },
     /// Records from this LSN on are committed: a quorum of replicas has them, so they must not be
     /// removed. Check which node leads.
-    #[error("cannot truncate to LSN {lsn}: the records before LSN {commit_lsn} are committed")]
+    #[error(
+        "cannot truncate to LSN {lsn}: that would remove committed records. The commit LSN is \
+         {commit_lsn}"
+    )]
     Committed {
         /// The requested LSN.
         lsn: Lsn,
@@ -424,8 +436,9 @@ pub enum ChangeError {
     },
     /// No batch of this log ends at this position, or this replica leads. Compare the logs again.
     #[error(
-        "cannot truncate at segment {segment}, offset {offset}: no batch ends there, or this \
-         replica is the leader"
+        "cannot truncate the log at segment {segment}, byte offset {offset}: the requested \
+         position is not a batch boundary in this log, or this replica has become the leader. \
+         Nothing was changed. On a follower, compare the log with the leader's again"
     )]
     NoSuchPlace {
         /// The requested segment.
@@ -438,7 +451,10 @@ pub enum ChangeError {
     Unreadable(#[source] ReadError),
     /// The records to remove could not be copied, and nothing was changed. Free some space or check
     /// the system's error, then truncate again.
-    #[error("nothing was truncated: cannot save the records in a fork file: {0}")]
+    #[error(
+        "nothing was truncated, because the records to be removed could not be saved first (in a \
+         fork file): {0}"
+    )]
     NotTruncated(#[source] IoFailure),
     /// The disk is full, and nothing was changed. Free some space, then try again.
     #[error("the disk is full: {0}")]
@@ -447,7 +463,7 @@ pub enum ChangeError {
     #[error("the log is closed")]
     Closed,
     /// A write or sync failed; see [`AppendError::Poisoned`].
-    #[error("the log is poisoned by an earlier failure and must be reopened: {0}")]
+    #[error("the log is poisoned by a storage failure, and must be reopened: {0}")]
     Poisoned(#[source] IoFailure),
 }
 
@@ -470,7 +486,7 @@ pub(crate) fn not_found(directory: &Path, error: io::Error) -> OpenError {
 
 /// Damage in the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("segment {segment}, offset {offset}: {fault} (first unreadable record: LSN {lsn})")]
+#[error("segment {segment}, byte offset {offset}: {fault} (first unreadable record: LSN {lsn})")]
 pub struct Corruption {
     /// The segment.
     pub segment: u64,
@@ -525,13 +541,14 @@ impl fmt::Display for Verdict {
             Verdict::Clean => f.write_str("clean"),
             Verdict::TornTail { segment, offset, lsn, batches } => write!(
                 f,
-                "torn tail: segment {segment}, offset {offset}: {batches} unacknowledged batches \
-                 from LSN {lsn} on"
+                "torn tail: segment {segment}, byte offset {offset}: {batches} unacknowledged \
+                 batches from LSN {lsn} on"
             ),
             Verdict::Damaged(corruption) => write!(f, "damaged: {corruption}"),
             Verdict::LostDurable { range, segment, offset } => write!(
                 f,
-                "lost: records {}..{} were durable and are gone (segment {segment}, offset {offset})",
+                "lost: records {}..{} were durable and are gone (segment {segment}, byte offset \
+                 {offset})",
                 range.start, range.end
             ),
         }

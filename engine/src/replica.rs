@@ -135,8 +135,8 @@ pub enum PromiseError {
     /// The current promise does not allow the request, and was not changed. A new promise needs a
     /// later epoch and a leader. An epoch is started only if this replica promised it to itself
     /// since the log was opened, and only once.
-    #[error("this replica has already promised epoch {} to node {}: a later epoch is \
-             required", .0.epoch, .0.leader.node)]
+    #[error("cannot accept the requested epoch: this replica has already accepted epoch {} with \
+             node {} as its leader. Use a later epoch", .0.epoch, .0.leader.node)]
     Promised(Promise),
     /// The disk failed; see [`AppendError::Poisoned`].
     #[error(transparent)]

@@ -108,7 +108,8 @@ pub(crate) fn newest_table(
             table.epochs = epochs;
         }
         Err(fault) => table.notes.push(format!(
-            "cannot use the table of segments ({fault}), so the segment files were scanned instead"
+            "cannot use the stored list of segments ({fault}), so the segment files were scanned \
+             instead"
         )),
     }
     Ok(table)

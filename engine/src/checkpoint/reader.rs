@@ -131,7 +131,7 @@ impl CheckpointReader {
         let Some(fault) = fault_of(&error) else { return error };
         let lsn = self.lsn();
         let piece = self.next_piece_number;
-        let message = format!("the checkpoint at LSN {lsn} is corrupt in piece {piece}: {fault}");
+        let message = format!("the checkpoint at LSN {lsn} is corrupt in chunk {piece}: {fault}");
         io::Error::new(io::ErrorKind::InvalidData, message)
     }
 }

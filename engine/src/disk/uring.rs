@@ -153,7 +153,7 @@ impl UringQueue {
                 };
             }
         }
-        Err(io::Error::other("the kernel did not complete a test request"))
+        Err(io::Error::other("the kernel did not complete an io_uring test request"))
     }
 
     fn with_ring(ring: IoUring) -> io::Result<UringQueue> {

@@ -64,13 +64,13 @@ pub enum Fault {
     #[error("checksum of the body does not match")]
     Body,
     /// Belongs to another log.
-    #[error("belongs to another log")]
+    #[error("the data belongs to another log")]
     ForeignLog,
     /// Belongs to another segment or offset.
-    #[error("belongs to another segment or offset")]
+    #[error("the data belongs to another segment or byte offset")]
     Misplaced,
     /// Does not continue the previous batch: a stale batch, or a gap.
-    #[error("does not continue the previous batch")]
+    #[error("the data does not follow on from the previous batch")]
     Chain,
     /// A field has an impossible value.
     #[error("a field has an impossible value")]
@@ -82,14 +82,14 @@ pub enum Fault {
     #[error("the file is missing")]
     Missing,
     /// The medium cannot read the bytes.
-    #[error("the medium cannot read it")]
+    #[error("disk read error")]
     Unreadable,
     /// The digest over the records differs from the one taken when the segment was sealed.
-    #[error("the records differ from the sealed ones (digest mismatch)")]
+    #[error("the records have changed since the segment was sealed (digest mismatch)")]
     Digest,
     /// Lies at or after an unfinished truncation, and belongs to an epoch that the truncation
     /// discarded.
-    #[error("discarded by a truncation")]
+    #[error("the data is left over from a truncation")]
     Void,
 }
 

@@ -124,7 +124,7 @@ pub(crate) fn first_superblock(disk: &dyn Disk, config: &Config) -> Result<Super
 }
 
 pub(super) fn random_id(disk: &dyn Disk) -> Result<u128, IoFailure> {
-    disk.random_id().map_err(|error| IoFailure::new("make", "a random ID", error))
+    disk.random_id().map_err(|error| IoFailure::new("generate", "a random ID", error))
 }
 
 /// Acquires the directory lock, and waits for writes that an earlier process left in flight.

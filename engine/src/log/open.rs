@@ -79,7 +79,7 @@ pub(super) fn open(directory: &Path, config: Config) -> Result<(Log, RecoveryRep
     };
     let disk = disk.map_err(|error| {
         if config.create {
-            IoFailure::new("make or open", &directory.display().to_string(), error).into()
+            IoFailure::new("create or open", &directory.display().to_string(), error).into()
         } else {
             not_found(directory, error)
         }
@@ -266,8 +266,9 @@ impl Opening {
             log_id,
             epoch: AtomicU64::new(epoch.get()),
             has_threads: threading == Threading::OwnThreads,
-            process: Process::current()
-                .map_err(|error| IoFailure::new("watch for", "forks", error))?,
+            process: Process::current().map_err(|error| {
+                IoFailure::new("set up the detection of", "process forks", error)
+            })?,
             state: Mutex::new(State::new(writer)),
             maintenance: Mutex::new(maintenance),
             segments,

@@ -244,8 +244,8 @@ impl LogShared {
 
     #[cold]
     fn fork_failure(&self) -> IoFailure {
-        let text = "this process was forked from the one that opened the log, and would overwrite \
-                    its records; open the log after the fork";
+        let text = "this process was forked after the log was opened, so parent and child would \
+                    overwrite each other's records; open the log after the fork";
         IoFailure::new("use", &self.disk.describe(), io::Error::other(text))
     }
 

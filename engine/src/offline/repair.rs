@@ -97,46 +97,52 @@ impl std::fmt::Display for RepairStep {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             RepairStep::RebuildSuperblock => f.write_str(
-                "rebuild the superblock from the segments: the application's durable cell is lost, \
-                 and the directory gets a new identity (incarnation)",
+                "rebuild the superblock (the log's metadata file) from the segments; this loses \
+                 the metadata that the application stored in it, and gives the directory a new \
+                 incarnation ID",
             ),
             RepairStep::MendSegment { segment } => {
-                write!(f, "segment {segment}: rebuild it from parity; nothing is lost")
+                write!(f, "rebuild segment {segment} from parity; nothing is lost")
             }
             RepairStep::RewriteSegment { segment } => {
-                write!(f, "segment {segment}: rewrite it; no known record is lost")
+                write!(f, "rewrite the file of segment {segment}; no known record is lost")
             }
             RepairStep::GiveUp { segment, offset, lsns } if lsns.is_empty() => {
                 write!(
                     f,
-                    "segment {segment}, offset {offset}: replace a corrupt batch that holds no \
-                     records"
+                    "replace a corrupt batch that holds no records (segment {segment}, byte offset \
+                     {offset})"
                 )
             }
             RepairStep::GiveUp { segment, offset, lsns } => {
                 let start = lsns.start;
                 let end = lsns.end;
-                write!(f, "segment {segment}, offset {offset}: mark records {start}..{end} as lost")
+                write!(
+                    f,
+                    "mark records {start}..{end} as lost (segment {segment}, byte offset {offset})"
+                )
             }
             RepairStep::SetAside { name } if parse_file_name(name).is_some() => write!(
                 f,
-                "rename {name}: it is corrupt, or belongs to another log; it may have held the \
-                 newest records"
+                "rename {name} so that the log ignores it: the file is corrupt, or belongs to \
+                 another log; it may have held the newest records"
             ),
-            RepairStep::SetAside { name } => write!(f, "rename {name}: it is corrupt"),
+            RepairStep::SetAside { name } => {
+                write!(f, "rename {name} so that the log ignores it: the file is corrupt")
+            }
             RepairStep::EndLog { segment, offset, lsns } => {
                 let start = lsns.start;
                 let end = lsns.end;
                 write!(
                     f,
-                    "segment {segment}, offset {offset}: truncate the log there, which discards \
+                    "truncate the log at segment {segment}, byte offset {offset}, which discards \
                      records {start}..{end}"
                 )
             }
             RepairStep::AcceptLoss { end_lsn } => write!(
                 f,
-                "accept that this replica has lost records before LSN {end_lsn}, and make it a \
-                 voter again: records that it acknowledged may be lost"
+                "let this replica vote again, although it lacks some records before LSN {end_lsn}; \
+                 acknowledged records that no other replica has are lost for good"
             ),
         }
     }

@@ -147,7 +147,7 @@ pub fn verify_on(
             // damage found in it is spurious.
             report.damage.retain(|damage| damage.segment != segment.number());
             report.notes.push(format!(
-                "segment {} was deleted by the writer during the check",
+                "segment {} was not verified: retention or a trim deleted it during the check",
                 segment.number()
             ));
         } else if let Err(error) = verified {

@@ -18,7 +18,8 @@ pub enum RaftLogError {
     /// A record is not part of a Raft log, or does not continue it: another program wrote to the
     /// log.
     #[error(
-        "the record at LSN {lsn} does not continue the Raft log: another program wrote to this log"
+        "the record at LSN {lsn} is not a Raft record, or is out of order: another program wrote \
+         to this log"
     )]
     Record {
         /// The LSN of the record.

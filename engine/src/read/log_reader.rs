@@ -156,8 +156,9 @@ impl LogReader {
             snapshot = take_snapshot(Arc::clone(&disk))?;
         }
         if snapshot.has_unproven_records(written_lsn) {
-            let error =
-                io::Error::other("the writer of this log has not made these records durable yet");
+            let error = io::Error::other(
+                "the writer of this log has not made these records durable yet: try again",
+            );
             snapshot.unproven = Some(IoFailure::new("read", "the newest records", error));
         }
         let known_end = Arc::new(KnownEnd::default());

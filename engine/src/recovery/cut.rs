@@ -123,7 +123,7 @@ fn set_aside_files_after_cut(
             }
             _ => Ok(()),
         };
-        result.map_err(|error| IoFailure::new("put aside", name, error))?;
+        result.map_err(|error| IoFailure::new("rename or remove", name, error))?;
     }
     Ok(())
 }
@@ -295,7 +295,8 @@ pub(crate) fn read_back(disk: &dyn Disk, examined: &Examined) -> Result<(), IoFa
             .map_err(|error| IoFailure::new("read", &name, error))?;
         if block.len() < length || !is_all_zeros(&block) {
             let error = io::Error::other(
-                "a block that was overwritten with zeros does not read back as zeros",
+                "a block that was overwritten with zeros does not read back as zeros: the disk may \
+                 be failing",
             );
             return Err(IoFailure::new("read", &name, error));
         }

@@ -308,8 +308,9 @@ impl Examiner<'_> {
         // end of the previous one.
         self.unreadable.segment_at_end = None;
         if header_source != HeaderSource::Stored {
-            let note =
-                format!("segment {number}: the header is corrupt, and was derived from the footer");
+            let note = format!(
+                "segment {number}: the header is corrupt, so its values were taken from the footer"
+            );
             self.found.notes.push(note);
         }
 
@@ -328,7 +329,10 @@ impl Examiner<'_> {
     /// unreadable.
     fn load_epochs(&mut self, header: &SegmentHeader, extent: &Extent) {
         if !self.found.epochs.read_segment(self.disk, header, extent, &|| ()) {
-            let note = format!("segment {}: cannot read which epochs start in it", header.segment);
+            let note = format!(
+                "segment {}: cannot read the leader changes (epochs) that the segment records",
+                header.segment
+            );
             self.found.notes.push(note);
         }
     }

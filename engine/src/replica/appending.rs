@@ -43,11 +43,14 @@ pub enum RawError {
     /// The bytes are damaged or do not continue this log. Some of the bytes before the fault may
     /// have been appended. Compare the logs again, and continue from
     /// [`Replica::end_place`](crate::replica::Replica::end_place).
-    #[error("the replicated data does not continue this log: {0}")]
+    #[error(
+        "cannot append the replicated data, which is corrupt or does not start at the end of this \
+         log: {0}"
+    )]
     Refused(Fault),
     /// A batch belongs to an epoch that was not promised. Nothing was appended.
-    #[error("the replicated batch is from epoch {epoch}, but this replica has promised epoch \
-             {}", .promised.epoch)]
+    #[error("cannot append a replicated batch from epoch {epoch}: the newest epoch that this \
+             replica has accepted is {}", .promised.epoch)]
     Unpromised {
         /// The epoch of the batch.
         epoch: Epoch,

@@ -64,8 +64,8 @@ pub enum SegmentRepairError {
     /// The segment is not sealed, or was dropped or truncated, or the log is closed. Check
     /// [`Log::damage`](crate::Log::damage) again.
     #[error(
-        "cannot repair segment {0}: it is not sealed, it was deleted or truncated, or the log is \
-         closed"
+        "cannot repair segment {0}: it is still being written, it was deleted or truncated, or the \
+         log is closed"
     )]
     NoSuchSegment(u64),
     /// Another segment is being repaired. Wait for it.
@@ -73,7 +73,7 @@ pub enum SegmentRepairError {
     Busy,
     /// The supplied data does not continue this log, or does not result in what was sealed. Fetch
     /// the range from another replica, or start again.
-    #[error("the data from the other replica does not match the sealed segment: {0}")]
+    #[error("cannot repair the segment: the data from the other replica failed verification ({0})")]
     Refused(Fault),
     /// The disk failed or is full. Try again later.
     #[error(transparent)]

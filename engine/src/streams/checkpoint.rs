@@ -89,7 +89,10 @@ impl Drop for SavedStreams<'_> {
 }
 
 fn rolled_back_error() -> io::Error {
-    io::Error::other("the log rejected records that the checkpoint would include")
+    io::Error::other(
+        "the checkpoint was cancelled: it included appends that were rolled back while it was \
+         being written",
+    )
 }
 
 /// Skips the table of streams at the start of a checkpoint, if there is one.

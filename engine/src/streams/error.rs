@@ -63,8 +63,8 @@ pub enum StreamError {
     /// The stream was deleted, but others that branch off it still have its records. Its name
     /// becomes free when they are deleted.
     #[error(
-        "the stream {0:?} was deleted, but its name cannot be reused until its branches are \
-         deleted too"
+        "the stream {0:?} was deleted, but its name cannot be reused until the streams that were \
+         branched from it are deleted too"
     )]
     LeftToBranches(String),
     /// The stream exists already.
@@ -97,8 +97,8 @@ pub enum StreamError {
     },
     /// Another writer has appended with this mark or a later one. Nothing was written.
     #[error(
-        "the mark {mark:?} is out of sequence: it must sort after {newest:?}, the newest mark of \
-         stream {name:?}"
+        "cannot append to stream {name:?}: the Stream-Seq value (`mark`) {mark:?} does not sort \
+         after the previous one, {newest:?}, when compared as strings. Nothing was stored"
     )]
     Mark {
         /// The stream.
@@ -144,7 +144,7 @@ pub enum StreamError {
         range: Range<u64>,
     },
     /// An append has two parts for the same stream. Put all its records into one part.
-    #[error("the append specifies stream {0:?} twice: put all its records into one part")]
+    #[error("the append lists stream {0:?} twice: list it once, with all its records")]
     Twice(String),
     /// The name of a consumer or producer is empty, has more than 1024 bytes, or contains control
     /// characters. Choose another one.
@@ -174,7 +174,7 @@ pub enum StreamError {
     /// replaced. Nothing was written. Claim again.
     #[error(
         "the claim {id:.QUOTED_CHARS$} is no longer valid, because the stream {name:?} was deleted \
-         or replaced: claim again"
+         or replaced. Nothing was stored: claim records again"
     )]
     Claim {
         /// The stream.
@@ -254,7 +254,8 @@ pub enum StreamError {
     SeveralLogs(String),
     /// The log was restored, truncated or promoted, and there may be a newer list of logs. Retry.
     #[error(
-        "cannot create the stream yet: this log is waiting for the newest list of logs. Try again"
+        "cannot create the stream yet: after a restore, rollback or promotion, this log must first \
+         learn which log (shard) owns which stream names. Try again"
     )]
     #[serde(skip)]
     OldList,
@@ -268,8 +269,9 @@ pub enum StreamError {
     /// nothing is appended to streams. Restore the log, or accept the loss with
     /// [`StreamLog::accept_loss`](super::StreamLog::accept_loss).
     #[error(
-        "records {}..{} were lost, and they may have included operations on streams: restore the \
-         log, or accept the loss", .0.start, .0.end
+        "cannot write to streams: records {}..{} of the log were lost, and they may have created, \
+         closed or deleted streams. Restore the log from a backup, or continue without them with \
+         `cairnlog stream accept-loss`", .0.start, .0.end
     )]
     #[serde(skip)]
     Lost(LsnRange),
@@ -287,7 +289,10 @@ pub enum StreamError {
     },
     /// The log keeps the state of another program, for example of a [`StateLog`](crate::StateLog).
     /// Use another directory.
-    #[error("the log holds the state of another program: use another directory")]
+    #[error(
+        "cannot use streams in this log: its checkpoints were written by another application. Use \
+         another directory"
+    )]
     #[serde(skip)]
     AnotherState,
     /// No checkpoint of the streams can be read, and the log no longer has its first record.

@@ -227,7 +227,8 @@ impl LogList {
         if self.moves_names_back(before) {
             return Err(StreamError::setting(
                 "logs",
-                "the list would move stream names back to an older log",
+                "the new list of logs drops a log, or assigns a prefix to an older log than the \
+                 stored list does",
             ));
         }
         Ok(())
@@ -328,11 +329,14 @@ impl KnownLogs {
         let example = format!("{source}/NAME");
         let hint = match self.check_owns(&example) {
             Ok(()) => format!("such as {example:?}"),
-            Err(_) => format!("that belongs to log {}", self.number),
+            Err(_) => format!(
+                "with a prefix that is assigned to log {}, the log of the source",
+                self.number
+            ),
         };
         let reason = format!(
-            "the branch {name:?} would not be in the same log as its source {source:?}: choose a \
-             name {hint}"
+            "the name {name:?} would put the branch into another log than its source stream \
+             {source:?}. Choose a name {hint}"
         );
         StreamError::SeveralLogs(reason)
     }

@@ -54,7 +54,7 @@ fn new_streams_begin_where_the_list_says() {
         let refused = branch("debug/branch", "orders").unwrap_err().to_string();
         assert!(refused.contains("such as \"orders/NAME\""), "{refused}");
         let refused = branch("debug/branch", "debug/old").unwrap_err().to_string();
-        assert!(refused.contains("a name that belongs to log 1"), "{refused}");
+        assert!(refused.contains("a name with a prefix that is assigned to log 1"), "{refused}");
         branch("branch", "debug/old").unwrap();
         log.delete("branch").unwrap();
     };

@@ -62,10 +62,10 @@ pub enum BackupError {
     Missing,
     /// There was a backup at this address, but its manifest has disappeared.
     #[error(
-        "the backup at this location, or its `manifest.json`, has disappeared. Mount its disk, or \
-         put the file back (`manifest-copy.json` beside it is an older copy), and the backup \
-         continues. All nodes must have access to the same location. To start a new backup, use \
-         another location"
+        "the backup at this location, or its `manifest.json`, has disappeared. Check that its disk \
+         is mounted, and that all nodes have access to the same location. If only that file is \
+         missing, put it back (`manifest-copy.json` beside it is an older copy). To start a new \
+         backup, use another location"
     )]
     Gone,
     /// The backup belongs to a different log, which has this id.
@@ -83,15 +83,15 @@ pub enum BackupError {
     AnotherLineage,
     /// The log and the backup have diverged before this LSN.
     #[error(
-        "the log and the backup have diverged: the backup's last record, before LSN {0}, is not in \
-         the log. Use another location"
+        "the log and the backup have diverged: the backup ends at LSN {0} with a record that is \
+         not in the log. Back up to another location"
     )]
     Diverged(Lsn),
     /// Version 0.1.0 deleted the first records of the log, and did not store where it starts now.
     #[error(
-        "cannot determine where the log starts, because an older version deleted its first records \
-         without storing the new start: try again after retention or `trim` has deleted more \
-         records"
+        "cannot back up this log yet: version 0.1.0 deleted its oldest records without saving the \
+         start position that a backup needs. The position is saved the next time that retention or \
+         `trim` deletes a segment: try again then"
     )]
     UnknownStart,
     /// Other processes have replaced the manifest during every attempt.

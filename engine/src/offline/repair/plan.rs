@@ -125,11 +125,15 @@ impl Plan {
 
         let superblock = &self.superblock;
         if self.has_new_superblock() || superblock.cut.is_pending() {
-            let reason = "the superblock is corrupt, or was copied in the middle of a truncation";
+            let reason = "the superblock (the log's metadata file) is corrupt, or was copied in \
+                          the middle of a truncation";
             return Err(cannot_end_early(reason));
         }
         if loss.base_lsn <= superblock.first_lsn {
-            return Err(cannot_end_early("the copy lacks the first record of the log"));
+            return Err(cannot_end_early(
+                "the first record of the log is missing, so truncating at the first missing record \
+                 would leave nothing",
+            ));
         }
 
         let mut reached_lsn = Lsn::NONE;
@@ -196,7 +200,8 @@ impl Plan {
 /// The error for a copy whose log cannot be ended before its first lost record.
 fn cannot_end_early(reason: &str) -> RepairError {
     RepairError::Impossible(format!(
-        "{reason}; a repair without the option `copy` keeps the records after the missing part"
+        "{reason}. Copy the log again, or run `repair` without --copy, which marks the missing \
+         records as lost and keeps the others"
     ))
 }
 

@@ -38,7 +38,7 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
     // damaged ones that should be preserved.
     for name in &plan.damaged_files {
         let new_name =
-            rename_aside(disk, name).map_err(|error| IoFailure::new("put aside", name, error))?;
+            rename_aside(disk, name).map_err(|error| IoFailure::new("rename", name, error))?;
         kept.push(new_name);
     }
 

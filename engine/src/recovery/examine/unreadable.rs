@@ -151,7 +151,8 @@ impl Examiner<'_> {
         for block in &self.found.unreadable {
             let BlockAddress { segment, offset } = block;
             let note = format!(
-                "segment {segment}: unreadable block at offset {offset}, which is not in use"
+                "segment {segment}: the block at byte offset {offset} is unreadable, but it is not \
+                 in use"
             );
             self.found.notes.push(note);
             if !self.found.unused.contains(segment) {

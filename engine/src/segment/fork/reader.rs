@@ -30,7 +30,7 @@ pub enum ForkError {
     #[error(transparent)]
     Io(#[from] IoFailure),
     /// The file is damaged. The records returned so far are intact.
-    #[error("the fork file {name} is corrupt at offset {offset}: {fault}")]
+    #[error("the fork file {name} is corrupt at byte offset {offset}: {fault}")]
     Damaged {
         /// The file.
         name: String,

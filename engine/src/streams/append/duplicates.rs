@@ -77,8 +77,8 @@ fn check_request_count(part: &StreamAppend<'_>) -> Result<(), StreamError> {
     if requests > 1 || (requests == 0 && !part.records.is_empty()) {
         return Err(StreamError::setting(
             "by_producer",
-            "it is missing or repeated in a part of the append: if one part has it, each part with \
-             records must have it exactly once",
+            "one stream of this idempotent append has no producer sequence number, or more than \
+             one. Specify exactly one for each stream that gets records",
         ));
     }
     Ok(())

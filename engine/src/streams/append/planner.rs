@@ -107,8 +107,9 @@ impl<'a: 't, 't> Planner<'a, 't> {
             || part.mark.is_some()
             || part.branch.is_some();
         if has_condition || !part.changes.iter().all(Change::applies_to_log) {
-            let reason = "a part that addresses the log itself has a condition or a change that \
-                          only streams support: it accepts only records and consumer offsets";
+            let reason = "an append without a stream uses an option that requires a stream, such \
+                          as an expected offset or a content type. Specify a stream, or remove the \
+                          option";
             return Err(StreamError::setting("to_log", reason));
         }
 
@@ -318,10 +319,14 @@ impl<'a: 't, 't> Planner<'a, 't> {
                 position,
             });
         }
-        if range.end == range.start || range.end > stream_end {
+        if range.end == range.start {
+            let reason =
+                format!("the consumer is already at offset {position}: specify another offset");
+            return Err(StreamError::setting("to", reason));
+        }
+        if range.end > stream_end {
             let reason = format!(
-                "cannot move the consumer offset from {position} to {}: the new offset must differ \
-                 from the old one and be at most {stream_end}, the end of the stream",
+                "cannot move the consumer offset to {}: the stream ends at offset {stream_end}",
                 range.end
             );
             return Err(StreamError::setting("to", reason));

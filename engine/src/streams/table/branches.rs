@@ -95,8 +95,10 @@ impl Stream {
     /// Checks that a branch of this stream would not exceed [`EXTENTS_MAX`].
     pub(in crate::streams) fn check_branch_depth(&self) -> Result<(), StreamError> {
         if self.extents().count() >= EXTENTS_MAX {
-            let reason =
-                format!("the chain of branches has reached the limit of {EXTENTS_MAX} streams");
+            let reason = format!(
+                "the source is a branch of a branch, nested too deeply: the limit is {EXTENTS_MAX} \
+                 streams in one chain"
+            );
             return Err(StreamError::setting("branch", reason));
         }
         Ok(())

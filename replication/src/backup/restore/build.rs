@@ -339,7 +339,8 @@ fn unavailable_error(manifest: &Manifest, end_lsn: Lsn) -> RestoreError {
     let ranges = ranges.map(|Range { start, end }| format!("{start} to {end}"));
     let ranges = ranges.collect::<Vec<_>>().join(", and ");
     let possible = if ranges.is_empty() {
-        "the backup has no checkpoint yet".to_owned()
+        "the backup lacks the first records of the log, and has no checkpoint to start from yet"
+            .to_owned()
     } else {
         format!("the possible end LSNs are {ranges}")
     };
@@ -350,7 +351,8 @@ fn unavailable_error(manifest: &Manifest, end_lsn: Lsn) -> RestoreError {
 
 fn conflicting_restore_error() -> RestoreError {
     let text = format!(
-        "the directory `{UNFINISHED}` contains a different, unfinished restore: delete it first"
+        "an interrupted restore to a later point left the subdirectory `{UNFINISHED}` in the \
+         target directory: delete that subdirectory, and try again"
     );
     RestoreError::Unavailable(text)
 }

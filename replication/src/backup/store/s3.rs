@@ -114,7 +114,7 @@ impl S3Store {
             if self.put_if(LOCK, &[], mode)?.is_some() {
                 let reason = format!(
                     "the object store ignores conditional writes ({header}), so two logs could \
-                     overwrite each other's backup: upgrade the store, or use another one"
+                     overwrite each other's backup: upgrade the object store, or use another one"
                 );
                 return Err(StoreError::new("use", self.path(LOCK).as_ref(), reason));
             }

@@ -159,8 +159,9 @@ impl Walk {
         let has_space = (marker_end..=chain.data_end).contains(&end_offset);
         if !has_space || lsn < chain.lsn {
             return Err(format!(
-                "its valid data ends at offset {} with LSN {}, which does not fit the next known \
-                 LSN, {lsn}",
+                "the valid data ends at byte offset {} and LSN {}, and the log continues at LSN \
+                 {lsn}, but the two overlap or leave no space to mark records as lost. Restore the \
+                 log from a backup or another replica",
                 chain.offset, chain.lsn
             ));
         }
