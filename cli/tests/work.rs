@@ -493,7 +493,7 @@ fn a_worker_outlives_what_fails() {
     worker.end();
     order(&node, 2, &["two"]);
     let mut worker = Worker::start(&node, &["--timeout", "1"], "exec sleep 100");
-    worker.hear("more than 1 s");
+    worker.hear("exceeded the --timeout of 1 s");
     worker.hear("the command failed");
     worker.end();
     // The first signal waits for a command that hangs, the second one ends it.

@@ -76,7 +76,7 @@ mod client_streams {
         client.create_stream("orders/eu", Default::default()).await?;
         let sequences = client.append_to_stream("orders/eu", &["two apples", "a pear"]).await?;
 
-        // Record the work of a consumer together with its result, atomically.
+        // Commit a consumer offset together with the result, atomically.
         let parts = [
             StreamAppend::to("orders/eu").committing("mailer", sequences.end),
             StreamAppend::to("mails").record("order received").creating(Default::default()),
