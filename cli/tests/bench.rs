@@ -63,7 +63,7 @@ fn bench_drops_nothing_of_others() {
     command.args(["--seconds", "0.1", "--segment-bytes", "64KiB", "--record-bytes", "1000"]);
     let output = command.output().unwrap();
     assert_code(&output, 0);
-    assert!(String::from_utf8(output.stderr).unwrap().contains("old segments are not deleted"));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("the benchmark deletes nothing"));
     let kept = answer(cairnlog("read", &scratch.log()).args(["--to", "20001"]));
     assert_eq!(kept, lines_of(1..20_001).as_bytes());
 }
@@ -77,7 +77,7 @@ fn bench_knows_where_its_own_records_end() {
         command.args(["--seconds", "0.1", "--segment-bytes", "64KiB"]);
         let output = command.output().unwrap();
         assert_code(&output, 0);
-        String::from_utf8(output.stderr).unwrap().contains("old segments are not deleted")
+        String::from_utf8(output.stderr).unwrap().contains("the benchmark deletes nothing")
     };
     assert!(!bench() && !bench());
     append(&scratch.log(), "another record\n");

@@ -403,7 +403,10 @@ fn a_buffer_survives_its_command() {
     assert_code(&feed(&mut cairnlog("append", &own), b"of another program\n"), 0);
     let output = feed(to(&address, "append", &["--buffer"]).arg(own), b"x\n");
     assert_code(&output, 2);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("is not a buffer"), "{output:?}");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("was not created by `append --buffer`"),
+        "{output:?}"
+    );
     node.stop();
 }
 

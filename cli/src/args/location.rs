@@ -94,7 +94,7 @@ impl FromArgMatches for Location {
         let has_servers = !flags.cluster.servers.is_empty();
         let directory = match flags.directory {
             None if !has_servers => {
-                let text = "the location of the log is missing: use --dir DIR or --server ADDR";
+                let text = "no log is specified: use --dir DIR or --server ADDR";
                 return Err(Error::raw(ErrorKind::MissingRequiredArgument, text));
             }
             // Both are set, so the one on the command line wins over the one in the environment.
@@ -111,10 +111,10 @@ impl FromArgMatches for Location {
         };
 
         let Some(directory) = directory else {
-            reject_flags(matches, &DIRECTORY_FLAGS, "--dir, not with --server")?;
+            reject_flags(matches, &DIRECTORY_FLAGS, "--server: it requires --dir")?;
             return Ok(Location::Servers(Cluster { log: flags.log.number, ..flags.cluster }));
         };
-        reject_flags(matches, &SERVER_FLAGS, "--server, not with --dir")?;
+        reject_flags(matches, &SERVER_FLAGS, "--dir: it requires --server")?;
         reject_cluster_ack(matches)?;
         match flags.log.directory(&directory) {
             Ok(directory) => Ok(Location::Directory(directory)),
@@ -135,10 +135,10 @@ fn is_on_command_line(matches: &ArgMatches, id: &str) -> bool {
     exists && matches.value_source(id) == Some(ValueSource::CommandLine)
 }
 
-/// Fails if one of `flags` is on the command line. `only_with` completes the error message.
-fn reject_flags(matches: &ArgMatches, flags: &[&str], only_with: &str) -> Result<(), Error> {
+/// Fails if one of `flags` is on the command line. `with` completes the error message.
+fn reject_flags(matches: &ArgMatches, flags: &[&str], with: &str) -> Result<(), Error> {
     let Some(id) = flags.iter().find(|id| is_on_command_line(matches, id)) else { return Ok(()) };
-    let text = format!("--{} works only with {only_with}", id.replace('_', "-"));
+    let text = format!("cannot use --{} with {with}", id.replace('_', "-"));
     Err(Error::raw(ErrorKind::ArgumentConflict, text))
 }
 
@@ -148,7 +148,7 @@ fn reject_cluster_ack(matches: &ArgMatches) -> Result<(), Error> {
         && is_on_command_line(matches, "ack")
         && ack > Ack::Local
     {
-        let text = format!("--ack {ack} works only with --server. With --dir, use --ack local");
+        let text = format!("cannot use --ack {ack} with --dir: use --ack local, or use --server");
         return Err(Error::raw(ErrorKind::ArgumentConflict, text));
     }
     Ok(())

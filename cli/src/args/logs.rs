@@ -81,7 +81,8 @@ pub(crate) struct LogLimitArgs {
 /// Rejects 0, which a user would mean as "keep nothing" but servers interpret as "no limit".
 fn parse_size_limit(text: &str) -> Result<u64, String> {
     match parse_bytes(text)? {
-        0 => Err("a size limit of 0 is not allowed: use 1 byte or more; `none` keeps everything"
+        0 => Err("a size limit of 0 is not allowed: use 1 byte or more, or `none` to keep \
+                  everything"
             .to_owned()),
         bytes => Ok(bytes),
     }

@@ -268,7 +268,7 @@ mod tests {
                 let words = [&["cairnlog", "log"], command, &["--retain-bytes", limit]].concat();
                 Args::try_parse_from(words).map(drop).map_err(|error| error.to_string())
             };
-            assert!(parse("0MB").unwrap_err().contains("`none` keeps everything"));
+            assert!(parse("0MB").unwrap_err().contains("`none` to keep everything"));
             assert_eq!(parse("none").and(parse("1")), Ok(()));
         }
     }
@@ -298,7 +298,7 @@ mod tests {
             ("retain_seconds = '5w'", "7d"),
             ("segment_bytes = 0.5", "segment_bytes"),
             ("node_id = -1", "-1"),
-            ("node_id = [1, 2]", "one value"),
+            ("node_id = [1, 2]", "a single value"),
             ("peer = ['1']", "1"),
             ("dir", "line 1"),
             ("dir = n2", "line 1: the value is a string without quotes; write dir = \"n2\""),

@@ -236,7 +236,7 @@ impl ServeArgs {
 
     pub(crate) fn directory(&self) -> Result<&Path, String> {
         let text =
-            "the data directory is missing: use --dir DIR, or set `dir` in the --config file";
+            "no data directory is specified: use --dir DIR, or set `dir` in the --config file";
         self.dir.as_deref().ok_or_else(|| text.to_owned())
     }
 

@@ -160,7 +160,12 @@ fn key_of(arg: &Arg) -> Option<String> {
 fn to_flag_values(arg: &Arg, key: &str, value: Value) -> Result<Vec<OsStr>, String> {
     let values = match value {
         Value::Array(values) if matches!(arg.get_action(), ArgAction::Append) => values,
-        Value::Array(_) => return Err(format!("`{key}` is a list, but accepts only one value")),
+        Value::Array(_) => {
+            return Err(format!(
+                "cannot set `{key}` to a list: specify a single \
+                                               value"
+            ));
+        }
         value => vec![value],
     };
     // Some flags take `on` and `off`, others `true` and `false`. A file may use either.

@@ -37,7 +37,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
         Some(BackupCommand::Prune(args)) => run_prune(args),
         None => match (&args.source.location, &args.to) {
             (Some(location), Some(url)) => copy_all_logs(args, location, url),
-            _ => Err("the backup destination is missing: use --to URL".into()),
+            _ => Err("no backup destination is specified: use --to URL".into()),
         },
     }
 }

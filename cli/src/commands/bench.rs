@@ -22,7 +22,7 @@ use latencies::Latencies;
 pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
     match &args.target.location {
         Location::Directory(_) if args.stream.is_some() => {
-            Err("--stream works only with --server, not with --dir".into())
+            Err("cannot use --stream with --dir: remove --stream, or use --server".into())
         }
         Location::Directory(directory) => local::run(args, directory),
         Location::Servers(cluster) => remote::run(args, cluster),

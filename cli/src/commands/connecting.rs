@@ -103,7 +103,11 @@ pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure
             error => Failure::from(error),
         };
         if let Some(folder) = &client_dir {
-            return failure.with_note(&format!("use --tls-dir {}", folder.display()));
+            return failure.with_note(&format!(
+                "the client certificate is in a subdirectory: use \
+                                               --tls-dir {}",
+                folder.display()
+            ));
         }
         if is_refused && !has_certificates {
             return failure.with_note(

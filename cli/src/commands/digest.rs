@@ -113,7 +113,7 @@ fn parse_and_check(content: &[u8], subject: &Subject<'_>) -> Result<DigestFile, 
     };
     if file.stream() != subject.stream() {
         return Err(format!(
-            "the digest file is for another stream (it covers: {}): correct --stream, or use \
+            "--stream does not match the digest file, which covers `{}`: correct --stream, or use \
              another --file",
             file.subject_name()
         ));
@@ -122,8 +122,8 @@ fn parse_and_check(content: &[u8], subject: &Subject<'_>) -> Result<DigestFile, 
     if file.end() > subject.numbers().end {
         return Err(format!(
             "the digest file covers record {}, which is missing from the log, for example after a \
-             rollback. Check the remaining records with `cairnlog verify --against`, and start a \
-             new file for later records",
+             rollback. Check the remaining records with `cairnlog verify --against`, and use a \
+             new --file for future digests",
             file.end() - 1
         ));
     }

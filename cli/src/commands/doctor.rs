@@ -118,7 +118,7 @@ impl Report {
                     return Some(directory.to_owned());
                 }
                 Ok(Some(name)) => {
-                    format!("the directory is neither empty nor a log: it contains {name:?}")
+                    format!("the directory has no log, but is not empty: it contains {name:?}")
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     let mut parents = directory.ancestors().skip(1).map(or_current_directory);
@@ -232,7 +232,12 @@ impl Report {
             self.add_finding(Rating::Ok, "backend", "io_uring");
         } else {
             let name = disk.backend_name();
-            let reason = if reason.is_empty() { "use Linux in production" } else { reason };
+            let reason = if reason.is_empty() {
+                "io_uring is not available on this system, so use \
+                                                 Linux in production"
+            } else {
+                reason
+            };
             self.add_value("backend", name);
             self.add_finding(Rating::Warn, "backend", format!("{name}: {reason}"));
         }

@@ -33,8 +33,9 @@ pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     match &args.target.location {
         Location::Directory(directory) if args.force => start_new_cluster(directory, args),
         Location::Directory(_) => {
-            Err("`promote --dir` requires --force, which starts a new cluster without the other \
-                 nodes. To make a running server the leader, use --server instead"
+            Err("cannot use `promote --dir` without --force. To start a new cluster without the \
+                 other nodes, add --force. To make a running server the leader, use --server \
+                 instead"
                 .into())
         }
         Location::Servers(cluster) => match &cluster.servers[..] {
@@ -68,15 +69,15 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
         survivor => survivor.context(directory.display())?,
     };
     let warning = if args.keep_members {
-        "the nodes of the other cluster reject appends from now on. They keep their records, and \
-         can join this cluster with `serve --adopt`"
+        "this cluster wins the split brain: the nodes of the other cluster reject appends from \
+         now on. They keep their records, and can join this cluster with `serve --adopt`"
             .to_owned()
     } else {
         format!(
-            "this node may lack records at LSN {} or later that other nodes had. Any such records \
-             are lost, even if they were acknowledged at `quorum`. If an old node returns, it \
-             rejects appends until you restart it with `serve --adopt`. If you use etcd, give the \
-             new cluster a new --etcd-key",
+            "possible data loss: records from LSN {} on that only other nodes stored are lost, \
+             even if they were acknowledged at `quorum`. If an old node returns, it rejects \
+             appends until you restart it with `serve --adopt`. If you use etcd, give the new \
+             cluster a new --etcd-key",
             survivor.commit_lsn
         )
     };

@@ -71,7 +71,10 @@ fn check_and_print_period(args: &ReadArgs) -> Result<(), Failure> {
 
 fn check_order(from: Lsn, to: Lsn) -> Result<(), Failure> {
     if from > to {
-        return Err(format!("--to {to} is before LSN {from}, where reading starts").into());
+        return Err(format!(
+            "--to {to} is before the first LSN to read ({from}): use a higher --to"
+        )
+        .into());
     }
     Ok(())
 }

@@ -35,17 +35,17 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     output::print_as(args.directory.format, &as_text(&report), &as_json(&report))?;
     if other_replicas > 0 {
         output::print_message(format_args!(
-            "the repair would lose records, and this directory is one of {} replicas: start \
-             `cairnlog serve` to fetch the records from the others, or add --alone if the others \
-             are permanently lost",
+            "the repair would lose records that another replica may still have (the log has {} \
+             replicas): start `cairnlog serve` to fetch them, or add --alone if the other \
+             replicas are permanently lost",
             other_replicas + 1
         ));
     }
     let may_be_copy = report.verdict.as_ref().is_some_and(may_be_copy);
     if !report.is_done && !args.copy && may_be_copy && other_replicas == 0 {
         output::print_message(
-            "if this directory was copied while the log was in use, add --copy to truncate the log \
-             before the missing records. If it is not a copy, the disk has lost these records",
+            "records are missing. If this directory was copied while the log was in use, add \
+             --copy to truncate the log at the gap. Otherwise, the disk has lost these records",
         );
     }
     if report.is_done || report.steps.is_empty() { Ok(()) } else { Err(Exit::No.into()) }
@@ -87,7 +87,7 @@ fn as_text(report: &RepairReport) -> String {
     };
     match &report.verdict {
         Some(verdict) => line("end", verdict),
-        None => line("end", &"both copies of the superblock are corrupt"),
+        None => line("end", &"both copies of the log's metadata (superblock) are corrupt"),
     }
     if report.steps.is_empty() {
         line("repair", &"no corruption was found");

@@ -198,8 +198,8 @@ fn choose_target(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failur
         && let Some(first) = local_time(first_ms)
     {
         return Err(Failure::no(format!(
-            "nothing was restored: --to-time {moment} is not later than the first record, which \
-             was appended at {first}; specify a later time"
+            "nothing was restored: the backup has no records before --to-time {moment}. Its first \
+             record was appended at {first}: specify a later time"
         )));
     }
     print_message(format_args!("restoring the records before {moment}"));
@@ -219,8 +219,9 @@ fn check_single_log_restore(
     let listed = logs.iter().find(|listed| listed.number == log);
     let Some(lost @ &ServerLog { listed_id: Some(log_id), .. }) = listed else {
         return Err(format!(
-            "cannot restore log {log}: {node} is not the directory of a server with that log. To \
-             restore the log elsewhere, omit --log, and use --from {url}/{LOGS_DIRECTORY}/{log}"
+            "cannot restore log {log}: {node} is not the data directory of a node that hosts log \
+             {log}. To restore the log elsewhere, omit --log, and use --from \
+             {url}/{LOGS_DIRECTORY}/{log}"
         )
         .into());
     };
@@ -282,11 +283,11 @@ fn print_next_step(args: &RestoreArgs, log: u32) {
         ));
     } else {
         print_message(format_args!(
-            "only log {log} was restored. If another node still has log {log}, delete the restored \
-             log, because it lacks the newest records. Otherwise, start node {node} with the \
-             restored log in `{LOGS_DIRECTORY}/{log}` of its data directory, and the other nodes \
-             with an empty `{LOGS_DIRECTORY}/{log}`. To resume backups of log {log}, set \
-             `backup_to` to a new URL"
+            "only log {log} was restored. If another node still has log {log}, keep that replica \
+             and delete the restored one, which may lack the newest records. Otherwise, start \
+             node {node} with the restored log in `{LOGS_DIRECTORY}/{log}` of its data directory, \
+             and the other nodes with an empty `{LOGS_DIRECTORY}/{log}`. To resume backups of log \
+             {log}, set `backup_to` to a new URL"
         ));
     }
 }

@@ -15,7 +15,7 @@ fn a_time_before_the_first_record_is_refused() {
     let restored = scratch.path().join("restored");
     for early_ms in [first_ms - 86_400_000, first_ms] {
         let said = refusal(restore(&restored, url).args(["--to-time", &time(early_ms)]), 1);
-        assert!(said.contains("the first record, which was appended at 20"), "{said}");
+        assert!(said.contains("Its first record was appended at 20"), "{said}");
         assert!(!restored.exists());
     }
     answer(restore(&restored, url).args(["--to-time", &time(first_ms + 1)]));

@@ -193,7 +193,7 @@ fn a_lost_log_is_restored_alone() {
     let said = refusal(restore(log, url).args(["--log", "2"]), 2);
     assert!(said.contains("logs/2 already contains a log"), "{said}");
     let said = refusal(restore(log, url).args(["--log", "4"]), 2);
-    assert!(said.contains("restore log 4") && said.contains("a server with that log"), "{said}");
+    assert!(said.contains("restore log 4") && said.contains("a node that hosts log 4"), "{said}");
 
     fs::remove_dir_all(log.join("logs/2")).unwrap();
     let node = start(log);

@@ -160,7 +160,7 @@ impl Producer {
         let number = self.stored_lines;
         let text = format!(
             "line {number} of the input differs from line {number} that this --producer stored \
-             earlier: nothing was stored; use a new --producer ID for a different input"
+             earlier: no new lines were stored; use a new --producer ID for a different input"
         );
         Err(text.into())
     }
@@ -192,7 +192,7 @@ impl Producer {
         }
         let text = format!(
             "the log already has {stored} lines from this --producer, but the input has only \
-             {lines}: nothing was stored; use a new --producer ID for a different input"
+             {lines}: no new lines were stored; use a new --producer ID for a different input"
         );
         Err(text.into())
     }

@@ -106,8 +106,8 @@ impl Tally {
         }
         if stored_after_failure > 0 {
             failure = failure.with_note(&format!(
-                "later lines that were already in flight, and were stored despite the error: \
-                     {stored_after_failure}"
+                "{stored_after_failure} later lines were already in flight, and were stored \
+                 despite the error"
             ));
         }
         if self.has_unknown_outcome {
@@ -141,7 +141,7 @@ mod tests {
         let text = failure.message.unwrap();
         assert_eq!(failure.exit, Exit::No);
         assert!(text.contains("not the leader; lines stored: 3"), "{text}");
-        assert!(text.contains("stored despite the error: 2"), "{text}");
+        assert!(text.contains("2 later lines were already in flight"), "{text}");
         assert!(!text.contains("unknown"), "{text}");
 
         let mut tally = Tally::new(Ack::Quorum, None);

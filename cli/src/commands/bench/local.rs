@@ -45,8 +45,8 @@ pub(super) fn run(args: &BenchArgs, directory: &Path) -> Result<(), Failure> {
         config.retain_bytes = Some(args.retain_bytes.unwrap_or(RETAIN_BYTES));
     } else {
         print_message(
-            "the benchmark records will stay in the log: old segments are not deleted, because \
-             they may contain other data, or are left from an interrupted benchmark",
+            "the benchmark records will stay in the log: it already contains records that may be \
+             real data, so the benchmark deletes nothing",
         );
     }
 

@@ -41,7 +41,10 @@ pub(super) fn run(args: &BenchArgs, cluster: &Cluster) -> Result<(), Failure> {
         let limit = format!("the limit of {APPENDS_IN_FLIGHT_MAX} with --server");
         return Err(format!("--in-flight {in_flight} exceeds {limit}").into());
     }
-    print_message("the benchmark records will stay in the log of the servers");
+    print_message(
+        "the benchmark records will stay in the log: they are not deleted from the \
+                   servers afterwards",
+    );
 
     let mut config = connecting::config(cluster);
     // Raise the client's byte limit, so that it does not throttle the requested concurrency.

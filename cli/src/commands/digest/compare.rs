@@ -209,8 +209,8 @@ fn describe_problem(
             let must_be_kept = line.time.timestamp_millis() >= since?.ms().cast_signed();
             must_be_kept.then(|| {
                 format!(
-                    "cannot be checked against the digest that was taken at {written_at}: after \
-                     retention or a trim, they are {}",
+                    "cannot be checked against the digest that was taken at {written_at}: \
+                     retention or a trim has deleted records in this range (state: {})",
                     state.name()
                 )
             })

@@ -41,7 +41,8 @@ impl<'a> Subject<'a> {
                 DirectorySource::open(directory).and_then(|mut source| source.state())
             }
             (Streams::Servers { .. }, None) => {
-                let text = "cannot digest or verify the records outside of streams with --server";
+                let text = "cannot use --server to digest or verify records that belong to no \
+                            stream";
                 return Err(format!("{text}: use --dir, or digest one stream with --stream").into());
             }
             (Streams::Servers { runtime, client }, Some(name)) => {

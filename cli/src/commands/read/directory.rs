@@ -232,7 +232,7 @@ impl DirectoryRead<'_> {
         let salvage = Salvage::open(self.directory, next);
         let mut salvage = salvage.map_err(|error| match error {
             RepairError::Open(error) => Failure::open(self.directory, &error),
-            error => Failure::no(format!("{verdict}; cannot read the records after it: {error}")),
+            error => Failure::no(format!("{verdict}; cannot salvage the later records: {error}")),
         })?;
         while !self.printer.is_done() {
             match salvage.next_found()? {

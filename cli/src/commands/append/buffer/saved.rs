@@ -37,7 +37,8 @@ impl Destination {
             Some(name) => format!("the stream {name:?}"),
             None => "another log".to_owned(),
         };
-        let advice = "run the command with that destination first, or use another --buffer";
+        let advice = "send them first by running `append` with the previous --server, --log and \
+                      --stream, or use another --buffer";
         format!("the buffer still has {unsent_lines} unsent lines for {destination}: {advice}")
             .into()
     }
@@ -87,8 +88,8 @@ impl Saved {
                 Ok(Saved { mark: Mark::new(first_line), destination: requested })
             }
             None => Err(format!(
-                "cannot use {} as --buffer: it contains a log that is not a buffer; choose an \
-                 empty directory",
+                "cannot use {} as --buffer: it contains a log that was not created by `append \
+                 --buffer`; choose an empty directory",
                 path.display()
             )
             .into()),

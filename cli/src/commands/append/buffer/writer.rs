@@ -62,8 +62,8 @@ impl BufferWriter {
             }
             if self.sender_token.strong_count() == 0 {
                 print_message(
-                    "the rest of the input is discarded, because the buffer is full and its lines \
-                     are no longer being sent",
+                    "the rest of the input is discarded, because the buffer is full and sending \
+                     to the servers has stopped",
                 );
                 return Ok(Submitted::Stopped);
             }
