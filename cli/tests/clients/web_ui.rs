@@ -213,6 +213,29 @@ fn lag_excludes_records_that_the_retention_of_the_log_has_removed() {
     node.stop();
 }
 
+#[test]
+fn consumers_whose_records_are_all_removed_rank_last() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &["--segment-bytes", "1MiB", "--retain-bytes", "4MiB"]);
+    let browser = Browser::of(&node);
+    for number in 0..60 {
+        browser.create(&format!("abandoned/{number}"), 20);
+    }
+    let scan = json!({"stream": "scans", "create": true, "records": [{"body": "s".repeat(100_000)}]});
+    for _ in 0..80 {
+        browser.append(&json!([scan]));
+    }
+    browser.create("live", 5);
+
+    let mut expected = vec![0; 61];
+    expected[0] = 5;
+    eventually("the only consumer with a lag in the first row", || {
+        let lags = browser.consumers("", "lag");
+        if lags == json!(expected) { Ok(()) } else { Err(lags.to_string()) }
+    });
+    node.stop();
+}
+
 /// With `RELEASED_CAIRNLOG`, the nodes that store the log run the last release.
 #[test]
 fn a_witness_lists_the_tree_and_refers_to_other_nodes_for_consumers() {

@@ -12,15 +12,17 @@ use std::ops::{ControlFlow, Range};
 use serde::{Deserialize, Serialize};
 
 use super::error::StreamError;
+use super::index::prorate_from;
 use super::replica_streams::ReplicaStreams;
-use super::table::Positions;
+use super::table::{Positions, Stream};
+use crate::Lsn;
 
 /// The place of a consumer in the ranking. The greatest lag sorts first, and names break ties.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ConsumerRank {
-    /// The lag that decides the order. Unlike [`RankedConsumer::lag`], it includes records that
-    /// the log's retention has removed, because counting those requires a read from the disk.
+    /// The lag that decides the order. Unlike [`RankedConsumer::lag`], it is an estimate if the
+    /// log's retention has removed a part of the stream, because counting requires a disk read.
     pub lag: u64,
     /// The name of the stream. `None` for a consumer of the whole log.
     pub stream: Option<String>,
@@ -169,6 +171,19 @@ impl PageBuilder<'_> {
     }
 }
 
+/// The offsets that a stream retains in a log that begins at `first_lsn`. If the log's retention
+/// has removed only some of its records, assumes that they were spread evenly over the log.
+fn estimate_retained(stream: &Stream, first_lsn: Lsn) -> Range<u64> {
+    let Range { start, end } = stream.sequences();
+    if start == end || stream.last_lsn < first_lsn {
+        return end..end;
+    }
+    let lsns = stream.first_lsn..stream.records_end();
+    // At least the newest record is retained.
+    let count = prorate_from(first_lsn, &lsns, end - start).max(1);
+    end - count..end
+}
+
 impl ReplicaStreams {
     /// Ranks the consumers of the streams whose names begin with one of `prefixes`. The empty
     /// prefix also selects the consumers of the whole log. `log` is the number of this log.
@@ -184,9 +199,9 @@ impl ReplicaStreams {
         let is_selected =
             |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()));
         let mut builder = PageBuilder { log, query, page: ConsumerPage::default() };
+        let first_lsn = self.log.first_lsn();
 
         if is_selected("") {
-            let first_lsn = self.log.first_lsn();
             self.streams.with_table(|table| {
                 let retained = first_lsn.get()..table.end_lsn().get();
                 builder.add(None, table.log_positions(), &retained);
@@ -197,12 +212,13 @@ impl ReplicaStreams {
                 && !stream.is_left_to_branches()
                 && is_selected(&stream.name)
             {
-                builder.add(Some(&*stream.name), &stream.consumers, &stream.sequences());
+                let retained = estimate_retained(stream, first_lsn);
+                builder.add(Some(&*stream.name), &stream.consumers, &retained);
             }
             ControlFlow::Continue(())
         });
 
-        // The table does not record which records the log's retention has removed.
+        // Replace the estimates with exact offsets from the index.
         let mut page = builder.page;
         for (rank, consumer) in &mut page.consumers {
             // The stream may have been deleted since the scan.
