@@ -31,8 +31,8 @@ use crate::read::View;
 use crate::replica::RawReader;
 use crate::sync::plain::{Mutex, MutexGuard};
 
-/// A scan of all streams locks the table for this many slots at a time.
-const SLOTS_PER_LOCK: usize = 8192;
+/// A scan of all streams locks the table for about this many streams and consumers at a time.
+const ENTRIES_PER_LOCK: usize = 8192;
 
 /// The table and the index of the streams in one log.
 #[derive(Debug)]
@@ -194,15 +194,17 @@ impl Streams {
     }
 
     /// Visits all streams until `visit` breaks. The table is locked during each visit, but is
-    /// unlocked after every [`SLOTS_PER_LOCK`] slots, so the scan is not a consistent snapshot.
+    /// unlocked after [`ENTRIES_PER_LOCK`] entries, so the scan is not a consistent snapshot.
     pub(super) fn scan(&self, mut visit: impl FnMut(&Stream) -> ControlFlow<()>) {
-        for first_slot in (0..).step_by(SLOTS_PER_LOCK) {
+        let mut first_slot = 0;
+        loop {
             let live = self.lock();
-            let slots = live.table.slots().get(first_slot..).unwrap_or_default();
+            let slots = live.table.slots_from(first_slot, ENTRIES_PER_LOCK);
             if slots.is_empty() {
                 return;
             }
-            for stream in slots.iter().take(SLOTS_PER_LOCK) {
+            first_slot += slots.len();
+            for stream in slots {
                 if !stream.is_deleted && visit(stream).is_break() {
                     return;
                 }

@@ -441,9 +441,18 @@ impl StreamTable {
         positions.map(|consumer| Lsn::new(consumer.position.next)).min().unwrap_or(Lsn::MAX)
     }
 
-    /// All slots, including those of deleted streams.
-    pub(super) fn slots(&self) -> &[Stream] {
-        &self.streams
+    /// The slots from `first_slot` on, including those of deleted streams. They end with the slot
+    /// at which the number of streams and consumers reaches `entries_max`.
+    pub(super) fn slots_from(&self, first_slot: usize, entries_max: usize) -> &[Stream] {
+        let slots = self.streams.get(first_slot..).unwrap_or_default();
+        let mut entries = 0;
+        for (index, stream) in slots.iter().enumerate() {
+            entries += 1 + stream.consumers.len();
+            if entries >= entries_max {
+                return &slots[..=index];
+            }
+        }
+        slots
     }
 
     fn at(&self, slot: u32) -> &Stream {

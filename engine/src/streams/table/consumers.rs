@@ -98,6 +98,10 @@ impl Positions {
         self.0.is_empty()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     pub(in crate::streams) fn iter(&self) -> impl Iterator<Item = &ConsumerEntry> {
         self.0.iter()
     }

@@ -211,3 +211,29 @@ fn deleted_streams_leave_memory() {
     assert!(is_there("4960") && !is_there("4970") && !is_there("4964"));
     assert_eq!(table.len(), 497);
 }
+
+#[test]
+fn consumers_count_towards_the_slots_of_one_lock() {
+    let mut table = StreamTable::new(Lsn::FIRST);
+    let mut operations = Vec::new();
+    for name in ["a", "b", "c", "d"] {
+        let stream = name.to_owned();
+        let settings = StreamSettings::default();
+        operations.push(Operation::Create { stream, time_ms: 1, settings, branch: None });
+    }
+    for number in 0..5 {
+        let consumer = format!("c{number}");
+        let stream = Some("a".to_owned());
+        operations.push(Operation::Commit { consumer, stream, next: Some(1), time_ms: 1 });
+    }
+    for operation in operations {
+        let lsn = table.end_lsn();
+        table.apply_operation(lsn, &operation);
+        table.advance(lsn.next());
+    }
+
+    assert_eq!(table.slots_from(0, 2).len(), 1);
+    assert_eq!(table.slots_from(1, 2).len(), 2);
+    assert_eq!(table.slots_from(3, 2).len(), 1);
+    assert!(table.slots_from(4, 2).is_empty());
+}
