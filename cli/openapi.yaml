@@ -277,7 +277,9 @@ paths:
           schema: {$ref: "#/components/schemas/Count"}
         - name: clamp
           in: query
-          description: Moves a start that is past the tail to the tail. This is useful with `wait` and with events.
+          description: |
+            Moves a start that is past the tail to the tail. This is useful with `wait` and with events. `1` also means true. `0` and an empty
+            value mean false.
           schema: {type: boolean, default: false}
         - name: count
           in: query
@@ -858,7 +860,7 @@ components:
       examples:
         - {retention_policy: {age: 86400}, storage_class: standard, timestamping: {mode: arrival, uncapped: false}}
     ConfigChange:
-      description: Only `retention_policy` has an effect. The other fields are accepted for S2 clients.
+      description: Only `retention_policy` has an effect. The other fields are accepted for S2 clients. `[]` means `{}`, as PHP writes it.
       type: object
       additionalProperties: false
       properties:

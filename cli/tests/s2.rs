@@ -193,7 +193,7 @@ fn malformed_input_is_not_read_as_a_default() {
         assert_eq!((status, &error["code"]), (400, &json!("bad_query")), "{path}");
     }
     assert_eq!(get(&node, "streams/a/records?seq_num=9&clamp=True&count=0").0, 200);
-    assert_eq!(ask(&node, "PUT", "streams/a", json!([])).0, 422);
+    assert_eq!(ask(&node, "PUT", "streams/a", json!([null])).0, 422);
     assert_eq!(ask(&node, "PATCH", "streams/a", json!([null])).0, 422);
     assert_eq!(get(&node, "streams/a").1["retention_policy"], settings["retention_policy"]);
     assert_eq!(ask(&node, "POST", "log/records?prefix=a", Value::Null).0, 405);

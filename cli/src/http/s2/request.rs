@@ -211,12 +211,14 @@ impl QueryFields {
         }
     }
 
-    /// An absent parameter is false. The case is ignored, because Python writes `True`.
+    /// An absent or empty parameter is false. The case is ignored, because Python writes `True`.
+    /// PHP writes `1` and `0`.
     pub(super) fn take_boolean(&mut self, name: &str) -> Result<bool, HttpError> {
         let Some(text) = self.take_text(name) else { return Ok(false) };
-        match text.to_ascii_lowercase().parse() {
-            Ok(value) => Ok(value),
-            Err(_) => Err(HttpError::bad_request(format!("{name}: {text:?} is not true or false"))),
+        match text.to_ascii_lowercase().as_str() {
+            "true" | "1" => Ok(true),
+            "false" | "0" | "" => Ok(false),
+            _ => Err(HttpError::bad_request(format!("{name}: {text:?} is not true or false"))),
         }
     }
 

@@ -14,3 +14,17 @@ def before_call(context: schemathesis.HookContext, case: schemathesis.Case, **op
             case.query["wait"] = 0
     if isinstance(case.body, dict) and type(case.body.get("wait")) is int and 0 < case.body["wait"] <= 30:
         case.body["wait"] = 0
+
+
+@schemathesis.hook
+def filter_case(context: schemathesis.HookContext, case: schemathesis.Case) -> bool:
+    """Drops the spellings that the server accepts, but that the description has only in prose. `responses.py` tests them."""
+    if isinstance(case.query, dict) and str(case.query.get("clamp")) in ("", "0", "1"):
+        return False
+    return case.path not in ("/v1/streams", "/v1/streams/{stream}") or not has_empty_settings_array(case.body)
+
+
+def has_empty_settings_array(value: object) -> bool:
+    if isinstance(value, dict):
+        return any(has_empty_settings_array(value.get(field)) for field in ("config", "timestamping", "delete_on_empty"))
+    return value == []

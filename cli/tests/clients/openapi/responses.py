@@ -101,6 +101,19 @@ def append_and_read() -> None:
         call(operation, 410, "source")
 
 
+def use_other_spellings() -> None:
+    headers = {"Authorization": f"Bearer {TOKEN}"}
+    for clamp, status in {"clamp=1": 200, "clamp=0": 416, "clamp=": 416, "clamp": 416, "clamp=2": 400}.items():
+        response = requests.get(f"{URL}/v1/streams/shop%2Fcart/records?seq_num=9&count=0&{clamp}", headers=headers, timeout=60)
+        assert response.status_code == status, f"{clamp}: {response.status_code} {response.text}"
+
+    call("createStream", 201, body={"stream": "php/1", "config": []})
+    call("ensureStream", 201, "php/2", body=[])
+    call("updateStreamConfig", 200, "php/2", body={"retention_policy": {"age": 60}, "timestamping": [], "delete_on_empty": []})
+    call("updateStreamConfig", 422, "php/2", body=[None])
+    assert call("updateStreamConfig", 200, "php/2", body=[])["retention_policy"] == {"age": 60}
+
+
 def share_work() -> None:
     order = {"stream": "orders/1", "create": True, "match_seq_num": 0, "records": RECORDS}
     call("appendAtomically", 200, body=[order])
@@ -142,6 +155,7 @@ def call_every_operation() -> None:
 validate(API.raw_schema)
 manage_streams()
 append_and_read()
+use_other_spellings()
 share_work()
 claim_after_retention()
 call_every_operation()
