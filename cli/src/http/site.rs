@@ -213,7 +213,7 @@ impl Site {
 
         let allowed_origin = cors::allowed_origin(&self.config.access, request.headers());
         let producer = ProducerRequest::of(request.headers());
-        let mut response = if request.method() == Method::OPTIONS {
+        let mut response = if request.method() == Method::OPTIONS && api != Api::WebUi {
             cors::preflight(request.headers())
         } else {
             let reply = self.call_api(api, caller, request).await;
@@ -252,7 +252,10 @@ impl Site {
         match api {
             Api::DurableStreams => durable::respond(&context, request).await,
             Api::S2 => s2::respond(&context, request).await,
-            Api::WebUi => Box::pin(page::respond(&context, &self.monitor, request.uri())).await,
+            Api::WebUi => {
+                let (head, _) = request.into_parts();
+                Box::pin(page::respond(&context, &self.monitor, head)).await
+            }
         }
     }
 }

@@ -159,6 +159,23 @@ fn a_prefix_hides_only_its_own_streams() {
 }
 
 #[test]
+fn malformed_queries_and_other_methods_are_rejected() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let browser = Browser::of(&node);
+    browser.create("a", 0);
+    for route in ["tree?prefix=", "lag?search=", "consumers?stream=", "cluster?"] {
+        let path = format!("/page/api/{route}a");
+        assert_eq!(browser.send("HEAD", &path, "").0, 200, "{path}");
+        assert_eq!(browser.send("GET", &format!("{path}%zz"), "").0, 400, "{path}");
+        for method in ["POST", "PUT", "PATCH", "DELETE", "OPTIONS"] {
+            assert_eq!(browser.send(method, &path, "").0, 405, "{method} {path}");
+        }
+    }
+    node.stop();
+}
+
+#[test]
 fn a_token_sees_only_its_prefixes() {
     let scratch = Scratch::new();
     let file = scratch.path().join("tokens.toml");

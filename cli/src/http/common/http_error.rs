@@ -45,6 +45,12 @@ impl HttpError {
         HttpError::new(StatusCode::UNPROCESSABLE_ENTITY, message)
     }
 
+    /// The route supports only the methods in the list `allowed`.
+    pub(in crate::http) fn method_not_allowed(allowed: &'static str) -> HttpError {
+        HttpError::new(StatusCode::METHOD_NOT_ALLOWED, format!("method not allowed: use {allowed}"))
+            .with_header("allow", allowed)
+    }
+
     /// A temporary failure (503). Use it only if the request has stored nothing, so that a retry is
     /// safe.
     pub(in crate::http) fn retry_later(message: impl Into<String>) -> HttpError {

@@ -24,6 +24,18 @@ pub(in crate::http) fn header<'a>(
     Ok(Some(text))
 }
 
+/// Fails if the query cannot be decoded. Otherwise [`query_pairs`] would turn a malformed prefix
+/// into the empty prefix, which matches all streams.
+pub(in crate::http) fn check_query_encoding(uri: &Uri) -> Result<(), HttpError> {
+    let query = uri.query().unwrap_or_default();
+    if percent_decode(query).is_none() {
+        return Err(HttpError::bad_request(format!(
+            "the query {query:?} is not valid percent-encoded UTF-8: encode each % as %25"
+        )));
+    }
+    Ok(())
+}
+
 /// Returns the decoded name-value pairs in the query string. A name or value that cannot be decoded
 /// becomes an empty string.
 pub(in crate::http) fn query_pairs(uri: &Uri) -> impl Iterator<Item = (String, String)> {

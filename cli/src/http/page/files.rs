@@ -1,7 +1,7 @@
 //! The static files of the web UI, which are compiled into the program.
 
 use axum::body::Body;
-use axum::http::{HeaderValue, Method, Response, StatusCode};
+use axum::http::{HeaderValue, Method, Response};
 
 use crate::http::common::HttpError;
 
@@ -54,9 +54,7 @@ impl File {
 
     pub(in crate::http) fn respond(&self, method: &Method) -> Response<Body> {
         if method != Method::GET && method != Method::HEAD {
-            return HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "use GET")
-                .with_header("allow", "GET, HEAD")
-                .into_response();
+            return HttpError::method_not_allowed("GET, HEAD").into_response();
         }
 
         let mut response = Response::new(Body::from(self.content));

@@ -5,10 +5,12 @@ mod cluster;
 mod files;
 mod streams;
 
-use axum::http::{StatusCode, Uri};
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode};
 
 pub(super) use self::files::File;
-use super::common::{Context, Reply, response};
+use super::common::request::check_query_encoding;
+use super::common::{Context, HttpError, Reply, response};
 use super::monitoring::Monitor;
 
 // These routes are not a stable API: they may change together with the web UI.
@@ -23,7 +25,13 @@ pub(super) fn is_api(path: &str) -> bool {
 }
 
 /// Responds to a request for the API of the web UI.
-pub(super) async fn respond(context: &Context<'_>, monitor: &Monitor, uri: &Uri) -> Reply {
+pub(super) async fn respond(context: &Context<'_>, monitor: &Monitor, head: Parts) -> Reply {
+    if head.method != Method::GET && head.method != Method::HEAD {
+        return Err(HttpError::method_not_allowed("GET, HEAD"));
+    }
+    let uri = &head.uri;
+    check_query_encoding(uri)?;
+
     let json = match uri.path() {
         CONSUMERS_PATH => streams::describe(context, uri).await?.to_string(),
         LAG_PATH => streams::rank_consumers(context, uri).await?.to_string(),

@@ -15,11 +15,6 @@ pub(super) fn unknown_path(message: &str) -> HttpError {
     HttpError::new(StatusCode::NOT_FOUND, message).with_code("bad_path")
 }
 
-pub(super) fn method_not_allowed(allowed: &'static str) -> HttpError {
-    HttpError::new(StatusCode::METHOD_NOT_ALLOWED, format!("method not allowed: use {allowed}"))
-        .with_header("allow", allowed)
-}
-
 /// Renders an error as a JSON response.
 pub(in crate::http) fn error_response(http_error: HttpError) -> Response<Body> {
     let json = error_json(&http_error);

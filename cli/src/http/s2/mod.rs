@@ -40,8 +40,8 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Method, Request, StatusCode};
 
+use self::errors::unknown_path;
 pub(super) use self::errors::{error_response, response_to_event};
-use self::errors::{method_not_allowed, unknown_path};
 use self::request::{Basin, check_media_types, check_no_unsupported_options};
 use super::common::request::percent_decode;
 use super::common::{Context, HttpError, Reply};
@@ -136,7 +136,7 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
             return match method {
                 Method::GET => streams::list(context, &basin, request.uri()).await,
                 Method::POST => streams::create(context, &basin, request).await,
-                _ => Err(method_not_allowed("GET, HEAD, POST")),
+                _ => Err(HttpError::method_not_allowed("GET, HEAD, POST")),
             };
         }
     };
@@ -160,9 +160,9 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
             let (head, _body) = request.into_parts();
             read::get(context, &name, &head).await
         }
-        (["records"], _) => Err(method_not_allowed("GET, HEAD, POST")),
+        (["records"], _) => Err(HttpError::method_not_allowed("GET, HEAD, POST")),
         (["records", "tail"], Method::GET) => read::get_tail(context, &name).await,
-        (["records", "tail"], _) => Err(method_not_allowed("GET, HEAD")),
+        (["records", "tail"], _) => Err(HttpError::method_not_allowed("GET, HEAD")),
         _ => Err(unknown_path(
             "unknown path: use /v1/streams/NAME or /v1/streams/NAME/records, and encode each / in \
              the name as %2F. Durable Streams clients use /v1/stream/NAME",

@@ -9,14 +9,14 @@ use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderValue, Method, Response};
 
-use super::errors::method_not_allowed;
+use crate::http::common::HttpError;
 
 pub(in crate::http) const PATH: &str = "/openapi.yaml";
 const DESCRIPTION: &str = include_str!("../../../openapi.yaml");
 
 pub(in crate::http) fn respond(method: &Method) -> Response<Body> {
     if method != Method::GET && method != Method::HEAD {
-        return method_not_allowed("GET, HEAD").into_response();
+        return HttpError::method_not_allowed("GET, HEAD").into_response();
     }
 
     let mut response = Response::new(Body::from(DESCRIPTION));

@@ -11,10 +11,9 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, Request, StatusCode, Uri};
 use serde::de::DeserializeOwned;
 
-use super::errors::method_not_allowed;
 use super::text_lengths;
 use crate::http::common::body::{self, ReceivedBody};
-use crate::http::common::request::{header, percent_decode, query_pairs};
+use crate::http::common::request::{check_query_encoding, header, query_pairs};
 use crate::http::common::response::EVENT_STREAM;
 use crate::http::common::{Context, HttpError};
 
@@ -109,7 +108,7 @@ pub(super) fn check_log_route(
         ));
     }
     if request.method() != method {
-        return Err(method_not_allowed(method));
+        return Err(HttpError::method_not_allowed(method));
     }
     Ok(())
 }
@@ -185,15 +184,8 @@ pub(super) async fn json_body<T: DeserializeOwned>(
 pub(super) struct QueryFields(BTreeMap<String, String>);
 
 impl QueryFields {
-    /// Fails if the query cannot be decoded. Otherwise a malformed prefix would be read as the
-    /// empty prefix, which matches all streams.
     pub(super) fn of(uri: &Uri) -> Result<QueryFields, HttpError> {
-        let query = uri.query().unwrap_or_default();
-        if percent_decode(query).is_none() {
-            return Err(HttpError::bad_request(format!(
-                "the query {query:?} is not valid percent-encoded UTF-8: encode each % as %25"
-            )));
-        }
+        check_query_encoding(uri)?;
         Ok(QueryFields(query_pairs(uri).collect()))
     }
 
