@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 
-import { fact, finish, MARKUP, openStream, page, post, send, SERVER_URL, step } from "./page-browser.mjs";
+import { fact, finish, MARKUP, openStream, page, post, send, SERVER_URL, step, waitForTexts } from "./page-browser.mjs";
 
 const run = `page-test/${Date.now()}`;
 const text = `${run}/text`;
@@ -115,6 +115,19 @@ await step("the filter finds text in the folded part of a record", async () => {
     await record("hay").waitFor();
     await page.getByLabel("Filter records").fill("needle");
     await page.getByText("1 of 2 loaded records").waitFor();
+});
+await step("the filter finds text that JSON has escaped", async () => {
+    const name = `${run}/escaped`;
+    const country = String.raw`{"c": "\u65e5\u672C"}`;
+    const link = String.raw`"http:\/\/x"`;
+    const backslash = String.raw`"\\u65e5\\u672c \u12"`;
+    await post("log/append", [{ stream: name, create: true, records: [country, link, backslash].map((body) => ({ body })) }]);
+    await openStream(name);
+    await record(link).waitFor();
+    for (const [search, match] of [["日本", country], ["http://x", link], [String.raw`:\/`, link]]) {
+        await page.getByLabel("Filter records").fill(search);
+        await waitForTexts("#records li:visible pre", [match]);
+    }
 });
 await step("a missing stream is reported", async () => {
     await openStream(`${run}/missing`);

@@ -13,8 +13,10 @@ const FOLDED_LENGTH = 1000;
 /** This much of a record is formatted to show it folded. */
 const START_LENGTH = 2 * FOLDED_LENGTH;
 
-/** @type {WeakMap<HTMLElement, string>} The stored text of each row, which may be folded or indented on the screen. */
-const storedTexts = new WeakMap();
+const JSON_ESCAPES = /(?:\\u[\da-fA-F]{4}|\\["\\/bfnrt])+/g;
+
+/** @type {WeakMap<HTMLElement, string[]>} The text of each row as it is stored, and with its JSON escapes decoded. */
+const searchedTexts = new WeakMap();
 
 /**
  * @param {StreamRecord} record
@@ -30,7 +32,8 @@ export function recordRow({ seq_num, timestamp, body }, link, isJson) {
     }
     const binary = atob(body);
     const kept = textOrBytes(binary);
-    if (typeof kept === "string") storedTexts.set(row, kept);
+    const text = typeof kept === "string" ? kept : new TextDecoder().decode(kept);
+    searchedTexts.set(row, text.includes("\\") ? [text, decodeJsonEscapes(text)] : [text]);
     row.append(
         timeElement(timestamp, `${dateTime(timestamp)}.${String(timestamp % 1000).padStart(3, "0")}`),
         element("span", { class: "size" }, bytes(binary.length)),
@@ -40,16 +43,25 @@ export function recordRow({ seq_num, timestamp, body }, link, isJson) {
 }
 
 /**
- * Hides the rows that contain `text` neither as stored nor as shown, ignoring case. Returns the number of other rows.
+ * Hides the rows that contain `text` neither as stored, nor decoded, nor as shown, ignoring case. Returns the number of other rows.
  * @param {HTMLElement[]} rows
  * @param {string} text
  */
 export function applyFilter(rows, text) {
     const pattern = new RegExp(text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "i");
     for (const row of rows) {
-        row.hidden = !pattern.test(storedTexts.get(row) ?? "") && !pattern.test(row.querySelector("pre")?.textContent ?? "");
+        const texts = [...(searchedTexts.get(row) ?? []), row.querySelector("pre")?.textContent ?? ""];
+        row.hidden = !texts.some((searched) => pattern.test(searched));
     }
     return rows.filter((row) => !row.hidden).length;
+}
+
+/**
+ * Also works for JSON that is cut off, or is part of a longer line.
+ * @param {string} text
+ */
+function decodeJsonEscapes(text) {
+    return text.replace(JSON_ESCAPES, (escapes) => JSON.parse(`"${escapes}"`));
 }
 
 /**
