@@ -16,6 +16,8 @@ await send("POST", json, "application/json", '{"exact": 12345678901234567890}');
 /** @param {string | RegExp} content */
 const record = (content) => page.locator("#records").getByText(content, { exact: true });
 const visible = () => page.locator("#records li:visible pre").allTextContents();
+/** @param {number} length */
+const burst = (length) => Array.from({ length }, (_, number) => ({ body: number === 150 ? "needle" : "hay" }));
 
 await step("the cluster has a leader", async () => {
     await page.goto(SERVER_URL);
@@ -128,6 +130,24 @@ await step("the filter finds text that JSON has escaped", async () => {
         await page.getByLabel("Filter records").fill(search);
         await waitForTexts("#records li:visible pre", [match]);
     }
+});
+await step("the filter reports the records that it cannot search completely", async () => {
+    await openStream(`${run}/bytes`);
+    await page.getByText("exceeds the web UI's limit of 1 MiB").waitFor();
+    await page.getByLabel("Filter records").fill("png");
+    await waitForTexts("#filter-count", ["1 of 3 loaded records · 1 searched only in the first 64 KiB · 1 too long to search"]);
+});
+await step("a filter sees every record of a burst, or reports how many were skipped", async () => {
+    const name = `${run}/burst`;
+    await post("log/append", [{ stream: name, create: true, records: [{ body: "first needle" }] }]);
+    await openStream(name);
+    await record("first needle").waitFor();
+    await page.getByLabel("Filter records").fill("needle");
+    await post("log/append", [{ stream: name, records: burst(400) }]);
+    await waitForTexts("#filter-count", ["2 of 401 loaded records"]);
+    // The first and the last 100 records of this burst are loaded.
+    await post("log/append", [{ stream: name, records: burst(2000) }]);
+    await waitForTexts("#filter-count", ["0 of 100 loaded records · 1,800 records skipped while following"]);
 });
 await step("a missing stream is reported", async () => {
     await openStream(`${run}/missing`);

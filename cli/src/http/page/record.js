@@ -17,6 +17,8 @@ const JSON_ESCAPES = /(?:\\u[\da-fA-F]{4}|\\["\\/bfnrt])+/g;
 
 /** @type {WeakMap<HTMLElement, string[]>} The text of each row as it is stored, and with its JSON escapes decoded. */
 const searchedTexts = new WeakMap();
+/** @type {WeakSet<HTMLElement>} The rows that have only the start of their record. */
+const cutRows = new WeakSet();
 
 /**
  * @param {StreamRecord} record
@@ -33,6 +35,7 @@ export function recordRow({ seq_num, timestamp, body }, link, isJson) {
     const binary = atob(body);
     const kept = textOrBytes(binary);
     const text = typeof kept === "string" ? kept : new TextDecoder().decode(kept);
+    if (binary.length > KEPT_BYTES_MAX) cutRows.add(row);
     searchedTexts.set(row, text.includes("\\") ? [text, decodeJsonEscapes(text)] : [text]);
     row.append(
         timeElement(timestamp, `${dateTime(timestamp)}.${String(timestamp % 1000).padStart(3, "0")}`),
@@ -54,6 +57,19 @@ export function applyFilter(rows, text) {
         row.hidden = !texts.some((searched) => pattern.test(searched));
     }
     return rows.filter((row) => !row.hidden).length;
+}
+
+/**
+ * Returns a note for each kind of row that the filter cannot search completely.
+ * @param {HTMLElement[]} rows
+ */
+export function filterLimits(rows) {
+    const cut = rows.filter((row) => cutRows.has(row)).length;
+    const unsearched = rows.filter((row) => !searchedTexts.has(row)).length;
+    const notes = [];
+    if (cut > 0) notes.push(`${number(cut)} searched only in the first ${bytes(KEPT_BYTES_MAX)}`);
+    if (unsearched > 0) notes.push(`${number(unsearched)} too long to search`);
+    return notes;
 }
 
 /**

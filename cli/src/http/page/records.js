@@ -7,7 +7,7 @@ import { get, messageOf, NoResponse, ResponseError, sleep } from "./api.js";
 import { byId, setText, typedById } from "./dom.js";
 import { linkToStream } from "./fragment.js";
 import { number, plural } from "./format.js";
-import { applyFilter, recordRow } from "./record.js";
+import { applyFilter, filterLimits, recordRow } from "./record.js";
 
 /** One page has about this many bytes, and at most `PAGE_MAX` records. */
 const PAGE_BYTES = 4 << 20;
@@ -45,6 +45,8 @@ export class RecordList {
     pageRecords = PAGE_MAX;
     /** Whether the next request jumps to the newest page, instead of continuing at `next`. */
     skips = true;
+    /** The number of records that following has jumped over. */
+    skipped = 0;
 
     /**
      * @param {Stream} stream
@@ -128,10 +130,14 @@ export class RecordList {
             ? await this.loadRange(Math.max(this.end - this.pageRecords, this.start), this.end)
             : await this.load({ seq_num: this.next, count: PAGE_MAX, wait: WAIT_S });
         if (this.signal.aborted || !isFollowing()) return false;
+        const from = loaded.records[0]?.seq_num ?? loaded.next;
+        if (skips && this.next >= 0) this.skipped += Math.max(from - this.next, 0);
         this.add(loaded);
         this.clearNote();
-        // If records arrive faster than they are shown, the next request skips to the newest.
-        this.skips = !skips && this.end - this.next > this.pageRecords;
+        // If records arrive faster than they are shown, the next request skips to the newest. With a filter, a skip may
+        // lose matches, so the list catches up unless the backlog would not fit into it.
+        const backlogMax = filter.value ? SHOWN_MAX : this.pageRecords;
+        this.skips = !skips && this.end - this.next > backlogMax;
         return this.isClosed && this.next === this.end;
     }
 
@@ -250,7 +256,9 @@ export class RecordList {
     showStatus() {
         const rows = [...list.querySelectorAll("li")];
         const matches = applyFilter(rows, filter.value);
-        setText(byId("filter-count"), filter.value ? `${number(matches)} of ${plural(rows.length, "loaded record")}` : "");
+        const counts = [`${number(matches)} of ${plural(rows.length, "loaded record")}`, ...filterLimits(rows)];
+        if (this.skipped > 0) counts.push(`${plural(this.skipped, "record")} skipped while following`);
+        setText(byId("filter-count"), filter.value ? counts.join(" · ") : "");
         this.showButtons();
     }
 
