@@ -79,6 +79,11 @@ await step("the oldest of more than 20 expanded prefixes collapses", async () =>
     for (const prefix of prefixes) await button(prefix).press("Enter");
     await waitForTexts('#stream-rows [aria-expanded="true"]', prefixes.slice(1));
 });
+await step("a stream that is named like its prefix differs from the prefix below", async () => {
+    await post("log/append", ["/", "//a", "/b"].map((stream) => ({ stream, create: true })));
+    await open("streams&open=%2F");
+    await waitForTexts('#stream-rows [data-level="/"] .name', ["/ (full name)", "/", "b"]);
+});
 await step("all consumers of both logs come in pages, with the greatest lag first", async () => {
     const lags = [90, 70, ...range(60).map((at) => 60 - at)].map(String);
     await tab("Consumers").click();

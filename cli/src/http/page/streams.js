@@ -147,6 +147,8 @@ function prefixCell(name, label, depth) {
  */
 function streamCells(name, label, depth, stream) {
     const link = element("a", { class: "name", href: linkToStream(name), title: plainText(name) }, ...markedText(label));
+    // Below the prefix `/`, the stream `/` would otherwise have the same label as the prefix `//`.
+    if (depth > 0 && label === name) link.append(element("span", { class: "faint" }, " (full name)"));
     const closed = stream.closed && element("span", { class: "badge" }, "closed");
     return [
         element("th", { scope: "row" }, indented(depth, link, closed)),
