@@ -13,6 +13,7 @@ info:
       Unknown fields are rejected with 422.
     - A request that changes something is also rejected with 422 if it has a query string, or one of the headers `If-Match`, `If-None-Match`,
       `If-Unmodified-Since`, `Idempotency-Key`, `Producer-*`, `Stream-*`, `Cairnlog-Ack` and `S2-Encryption-Key`.
+    - Later versions may add fields to responses, and values to each `x-extensible-enum`, such as the error codes. Clients must tolerate both.
     - `HEAD` works wherever `GET` does. Below `/v1`, `OPTIONS` is a CORS preflight. Any other method gets 405.
 
     The Durable Streams protocol, at `/v1/stream/NAME` (singular), has its own specification.
@@ -234,7 +235,6 @@ paths:
             application/json:
               schema:
                 type: object
-                additionalProperties: false
                 required: [seq_num_mismatch]
                 properties:
                   seq_num_mismatch: {$ref: "#/components/schemas/Offset", description: The offset that the next record gets.}
@@ -399,7 +399,7 @@ paths:
                 minItems: 1
                 items:
                   description: A part without records has only the tail.
-                  oneOf:
+                  anyOf:
                     - $ref: "#/components/schemas/Appended"
                     - $ref: "#/components/schemas/Tail"
         "409": {$ref: "#/components/responses/Closed"}
@@ -448,10 +448,9 @@ paths:
             application/json:
               schema:
                 type: object
-                additionalProperties: false
                 required: [code, message, stream]
                 properties:
-                  code: {type: string, enum: [invalid]}
+                  code: {type: string, x-extensible-enum: [invalid]}
                   message: {type: string}
                   stream: {type: string, description: The stream of the claim.}
         "400": {$ref: "#/components/responses/BadRequest"}
@@ -766,14 +765,12 @@ components:
       maximum: 18446744073709551615
     Position:
       type: object
-      additionalProperties: false
       required: [seq_num, timestamp]
       properties:
         seq_num: {$ref: "#/components/schemas/Offset"}
         timestamp: {$ref: "#/components/schemas/Timestamp"}
     Tail:
       type: object
-      additionalProperties: false
       required: [tail]
       properties:
         tail:
@@ -800,7 +797,6 @@ components:
         - {stream: clicks, config: {retention_policy: {age: 86400}}}
     Stream:
       type: object
-      additionalProperties: false
       required: [name, created_at, deleted_at, first_seq_num, next_seq_num, bytes, closed, content_type]
       properties:
         name: {type: string, description: "The name, relative to the basin."}
@@ -822,7 +818,6 @@ components:
           content_type: null
     StreamList:
       type: object
-      additionalProperties: false
       required: [streams, has_more]
       properties:
         streams:
@@ -834,29 +829,25 @@ components:
       description: How long the stream retains its records. The default is infinite.
       oneOf:
         - type: object
-          additionalProperties: false
           required: [age]
           properties:
             age: {$ref: "#/components/schemas/Count", minimum: 1, description: Records are deleted after this many seconds.}
         - type: object
-          additionalProperties: false
           required: [infinite]
           properties:
             infinite: {description: Records are not deleted by age. The value is an empty object; in a request it is ignored.}
     Config:
       type: object
-      additionalProperties: false
       required: [retention_policy, storage_class, timestamping]
       properties:
         retention_policy: {$ref: "#/components/schemas/RetentionPolicy"}
-        storage_class: {type: string, enum: [standard]}
+        storage_class: {type: string, x-extensible-enum: [standard]}
         timestamping:
           type: object
-          additionalProperties: false
           required: [mode, uncapped]
           properties:
-            mode: {type: string, enum: [arrival]}
-            uncapped: {type: boolean, enum: [false]}
+            mode: {type: string, x-extensible-enum: [arrival]}
+            uncapped: {type: boolean, x-extensible-enum: [false]}
       examples:
         - {retention_policy: {age: 86400}, storage_class: standard, timestamping: {mode: arrival, uncapped: false}}
     ConfigChange:
@@ -910,7 +901,6 @@ components:
         - records: [{body: a plum}, {body: a pear}]
     Appended:
       type: object
-      additionalProperties: false
       required: [start, end, tail]
       properties:
         start: {$ref: "#/components/schemas/Position", description: The first appended record.}
@@ -922,7 +912,6 @@ components:
           tail: {seq_num: 2, timestamp: 1798031618037}
     Record:
       type: object
-      additionalProperties: false
       required: [seq_num, timestamp, body]
       properties:
         seq_num: {$ref: "#/components/schemas/Offset"}
@@ -930,7 +919,6 @@ components:
         body: {type: string, description: "Text, or base64 if `s2-format` says so."}
     Batch:
       type: object
-      additionalProperties: false
       required: [records, tail]
       properties:
         records:
@@ -965,10 +953,8 @@ components:
     Mismatch:
       description: The stream whose condition has failed, and exactly one field with the actual value.
       type: object
-      additionalProperties: false
       required: [stream]
       minProperties: 2
-      maxProperties: 2
       properties:
         stream: {type: string}
         seq_num_mismatch: {$ref: "#/components/schemas/Offset", description: "`match_seq_num` has failed. This is the offset of the tail."}
@@ -1003,7 +989,6 @@ components:
         - {consumer: mailer, prefix: orders/}
     Claim:
       type: object
-      additionalProperties: false
       required: [records]
       dependentRequired:
         commit: [attempt]
@@ -1019,7 +1004,6 @@ components:
         missing:
           description: Present if the records from `from` up to, but not including, `to` were deleted before the consumer processed them.
           type: object
-          additionalProperties: false
           required: [from, to]
           properties:
             from: {$ref: "#/components/schemas/Offset"}
@@ -1031,7 +1015,6 @@ components:
     Commit:
       description: Identifies a claim. It is also a `Part` that commits the consumer offset.
       type: object
-      additionalProperties: false
       required: [stream, id, consumer, from, to]
       properties:
         stream: {$ref: "#/components/schemas/Name"}
@@ -1045,7 +1028,6 @@ components:
 
     PrefixRecord:
       type: object
-      additionalProperties: false
       required: [stream, seq_num, timestamp, body]
       properties:
         stream: {type: string}
@@ -1054,7 +1036,6 @@ components:
         body: {type: string, description: "Text, or base64 if `s2-format` says so."}
     PrefixBatch:
       type: object
-      additionalProperties: false
       required: [records, after, has_more]
       properties:
         records:
@@ -1083,7 +1064,7 @@ components:
         all_logs_ready: {type: boolean}
         problems: {type: array, items: {type: object}, description: What needs an operator's attention on this node.}
         version: {type: string}
-        role: {type: string, enum: [leader, follower, learner, candidate, witness]}
+        role: {type: string, x-extensible-enum: [leader, follower, learner, candidate, witness]}
         leader: {type: [integer, "null"], description: "The node ID of the leader of log 1, if this node knows it."}
         members: {type: array, items: {type: integer}, description: The node IDs of the voters.}
         epoch: {$ref: "#/components/schemas/Count"}
@@ -1091,13 +1072,12 @@ components:
 
     Error:
       type: object
-      additionalProperties: false
       required: [code, message]
       properties:
         code:
-          description: The kind of error. `server_draining` occurs only in events, where it replaces `unavailable`.
+          description: The kind of error. If it is unknown, act on the status. `server_draining` occurs only in events, where it replaces `unavailable`.
           type: string
-          enum:
+          x-extensible-enum:
             - authn
             - bad_header
             - bad_json

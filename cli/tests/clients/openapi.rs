@@ -43,6 +43,7 @@ impl Server {
     /// Runs a Python program that must succeed, and stops the server.
     fn check(self, mut command: Command) {
         command.current_dir(self.scratch.path()).env("PYTHONDONTWRITEBYTECODE", "1");
+        command.env("PYTHONPATH", SCRIPTS);
         let output = command.env("NO_PROXY", "*").env("no_proxy", "*").output().unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);

@@ -1,8 +1,14 @@
-"""Adjusts the requests that schemathesis generates, so that a run takes seconds."""
+"""Adjusts the description that schemathesis loads, and the requests that it generates."""
 
 from typing import Any
 
 import schemathesis
+from schemas import Json, close_responses
+
+
+@schemathesis.hook
+def before_load_schema(context: schemathesis.HookContext, raw_schema: Json) -> None:
+    close_responses(raw_schema)
 
 
 @schemathesis.hook

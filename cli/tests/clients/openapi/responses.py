@@ -3,6 +3,7 @@
 Usage: responses.py URL TOKEN. The server must have no streams, and the token must have all permissions.
 """
 
+import copy
 import sys
 import time
 from typing import Any
@@ -10,11 +11,16 @@ from urllib.parse import quote
 
 import requests
 import schemathesis
+import yaml
 from openapi_spec_validator import validate
+from schemas import close_responses, response_schemas
 from schemathesis.specs.openapi import checks
 
 URL, TOKEN = sys.argv[1:]
-API = schemathesis.openapi.from_url(f"{URL}/openapi.yaml")
+SERVED = yaml.safe_load(requests.get(f"{URL}/openapi.yaml", timeout=60).text)
+CLOSED = copy.deepcopy(SERVED)
+close_responses(CLOSED)
+API = schemathesis.openapi.from_dict(CLOSED)
 CHECKS = [
     checks.status_code_conformance,
     checks.content_type_conformance,
@@ -54,6 +60,13 @@ def durable_streams(method: str, stream: str, headers: dict[str, str], body: byt
     """Prepares a state that the JSON API cannot produce."""
     headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "text/plain", **headers}
     requests.request(method, f"{URL}/v1/stream/{stream}", headers=headers, data=body, timeout=60).raise_for_status()
+
+
+def check_that_only_the_tests_close_responses() -> None:
+    for schema in response_schemas(SERVED):
+        assert schema.get("additionalProperties", True) and not {"enum", "maxProperties"} & schema.keys(), f"a closed response: {schema}"
+    error = CLOSED["components"]["schemas"]["Error"]
+    assert error["additionalProperties"] is False and "authn" in error["properties"]["code"]["enum"]
 
 
 def manage_streams() -> None:
@@ -152,7 +165,8 @@ def call_every_operation() -> None:
             call(operation, 200, headers={"Authorization": ""})
 
 
-validate(API.raw_schema)
+validate(SERVED)
+check_that_only_the_tests_close_responses()
 manage_streams()
 append_and_read()
 use_other_spellings()
