@@ -238,7 +238,8 @@ fn consumers_whose_records_are_all_removed_rank_last() {
     for number in 0..60 {
         browser.create(&format!("abandoned/{number}"), 20);
     }
-    let scan = json!({"stream": "scans", "create": true, "records": [{"body": "s".repeat(100_000)}]});
+    let scan =
+        json!({"stream": "scans", "create": true, "records": [{"body": "s".repeat(100_000)}]});
     for _ in 0..80 {
         browser.append(&json!([scan]));
     }
