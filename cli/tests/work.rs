@@ -484,7 +484,7 @@ fn a_worker_outlives_what_fails() {
     let json = "Content-Type: application/json\r\n";
     let _ = ask(&node.http, "PUT /v1/stream/mails", json, "");
     let mut worker = Worker::start(&node, &["--results", "mails"], "cat");
-    worker.hear("is not valid JSON, which the stream");
+    worker.hear("accepts only JSON");
     let _ = ask(&node.http, "DELETE /v1/streams/mails", "", "");
     eventually("the result", || match get(&node, "streams/mails/records?seq_num=0") {
         (200, _) => Ok(()),

@@ -520,7 +520,7 @@ fn a_backup_begins_once() {
     let restored = folder.path().join("restored");
     let options = RestoreOptions::default();
     let refused = restore(&*store, &restored, options, &mut |_| ()).unwrap_err();
-    assert!(refused.to_string().contains("`manifest-copy.json` beside it"), "{refused}");
+    assert!(refused.to_string().contains("`manifest-copy.json` is an older copy"), "{refused}");
     restore(&*store, &restored, options.with_salvage(true), &mut |_| ()).unwrap();
     assert_eq!(records_of(&restored), records_of(&directory));
 

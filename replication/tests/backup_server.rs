@@ -175,7 +175,7 @@ async fn a_backup_that_is_gone_is_not_begun_again() {
     until("the others have told it", || known.exists()).await;
     let fails = |server: &Server| {
         let error = server.status().backup.unwrap().error;
-        error.is_some_and(|error| error.contains("or its `manifest.json`, has disappeared"))
+        error.is_some_and(|error| error.contains("`manifest.json` has disappeared"))
     };
     until("the leader reports it", || servers.iter().any(fails)).await;
     servers.remove(some_leader(&servers).await).shutdown().await.unwrap();

@@ -222,7 +222,7 @@ async fn one_append_reaches_one_log() {
         let refused = both(&own[0], &next).await.unwrap_err();
         assert!(matches!(refused, ClientError::Stream(_)), "{refused:?}");
         let refused = both("orders", &own[1]).await.unwrap_err().to_string();
-        assert!(refused.contains("one request cannot span several logs"), "{refused}");
+        assert!(refused.contains("cannot combine these streams in one request"), "{refused}");
     }
     server.shutdown().await.unwrap();
 }

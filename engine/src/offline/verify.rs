@@ -173,7 +173,10 @@ fn check_superblock_copies(disk: &dyn Disk, report: &mut VerifyReport) -> Result
     let file = disk.open(superblock::FILE_NAME, Access::Read).map_err(failed)?;
     for (number, copy) in superblock::read_copies(&*file).map_err(failed)?.iter().enumerate() {
         if let Err(fault) = copy {
-            let note = format!("superblock copy {number}: {fault}; the other copy is valid");
+            let note = format!(
+                "copy {number} of the log's metadata (superblock) is corrupt ({fault}), but the \
+                 other copy is valid"
+            );
             report.notes.push(note);
         }
     }
@@ -229,8 +232,8 @@ fn verify_segment(
     let is_damaged = report.damage.iter().any(|damage| damage.segment == number);
     if is_damaged && segment.parity(disk).is_ok_and(|parity| parity.can_rebuild(&*file)) {
         report.notes.push(format!(
-            "segment {number}: the corruption can be repaired from parity, by the background scrub \
-             of an open log or by `repair`"
+            "segment {number}: the corruption can be repaired from parity data. Run `repair`, or \
+             open the log and wait for its background scrub"
         ));
     }
     Ok(())

@@ -330,7 +330,7 @@ impl Examiner<'_> {
     fn load_epochs(&mut self, header: &SegmentHeader, extent: &Extent) {
         if !self.found.epochs.read_segment(self.disk, header, extent, &|| ()) {
             let note = format!(
-                "segment {}: cannot read the leader changes (epochs) that the segment records",
+                "segment {}: cannot read the segment's list of leader changes (epochs)",
                 header.segment
             );
             self.found.notes.push(note);

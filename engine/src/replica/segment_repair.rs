@@ -64,8 +64,8 @@ pub enum SegmentRepairError {
     /// The segment is not sealed, or was dropped or truncated, or the log is closed. Check
     /// [`Log::damage`](crate::Log::damage) again.
     #[error(
-        "cannot repair segment {0}: it is still being written, it was deleted or truncated, or the \
-         log is closed"
+        "cannot repair segment {0}: the segment is still being written or no longer exists, or \
+         the log is closed"
     )]
     NoSuchSegment(u64),
     /// Another segment is being repaired. Wait for it.

@@ -92,7 +92,10 @@ pub(crate) fn rewrite<'a>(
     }
     rewriter.copy(&mut Window::direct(source), extent.end_offset, progress)?;
     if rewriter.extent != extent {
-        return Err(io::Error::other("the segment's batches have changed since it was sealed"));
+        return Err(io::Error::other(
+            "the segment's batches no longer match the size and LSN range that were recorded for \
+             it",
+        ));
     }
     // `progress` may interrupt the copy above, but not this last step, so its errors are ignored.
     rewriter.finish(header, Sealing::Sealed, &|bytes| drop(progress(bytes)))?;

@@ -97,8 +97,8 @@ pub enum StreamError {
     },
     /// Another writer has appended with this mark or a later one. Nothing was written.
     #[error(
-        "cannot append to stream {name:?}: the Stream-Seq value (`mark`) {mark:?} does not sort \
-         after the previous one, {newest:?}, when compared as strings. Nothing was stored"
+        "cannot append to stream {name:?}: the request's Stream-Seq value {mark:?} does not sort \
+         after the last accepted value {newest:?} (compared as strings). Nothing was stored"
     )]
     Mark {
         /// The stream.
@@ -109,7 +109,10 @@ pub enum StreamError {
         newest: String,
     },
     /// The stream has records of another content type.
-    #[error("content type mismatch: the stream {name:?} has the content type {content_type}")]
+    #[error(
+        "content type mismatch: the stream {name:?} has the content type {content_type}, but the \
+         request specifies a different one"
+    )]
     ContentType {
         /// The stream.
         name: String,
@@ -119,8 +122,8 @@ pub enum StreamError {
     /// The stream has the content type `application/json`, and accepts only records that are one
     /// JSON value.
     #[error(
-        "record {record} of the append is not valid JSON, which the stream {name:?} requires: \
-         {reason}"
+        "record {record} of the append is not valid JSON ({reason}), and the stream {name:?} \
+         accepts only JSON"
     )]
     NotJson {
         /// The stream.
@@ -250,12 +253,12 @@ pub enum StreamError {
         log: u32,
     },
     /// An append, or a branch and its source, would span several logs.
-    #[error("one request cannot span several logs: {0}. Nothing was stored")]
+    #[error("cannot combine these streams in one request: {0}. Nothing was stored")]
     SeveralLogs(String),
     /// The log was restored, truncated or promoted, and there may be a newer list of logs. Retry.
     #[error(
-        "cannot create the stream yet: after a restore, rollback or promotion, this log must first \
-         learn which log (shard) owns which stream names. Try again"
+        "cannot create the stream yet: the assignment of stream names to logs (shards) may be out \
+         of date after a restore, rollback or promotion. Try again"
     )]
     #[serde(skip)]
     OldList,
@@ -269,9 +272,9 @@ pub enum StreamError {
     /// nothing is appended to streams. Restore the log, or accept the loss with
     /// [`StreamLog::accept_loss`](super::StreamLog::accept_loss).
     #[error(
-        "cannot write to streams: records {}..{} of the log were lost, and they may have created, \
-         closed or deleted streams. Restore the log from a backup, or continue without them with \
-         `cairnlog stream accept-loss`", .0.start, .0.end
+        "cannot write to streams: the records at LSNs {}..{} were lost, and may have included \
+         operations that created, closed or deleted streams. Restore the log from a backup, or \
+         run `cairnlog stream accept-loss` to continue without them", .0.start, .0.end
     )]
     #[serde(skip)]
     Lost(LsnRange),
@@ -298,8 +301,8 @@ pub enum StreamError {
     /// No checkpoint of the streams can be read, and the log no longer has its first record.
     /// Restore the directory.
     #[error(
-        "no checkpoint of the streams is readable, and the records before LSN {first_lsn} were \
-         trimmed: restore the directory from a backup"
+        "cannot rebuild the streams' metadata: no checkpoint is readable, and the records before \
+         LSN {first_lsn} were trimmed. Restore the directory from a backup"
     )]
     #[serde(skip)]
     NoTable {

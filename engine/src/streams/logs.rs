@@ -188,8 +188,9 @@ impl LogList {
         if let Some(other) = streams.iter().find(|stream| entry.shard_key(stream) != key) {
             let example = format!("{first}/NAME");
             let reason = format!(
-                "{other:?} and {first:?} have different shard keys, so they can be in different \
-                 logs (a name like {example:?} has the same key)"
+                "{other:?} and {first:?} have different shard keys, so they may be assigned to \
+                 different logs. Use names with the same shard key, such as {first:?} and \
+                 {example:?}"
             );
             return Err(StreamError::SeveralLogs(reason));
         }
@@ -227,8 +228,8 @@ impl LogList {
         if self.moves_names_back(before) {
             return Err(StreamError::setting(
                 "logs",
-                "the new list of logs drops a log, or assigns a prefix to an older log than the \
-                 stored list does",
+                "the new list of logs (shards) would remove a log, or move a stream prefix back \
+                 to an older log",
             ));
         }
         Ok(())
@@ -335,7 +336,7 @@ impl KnownLogs {
             ),
         };
         let reason = format!(
-            "the name {name:?} would put the branch into another log than its source stream \
+            "the name {name:?} would put the new branch in a different log from its source stream \
              {source:?}. Choose a name {hint}"
         );
         StreamError::SeveralLogs(reason)
@@ -410,8 +411,8 @@ mod tests {
         assert_eq!(one(&["s/42", "s/42/a", "s/42/b/c"]), Ok(logs.log_of("s/42")));
         assert_eq!(
             one(&["orders", "debug/api"]).unwrap_err(),
-            "one request cannot span several logs: \"orders\" is in log 1, but \"debug/api\" is in \
-             log 2. Nothing was stored"
+            "cannot combine these streams in one request: \"orders\" is in log 1, but \
+             \"debug/api\" is in log 2. Nothing was stored"
         );
         // Two names that are in the same log by chance.
         let chance = (43..).map(|n| format!("s/{n}"));

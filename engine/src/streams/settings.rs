@@ -121,8 +121,8 @@ impl StreamSettings {
             let is_printable = content_type.bytes().all(|byte| matches!(byte, b' '..=b'~'));
             if !is_printable || !(1..=CONTENT_TYPE_BYTES_MAX).contains(&content_type.len()) {
                 let reason = format!(
-                    "the value is empty, is longer than {CONTENT_TYPE_BYTES_MAX} bytes, or has \
-                     characters that are not printable ASCII"
+                    "the value is not a string of 1 to {CONTENT_TYPE_BYTES_MAX} printable ASCII \
+                     characters"
                 );
                 return Err(StreamError::setting("content_type", reason));
             }

@@ -94,12 +94,12 @@ impl Holder {
                 format!("stream {name} {effect}. To free the space, trim or delete the stream")
             }
             Holder::LogConsumer(name) => format!(
-                "consumer {name} of the log {effect}. To free the space, commit a later offset, or \
-                 remove the consumer"
+                "consumer {name}, which reads the whole log, {effect}. To free the space, commit \
+                 a later offset, or remove the consumer"
             ),
             Holder::PlainRecord(lsn) => format!(
-                "a record without a stream, in the batch at LSN {lsn}, {effect}. To free the space, \
-                 set retain_seconds or retain_bytes"
+                "the log {effect}. That segment has a record that belongs to no stream (in the \
+                 batch at LSN {lsn}). To free the space, set retain_seconds or retain_bytes"
             ),
         }
     }

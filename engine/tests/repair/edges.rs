@@ -128,7 +128,8 @@ fn d16_swapped_segments_are_not_repaired() {
         disk.write_file(&file_name(number), &other);
         disk.write_file(&file_name(number + 1), &one);
         let refused = repair_on(&disk, false).expect_err("the files are swapped").to_string();
-        let expected = format!("the file of segment {number} contains segment {}", number + 1);
+        let expected =
+            format!("the file of segment {number} has the header of segment {}", number + 1);
         assert!(refused.contains(&expected), "{refused}");
     }
 }

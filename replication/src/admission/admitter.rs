@@ -328,14 +328,15 @@ impl Producers {
             Verdict::Duplicate(lsns) => Ok(SequenceCheck::Duplicate(lsns)),
             Verdict::Gap(next) => Err(Rejection::SequenceGap(next)),
             Verdict::Unknown => Err(Rejection::UnknownProducer(
-                "cannot check the append for duplicates: the producer is unknown or its state has \
-                 expired, and the append does not start at sequence number 0. Use a new producer \
-                 ID for further records"
+                "cannot check the append for duplicates: its first sequence number is not 0, but \
+                 the log has no state for this producer (it may have expired). Continue with a \
+                 new producer ID"
                     .to_owned(),
             )),
             Verdict::Forgotten => Err(Rejection::UnknownProducer(
-                "these records were not appended again: an earlier append already stored their \
-                 sequence numbers. That append is too old for its LSNs to be returned"
+                "duplicate append: records with these sequence numbers are already in the log, so \
+                 they were not appended again. The original append is too old for its LSNs to be \
+                 returned"
                     .to_owned(),
             )),
             Verdict::Partial(next) => Err(Rejection::OverlapsEarlierAppend(format!(
@@ -344,8 +345,8 @@ impl Producers {
                  {next} on"
             ))),
             Verdict::Scattered => Err(Rejection::OverlapsEarlierAppend(
-                "these records were not appended again: they are already in the log. Their LSNs \
-                 cannot be returned, because they are not consecutive"
+                "these records were not appended again: they are already in the log. No LSN range \
+                 can be returned, because other records were stored between them"
                     .to_owned(),
             )),
         }

@@ -143,7 +143,10 @@ impl Rejection {
                     .to_owned()
             }
             Rejection::UnexpectedLsn(next_lsn) => {
-                format!("conditional append failed: the next LSN of the log is {next_lsn}")
+                format!(
+                    "conditional append failed: the next LSN of the log is {next_lsn}, not the \
+                     LSN that the request expected"
+                )
             }
             Rejection::SequenceGap(next) => gap_text(*next),
             Rejection::UnknownProducer(text) | Rejection::OverlapsEarlierAppend(text) => {

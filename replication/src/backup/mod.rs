@@ -62,10 +62,10 @@ pub enum BackupError {
     Missing,
     /// There was a backup at this address, but its manifest has disappeared.
     #[error(
-        "the backup at this location, or its `manifest.json`, has disappeared. Check that its disk \
-         is mounted, and that all nodes have access to the same location. If only that file is \
-         missing, put it back (`manifest-copy.json` beside it is an older copy). To start a new \
-         backup, use another location"
+        "the backup's `manifest.json` has disappeared from this location. Check that the backup \
+         disk is mounted, and that all nodes can access it. If only the manifest is missing, \
+         restore it (`manifest-copy.json` is an older copy). To start a new backup, use another \
+         location"
     )]
     Gone,
     /// The backup belongs to a different log, which has this id.
@@ -89,9 +89,9 @@ pub enum BackupError {
     Diverged(Lsn),
     /// Version 0.1.0 deleted the first records of the log, and did not store where it starts now.
     #[error(
-        "cannot back up this log yet: version 0.1.0 deleted its oldest records without saving the \
-         start position that a backup needs. The position is saved the next time that retention or \
-         `trim` deletes a segment: try again then"
+        "cannot back up this log yet: version 0.1.0 deleted its oldest records without recording \
+         where the log now starts. Try again after retention or `trim` has deleted another \
+         segment, which records the start"
     )]
     UnknownStart,
     /// Other processes have replaced the manifest during every attempt.

@@ -125,14 +125,13 @@ impl Plan {
 
         let superblock = &self.superblock;
         if self.has_new_superblock() || superblock.cut.is_pending() {
-            let reason = "the superblock (the log's metadata file) is corrupt, or was copied in \
-                          the middle of a truncation";
+            let reason = "the log's metadata file (superblock) is corrupt, or the copy was made \
+                          while the log was being truncated";
             return Err(cannot_end_early(reason));
         }
         if loss.base_lsn <= superblock.first_lsn {
             return Err(cannot_end_early(
-                "the first record of the log is missing, so truncating at the first missing record \
-                 would leave nothing",
+                "the copy lacks the log's first record, so --copy would discard all records",
             ));
         }
 

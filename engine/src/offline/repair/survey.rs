@@ -466,8 +466,8 @@ impl Survey<'_> {
         {
             let other = header.segment;
             let reason = format!(
-                "the file of segment {number} contains segment {other}: check whether it was \
-                 renamed"
+                "the file of segment {number} has the header of segment {other}: if the file was \
+                 renamed, restore its original name"
             );
             return Err(unrepairable_error(reason));
         }

@@ -102,7 +102,9 @@ impl Packer {
     ) -> io::Result<Arc<dyn DiskFile>> {
         let digest = std::mem::replace(&mut self.digest, DigestWriter::new()).finish();
         if self.expected_digest.is_some_and(|expected_digest| expected_digest != digest) {
-            return Err(io::Error::other("the segment's records have changed since it was sealed"));
+            return Err(io::Error::other(
+                "the segment's records no longer match their stored digest",
+            ));
         }
 
         // The segment's header is added after its batches, so the frames are not yet in order.

@@ -77,8 +77,8 @@ fn check_request_count(part: &StreamAppend<'_>) -> Result<(), StreamError> {
     if requests > 1 || (requests == 0 && !part.records.is_empty()) {
         return Err(StreamError::setting(
             "by_producer",
-            "one stream of this idempotent append has no producer sequence number, or more than \
-             one. Specify exactly one for each stream that gets records",
+            "the producer sequence number is missing or repeated for a stream in this idempotent \
+             append. Specify exactly one number for each stream that you append to",
         ));
     }
     Ok(())

@@ -107,9 +107,9 @@ impl<'a: 't, 't> Planner<'a, 't> {
             || part.mark.is_some()
             || part.branch.is_some();
         if has_condition || !part.changes.iter().all(Change::applies_to_log) {
-            let reason = "an append without a stream uses an option that requires a stream, such \
-                          as an expected offset or a content type. Specify a stream, or remove the \
-                          option";
+            let reason = "the append specifies no stream, but has an option that applies only to \
+                          streams, such as an expected offset or a content type. Specify a \
+                          stream, or remove the option";
             return Err(StreamError::setting("to_log", reason));
         }
 

@@ -96,8 +96,8 @@ impl Stream {
     pub(in crate::streams) fn check_branch_depth(&self) -> Result<(), StreamError> {
         if self.extents().count() >= EXTENTS_MAX {
             let reason = format!(
-                "the source is a branch of a branch, nested too deeply: the limit is {EXTENTS_MAX} \
-                 streams in one chain"
+                "branches would be nested too deeply: the limit is {EXTENTS_MAX} streams in one \
+                 chain"
             );
             return Err(StreamError::setting("branch", reason));
         }

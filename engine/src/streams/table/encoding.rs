@@ -363,7 +363,7 @@ fn read_head(input: &mut dyn Read) -> io::Result<(Lsn, Vec<u8>)> {
 /// Reads exactly `count` bytes. Allocates only for the bytes that the input really has.
 fn read_bytes(input: &mut dyn Read, count: u32) -> io::Result<Vec<u8>> {
     if count > JSON_BYTES_MAX {
-        return Err(invalid("a length exceeds the limit"));
+        return Err(invalid("a length field exceeds the maximum size of an entry"));
     }
     let mut bytes = Vec::new();
     input.take(count.into()).read_to_end(&mut bytes)?;
@@ -386,5 +386,5 @@ fn from_json<T: DeserializeOwned>(json: &[u8]) -> io::Result<T> {
 }
 
 fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("invalid stream table: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("invalid stream metadata: {what}"))
 }

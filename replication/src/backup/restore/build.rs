@@ -339,7 +339,7 @@ fn unavailable_error(manifest: &Manifest, end_lsn: Lsn) -> RestoreError {
     let ranges = ranges.map(|Range { start, end }| format!("{start} to {end}"));
     let ranges = ranges.collect::<Vec<_>>().join(", and ");
     let possible = if ranges.is_empty() {
-        "the backup lacks the first records of the log, and has no checkpoint to start from yet"
+        "the backup contains neither the log's first records nor a checkpoint that replaces them"
             .to_owned()
     } else {
         format!("the possible end LSNs are {ranges}")

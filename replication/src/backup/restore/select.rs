@@ -79,8 +79,8 @@ fn resolve_end_lsn(
     let mut starts = manifest.spans.iter().filter_map(|span| span.start);
     if starts.any(|start| start.at.lsn == batch.base_lsn && start.time_ms >= time_ms) {
         return Err(RestoreError::Unavailable(format!(
-            "cannot restore to the requested time: the backup lacks records just before LSN {}, \
-             and that time may fall among them. Choose a later time",
+            "cannot restore to the requested time: the backup has a gap just before LSN {}, and \
+             that time may be inside the gap. Choose a later time",
             batch.base_lsn
         )));
     }

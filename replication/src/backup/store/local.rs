@@ -110,7 +110,8 @@ fn lock_with_timeout(lock: &File) -> io::Result<()> {
                 std::thread::sleep(LOCK_POLL_INTERVAL);
             }
             Err(TryLockError::WouldBlock) => {
-                let text = "another process holds the lock of this backup: find it with `fuser`";
+                let text = "another process holds the lock of this backup: run `fuser` on the \
+                            lock file to find that process";
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             Err(TryLockError::Error(error)) => return Err(error),

@@ -159,9 +159,9 @@ impl Walk {
         let has_space = (marker_end..=chain.data_end).contains(&end_offset);
         if !has_space || lsn < chain.lsn {
             return Err(format!(
-                "the valid data ends at byte offset {} and LSN {}, and the log continues at LSN \
-                 {lsn}, but the two overlap or leave no space to mark records as lost. Restore the \
-                 log from a backup or another replica",
+                "cannot mark the corrupt range at byte offset {} (LSN {}) as lost: the next valid \
+                 data, at LSN {lsn}, overlaps the earlier records or leaves no space for the \
+                 marker. Restore the log from a backup or another replica",
                 chain.offset, chain.lsn
             ));
         }
