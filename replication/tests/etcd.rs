@@ -70,7 +70,10 @@ async fn a_key_in_etcd_holds_the_register() {
     let other = r#"{"key": "L2NhaXJubG9nL3Rlc3Q=", "value": "bm90aGluZw=="}"#;
     assert!(etcd.ask("POST", "/v3/kv/put", other).unwrap().contains("200 OK"));
     let error = one.read().await.unwrap_err();
-    assert!(error.to_string().contains("is not valid epoch store JSON"), "{error}");
+    assert!(
+        error.to_string().contains("cannot parse the stored election state as JSON"),
+        "{error}"
+    );
 }
 
 /// T2, T3.

@@ -257,8 +257,9 @@ impl LogSearch<'_> {
             // One of the logs in the cycle does not have the newest list of logs yet.
             if Instant::now() > self.deadline {
                 let text = format!(
-                    "cannot find the stream's log yet: the logs disagree about where the stream \
-                     is, and redirect the request back to log {log}"
+                    "cannot find the stream's log yet: the cluster's logs (shards) disagree about \
+                     which one has the stream, and redirect the request in a loop through log \
+                     {log}"
                 );
                 return Some(Err(ClientError::retryable(text)));
             }

@@ -274,8 +274,10 @@ impl Fetcher {
     fn check_log(&mut self) -> Result<(), ClientError> {
         let server = self.lane.server();
         let Some(found) = self.lane.cluster().log_of(server) else {
-            let text =
-                format!("{server} did not report the ID of its log: try again, or upgrade it");
+            let text = format!(
+                "{server} did not report the ID of its log: it is still starting, or its \
+                     version is too old"
+            );
             return if self.is_log_specified { Err(ClientError::retryable(text)) } else { Ok(()) };
         };
         let expected = *self.log_id.get_or_insert(found);
@@ -286,8 +288,7 @@ impl Fetcher {
 
         let text = format!(
             "cannot continue reading from {server}: its log ID is {found:032x}, not \
-             {expected:032x}. It has another log: the log was recreated, or the server belongs to \
-             another cluster"
+             {expected:032x}. The log was recreated, or the server belongs to another cluster"
         );
         let why = Why { reason: Some(Reason::AnotherLog(found)), text };
         self.nodes_with_other_log += 1;

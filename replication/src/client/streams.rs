@@ -391,8 +391,7 @@ impl Client {
 fn reject_expected_lsn(options: AppendOptions) -> Result<(), ClientError> {
     if options.expected_lsn.is_some() {
         return Err(ClientError::invalid(
-            "an expected LSN cannot be used in an append to a stream: specify the expected offset \
-             (sequence number) instead",
+            "cannot append to a stream with an expected LSN: specify the expected offset instead",
         ));
     }
     Ok(())
@@ -483,8 +482,9 @@ fn decode_timed_appended(
     response: Response,
 ) -> Result<Acknowledged<AppendedToStreams>, ClientError> {
     let Response::Json(text) = response else { return decode_appended(response) };
-    let timed: TimedAppended = serde_json::from_str(&text)
-        .map_err(|error| ClientError::unknown(format!("the response is malformed: {error}")))?;
+    let timed: TimedAppended = serde_json::from_str(&text).map_err(|error| {
+        ClientError::unknown(format!("cannot decode the server's response: {error}"))
+    })?;
     let time_ms = Some(timed.time_ms);
     let mut acknowledged = decode_appended(timed.into_plain())?;
     acknowledged.appended.time_ms = time_ms;

@@ -100,10 +100,10 @@ fn check_register_is_current(
     if register.epoch >= newest_epoch && !is_other_leader {
         return Ok(());
     }
-    let text = "the epoch store has no record of this log's latest election. Either it lost data \
-                or was restored from a backup, or --etcd or --etcd-key differs between the nodes. \
-                Repair the epoch store, or correct these settings. In a cluster of two, you can \
-                instead `promote` the node that has more records";
+    let text = "the cluster's latest election is missing from the epoch store (etcd or the \
+                election quorum). With etcd, check that all nodes have the same --etcd and \
+                --etcd-key. If the epoch store lost data or was restored from a backup, repair it. \
+                In a cluster of two, you can instead `promote` the node that has more records";
     Err(StoreError(text.to_owned()))
 }
 
@@ -114,8 +114,8 @@ fn check_lineage(register: &Register, lineage_id: u128) -> Result<(), StoreError
     }
     let found = register.lineage_id;
     Err(StoreError(format!(
-        "the epoch store belongs to another cluster: it has the cluster ID (lineage) \
-         {found:032x}, but this node has {lineage_id:032x}"
+        "the epoch store (etcd or the election quorum) belongs to another cluster: its cluster ID \
+         is {found:032x}, but this node's is {lineage_id:032x}"
     )))
 }
 

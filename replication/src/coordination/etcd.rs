@@ -262,7 +262,11 @@ struct TransactionResponse {
 
 impl KeyValue {
     fn versioned(&self) -> Result<Versioned, StoreError> {
-        let invalid = || StoreError("etcd returned an invalid version or value".to_owned());
+        let invalid = || {
+            StoreError(
+                "etcd returned an invalid revision or value for this cluster's key".to_owned(),
+            )
+        };
         let version = self.mod_revision.parse().map_err(|_| invalid())?;
         let bytes = STANDARD.decode(&self.value).map_err(|_| invalid())?;
         let text = String::from_utf8(bytes).map_err(|_| invalid())?;
@@ -363,10 +367,9 @@ impl Endpoint {
                 Some(Tls { certificates: Arc::clone(certificates), server_name })
             }
             (Some("https"), None) => {
-                return Err(
-                    "an https URL for etcd requires TLS certificates, but none are configured"
-                        .to_owned(),
-                );
+                return Err("cannot use an https URL for etcd without TLS certificates: set \
+                     `etcd_tls_dir`"
+                    .to_owned());
             }
             _ => return Err(invalid_url()),
         };

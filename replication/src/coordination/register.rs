@@ -34,7 +34,7 @@ pub enum Outcome {
 /// Why the register cannot be used. A change may have been made nevertheless, so read the register
 /// before relying on its content.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("cannot use the epoch store: {0}")]
+#[error("cannot use the epoch store (etcd or the election quorum): {0}")]
 pub struct StoreError(pub String);
 
 /// The future that the methods of a [`ConfigStore`] return.

@@ -47,8 +47,9 @@ impl NodeStatus {
         if connected < needed {
             let nodes = list_of(&absent);
             return format!(
-                "{connected} of {members} members are connected, and {needed} are needed: start {nodes}. If they are gone for \
-                 good, continue with `promote --force`"
+                "{connected} of {members} members are connected, and {needed} are needed: start \
+                 {nodes}. If the missing members are gone for good, continue with `promote \
+                 --force`"
             );
         }
         let voters = connected - self.lacking.len();
@@ -75,14 +76,16 @@ impl NodeStatus {
         }
         if let Some(reason) = &self.register.failure {
             let step = match unreachable {
-                [] => "check the epoch store".to_owned(),
+                [] => "check that it is running and reachable".to_owned(),
                 nodes => format!("start {}", list_of(nodes)),
             };
-            return format!("the epoch store is unavailable ({reason}): {step}");
+            return format!(
+                "the epoch store (etcd or the election quorum) is unavailable: {reason}; {step}"
+            );
         }
         match &self.election_failure {
             Some(reason) => {
-                format!("the last election failed, and the next one starts soon: {reason}")
+                format!("the last election failed ({reason}); the next one starts soon")
             }
             None => "an election starts soon".to_owned(),
         }
@@ -144,17 +147,22 @@ pub(super) fn explain_failed_campaign(reason: Reason, absent: &[NodeId]) -> Stri
             )
         }
         Reason::Fenced(promise) => {
-            format!("epoch {} is already promised to node {}", promise.epoch, promise.leader.node)
+            format!(
+                "the vote for epoch {} has already gone to node {}",
+                promise.epoch, promise.leader.node
+            )
         }
         Reason::NoMember => {
             "this node is not a voter: it is not a member of the cluster, or its data directory \
              has lost records"
                 .to_owned()
         }
-        Reason::Lineage => "another cluster has taken over this log".to_owned(),
-        Reason::OldMembers => {
-            "the membership changed during the election: the node will retry".to_owned()
+        Reason::Lineage => {
+            "this log now continues in another cluster, after a forced promotion, rollback or \
+             restore"
+                .to_owned()
         }
+        Reason::OldMembers => "the membership changed during the election".to_owned(),
         Reason::NotBegun => {
             "the new epoch could not be written to the log: check whether the disk is full"
                 .to_owned()
@@ -197,7 +205,7 @@ mod tests {
         assert!(because(&behind).ends_with("start node 2"), "{}", because(&behind));
         let silent = RegisterState { failure: Some("late".to_owned()), newest: Vec::new() };
         let silent = NodeStatus { register: silent, ..all.clone() };
-        assert!(because(&silent).ends_with("(late): start node 3"), "{}", because(&silent));
+        assert!(because(&silent).ends_with(": late; start node 3"), "{}", because(&silent));
         let manual = NodeStatus { is_manual: true, promised_to: 2, ..status(&[3], &[1, 2, 3]) };
         assert!(
             because(&manual).contains("node 2, is not connected: start it"),

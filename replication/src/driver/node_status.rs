@@ -131,8 +131,8 @@ impl NodeStatus {
     pub(crate) fn degraded_because(&self) -> Option<&'static str> {
         if !self.awaited.is_empty() {
             return Some(
-                "this node is the only voter so far: appends at `quorum` and `all` are \
-                 acknowledged at `local`",
+                "this node is the only voter so far: appends that request ack level `quorum` or \
+                 `all` are acknowledged after only the leader's fsync",
             );
         }
         if self.is_alone {
@@ -140,8 +140,8 @@ impl NodeStatus {
         }
         if self.degraded {
             return Some(
-                "too few followers are in sync: appends at `quorum` and `all` are acknowledged at \
-                 `local`",
+                "too few followers are in sync: appends that request ack level `quorum` or `all` \
+                 are acknowledged after only the leader's fsync",
             );
         }
         None

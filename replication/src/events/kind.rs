@@ -95,7 +95,7 @@ kinds! {
     /// Both addresses are bound. The log is open, or the node waits for it. `node`, `quic`, `http`.
     3 => Serving: Info, "serving", "listening for clients and other nodes";
     /// The operator should check how this server is set up. `reason`.
-    4 => Warning: Warn, "warning", "check the setup of this server";
+    4 => Warning: Warn, "warning", "possible problem with this server's setup";
     /// This node has no log yet, and waits for the other nodes. `reason`.
     5 => WaitsForOthers: Info, "waits_for_others",
         "waiting for other nodes before this node starts";
@@ -123,7 +123,8 @@ kinds! {
     /// This node cannot get an epoch, and so cannot become the leader: the register does not
     /// respond, is full, or belongs to another cluster. `reason`.
     13 => RegisterSilent: Warn, "register_silent",
-        "the epoch store is unavailable: this node cannot become the leader";
+        "the epoch store (etcd or the election quorum) is unavailable: this node cannot become \
+         the leader";
     /// The register responds again.
     14 => RegisterAnswers: Info, "register_answers", "the epoch store is available again";
     /// This node follows a leader. `node`, `epoch`.
@@ -138,20 +139,20 @@ kinds! {
     /// The leader acknowledges appends at level `local` although they request `quorum` or `all`.
     /// `reason`; `changes` if the state changed several times since the last event.
     19 => DegradedBegan: Warn, "degraded_began",
-        "appends are acknowledged below the requested level";
+        "durability is reduced: appends are acknowledged below the requested ack level";
     /// The leader acknowledges appends at the requested level again. `changes`.
     20 => DegradedEnded: Info, "degraded_ended",
         "appends are acknowledged at the requested level again";
     /// The ack level `all` no longer waits for a follower. `node`.
     21 => FollowerOutOfService: Warn, "follower_out_of_service",
-        "ack level `all` no longer waits for this follower";
+        "a follower is out of sync: appends with ack level `all` no longer wait for it";
     /// The ack level `all` waits for a follower again. `node`.
     22 => FollowerInService: Info, "follower_in_service",
-        "ack level `all` waits for this follower again";
+        "a follower is in sync again: appends with ack level `all` wait for it";
     /// Retention no longer waits for a follower, which must replace its log. `node`.
     23 => FollowerLetGo: Warn, "follower_let_go",
-        "this follower lags too far: retention no longer keeps records for it, so it must rebuild \
-         its log";
+        "a follower lags too far behind: the leader no longer retains old records for it, so the \
+         follower must copy the log again";
     /// A peer needs records that this node has trimmed, and cannot rebuild its log from this node.
     /// `node`.
     24 => PeerTooFarBehind: Warn, "peer_too_far_behind",
@@ -165,8 +166,8 @@ kinds! {
     26 => PeerMisbehaved: Error, "peer_misbehaved", "the peer violated the protocol";
     /// A peer has another log, or another lineage of this one. They exchange no records. `node`.
     27 => PeerIsStrange: Error, "peer_is_strange",
-        "cannot replicate with the peer: it has a different log, or its history has diverged; see \
-         `serve --adopt`";
+        "cannot replicate with the peer: it has a different log, or its history has diverged. To \
+         replace the outdated node's log, restart that node with `serve --adopt`";
     /// A node was refused: the log has streams, which its version does not support. `node`.
     67 => PeerTooOld: Error, "peer_too_old",
         "the log has streams, which the peer's version does not support: upgrade the peer";
@@ -180,7 +181,7 @@ kinds! {
     /// leader accepts are refused by the next. `node`, `setting`, `own`, `theirs`: the values here
     /// and on that node.
     55 => SettingsDiffer: Warn, "settings_differ",
-        "a setting should be the same on all nodes, but differs";
+        "a setting differs between this node and a peer: use the same value on all nodes";
     /// The clock of a node differs from that of most nodes by more than 10 s. Timestamps of records
     /// follow the clock of the majority. `node`, and `ahead_ms` or `behind_ms`.
     56 => ClockDiffers: Warn, "clock_differs",
@@ -193,16 +194,18 @@ kinds! {
     /// The other nodes continued without this directory, in another lineage. The server renamed it.
     /// `directory`: its new name.
     28 => SetAside: Warn, "set_aside",
-        "this node rejoins the cluster with an empty log, because the histories have diverged; \
-         its old data was moved to another directory";
+        "this node rejoins the cluster with an empty log, because the cluster continued without \
+         it after a forced promotion, rollback or restore; its old data was moved to another \
+         directory";
     /// Operators continued this log in another lineage, so this node no longer leads, votes or
     /// acknowledges. `reason`, which also lists the ways to recover.
     58 => LineageStopped: Error, "lineage_stopped",
-        "another cluster has taken over this log: this node no longer accepts appends or votes";
+        "this log now continues in another cluster, after a forced promotion, rollback or \
+         restore: this node no longer accepts appends, and does not vote";
     /// The lineage of this node may continue, because an operator gave up the other one.
     59 => LineageResumed: Info, "lineage_resumed",
-        "an operator chose this cluster over the one that also claimed the log: this node accepts \
-         appends and votes again";
+        "an operator resolved a split brain in favor of this cluster: this node can accept \
+         appends and vote again";
     /// A connection to a peer is open. `node`; `changes` if it changed several times since the last
     /// event.
     29 => Connected: Info, "connected", "connected to a peer";
@@ -213,7 +216,8 @@ kinds! {
     31 => PeerUnreachable: Warn, "peer_unreachable", "cannot reach a peer";
     /// The log was truncated: it had records that the leader does not have. `first_lsn`, `end_lsn`
     /// (half-open), `fork`: the file with these records.
-    32 => SuffixCut: Warn, "suffix_cut", "truncated records that the leader does not have";
+    32 => SuffixCut: Warn, "suffix_cut",
+        "this node truncated its log to remove records that the leader does not have";
     /// The log was replaced, and starts where the leader's does, with the leader's checkpoint.
     /// `state_lsn`; if the old log had other records, also the fields of `SuffixCut`.
     33 => LogBegunAnew: Warn, "log_begun_anew",
@@ -240,7 +244,8 @@ kinds! {
     35 => SegmentMended: Info, "segment_mended", "a segment was repaired from a peer";
     /// Records that were durable here are damaged or lost. The node does not count for a quorum
     /// until it has them again. `lsn`: an upper bound for the lost records.
-    36 => RecordsMissing: Error, "records_missing", "records that were durable are corrupt or lost";
+    36 => RecordsMissing: Error, "records_missing",
+        "records that this node had synced to disk are corrupt or lost";
     /// The node has the lost records again, and counts for a quorum.
     37 => RecordsRefilled: Info, "records_refilled", "the corrupt or lost records were restored";
     /// Damaged blocks were repaired from parity. `blocks`.
@@ -288,11 +293,11 @@ kinds! {
     48 => ClientGone: Debug, "client_gone", "a client disconnected";
     /// The server refused a client, because its memory for clients is used up. `address`.
     49 => ClientRefused: Debug, "client_refused",
-        "a client was refused: the memory for clients is exhausted";
+        "a client was refused: the server's memory limit for client connections is reached";
     /// The server disconnected an idle client that held memory which other clients needed.
     /// `address`.
     50 => ClientCutOff: Warn, "client_cut_off",
-        "an idle client was disconnected: it held memory that others needed";
+        "an idle client was disconnected: it held memory that other clients needed";
     /// Events were dropped because the queue was full. `events`: how many.
     51 => EventsLost: Warn, "events_lost", "events were dropped because the event queue was full";
     /// Messages from other nodes are repeatedly late, so this node waits longer before it starts an

@@ -147,12 +147,15 @@ impl AccessPolicy {
 #[non_exhaustive]
 pub enum AccessError {
     /// The client is on another machine, and the server has no token file.
-    #[error("the server has no token file, so only clients on its own machine can access streams")]
+    #[error(
+        "cannot access streams from another machine: the server has no token file (--token-file), \
+         so it accepts only local clients"
+    )]
     NotLocal,
     /// The client is on another machine, and has connected without TLS.
     #[error(
-        "access to streams from another machine requires TLS, to protect the access token, but \
-         this connection is not encrypted"
+        "cannot access streams from another machine over an unencrypted connection, which exposes \
+         the access token: connect with TLS"
     )]
     NotEncrypted,
     /// The client has sent no token.

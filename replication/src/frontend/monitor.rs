@@ -19,7 +19,7 @@ use crate::status::report::Status;
 /// Replaces each entry of the status field `streams.overruled`. The entries are warnings that
 /// contain stream names.
 const REDACTED_OVERRULED: &str =
-    "the log's retention limit deletes records that a stream's own retention would keep";
+    "the log's retention limit deletes records earlier than a stream's retention setting allows";
 /// Replaces the status field `streams.held_back_because`, a warning that contains a stream name.
 const REDACTED_HELD_BACK: &str =
     "the disk space of deleted records cannot be freed, because an older record is still retained";

@@ -243,7 +243,8 @@ impl PrefixReader {
         for number in logs {
             let scanned = self.scan(number, records_max, bytes_max).await?;
             if !scanned.is_kept {
-                let text = format!("the next records of log {number} were deleted during the read");
+                let text =
+                    format!("records of log {number} were deleted before this read reached them");
                 return Err(ClientError::retryable(text));
             }
 
@@ -377,7 +378,7 @@ async fn fetch_group(
                 // The next scan of the leader skips the removed records, or reports their loss.
                 Ok(_) | Err(ClientError::Final(_)) => {
                     return Err(ClientError::retryable(
-                        "the next records were deleted during the read",
+                        "records were deleted before this read reached them",
                     ));
                 }
                 Err(error) => return Err(error),

@@ -148,7 +148,10 @@ pub(super) async fn with_time_limit<T>(
     operation: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
     timeout(OPERATION_TIMEOUT, operation).await.unwrap_or_else(|_| {
-        let text = format!("no quorum responded within {} s", OPERATION_TIMEOUT.as_secs());
+        let text = format!(
+            "timed out after {} s: the leader or a majority of the nodes may be unavailable",
+            OPERATION_TIMEOUT.as_secs()
+        );
         Err(ClientError::retryable(text))
     })
 }

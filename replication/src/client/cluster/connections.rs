@@ -303,7 +303,7 @@ impl Cluster {
                 // A cached connection may have broken long ago, so retry once on a new one.
                 Ok(Err(_)) => has_retried = true,
                 Err(_) if step_deadline == deadline => {
-                    break "no QUIC stream could be opened in time".to_owned();
+                    break "timed out while opening a QUIC stream to the server".to_owned();
                 }
                 // The connection is full, so the next round makes another one.
                 Err(_) => {}

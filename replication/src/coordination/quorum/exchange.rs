@@ -36,8 +36,8 @@ pub(super) enum RequestError {
     Late,
     /// The node has replaced the addressed voter, or has not opened it yet.
     #[error(
-        "the node cannot take part in elections at the moment: its epoch store is not open yet, \
-         or was recreated"
+        "the node cannot take part in elections at the moment: it is still starting, or its \
+         election state was reset"
     )]
     NotNow,
     /// The response cannot be decoded.

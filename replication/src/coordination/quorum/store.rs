@@ -171,7 +171,7 @@ impl ConfigStore for QuorumStore {
                 VoterResponse::Held(RegisterValue { version, register }) => {
                     Ok(Versioned { version, register: Register::from_json(&register)? })
                 }
-                _ => Err(StoreError("the response does not match the request".to_owned())),
+                _ => Err(StoreError("another node sent an unexpected response".to_owned())),
             }
         })
     }
@@ -186,7 +186,7 @@ impl ConfigStore for QuorumStore {
             match self.shared.request_from_leader(&change).await? {
                 VoterResponse::Changed(true) => Ok(Outcome::Set),
                 VoterResponse::Changed(false) => Ok(Outcome::Changed),
-                _ => Err(StoreError("the response does not match the request".to_owned())),
+                _ => Err(StoreError("another node sent an unexpected response".to_owned())),
             }
         })
     }
@@ -269,10 +269,10 @@ impl Shared {
             }
 
             if started.elapsed() >= VOTER_DISCOVERY_TIMEOUT && voter.voters().is_empty() {
-                let text = "this node has not joined the election quorum, and cannot find the \
-                            nodes that form it. If the cluster used manual coordination until \
-                            now, start every node with `--coordination quorum`, or every node \
-                            with `--coordination manual`";
+                let text = "this node cannot find the nodes that elect the leader (the election \
+                            quorum). If the cluster used manual coordination until now, start \
+                            every node with `--coordination quorum`, or every node with \
+                            `--coordination manual`";
                 return Err(StoreError(text.to_owned()));
             }
             is_retry = true;

@@ -26,10 +26,10 @@ impl Register {
     /// The text is not a register, or has a newer format.
     pub fn from_json(text: &str) -> Result<Register, StoreError> {
         let json: RegisterJson = serde_json::from_str(text).map_err(|error| {
-            StoreError(format!("the stored value is not valid epoch store JSON: {error}"))
+            StoreError(format!("cannot parse the stored election state as JSON: {error}"))
         })?;
         Register::try_from(json).map_err(|field| {
-            StoreError(format!("the field `{field}` of the stored value is invalid"))
+            StoreError(format!("the field `{field}` of the stored election state is invalid"))
         })
     }
 }

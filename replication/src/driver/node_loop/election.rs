@@ -74,7 +74,10 @@ impl NodeLoop {
         let random = (self.outputs.random)();
         self.failover.handle_epoch_response(self.now_ms, random, number, grant, &self.node);
         if !is_granted && self.node.role() == RoleKind::Follower {
-            self.finish_promotion(Err("the epoch store did not grant a new epoch".to_owned()));
+            self.finish_promotion(Err(
+                "cannot get a new leader epoch from the epoch store (etcd or the election quorum)"
+                    .to_owned(),
+            ));
         }
     }
 

@@ -215,5 +215,8 @@ fn acks_degrade_to_local_without_a_quorum() {
     assert!(!degraded(70, 40, 9030 + AFTER_MS - 1));
     assert!(degraded(70, 40, 9030 + AFTER_MS));
     let because = snapshot.status(&node, 9999, end).degraded_because();
-    assert!(because.is_some_and(|because| because.contains("`local`")), "{because:?}");
+    assert!(
+        because.is_some_and(|because| because.contains("only the leader's fsync")),
+        "{because:?}"
+    );
 }
