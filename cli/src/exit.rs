@@ -75,8 +75,8 @@ impl Failure {
             }
             OpenError::Damaged { report, .. } if may_be_copy(&report.verdict) => {
                 failure.with_repair_hint(directory).with_note(
-                    "if this directory was copied while the log was in use, add --copy to that \
-                     command",
+                    "if this directory was copied while the log was in use, add --copy to the \
+                     repair command",
                 )
             }
             OpenError::Damaged { .. } | OpenError::Superblock { .. } => {

@@ -377,7 +377,7 @@ fn config_is_what_serve_reads() {
     assert_code(&check(&["--dir", "/srv/log", "--peer", "1=127.0.0.1:1"]), 0);
     for (flags, because) in [
         (["--peer", "2=127.0.0.1:1"], "does not list this node (node 1)"),
-        (["--coordination", "etcd"], "use --etcd URL"),
+        (["--coordination", "etcd"], "add --etcd URL"),
         (["--token-file", "/nowhere/tokens.toml"], "/nowhere/tokens.toml"),
         (["--window-bytes", "1KiB"], "`window_bytes` is 1024, which is below"),
         (["--segment-bytes", "65KiB"], "segment_bytes"),

@@ -220,7 +220,10 @@ fn commands_for_one_log_name_the_others() {
     fs::remove_dir_all(scratch.log().join("logs/2")).unwrap();
     let unpacked = cairnlog("unpack", &scratch.log()).output().unwrap();
     assert!(stderr(&unpacked).contains("log 2 is skipped"), "{unpacked:?}");
-    assert!(text(unpacked).contains("versions that support only one log still cannot open it"));
+    assert!(
+        text(unpacked)
+            .contains("versions that support only one log still cannot open this directory")
+    );
     let resumed = cairnlog("stream resume-expiry", &scratch.log()).output().unwrap();
     assert_code(&resumed, 2);
     assert!(stderr(&resumed).contains("log 2: "), "{resumed:?}");

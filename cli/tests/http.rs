@@ -299,7 +299,7 @@ fn limits_are_told() {
     assert_eq!(ask(&node, "POST", "/v1/stream/none", &[JSON], &"1".repeat(9 << 20)).0, 404);
     let refused = post(&[JSON], &format!("[{}0]", "0,".repeat(65_536)));
     assert_eq!(refused.0, 413);
-    assert!(refused.text().contains("65537 messages, and exceeds the limit of 65536"));
+    assert!(refused.text().contains("65537 messages, which exceeds the limit of 65536"));
     assert_eq!(post(&[JSON], &format!("[{}0]", "0,".repeat(65_535))).0, 204);
     let long = format!("\"{}\"", "x".repeat(16 << 20 >> 1));
     assert_eq!(post(&[JSON], &long).0, 204, "a long message");

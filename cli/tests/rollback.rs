@@ -62,7 +62,7 @@ fn a_directory_goes_back() {
     }
     assert_eq!(read(log), lines_of(1..6));
     assert_eq!(roll_back(log, &["--to-time", "now"])["removed_records"], 0);
-    assert!(refusal(log, &["--to-lsn", "7"]).contains("end of the log, LSN 6"));
+    assert!(refusal(log, &["--to-lsn", "7"]).contains("the log ends at LSN 6"));
     assert!(refusal(log, &["--to-checkpoint", "3"]).ends_with("available checkpoints: none"));
 }
 

@@ -259,7 +259,7 @@ mod tests {
         let text = to_text(&ClusterHealth::of([&status]));
         assert!(
             text.contains(
-                "[1,2,3], but those of log 1 are [1,2,4]; run the `cairnlog member` command again"
+                "[1,2,3], but log 1 has [1,2,4]; run the `cairnlog member` command again"
             ),
             "{text}"
         );

@@ -125,7 +125,7 @@ fn check_rollback_is_possible(
 }
 
 fn past_end_failure(lsn: Lsn, end_lsn: Lsn) -> Failure {
-    format!("cannot roll back to LSN {lsn}: it is after the end of the log, LSN {end_lsn}").into()
+    format!("cannot roll back to LSN {lsn}: the log ends at LSN {end_lsn}").into()
 }
 
 /// The instructions for the operator after a rollback.
@@ -174,9 +174,9 @@ fn rollback_failure(directory: &Path, error: LineageError, fork_bytes: u64) -> F
                 Err(_) => "unknown".to_owned(),
             };
             in_directory(format!(
-                "not enough disk space to save the removed records in a fork file: {} are needed, \
-                 and {free} are free. Nothing was removed: free some space, and run the command \
-                 again",
+                "not enough disk space to save a copy of the records that the rollback would \
+                 remove: {} are needed, and {free} are free. Nothing was removed: free some \
+                 space, and run the command again",
                 BinaryBytes(fork_bytes)
             ))
         }

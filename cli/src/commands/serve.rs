@@ -78,8 +78,9 @@ fn configure_and_serve(args: &ServeArgs, event_log: &EventLog) -> Result<(), Fai
     let mut config = configuration::from_args(args)?;
     if config.engine.pack && config.engine.scrub_bytes_per_second == 0 {
         event_log.announce(warning(
-            "compression (`pack`) has no effect, because it runs as part of scrubbing, which is \
-             disabled: set `scrub_bytes_per_second` above 0",
+            "segments will not be compressed although `pack` is set, because compression runs \
+             during scrubbing (background checksum verification), which is disabled: set \
+             `scrub_bytes_per_second` above 0",
         ));
     }
     config.events = Some(event_log.sender());
@@ -215,8 +216,8 @@ fn status_callback(
     move || {
         let Some(server) = server_slot.get() else {
             let reason = format!(
-                "the log is being opened ({} s so far): after a crash, recovery first checks the \
-                 newest records",
+                "the log is being opened ({} s so far): this takes longer after a crash, because \
+                 recovery must check the newest records",
                 start_time.elapsed().as_secs()
             );
             return NodeSnapshot::without_log(node.get(), &reason);
@@ -300,7 +301,8 @@ async fn stop(
     let joined = tokio::select! {
         joined = task => joined,
         () = signals.next_distinct() => {
-            let text = "the server was stopped by a second signal, before everything was flushed";
+            let text = "a second signal interrupted the graceful shutdown, so buffered records \
+                        may not have been flushed to disk";
             return Err(text.into());
         }
     };

@@ -156,11 +156,7 @@ fn execute(
             let known = streams.consumers(name)?;
             let commit = if *forward { StreamAppend::advancing } else { StreamAppend::committing };
             streams.append(commit(append, consumer, *next))?;
-            warn_if_unknown_consumer(
-                &known,
-                consumer,
-                "is new, and now has its first committed offset",
-            );
+            warn_if_unknown_consumer(&known, consumer, "is new: this commit created it");
             let previous = known.iter().find(|known| known.name == *consumer);
             if let Some(&ConsumerInfo { next: before, .. }) = previous
                 && *next < before
@@ -257,8 +253,8 @@ pub(super) fn print_paused_expiry(directory: &Path) {
         .any(|(_, path)| StreamReader::some_expire(path).unwrap_or(false));
     if some_expire {
         print_message(
-            "stream expiry is paused, so that it does not delete the recovered streams and \
-             records. To resume expiry, run `cairnlog stream resume-expiry`",
+            "stream expiry is paused, so that the recovered streams and records are not deleted \
+             because of their age. To resume expiry, run `cairnlog stream resume-expiry`",
         );
     }
 }

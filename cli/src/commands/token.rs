@@ -51,10 +51,9 @@ fn check_arguments(args: &TokenArgs) -> Result<(), Failure> {
     if let Some(time) = args.expires
         && time.ms() <= now_ms()
     {
-        return Err(format!(
-            "--expires {time} is in the past: specify a future time, with its date"
-        )
-        .into());
+        return Err(
+            format!("--expires {time} is in the past: specify a future date and time").into()
+        );
     }
     Ok(())
 }

@@ -52,8 +52,8 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
         ));
     } else if first_lsn == report.first_lsn && args.before > first_lsn {
         print_message(format_args!(
-            "nothing was deleted: trim deletes only whole segments ({}), and keeps the newest \
-             segment and all records that a checkpoint or a consumer needs",
+            "nothing was deleted: trim deletes only whole segments ({} each). It always keeps the \
+             newest segment, and the records that consumers or crash recovery still need",
             BinaryBytes(segment_bytes(directory).unwrap_or_default())
         ));
     }
@@ -76,8 +76,9 @@ fn check_trim_is_safe(log: &Log, directory: &Path) -> Result<(), Failure> {
         "cannot trim the log: an application that embeds Cairnlog manages it, and may still need \
          the records. Trim the log through that application"
     } else if log.checkpoints().len() == 1 || (log.has_streams() && log.checkpoints().is_empty()) {
-        "cannot trim the log yet: trimming requires two checkpoints (state snapshots), in case one \
-         becomes corrupt, and the log has fewer. Append more records, and try again"
+        "cannot trim the log yet: it has fewer than the two checkpoints (state snapshots) needed \
+         for safe recovery. Checkpoints are written as the log grows: try again after more \
+         appends"
     } else {
         return Ok(());
     };

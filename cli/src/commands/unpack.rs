@@ -49,8 +49,8 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     let segments: u64 = archives.iter().map(|archive| archive.packed).sum();
     let bytes = archives.iter().map(|archive| archive.plain_bytes).sum();
     let effect = if has_several_logs {
-        "The directory has several logs, so versions that support only one log still cannot open \
-         it"
+        "Older Cairnlog versions that support only one log still cannot open this directory, \
+         because it has several logs"
     } else {
         "Versions without compression can open this log, if they support its other features"
     };

@@ -30,8 +30,9 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     }
     let Location::Directory(directory) = &args.location else {
         if args.against.is_empty() {
-            let text = "--server requires --against FILE, because only digests can be verified \
-                        remotely. To check the files of a log, use --dir DIR";
+            let text = "cannot verify a log's files through --server: use --dir DIR, or add \
+                        --against FILE to compare the server's records with a file from `cairnlog \
+                        digest`";
             return Err(text.into());
         }
         let comparison = compare(&args.location, &[], &files, args.since)?;
@@ -117,9 +118,10 @@ fn verify_log(log: &ServerLog) -> Result<Finding, Failure> {
         Err(error) if log.number == 1 => Err(Failure::open(&log.directory, &error)),
         Err(OpenError::NotFound(_) | OpenError::NotALog { .. }) => {
             let reason = "the log's directory is missing or contains no log: check that its disk \
-                          is mounted. If the disk is lost, start the node with an empty directory \
-                          for this log, and the node copies the log from the others. If no node \
-                          has the log, use `restore --log`";
+                          is mounted. If the disk is lost, create an empty directory for this log \
+                          and start the node, which then copies the log from other nodes. If no \
+                          node has the log, restore it from a backup with `cairnlog restore \
+                          --log`";
             unusable("missing", reason.to_owned())
         }
         Err(error) => unusable("unreadable", error.to_string()),
@@ -223,8 +225,8 @@ fn add_report(text: &mut String, report: &VerifyReport) {
     if matches!(report.verdict, Verdict::TornTail { .. }) && report.writer_lives {
         line(
             "",
-            &"another process is writing to the log, so the incomplete end is probably a write in \
-             progress",
+            &"another process is writing to the log, so the incomplete data at its end is \
+                 probably a write in progress",
         );
     }
     let first = report.first_lsn;

@@ -246,8 +246,8 @@ impl Checker<'_> {
         let has_members = items(log_1, "members").next().is_some();
         if has_members && status["members"] != log_1["members"] {
             let text = format!(
-                "a membership change is incomplete: the voters of this log are the nodes {}, but \
-                 those of log 1 are {}; run the `cairnlog member` command again",
+                "a membership change is incomplete: this log has the voting members {}, but log 1 \
+                 has {}; run the `cairnlog member` command again",
                 status["members"], log_1["members"]
             );
             self.add(Kind::MembersDiffer, &text);

@@ -79,7 +79,7 @@ fn check_origin(headers: &HeaderMap) -> Result<(), HttpError> {
     };
     Err(forbidden(format!(
         "a cross-origin request from {site} was rejected, because a server without tokens accepts \
-         only web pages from localhost: {TOKEN_ADVICE}"
+         browser requests only from pages on localhost: {TOKEN_ADVICE}"
     )))
 }
 

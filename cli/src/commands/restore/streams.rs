@@ -27,8 +27,8 @@ const BYTES_MAX: usize = 1 << 20;
 const LENGTH_BYTES: usize = 4;
 
 /// The shared ending of the error messages about a deleted stream.
-const DELETED_ADVICE: &str =
-    "before the restore point: to recover it, use an earlier --to-time and another --dir";
+const DELETED_ADVICE: &str = "before the restore point: to recover it, restore again with an \
+                              earlier --to-time, into a new --dir";
 
 /// Copies the stream `name`, or if there is none, all streams whose names begin with `name`.
 pub(super) fn copy(
@@ -160,8 +160,8 @@ async fn copy_one(
         ClientError::Stream(StreamError::Exists(_)) => {
             let from = &info.name;
             let text = format!(
-                "cannot copy {from:?}: the destination stream {name:?} already exists; use \
-                 another --as"
+                "cannot copy {from:?}: the destination stream {name:?} already exists; choose \
+                 another name with --as"
             );
             Failure::no(text)
         }

@@ -82,7 +82,9 @@ fn set_if_given<T>(setting: &mut T, flag: Option<T>) {
 #[cfg(feature = "etcd")]
 fn etcd_coordination(args: &ServeArgs) -> Result<Coordination, Failure> {
     if args.etcd_urls.is_empty() {
-        return Err("--coordination etcd needs the address of etcd: use --etcd URL".into());
+        return Err(
+            "--coordination etcd is set, but the address of etcd is missing: add --etcd URL".into(),
+        );
     }
     let store = EtcdStore::new(&args.etcd_urls, &args.etcd_key, args.etcd_tls_dir.as_deref());
     let store = match (&args.etcd_user, &args.etcd_password_file) {

@@ -42,7 +42,8 @@ fn check_all_logs(http: &str) -> Result<(), Failure> {
     let response = get(http, "/status")?;
     let status: Value = serde_json::from_str(&response.text).unwrap_or_default();
     if !status["ready"].is_boolean() {
-        let text = "the response to /status is not the status of a Cairnlog server: check --http";
+        let text = "the response to /status has an unexpected format: check that --http is the \
+                    address of a Cairnlog server";
         return Err(format!("http://{http}: {text}").into());
     }
     let health = NodeHealth::of(&status);

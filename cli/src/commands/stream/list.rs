@@ -89,8 +89,8 @@ async fn find_logs(client: &Client, prefix: &str) -> Result<Vec<u32>, Failure> {
         return Ok(client.logs_for_prefix(prefix).await?);
     }
     print_message(
-        "log 1 has no leader, so the list may be incomplete: only the logs on this server are \
-         included",
+        "log 1 has no leader, so the list may be incomplete: it includes only the streams of the \
+         logs that this server knows about",
     );
     Ok(logs)
 }

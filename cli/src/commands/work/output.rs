@@ -79,8 +79,8 @@ impl Output {
             self.bytes.truncate(last_newline.map_or(0, |at| at + 1));
         }
         print_message(format_args!(
-            "warning: a child process still has standard output open {} s after the command \
-             exited. Its further output is not stored",
+            "warning: a child process still has standard output open, although the command exited \
+             {} s ago. The child's further output is not stored in the --results stream",
             LATE_OUTPUT_TIMEOUT.as_secs()
         ));
         Ok(self.bytes)

@@ -144,9 +144,9 @@ impl Worker<'_> {
         }
         if records.iter().any(|record| has_several_lines(record, self.args.format)) {
             print_message(format_args!(
-                "warning: record {first} of {stream:?} contains a newline, so it is passed to the \
-                 command alone, and arrives as several lines. Use --format json to get one line \
-                 per record"
+                "warning: record {first} of {stream:?} contains a newline, so the command \
+                 receives it as several lines, in a batch of its own. Use --format json to get \
+                 one line per record"
             ));
         }
         let run = Run { args: self.args, stop: self.stop, claim: part, records };
@@ -165,7 +165,7 @@ impl Worker<'_> {
             Verdict::ClaimLost => {
                 print_message(format_args!(
                     "the command was terminated, because this worker lost its claim on record \
-                     {first} of {stream:?} to another worker"
+                     {first} of {stream:?}: another worker has taken over the record"
                 ));
                 Err(Halt::Abandoned)
             }

@@ -96,7 +96,8 @@ impl DeadLetter<'_> {
             record.sequence,
             claim.stream,
             reason.unwrap_or(
-                "it has no attempts left: the last one failed, or its worker stopped responding"
+                "it has no attempts left: in the last attempt, the command failed or the worker \
+                 stopped responding"
             )
         ));
         Ok(())

@@ -20,7 +20,7 @@ use crate::args::WorkArgs;
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
-const SUPERVISOR_KILLED: &str = "its parent process, a helper of `cairnlog work`, was killed";
+const SUPERVISOR_KILLED: &str = "the `cairnlog work` helper process that supervises it was killed";
 
 /// How a run has ended.
 pub(super) enum Verdict {
@@ -137,11 +137,9 @@ impl Run<'_> {
         let may_be_signalled = self.stop.is_requested() || ended.signal_from_inside.is_some();
         let has_read_only_some_records = (1..self.records.len()).contains(&input.records_read());
         if may_be_signalled && has_read_only_some_records {
-            return Some(
-                self.verdict_after_signal(
-                    "it exited after a signal without reading all its records",
-                ),
-            );
+            return Some(self.verdict_after_signal(
+                "it exited before reading all input records, probably because of a signal",
+            ));
         }
         None
     }

@@ -121,7 +121,9 @@ fn receive_files(worker: &UnixStream) -> io::Result<[OwnedFd; 2]> {
         fcntl_setfd(file, FdFlags::CLOEXEC)?;
     }
     files.try_into().map_err(|_| {
-        io::Error::other("the worker did not pass the standard input and output for the command")
+        io::Error::other(
+            "it did not receive the file descriptors for the command's stdin and stdout",
+        )
     })
 }
 

@@ -67,8 +67,9 @@ impl fmt::Display for TooManyMembers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the request body has more than {MEMBERS_MAX} concatenated gzip members, or more than \
-             {EMPTY_MEMBERS_MAX} empty ones: compress the whole body in one pass"
+            "the request body consists of too many concatenated gzip members (at most \
+             {MEMBERS_MAX} are allowed, of which {EMPTY_MEMBERS_MAX} may be empty): compress the \
+             whole body in one pass"
         )
     }
 }

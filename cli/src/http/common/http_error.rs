@@ -61,8 +61,8 @@ impl HttpError {
     /// A precondition of the request has failed (412).
     pub(in crate::http) fn condition_failed(stream: &str) -> HttpError {
         let message = format!(
-            "the precondition of the request failed for stream {stream:?}: read the stream's \
-             current state before you retry"
+            "the precondition of the request failed for stream {stream:?}: the stream is not in \
+             the expected state. Read its current state before you retry"
         );
         HttpError::new(StatusCode::PRECONDITION_FAILED, message)
     }
@@ -71,7 +71,8 @@ impl HttpError {
     /// if the request has stored nothing.
     pub(in crate::http) fn deleted_concurrently(stream: &str) -> HttpError {
         HttpError::retry_later(format!(
-            "the stream {stream:?} was deleted during this request: retry"
+            "the stream {stream:?} was deleted during this request, and nothing was stored: retry \
+             the request"
         ))
     }
 

@@ -94,7 +94,9 @@ fn split_into_records<'a>(
     };
     let records = messages::split(body, &StreamSettings::default().content_type(content_type))?;
     if records.is_empty() {
-        return Err(HttpError::bad_request("the array is empty: send at least one message"));
+        return Err(HttpError::bad_request(
+            "the JSON array in the request body is empty: send at least one message",
+        ));
     }
     Ok(records)
 }

@@ -41,7 +41,8 @@ impl Fork {
         let Some(path) = header(headers, "stream-forked-from")? else {
             if offset.is_some() || sub_offset.is_some() {
                 return Err(HttpError::bad_request(
-                    "the header stream-forked-from is missing, but the request has a fork offset",
+                    "the request has stream-fork-offset or stream-fork-sub-offset, but no source \
+                     stream: add the header stream-forked-from",
                 ));
             }
             return Ok(None);
@@ -77,8 +78,8 @@ impl Fork {
         let content_type = content_type_of(source);
         if requested.content_type.as_ref().is_some_and(|requested| !source.has_type(requested)) {
             let message = format!(
-                "the content type differs from that of the source stream, {content_type}: omit \
-                 the header content-type"
+                "cannot fork the stream with a different content type: omit the content-type \
+                 header, or set it to the source stream's type, {content_type}"
             );
             return Err(HttpError::new(StatusCode::CONFLICT, message));
         }

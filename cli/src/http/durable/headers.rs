@@ -62,7 +62,8 @@ pub(super) fn number(headers: &HeaderMap, name: &'static str) -> Result<Option<u
             Ok(Some(number))
         }
         _ => Err(HttpError::bad_request(format!(
-            "{name}: {text:?} is not an integer from 0 to {NUMBER_MAX}"
+            "{name}: {text:?} is not an integer from 0 to {NUMBER_MAX} (digits only, no leading \
+             zeros)"
         ))),
     }
 }

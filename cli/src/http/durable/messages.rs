@@ -52,8 +52,8 @@ fn check_element_count(array: &[u8]) -> Result<(), HttpError> {
     let count = serde_json::from_slice::<Vec<IgnoredAny>>(array).map_err(invalid_json_error)?.len();
     if count > RECORDS_MAX {
         let message = format!(
-            "the array has {count} messages, and exceeds the limit of {RECORDS_MAX}: split it into \
-             several requests"
+            "the JSON array has {count} messages, which exceeds the limit of {RECORDS_MAX}: split \
+             it into several requests"
         );
         return Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
     }
@@ -63,7 +63,8 @@ fn check_element_count(array: &[u8]) -> Result<(), HttpError> {
 fn invalid_json_error(error: serde_json::Error) -> HttpError {
     let reason = error.to_string();
     let has_several_values = reason.starts_with("trailing characters");
-    let advice = if has_several_values { ". For several messages, send an array" } else { "" };
+    let advice =
+        if has_several_values { ". To append several messages, send a JSON array" } else { "" };
     HttpError::bad_request(format!("the request body is not valid JSON: {reason}{advice}"))
 }
 

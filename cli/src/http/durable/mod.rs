@@ -58,8 +58,8 @@ pub(super) async fn respond(context: &Context<'_>, request: Request<Body>) -> Re
     };
     // The protocol reserves these names for its subscription API.
     if name == "__ds" || name.starts_with("__ds/") {
-        let message = "subscriptions are not supported, and the path __ds is reserved for them: \
-            use another stream name";
+        let message = "the path __ds is reserved for Durable Streams subscriptions, which this \
+                       server does not support. If you meant a stream, choose another name";
         return Err(HttpError::new(StatusCode::NOT_IMPLEMENTED, message));
     }
 
@@ -101,6 +101,7 @@ fn with_s2_path_hint(http_error: HttpError, name: &str) -> HttpError {
     if http_error.status() != StatusCode::NOT_FOUND || !looks_like_s2 {
         return http_error;
     }
-    http_error
-        .with_hint("Did you mean /v1/streams/NAME/records? Encode each / in the name as %2F there")
+    http_error.with_hint(
+        "Did you mean /v1/streams/NAME/records? In that path, encode each / in NAME as %2F",
+    )
 }
