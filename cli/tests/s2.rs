@@ -162,7 +162,10 @@ fn what_cannot_be_stored_is_refused() {
         assert!(status == 422 && json["message"].as_str().unwrap().contains(named), "{json}");
     };
     refused(json!({"records": [{"body": "a", "headers": [["k", "v"]]}]}), "headers");
-    refused(json!({"records": [{"body": {"fruit": "plum"}}]}), "to a JSON string");
+    refused(
+        json!({"records": [{"body": {"fruit": "plum"}}]}),
+        "encode other JSON values as a string",
+    );
     refused(json!({"records": [{"body": "a", "timestamp": 7}]}), "timestamp");
     refused(json!({"records": [{"body": "a"}], "fencing_token": "t"}), "fencing_token");
     refused(json!({"records": [{"body": "a"}], "match_seqnum": 0}), "match_seqnum");
@@ -265,7 +268,7 @@ fn refused_appends_take_little_memory() {
     let several = "log/append";
     for (path, start, item, end, named) in [
         (one, "{\"records\":[", "{}", "]}", "limit of 1000 records"),
-        (one, "{\"records\":[{\"body\":[", "[]", "]}]}", "to a JSON string"),
+        (one, "{\"records\":[{\"body\":[", "[]", "]}]}", "encode other JSON values as a string"),
         (one, "{\"records\":[{\"headers\":[", "[]", "]}]}", "headers"),
         (several, "[{\"stream\":\"a\",\"records\":[", "{}", "]}]", "limit of 65536 records"),
         (several, "[", "{\"stream\":\"a\"}", "]", "limit of 65536 parts"),

@@ -161,7 +161,7 @@ pub(crate) const CHECKPOINTS_KEPT_MIN: usize = 2;
 
 /// Why a retention of 0 is refused.
 const ZERO_RETENTION_REASON: &str =
-    "0 would delete all records but the newest ones; to keep everything, remove this setting";
+    "a limit of 0 would delete almost all records; to keep everything, remove this setting";
 
 /// An append to streams may exceed the normal batch limit by this much. That leaves space for its
 /// operation records, and for the length prefixes of up to 65,536 records.
@@ -290,8 +290,8 @@ impl Config {
         }
         if !segment_bytes_are_possible(self.segment_bytes, self.block_bytes) {
             let reason = format!(
-                "{} is not a valid segment size: use 64 KiB to 4 GiB, a multiple of the block \
-                 size, and at least 8 blocks",
+                "{} is not a valid segment size: use a multiple of `block_bytes` that is from 64 \
+                 KiB to 4 GiB and holds at least 8 blocks",
                 self.segment_bytes
             );
             return Err(ConfigError::new("segment_bytes", reason));
@@ -314,9 +314,9 @@ impl Config {
         let capacity = self.payload_bytes_in_segment();
         if self.payload_bytes_max() > capacity {
             let reason = format!(
-                "the largest record or batch does not fit into a segment, which holds batches of \
-                 at most {capacity} bytes: lower these limits, or raise segment_bytes \
-                 (`Config::with_segment_bytes` sets matching limits)"
+                "these limits allow a record or batch that does not fit into a segment (at most \
+                 {capacity} bytes): lower them, or raise `segment_bytes`. \
+                 `Config::with_segment_bytes` adjusts both limits to the segment size"
             );
             return Err(ConfigError::new("record_bytes_max, batch_bytes_max", reason));
         }

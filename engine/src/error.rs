@@ -121,7 +121,10 @@ pub enum OpenError {
     #[error("{0}: no log found")]
     NotFound(String),
     /// The directory holds other files. Choose another directory.
-    #[error("{directory}: this is not a log: it contains {found:?}; use an empty directory")]
+    #[error(
+        "{directory}: the directory holds no log, but is not empty (it contains {found:?}); use \
+         an empty directory"
+    )]
     NotALog {
         /// The directory.
         directory: String,
@@ -130,7 +133,10 @@ pub enum OpenError {
     },
     /// One of the log's file names refers to something that is not a regular file. Check that entry
     /// and remove it by hand.
-    #[error("{0}: not a regular file, but the log needs a file of this name; move or remove it")]
+    #[error(
+        "{0}: not a regular file; move or remove it, because the log needs this path for one of \
+         its own files"
+    )]
     NotAFile(String),
     /// A newer version wrote the file. Use that version.
     #[error("{file}: format version {version} is too new for this program; upgrade the program")]
@@ -144,8 +150,8 @@ pub enum OpenError {
     /// has promised to leaders. Nothing was changed. Repair the directory. Do not restore an older
     /// copy of the file: it would bring back older promises.
     #[error(
-        "{file}: the log's metadata file cannot be used ({fault}); nothing was changed. Repair the \
-         directory; do not restore an older copy of this file"
+        "{file}: the log's metadata file cannot be used ({fault}); nothing was changed. Repair \
+         the log; do not restore an older copy of this file"
     )]
     Superblock {
         /// The file.
@@ -164,7 +170,10 @@ pub enum OpenError {
     },
     /// The id of the log in the directory differs from [`Config::log_id`](crate::Config::log_id).
     /// Nothing was changed. Choose another directory.
-    #[error("{directory}: contains another log: its ID is {found:032x}, expected {expected:032x}")]
+    #[error(
+        "{directory}: the directory contains the wrong log: its log ID is {found:032x}, but \
+         {expected:032x} was expected"
+    )]
     AnotherLog {
         /// The directory.
         directory: String,
@@ -270,12 +279,14 @@ impl fmt::Display for AppendError {
             }
             AppendError::InDoubt(failure) => write!(
                 f,
-                "the record may or may not be stored: the disk is full here ({failure}), but \
-                 another replica may have received the record. Check on the leader before you retry"
+                "the record may or may not be stored: this node's disk is full ({failure}), but \
+                 another replica may have received the record. Before you retry, check whether \
+                 the leader has the record"
             ),
             AppendError::Poisoned(failure) => write!(
                 f,
-                "the log is poisoned by a storage failure, and must be reopened: {failure}"
+                "a storage failure has stopped (poisoned) the log, which must be reopened: \
+                 {failure}"
             ),
             AppendError::NotLeading => f.write_str("this replica is not the leader"),
             AppendError::Closed => f.write_str("the log is closed"),
@@ -330,7 +341,10 @@ pub enum ReadError {
     Corrupt(#[from] Corruption),
     /// A repair discarded these records, and this node no longer has them. Continue at `range.end`.
     /// Restore them from elsewhere if you need them.
-    #[error("records {}..{} were lost: a repair could not recover them", .range.start, .range.end)]
+    #[error(
+        "the records at LSNs {}..{} were lost: a repair could not recover them",
+        .range.start, .range.end
+    )]
     Lost {
         /// The missing records, starting with the requested one.
         range: LsnRange,
@@ -348,7 +362,7 @@ pub enum ReadError {
     Io(IoFailure),
     /// A tail has returned the last durable record of a log that has failed, and no more will come;
     /// see [`AppendError::Poisoned`]. Open the log again, and continue at the tail's position.
-    #[error("the log is poisoned by a storage failure, and must be reopened: {0}")]
+    #[error("a storage failure has stopped (poisoned) the log, which must be reopened: {0}")]
     Poisoned(#[source] IoFailure),
 }
 
@@ -436,9 +450,8 @@ pub enum ChangeError {
     },
     /// No batch of this log ends at this position, or this replica leads. Compare the logs again.
     #[error(
-        "cannot truncate the log at segment {segment}, byte offset {offset}: the requested \
-         position is not a batch boundary in this log, or this replica has become the leader. \
-         Nothing was changed. On a follower, compare the log with the leader's again"
+        "cannot truncate the log at segment {segment}, byte offset {offset}: either no batch \
+         ends there, or this replica has become the leader. Nothing was changed"
     )]
     NoSuchPlace {
         /// The requested segment.
@@ -452,8 +465,8 @@ pub enum ChangeError {
     /// The records to remove could not be copied, and nothing was changed. Free some space or check
     /// the system's error, then truncate again.
     #[error(
-        "nothing was truncated, because the records to be removed could not be saved first (in a \
-         fork file): {0}"
+        "nothing was truncated, because saving a copy of the affected records (a fork file) \
+         failed: {0}"
     )]
     NotTruncated(#[source] IoFailure),
     /// The disk is full, and nothing was changed. Free some space, then try again.
@@ -463,7 +476,7 @@ pub enum ChangeError {
     #[error("the log is closed")]
     Closed,
     /// A write or sync failed; see [`AppendError::Poisoned`].
-    #[error("the log is poisoned by a storage failure, and must be reopened: {0}")]
+    #[error("a storage failure has stopped (poisoned) the log, which must be reopened: {0}")]
     Poisoned(#[source] IoFailure),
 }
 
@@ -541,14 +554,14 @@ impl fmt::Display for Verdict {
             Verdict::Clean => f.write_str("clean"),
             Verdict::TornTail { segment, offset, lsn, batches } => write!(
                 f,
-                "torn tail: segment {segment}, byte offset {offset}: {batches} unacknowledged \
-                 batches from LSN {lsn} on"
+                "torn tail: an interrupted write left {batches} unacknowledged batches at the \
+                 end of the log, from LSN {lsn} on (segment {segment}, byte offset {offset})"
             ),
             Verdict::Damaged(corruption) => write!(f, "damaged: {corruption}"),
             Verdict::LostDurable { range, segment, offset } => write!(
                 f,
-                "lost: records {}..{} were durable and are gone (segment {segment}, byte offset \
-                 {offset})",
+                "lost: records {}..{} had been synced to disk, but are now missing (segment \
+                 {segment}, byte offset {offset})",
                 range.start, range.end
             ),
         }

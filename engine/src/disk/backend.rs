@@ -58,7 +58,7 @@ pub(super) fn new_uring_queue() -> io::Result<Box<dyn WriteQueue>> {
 /// The variant for builds without io_uring. The reason is empty unless `choice` is `Auto`.
 #[cfg(not(all(target_os = "linux", feature = "uring")))]
 pub(super) fn choose_backend(choice: BackendChoice) -> io::Result<(Backend, String)> {
-    let reason = "this build has no io_uring";
+    let reason = "this program was built without io_uring support";
     if choice == BackendChoice::Uring {
         return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
     }

@@ -266,7 +266,11 @@ fn ignore_transient_error(waited: io::Result<()>) -> io::Result<()> {
 
 fn file_of(write: &Write) -> io::Result<&OsFile> {
     let file = write.file.as_any().downcast_ref();
-    file.ok_or_else(|| io::Error::other("the file belongs to another disk"))
+    file.ok_or_else(|| {
+        io::Error::other(
+            "cannot write the file with io_uring: it was opened by another `Disk` implementation",
+        )
+    })
 }
 
 impl WriteQueue for UringQueue {

@@ -61,7 +61,7 @@ pub enum Fault {
     #[error("checksum mismatch")]
     Checksum,
     /// The header is valid, but the body does not match its checksum.
-    #[error("checksum of the body does not match")]
+    #[error("checksum mismatch in the data after the header")]
     Body,
     /// Belongs to another log.
     #[error("the data belongs to another log")]
@@ -70,7 +70,7 @@ pub enum Fault {
     #[error("the data belongs to another segment or byte offset")]
     Misplaced,
     /// Does not continue the previous batch: a stale batch, or a gap.
-    #[error("the data does not follow on from the previous batch")]
+    #[error("the batch is out of sequence: it is stale, or an earlier batch is missing")]
     Chain,
     /// A field has an impossible value.
     #[error("a field has an impossible value")]
@@ -89,7 +89,7 @@ pub enum Fault {
     Digest,
     /// Lies at or after an unfinished truncation, and belongs to an epoch that the truncation
     /// discarded.
-    #[error("the data is left over from a truncation")]
+    #[error("the data is stale: an unfinished truncation left it behind")]
     Void,
 }
 

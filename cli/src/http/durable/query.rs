@@ -31,7 +31,7 @@ impl Query {
                 "offset" => match Start::parse(&text) {
                     Some(_) if query.start.is_some() => {
                         return Err(HttpError::bad_request(
-                            "offset: the parameter occurs more than once",
+                            "the query has more than one `offset` parameter: send only one",
                         ));
                     }
                     Some(start) => query.start = Some(start),

@@ -104,7 +104,8 @@ fn resume_position(headers: &HeaderMap, query: &Query) -> Result<Option<Start>, 
     match Start::parse(id) {
         Some(start) => Ok(Some(start)),
         None => Err(HttpError::bad_request(format!(
-            "last-event-id: {id:?} was not issued by this server"
+            "last-event-id: {id:?} is not an event ID of this server: send the `id` of the last \
+             event that you received, or omit the header"
         ))),
     }
 }

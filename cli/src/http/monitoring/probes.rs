@@ -39,7 +39,7 @@ impl IntoResponse for Report {
 
 pub(in crate::http) fn livez(node: &NodeSnapshot) -> Report {
     if node.status["live"] == false {
-        let reason = "the storage or a thread of this node failed";
+        let reason = "this node has failed, because of a storage error or a crashed thread";
         return Report::line(StatusCode::SERVICE_UNAVAILABLE, reason);
     }
     Report::line(StatusCode::OK, "live")

@@ -65,8 +65,8 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
         }
         _ => {
             return Err(HttpError::invalid(
-                "the request has none, or more than one, of the fields `stream`, `prefix` and \
-                 `renew`: send exactly one. To claim from all streams, send an empty `prefix`",
+                "cannot tell what to claim: send exactly one of the fields `stream`, `prefix` \
+                 and `renew`. To claim from all streams, send an empty `prefix`",
             ));
         }
     };
@@ -112,8 +112,8 @@ async fn renew(context: &Context<'_>, claim: &Claim, seconds: Option<u64>) -> Re
         return Ok(response::json(StatusCode::OK, NO_RECORDS));
     }
 
-    let message = "the claim was lost, because its records were committed or another worker has \
-        claimed them: claim again";
+    let message = "cannot renew the claim: its records were already committed, or another worker \
+                   has claimed them. Request a new claim";
     let json = json!({"stream": claim.stream, "code": "invalid", "message": message});
     Err(HttpError::new(StatusCode::PRECONDITION_FAILED, message).with_json(json))
 }

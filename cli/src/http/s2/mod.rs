@@ -101,8 +101,8 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
         // Only `ACCOUNT_PATHS` remain, because the caller has checked `handles_path`.
         _ => Err(HttpError::new(
             StatusCode::NOT_IMPLEMENTED,
-            "the S2 API for accounts and basins is not supported: use a basin without creating it, \
-             because Cairnlog treats it as a prefix of stream names",
+            "the S2 routes that manage accounts and basins are not supported. You do not need to \
+             create a basin: Cairnlog treats its name as a prefix of stream names",
         )),
     }
 }

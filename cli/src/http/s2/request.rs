@@ -43,8 +43,8 @@ pub(super) fn check_no_unsupported_options(request: &Request<Body>) -> Result<()
     }
     match query_pairs(request.uri()).next() {
         Some((name, _)) => Err(HttpError::invalid(format!(
-            "{name}: the query parameter is not supported on this route: remove it. For a \
-             conditional append, send match_seq_num in the body"
+            "the query parameter `{name}` is not supported on this route: remove it. If you want \
+             a conditional append, send match_seq_num in the body"
         ))),
         None => Ok(()),
     }
@@ -52,8 +52,9 @@ pub(super) fn check_no_unsupported_options(request: &Request<Body>) -> Result<()
 
 fn unsupported_header(name: &str) -> HttpError {
     HttpError::invalid(format!(
-        "{name}: the header is not supported on this route: remove it. For a conditional append, \
-         send match_seq_num in the body. For Durable Streams headers, use /v1/stream/NAME"
+        "{name}: this header is not supported on this route: remove it. If you want a \
+         conditional append, send match_seq_num in the body. If you use the Durable Streams \
+         protocol, send the request to /v1/stream/NAME"
     ))
 }
 
@@ -63,14 +64,17 @@ pub(super) fn check_media_types(headers: &HeaderMap) -> Result<(), HttpError> {
     if let Some(session) =
         media_types(headers, CONTENT_TYPE).find(|media_type| media_type.starts_with("s2s/"))
     {
-        let message = format!("content-type: S2 sessions ({session}) are not supported: use JSON");
+        let message = format!(
+            "content-type: {session} (S2's streaming session protocol) is not supported: use \
+             application/json"
+        );
         return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
 
     let mut accepted = media_types(headers, ACCEPT).peekable();
     if accepted.peek().is_some() && accepted.all(|media_type| media_type.contains("proto")) {
-        let message =
-            "accept: protobuf is not supported: accept application/json or text/event-stream";
+        let message = "the Accept header requests protobuf, which is not supported: set it to \
+             application/json or text/event-stream";
         return Err(HttpError::new(StatusCode::NOT_ACCEPTABLE, message));
     }
     Ok(())
@@ -104,7 +108,8 @@ pub(super) fn check_log_route(
 ) -> Result<(), HttpError> {
     if !Basin::of(request.headers())?.prefix.is_empty() {
         return Err(HttpError::invalid(
-            "s2-basin: the header is not supported on /v1/log routes: send full stream names",
+            "the s2-basin header is not supported on /v1/log routes: remove it, and write stream \
+             names as BASIN/NAME",
         ));
     }
     if request.method() != method {

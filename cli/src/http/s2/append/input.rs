@@ -98,7 +98,7 @@ fn deserialize_body<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String
         type Value = String;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a string as the record's body: serialize other values to a JSON string")
+            f.write_str("a string in the field `body` (encode other JSON values as a string)")
         }
 
         fn visit_str<E>(self, text: &str) -> Result<String, E> {

@@ -78,7 +78,8 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
     let mut parts = match value {
         Some(Parts(parts)) if !parts.is_empty() => parts,
         _ => {
-            let message = "the request body is empty: send an array with one part for each stream";
+            let message =
+                "the request body is empty: send a JSON array with one object for each stream";
             return Err(HttpError::invalid(message));
         }
     };
@@ -129,16 +130,16 @@ fn build_append<'a>(
         }
         _ => {
             return Err(HttpError::invalid(format!(
-                "the entry of `parts` for stream {stream:?} has only some of the fields \
-                 `consumer`, `from` and `to`: send all three to commit a consumer offset"
+                "the array element for stream {stream:?} has only some of the fields `consumer`, \
+                 `from` and `to`: send all three to commit a consumer offset"
             )));
         }
     }
 
     if !needs_append_permission && !part.create {
         return Err(HttpError::invalid(format!(
-            "the entry of `parts` for stream {stream:?} has no effect: add records, create, \
-             match_seq_num or a consumer offset"
+            "the array element for stream {stream:?} has no effect: add `records`, `create`, \
+             `match_seq_num`, or a consumer offset (`consumer`, `from` and `to`)"
         )));
     }
     Ok(append)

@@ -109,13 +109,16 @@ impl EventId {
             Some(text) => text,
         };
         let Some(id) = EventId::parse(text) else {
-            let message = format!("last-event-id: {text:?} was not issued by this server");
+            let message = format!(
+                "last-event-id: {text:?} is not an event ID of this server: send the `id` of the \
+                 last event that you received, or omit the header"
+            );
             return Err(HttpError::invalid(message));
         };
         if id.stream_id != info.id.get() {
             let message = format!(
-                "the stream {:?} was deleted and recreated after the event {text}: read from \
-                 seq_num=0, without Last-Event-ID",
+                "cannot resume: the stream {:?} was deleted and recreated since Last-Event-ID \
+                 {text} was issued. Omit that header, and read from seq_num=0",
                 info.name
             );
             return Err(HttpError::new(StatusCode::GONE, message).with_code("stream_not_found"));

@@ -65,9 +65,9 @@ impl Config {
         self.check_supported()?;
         match self.retention_policy {
             None => Ok(settings),
-            Some(Retention::Age(0)) => {
-                Err(HttpError::invalid("retention_policy: age: 0 is below the minimum of 1 second"))
-            }
+            Some(Retention::Age(0)) => Err(HttpError::invalid(
+                "retention_policy.age is 0, which is below the minimum of 1 second",
+            )),
             Some(Retention::Age(seconds)) => Ok(settings.retain_seconds(seconds)),
             Some(Retention::Infinite(_)) => Ok(settings.retain_seconds(None)),
         }
@@ -84,7 +84,8 @@ impl Config {
         }
         if let Some(Object(DeleteOnEmpty { min_age_secs: Some(1..) })) = self.delete_on_empty {
             return Err(HttpError::invalid(
-                "delete_on_empty: deleting empty streams is not supported: omit the field",
+                "delete_on_empty: automatic deletion of empty streams is not supported: omit the \
+                 field",
             ));
         }
         Ok(())
