@@ -93,16 +93,16 @@ pub enum LineageError {
     },
     /// The directory does not belong to a voting member, so its node id is unknown.
     #[error(
-        "cannot determine which node this data directory belongs to: the cluster membership that \
-         is stored in it does not list it as a voter"
+        "cannot determine which node this data directory belongs to: the stored cluster \
+         membership has no entry for this directory"
     )]
     Nameless,
     /// An operator has continued the log in another cluster, which gave up this directory's
     /// lineage.
     #[error(
-        "cannot use `--keep-members`: an operator has replaced this directory's cluster with \
-         another one. Run the command without `--keep-members` to start a new cluster from this \
-         directory"
+        "cannot use `--keep-members`: this directory belongs to an old cluster that was replaced \
+         by `promote --force`, `rollback` or `restore`. Run the command without `--keep-members` \
+         to start a new cluster from this directory"
     )]
     GivenUp,
 }

@@ -227,19 +227,26 @@ impl ServerConfig {
     fn check_peers(&self) -> Result<(), ServerError> {
         if !self.peers.is_empty() && !self.peers.contains_key(&self.node) {
             return invalid(format!(
-                "the list of peers does not include this node: add node {}",
+                "the setting `peer` does not include this node: add an entry for node {}",
                 self.node
             ));
         }
         let Some(witness) = self.witness else { return Ok(()) };
-        if !self.peers.contains_key(&witness) || self.replicas().count() != 2 {
+        if !self.peers.contains_key(&witness) {
             return invalid(format!(
-                "node {witness} cannot be the witness: a witness must be one of exactly three peers"
+                "node {witness} cannot be the witness: it is not listed in the setting `peer`"
+            ));
+        }
+        if self.replicas().count() != 2 {
+            return invalid(format!(
+                "node {witness} cannot be the witness: the setting `peer` does not list exactly \
+                 three nodes (two replicas and the witness)"
             ));
         }
         if !matches!(self.coordination, Coordination::Quorum) {
             return invalid(format!(
-                "node {witness} is a witness, which requires `quorum` coordination"
+                "cannot use node {witness} as a witness with manual or etcd coordination: set \
+                 `coordination` to `quorum`"
             ));
         }
         Ok(())

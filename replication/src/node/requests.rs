@@ -65,8 +65,8 @@ impl Log {
             | StreamRequest::WatchCommits
             | StreamRequest::AddLogs(_)
             | StreamRequest::SetLog(_) => {
-                let text = "the client sent a request that the server does not accept on this \
-                            QUIC stream";
+                let text = "protocol error: the client sent a request on the wrong kind of QUIC \
+                            stream";
                 return Err(failure(Outcome::Final, Reason::Invalid, text).into());
             }
         };

@@ -175,8 +175,8 @@ impl Log {
             return Ok(());
         }
         let text = format!(
-            "cannot use {feature} yet: {} must be connected and run a version that supports \
-             {feature}. Start or upgrade the nodes concerned, then try again",
+            "cannot use {feature} yet: some nodes are not connected, or run a version without \
+             that feature. Start or upgrade {}, then try again",
             list_of(&lacking)
         );
         Err(failure(Outcome::Final, Reason::Busy, text))

@@ -101,8 +101,8 @@ impl fmt::Display for Conflict {
                  `rollback` or `restore`, so neither accepts appends. Choose the cluster to keep. \
                  Stop one of its nodes, run `cairnlog promote --force --dir DIR --keep-members` \
                  on the directory of that node, and start it: all nodes of that cluster then \
-                 continue, with all their records. The nodes of the other cluster stay stopped \
-                 and keep their records. They can join with `serve --adopt`"
+                 continue, with all their records. The nodes of the other cluster keep their \
+                 records, but still accept no appends. They can join with `serve --adopt`"
             }
         })
     }

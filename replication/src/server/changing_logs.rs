@@ -134,9 +134,10 @@ impl Process {
             return Err(refused(format!("there is no log {lost}")));
         };
         if entry.folder.as_ref() != Some(&request.folder) {
-            let folder = entry.folder.as_deref().unwrap_or("no prefix yet");
+            let folder = entry.folder.as_deref().unwrap_or("none yet");
             return Err(refused(format!(
-                "the prefix does not match that of log {lost}, which has {folder}"
+                "cannot replace log {lost}: the given prefix does not match the prefix of that \
+                 log ({folder})"
             )));
         }
 
@@ -193,7 +194,10 @@ impl Process {
     /// current.
     async fn current_list(&self) -> Result<(&Arc<Log>, LogList), Failure> {
         if self.node.site.log_number() != 1 {
-            return Err(refused("only log 1 can add or change logs: send the request to log 1"));
+            return Err(refused(
+                "cannot add or change logs through this log: send the request to log 1, which \
+                 stores the list of logs",
+            ));
         }
         let log = self.node.log().ok_or_else(|| self.node.not_leading())?;
         let CommittedLogs { list, is_newest } = log.newest_logs().await?;
@@ -251,10 +255,10 @@ impl Process {
         for (log, result) in changes.join_all().await {
             if let Err(error) = result {
                 let text = format!(
-                    "cannot finish the membership change in log {log}: {error}. Log 1 is changed \
-                     last, and still has its old members. Run the command again. If log {log} is \
-                     lost on all nodes, first restore it from the backup (`restore --log {log}`), \
-                     or replace it with an empty log (`log add --lost {log}`)"
+                    "cannot finish the membership change in log {log}: {error}. The membership of \
+                     log 1 has not been changed yet. Run the command again. If log {log} is lost \
+                     on all nodes, first restore it from the backup (`restore --log {log}`), or \
+                     replace it with an empty log (`log add --lost {log}`)"
                 );
                 return Err(failure(Outcome::Unknown, Reason::Busy, text));
             }
@@ -273,8 +277,8 @@ impl Process {
         check_prefix(&request.folder)?;
         if request.confirm.is_some_and(|first| first != next) {
             return Err(refused(format!(
-                "the number in --confirm does not match: the new log would be log {next}. Run the \
-                 command without --confirm to see its plan"
+                "the value of --confirm is not the number of the new log, which would be log \
+                 {next}. Run the command without --confirm to see its plan"
             )));
         }
 
@@ -360,7 +364,7 @@ impl Process {
         let members = status.members;
         let reason = status
             .not_ready_because
-            .unwrap_or_else(|| format!("its members so far are the nodes {members:?}"));
+            .unwrap_or_else(|| format!("it is still being set up (members so far: {members:?})"));
         Some(format!("log {log} is not open on all nodes yet: {reason}"))
     }
 }
@@ -368,7 +372,7 @@ impl Process {
 fn check_prefix(prefix: &str) -> Result<(), Failure> {
     if !prefix.ends_with('/') || prefix.len() < 2 {
         return Err(refused(format!(
-            "invalid prefix {prefix:?}: a prefix must be a name followed by a /, such as orders/"
+            "invalid prefix {prefix:?}: expected a name followed by a slash, such as orders/"
         )));
     }
     if prefix.starts_with("__cairnlog/") {

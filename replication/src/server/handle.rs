@@ -148,8 +148,8 @@ impl ServerConfig {
         let memory_min = ClientMemory::bytes_min(record_bytes_max);
         if self.client_memory_bytes < memory_min {
             return Err(ServerError::Config(format!(
-                "`client_memory_bytes` is {}, which is too low: records of up to \
-                 {record_bytes_max} bytes need at least {memory_min} bytes",
+                "`client_memory_bytes` is {}, which is too low: raise it to at least \
+                 {memory_min}, because a record can have up to {record_bytes_max} bytes",
                 self.client_memory_bytes
             )));
         }

@@ -337,8 +337,8 @@ async fn open(
     let may_begin = if_missing == IfMissing::Create;
     let config = &node.site.config;
     if matches!(config.coordination, Coordination::Register(_)) {
-        let text =
-            "etcd coordination supports only log 1: restart all nodes with `quorum` coordination";
+        let text = "cannot open an additional log with etcd coordination: restart all nodes with \
+                    `quorum` coordination";
         return Err(ServerError::Config(text.to_owned()));
     }
 

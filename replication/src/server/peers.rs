@@ -57,7 +57,7 @@ async fn status_of(
     // Fail fast if the peer is not connected: a request to a dead node would only time out.
     let address = match node.site.address_of(peer) {
         Some(address) if node.site.is_connected(peer) => address,
-        _ => return Err("the queried server has no connection to this node".to_owned()),
+        _ => return Err("not connected to the server that reported this status".to_owned()),
     };
 
     let response = timeout(time_limit, node.client().status_of(&address)).await;

@@ -200,7 +200,7 @@ impl LaneSender {
     pub async fn stopped(&self) -> TransportError {
         // The error code carries no information.
         let _ = self.stream.stopped().await;
-        TransportError::Closed("the other side has stopped reading".to_owned())
+        TransportError::Closed("the remote end stopped reading".to_owned())
     }
 
     /// Finishes the stream. Does not wait for the other side.

@@ -373,7 +373,8 @@ impl Endpoint {
                 Err(error) => failure = Some(error),
             }
         }
-        Err(failure.unwrap_or_else(|| connect_error(address, "the host name has no address")))
+        Err(failure
+            .unwrap_or_else(|| connect_error(address, "the host name resolves to no IP address")))
     }
 
     /// Whether `host:port` had several addresses at the last connection.

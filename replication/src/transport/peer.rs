@@ -264,8 +264,7 @@ impl Receiving {
                     Step::More => {}
                     Step::Frame(frame) => return decode_control(&frame.body),
                     Step::End => {
-                        return Err(TransportError::Closed("the other side has finished \
-                                                           sending".to_owned()));
+                        return Err(TransportError::Closed("the other node ended it".to_owned()));
                     }
                 },
                 opened = connection.accept_uni() => {

@@ -69,9 +69,9 @@ impl Log {
             Ok(None) => Ok(()),
             Ok(Some(next)) => {
                 let text = format!(
-                    "cannot resume this producer: its deduplication state has expired. The log \
-                     has its records before sequence number {next}. Use a new producer name for \
-                     further records"
+                    "cannot resume this producer: its deduplication state has expired. Its \
+                     records with sequence numbers below {next} are stored. Use a new producer \
+                     name for further records"
                 );
                 Err(failure(Outcome::Final, Reason::UnknownProducer, text))
             }

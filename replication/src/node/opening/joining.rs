@@ -100,8 +100,8 @@ impl Opening {
                 }
                 Some(Step::Disagrees(peer)) => {
                     let reason = format!(
-                        "node {peer} to use the same `peer` setting as this node: it has a \
-                         different list of peers"
+                        "node {peer}, which has a different list of peers: set the same `peer` \
+                         list on all nodes"
                     );
                     self.node.report_waiting_for(&reason);
                 }
@@ -158,7 +158,7 @@ impl Opening {
         let site = &self.node.site;
         let summary = storage.summary();
         self.node.report_waiting_for(
-            "all other nodes, to check whether they have continued the log without this node",
+            "all other nodes, to check whether they have formed a new cluster without this node",
         );
         let own_log = LogIdentity { log_id: summary.log_id, directory: summary.incarnation };
         let mut events = self.receive_peer_events(Some(own_log));

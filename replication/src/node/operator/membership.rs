@@ -73,8 +73,9 @@ impl Log {
             if Instant::now() > deadline {
                 let text = "the membership change has not finished yet, and may still take \
                             effect. Retry the command when all members are connected and any new \
-                            node has caught up. If the new node never catches up, look for its \
-                            event `peer_is_strange`: it may have a different log";
+                            node has caught up. If the new node never catches up, check its \
+                            server log for the event `peer_is_strange`, which means that its data \
+                            belongs to another cluster";
                 return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
             }
             tokio::time::sleep(STEP_PAUSE).await;
@@ -167,8 +168,9 @@ fn reason_not_to_add(config: &ServerConfig, status: &NodeStatus, node: NodeId) -
     }
     if status.foreign.contains(&node) {
         return Some(format!(
-            "node {node} has another log, or belongs to a cluster that was abandoned by `promote \
-             --force`: restart it with `serve --adopt`, and add it when it has caught up"
+            "cannot add node {node}: its data belongs to another cluster, or to an old cluster \
+             that `promote --force` replaced. Restart the node with `serve --adopt`, and add it \
+             when it has caught up"
         ));
     }
     if status.members.len() >= MEMBERS_MAX {
@@ -193,8 +195,8 @@ fn reason_not_to_remove(
     }
     if status.members.len() <= MEMBERS_MIN {
         return Some(format!(
-            "cannot remove node {node}: a cluster needs at least {MEMBERS_MIN} members to survive \
-             the loss of one"
+            "cannot remove node {node}: too few members would remain. A cluster needs at least \
+             {MEMBERS_MIN} to survive the loss of one: add a node first"
         ));
     }
     None

@@ -78,10 +78,10 @@ fn loss_warning(status: &Status) -> String {
     match status.leader {
         Some(leader) if leader == status.node_id => "this node is already the leader".to_owned(),
         Some(leader) => format!(
-            "promoting this node discards the records from LSN {} on that node {leader} \
-             acknowledged at `local` or `buffered` and has not replicated yet. Only node {leader} \
-             knows how many there are. It saves them in a fork file when it rejoins. Records \
-             acknowledged at `quorum` or `all` are safe",
+            "promoting this node discards the records that only the current leader has (LSN {} or \
+             later), even if they were acknowledged at `local` or `buffered`. Only the leader, \
+             node {leader}, knows how many there are. It saves them in a fork file when it \
+             rejoins. Records acknowledged at `quorum` or `all` are safe",
             status.durable_lsn
         ),
         None => "promoting this node discards the records that an earlier leader acknowledged at \

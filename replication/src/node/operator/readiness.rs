@@ -50,7 +50,7 @@ impl LocalNode {
     fn explain_no_log(&self) -> String {
         let reason = self.why_not_open(&self.site.certificates());
         match self.site.log_number() {
-            1 => format!("this node has no log yet: {reason}"),
+            1 => format!("this node cannot serve requests yet: {reason}"),
             log => format!("log {log} is not open on this node: {reason}"),
         }
     }
@@ -164,7 +164,8 @@ impl Log {
         let needed = commit_quorum(status.members.len().max(1));
         if available < needed {
             let next_step = match &status.absent(self.site.config.node)[..] {
-                [] => "the followers are connected, but do not store records: check their disks"
+                [] => "the followers are connected, but are not keeping up with the leader: check \
+                       their disks"
                     .to_owned(),
                 nodes => format!("start {}", list_of(nodes)),
             };
@@ -175,7 +176,7 @@ impl Log {
         }
 
         if !status.has_committed {
-            return Some("this leader has not committed anything since its election".to_owned());
+            return Some("the new leader is waiting for a quorum to confirm its log".to_owned());
         }
         None
     }
@@ -190,8 +191,8 @@ impl Log {
             // readiness only after the set of voters is stable.
             if self.site.are_voters_changing() {
                 return Some(
-                    "a membership change is in progress: this node cannot vote yet, or removed \
-                     nodes can still vote"
+                    "a membership change is in progress: the set of voting nodes is still being \
+                     updated"
                         .to_owned(),
                 );
             }
@@ -224,9 +225,10 @@ impl Log {
         let nodes = list_of(awaited);
         let advice = match self.site.config.coordination {
             Coordination::Manual => {
-                "Restart all nodes with `coordination = \"quorum\"`, at least until they are voters"
+                "Restart all nodes with `coordination = \"quorum\"`, and keep that setting until \
+                 the new nodes are voters"
             }
-            _ => "Start them, or remove them from `peer` and restart this node",
+            _ => "Start the new nodes, or remove them from `peer` and restart this node",
         };
         format!("this node is the only voter until all records are replicated to {nodes}. {advice}")
     }
@@ -252,8 +254,8 @@ impl Log {
         let foreign = self.site.peers.foreign();
         if !foreign.is_empty() {
             return format!(
-                "this node has a different log than {}. To join that cluster, move this node's \
-                 data directory elsewhere, and restart it",
+                "this node's data belongs to a different cluster than that of {}. To join that \
+                 cluster, move this node's data directory elsewhere, and restart the node",
                 list_of(&foreign)
             );
         }

@@ -39,8 +39,11 @@ impl LocalNode {
     fn witness_status(&self) -> Status {
         let RegisteredLeader { epoch, leader } = self.site.registered_leader();
         let is_ready = self.site.quorum_store().is_some_and(|store| store.is_settled());
-        let not_ready_because =
-            (!is_ready).then(|| self.site.with_unreachable_nodes("not all nodes can vote yet"));
+        let not_ready_because = (!is_ready).then(|| {
+            self.site.with_unreachable_nodes(
+                "the witness is waiting for all nodes to join the election quorum",
+            )
+        });
         Status {
             role: Role::Witness,
             leader: leader.map(NodeId::get),

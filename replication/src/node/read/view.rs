@@ -101,8 +101,8 @@ impl Log {
             progress.wait_for(|progress| progress.led.is_none() || progress.has_committed);
         if timeout(FIRST_COMMIT_TIMEOUT, first_commit).await.is_err() {
             // The commit LSN may not include all records of the previous leader yet.
-            let text = "cannot serve the read yet: the new leader has not committed anything \
-                        since its election";
+            let text = "cannot serve the read yet: the new leader is still waiting for a quorum \
+                        to confirm its log. Try again";
             return Err(failure(Outcome::Retryable, Reason::Busy, text));
         }
 

@@ -186,9 +186,8 @@ impl Log {
                 return Ok(ClaimsPage::default());
             }
             if !state.is_ready || log.led() == Some(state.epoch) {
-                let text =
-                    "this node cannot transfer its claims to the new leader yet: it is still the \
-                     leader, or is still loading them";
+                let text = "this node cannot transfer its claims to the new leader yet: it has \
+                            not stepped down, or is still loading the claims";
                 return Err(failure(Outcome::Retryable, Reason::Busy, text));
             }
             let claims = state.claims.export_page(skip, PAGE_CLAIMS, log.handle.now_ms());

@@ -68,8 +68,8 @@ impl PrefixUsage {
             self.consumers.iter().take(CONSUMERS_LISTED_MAX).map(String::as_str).collect();
         let more = if self.consumers.len() > CONSUMERS_LISTED_MAX { ", and others" } else { "" };
         Some(format!(
-            "for a new stream under {prefix}, these consumers can commit results only to streams \
-             in the same log as that stream: {}{more}",
+            "when these consumers process a new stream under {prefix}, they cannot commit results \
+             to a stream in another log: {}{more}",
             names.join(", ")
         ))
     }
@@ -128,7 +128,7 @@ impl Process {
         ));
         effects.push(effect(
             "going back",
-            "versions without support for several logs cannot open log 1 afterwards",
+            "afterwards, you cannot downgrade to a version without support for several logs",
         ));
         Ok(effects)
     }
