@@ -15,7 +15,9 @@
 use crate::disk::{BackendChoice, DurableWrite};
 use crate::format::batch::{HEADER_BYTES, LENGTH_MAX, RECORD_PREFIX_BYTES};
 use crate::format::segment::data_end;
-use crate::format::{ProducerRun, block_bytes_are_possible, segment_bytes_are_possible};
+use crate::format::{
+    ProducerRun, SEGMENT_BYTES, block_bytes_are_possible, segment_bytes_are_possible,
+};
 
 /// Settings for opening a log.
 ///
@@ -289,11 +291,14 @@ impl Config {
             return Err(ConfigError::new("block_bytes", reason));
         }
         if !segment_bytes_are_possible(self.segment_bytes, self.block_bytes) {
-            let reason = format!(
-                "{} is not a valid segment size: use a multiple of `block_bytes` that is from 64 \
-                 KiB to 4 GiB and holds at least 8 blocks",
-                self.segment_bytes
-            );
+            let Config { segment_bytes, block_bytes, .. } = self;
+            let reason = if !SEGMENT_BYTES.contains(segment_bytes) {
+                format!("{segment_bytes} is outside the range from 64 KiB to 4 GiB")
+            } else if segment_bytes.is_multiple_of(u64::from(*block_bytes)) {
+                format!("{segment_bytes} is less than 8 blocks of {block_bytes} bytes")
+            } else {
+                format!("{segment_bytes} is not a multiple of `block_bytes` ({block_bytes})")
+            };
             return Err(ConfigError::new("segment_bytes", reason));
         }
         if self.portable_driver && self.backend == BackendChoice::Uring {

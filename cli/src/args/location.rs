@@ -111,10 +111,10 @@ impl FromArgMatches for Location {
         };
 
         let Some(directory) = directory else {
-            reject_flags(matches, &DIRECTORY_FLAGS, "--server: it requires --dir")?;
+            reject_flags(matches, &DIRECTORY_FLAGS, "--server: remove the flag, or use --dir")?;
             return Ok(Location::Servers(Cluster { log: flags.log.number, ..flags.cluster }));
         };
-        reject_flags(matches, &SERVER_FLAGS, "--dir: it requires --server")?;
+        reject_flags(matches, &SERVER_FLAGS, "--dir: remove the flag, or use --server")?;
         reject_cluster_ack(matches)?;
         match flags.log.directory(&directory) {
             Ok(directory) => Ok(Location::Directory(directory)),

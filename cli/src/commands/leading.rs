@@ -69,7 +69,7 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
         survivor => survivor.context(directory.display())?,
     };
     let warning = if args.keep_members {
-        "this cluster wins the split brain: the nodes of the other cluster reject appends from \
+        "the split brain is resolved: the nodes of the other cluster reject appends from \
          now on. They keep their records, and can join this cluster with `serve --adopt`"
             .to_owned()
     } else {

@@ -284,9 +284,10 @@ fn print_next_step(args: &RestoreArgs, log: u32) {
     } else {
         print_message(format_args!(
             "only log {log} was restored. If another node still has log {log}, keep that replica \
-             and delete the restored one, which may lack the newest records. Otherwise, start \
-             node {node} with the restored log in `{LOGS_DIRECTORY}/{log}` of its data directory, \
-             and the other nodes with an empty `{LOGS_DIRECTORY}/{log}`. To resume backups of log \
+             and delete the restored one, which may lack the newest records. Otherwise: (1) \
+             put the restored log at `{LOGS_DIRECTORY}/{log}` in the data directory of node \
+             {node}; (2) create an empty `{LOGS_DIRECTORY}/{log}` on every other node; (3) start \
+             the nodes. To resume backups of log \
              {log}, set `backup_to` to a new URL"
         ));
     }

@@ -27,7 +27,7 @@ pub(crate) use bytes::{pieces, to_u64, to_usize};
 pub(crate) use checkpoint::CheckpointHeader;
 pub(crate) use digest::DigestWriter;
 pub(crate) use limits::{
-    BLOCK_BYTES_MAX, COUNT_MAX, block_bytes_are_possible, segment_bytes_are_possible,
+    BLOCK_BYTES_MAX, COUNT_MAX, SEGMENT_BYTES, block_bytes_are_possible, segment_bytes_are_possible,
 };
 pub(crate) use segment::{SegmentHeader, Trailer, file_name, parse_file_name};
 pub(crate) use superblock::{Cut, CutKind, Missing, Restore, Superblock, Truncations};

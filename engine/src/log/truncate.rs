@@ -352,7 +352,7 @@ impl LogShared {
     ) -> Result<(), IoFailure> {
         let ranges = record_byte_ranges(header, bytes).map_err(|fault| {
             let error = io::Error::new(io::ErrorKind::InvalidData, fault.to_string());
-            IoFailure::new("restore from", "a fork file", error)
+            IoFailure::new("re-append", "the records that a truncation has saved", error)
         })?;
 
         // An earlier attempt may already have appended some of the records.

@@ -89,8 +89,8 @@ impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Conflict::GivenUp => {
-                "an operator moved this log to a new cluster without this node (`promote \
-                 --force`, `rollback` or `restore`), so this node accepts no appends. To join the \
+                "this node accepts no appends, because `promote --force`, `rollback` or \
+                 `restore` has created a new cluster that excludes this node. To join the \
                  new cluster, restart this node with `serve --adopt`, which keeps its old records \
                  in a renamed directory. To keep this node's history instead, stop this node, run \
                  `promote --force --dir DIR` on its directory, start it, and restart all other \

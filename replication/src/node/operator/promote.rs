@@ -78,10 +78,10 @@ fn loss_warning(status: &Status) -> String {
     match status.leader {
         Some(leader) if leader == status.node_id => "this node is already the leader".to_owned(),
         Some(leader) => format!(
-            "promoting this node discards the records that only the current leader has (LSN {} or \
-             later), even if they were acknowledged at `local` or `buffered`. Only the leader, \
-             node {leader}, knows how many there are. It saves them in a fork file when it \
-             rejoins. Records acknowledged at `quorum` or `all` are safe",
+            "possible data loss: promoting this node truncates the records from LSN {} on that \
+             only the leader (node {leader}) has, including those with ack level `local` or \
+             `buffered`. Records with ack level `quorum` or `all` are safe. When node {leader} \
+             rejoins, it keeps a copy of the truncated records (see `cairnlog fork`)",
             status.durable_lsn
         ),
         None => "promoting this node discards the records that an earlier leader acknowledged at \

@@ -259,8 +259,8 @@ impl Log {
             work(&mut state.claims, streams, now_ms).map(Some)
         });
         result.await?.ok_or_else(|| {
-            let text = "the leader is changing, and the open claims are being transferred to the \
-                        new leader";
+            let text = "a change of leader is in progress, and the new leader is still loading the \
+                        leases of the workers";
             failure(Outcome::Retryable, Reason::Busy, text).into()
         })
     }
