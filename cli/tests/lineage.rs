@@ -125,7 +125,7 @@ fn another_cluster_is_given_up(mut cluster: Cluster<Loopback>, copy: &Path) {
     // The other one returns, and is refused.
     let other = Node::start(&mut serve);
     let _client = append_to_both(&other);
-    other.wait_for_log(&[" error lineage_stopped: ", "without this node"]);
+    other.wait_for_log(&[" error lineage_stopped: ", "excludes this node"]);
     append(&cluster, &[1, 2, 3], "eight\n");
     other.stop();
     promote = cairnlog("promote", copy);

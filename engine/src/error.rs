@@ -17,7 +17,6 @@ use std::sync::Arc;
 
 use crate::config::ConfigError;
 use crate::disk::{is_medium_error, is_process_error};
-use crate::epoch::Epoch;
 use crate::format::version::Fault;
 use crate::{Lsn, LsnRange};
 
