@@ -557,7 +557,7 @@ fn a_store_that_forbids_deletion_gets_no_endless_list() {
         (copier.take_notes(), left.into_iter().map(|(name, _)| name).collect::<Vec<_>>())
     };
     let (notes, left) = copy();
-    assert!(notes[0].contains("stay: cannot delete"), "{notes:?}");
+    assert!(notes[0].contains("no longer needs: cannot delete"), "{notes:?}");
     assert_eq!(left, ["segments/100", "segments/700", "segments/800"]);
     assert_eq!(copy(), (Vec::new(), left));
     for (name, _) in &objects {

@@ -108,7 +108,7 @@ async fn the_stream_that_keeps_removed_records_is_named() {
     fill(&client, "debug", 40).await;
     change(&client, StreamAppend::to("debug").deleting()).await;
     until("the status names the stream", || summary().held_back.is_some()).await;
-    assert!(summary().held_back.unwrap().starts_with("stream contracts keeps"));
+    assert!(summary().held_back.unwrap().starts_with("stream contracts still needs"));
     assert_eq!(summary().dead_bytes, 40 * RECORD_BYTES as u64);
 
     change(&client, StreamAppend::to("contracts").trimming(1)).await;

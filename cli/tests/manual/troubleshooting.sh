@@ -14,6 +14,11 @@ has_members() {
     curl -s "http://$CAIRNLOG_HTTP/status" | jq --exit-status ".ready and .members == $1"
 }
 
+# has_committed LSN
+has_committed() {
+    curl -s "http://$CAIRNLOG_HTTP/status" | jq --exit-status ".commit_lsn == $1"
+}
+
 # kill_nodes NODE...
 kill_nodes() {
     local node
@@ -40,8 +45,9 @@ test -d "$dir.old"
 equal "$(cairnlog read --dir "$dir" | tail -n 1)" 1000
 
 # Quorum is lost, and an old node returns. Node 1 restarts with its new certificate.
-kill_nodes 2 3
 on 1
+eventually has_committed 1001
+kill_nodes 2 3
 run most-nodes-are-gone-for-good.1
 output most-nodes-are-gone-for-good.1 | grep -E '^commit_lsn +1001$'
 run most-nodes-are-gone-for-good.2

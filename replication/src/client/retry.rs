@@ -256,7 +256,7 @@ mod tests {
         let _ = route.advance(&gone(false), 1);
         let error = route.last_error(gone(false));
         assert_eq!(error.reason(), Some(&Reason::NotLeading(None)));
-        assert!(error.to_string().contains("no node leads; and b cannot be reached: it is silent"));
+        assert!(error.to_string().contains("no node leads; also cannot reach b: it is silent"));
         assert_eq!(route.last_error(gone(true)), gone(true));
     }
 
