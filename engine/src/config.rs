@@ -15,6 +15,7 @@
 use crate::disk::{BackendChoice, DurableWrite};
 use crate::format::batch::{HEADER_BYTES, LENGTH_MAX, RECORD_PREFIX_BYTES};
 use crate::format::segment::data_end;
+use crate::format::version::{LEVEL_LOGS, LEVEL_MAX};
 use crate::format::{
     ProducerRun, SEGMENT_BYTES, block_bytes_are_possible, segment_bytes_are_possible,
 };
@@ -118,6 +119,11 @@ pub struct Config {
     /// readers and other replicas, but versions that do not support packing refuse to open the log
     /// until [`Log::unpack`](crate::Log::unpack). Default: false.
     pub pack: bool,
+    /// The highest format level to which an append may raise the log: 4 or 5. Level 5 adds keys,
+    /// headers, timestamps and options of streams, and version 0.1.0 cannot open it. With 4, appends
+    /// that need these are refused, so that you can still downgrade. A replica accepts the level of
+    /// its leader regardless. Default: `None`, any level.
+    pub level_max: Option<u8>,
     /// Number of dropped segment files to keep for reuse. Default: 2.
     pub spare_segments_max: usize,
     /// The expected id of the log, which all its replicas share. A new log is created with this id.
@@ -204,6 +210,7 @@ impl Default for Config {
             prewrites_segments: true,
             prewrite_bytes: 8 << 20,
             pack: false,
+            level_max: None,
             spare_segments_max: 2,
             log_id: None,
             lineage_id: None,
@@ -345,6 +352,12 @@ impl Config {
         }
         if self.retain_seconds == Some(0) {
             return Err(ConfigError::new("retain_seconds", ZERO_RETENTION_REASON));
+        }
+        if let Some(level) =
+            self.level_max.filter(|level| !(LEVEL_LOGS..=LEVEL_MAX).contains(level))
+        {
+            let reason = format!("{level} is outside the range of {LEVEL_LOGS} to {LEVEL_MAX}");
+            return Err(ConfigError::new("level_max", reason));
         }
         if self.watermark_interval_ms == 0 {
             return Err(ConfigError::new("watermark_interval_ms", "0 is below the minimum of 1"));

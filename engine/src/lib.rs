@@ -178,8 +178,8 @@ pub mod internals {
     pub use crate::disk::priority::set_thread_nice;
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
-        DueOperation, FolderRecord, ReplicaStreams, SavedStreams, StreamChange, StreamSubmission,
-        StreamUse, has_deletion, skip_streams,
+        DueOperation, FolderRecord, Prerequisite, ReplicaStreams, SavedStreams, StreamChange,
+        StreamSubmission, StreamTime, StreamUse, has_deletion, skip_streams,
     };
 }
 

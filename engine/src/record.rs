@@ -13,7 +13,8 @@ use crate::disk::{Aligned, Shared};
 use crate::epoch::Epoch;
 use crate::error::Corruption;
 use crate::format::BatchHeader;
-use crate::format::batch::Records as RecordRanges;
+use crate::format::batch::{RecordPlace, Records as RecordPlaces};
+use crate::format::envelope::Envelope;
 
 /// Small records are copied out of a write buffer in chunks of this size, and share the copy.
 const COPY_BYTES: usize = 32 << 10;
@@ -32,22 +33,46 @@ pub struct Record {
     /// record.
     pub time_ms: u64,
     pub(crate) batch: BatchBytes,
-    /// The bytes of the record within `batch`.
-    pub(crate) range: Range<usize>,
+    /// Where the record is within `batch`.
+    pub(crate) place: RecordPlace,
 }
 
 impl Record {
-    /// The content.
+    /// The body.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
-        &self.batch[self.range.clone()]
+        &self.batch[self.place.body()]
+    }
+
+    /// The key, the headers and the client's timestamp. Only records of streams can have these.
+    #[must_use]
+    pub fn envelope(&self) -> Envelope<'_> {
+        self.borrowed().envelope()
+    }
+
+    /// See [`Envelope::stream_time_ms`].
+    #[must_use]
+    pub fn stream_time_ms(&self) -> u64 {
+        self.borrowed().stream_time_ms()
+    }
+
+    /// The length of the envelope and the body. Limits and `retain_bytes` count this.
+    #[must_use]
+    pub fn stored_bytes(&self) -> usize {
+        self.place.stored().len()
     }
 
     /// The same record, borrowed.
     #[must_use]
     pub fn borrowed(&self) -> RecordRef<'_> {
-        let Record { lsn, epoch, time_ms, .. } = *self;
-        RecordRef { lsn, epoch, time_ms, bytes: self.bytes() }
+        let Record { lsn, epoch, time_ms, place, .. } = *self;
+        RecordRef {
+            lsn,
+            epoch,
+            time_ms,
+            envelope: &self.batch[place.envelope()],
+            bytes: self.bytes(),
+        }
     }
 }
 
@@ -74,14 +99,34 @@ pub struct RecordRef<'a> {
     /// Wall clock of its batch, in milliseconds since 1970. Never less than that of an earlier
     /// record.
     pub time_ms: u64,
-    pub(crate) bytes: &'a [u8],
+    /// A valid envelope, or nothing.
+    envelope: &'a [u8],
+    bytes: &'a [u8],
 }
 
 impl<'a> RecordRef<'a> {
-    /// The content.
+    /// The body.
     #[must_use]
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
+    }
+
+    /// The key, the headers and the client's timestamp. Only records of streams can have these.
+    #[must_use]
+    pub fn envelope(&self) -> Envelope<'a> {
+        Envelope::of_valid(self.envelope)
+    }
+
+    /// See [`Envelope::stream_time_ms`].
+    #[must_use]
+    pub fn stream_time_ms(&self) -> u64 {
+        self.envelope().stream_time_ms(self.time_ms)
+    }
+
+    /// The length of the envelope and the body. Limits and `retain_bytes` count this.
+    #[must_use]
+    pub fn stored_bytes(&self) -> usize {
+        self.envelope.len() + self.bytes.len()
     }
 }
 
@@ -143,14 +188,14 @@ impl KeptBytes {
         }
     }
 
-    /// The record with this byte range in the batch. The range must be inside the kept part.
-    pub(crate) fn record(&self, header: &BatchHeader, lsn: Lsn, range: Range<usize>) -> Record {
+    /// The record at this place in the batch. The place must be inside the kept part.
+    pub(crate) fn record(&self, header: &BatchHeader, lsn: Lsn, place: RecordPlace) -> Record {
         Record {
             lsn,
             epoch: header.epoch,
             time_ms: header.time_ms,
             batch: self.bytes.clone(),
-            range: range.start - self.part.start..range.end - self.part.start,
+            place: place.relative_to(self.part.start),
         }
     }
 }
@@ -160,7 +205,7 @@ impl KeptBytes {
 pub(crate) struct BatchRecords {
     pub(crate) header: BatchHeader,
     pub(crate) bytes: BatchBytes,
-    ranges: RecordRanges,
+    places: RecordPlaces,
     next: Lsn,
     /// The memory that the last owned record shares. The next records may share it too.
     kept: Option<KeptBytes>,
@@ -168,25 +213,41 @@ pub(crate) struct BatchRecords {
 
 impl BatchRecords {
     pub(crate) fn new(header: BatchHeader, bytes: BatchBytes) -> BatchRecords {
-        let ranges = RecordRanges::new(&header);
+        let places = RecordPlaces::new(&header);
         let next = header.base_lsn;
-        BatchRecords { header, bytes, ranges, next, kept: None }
+        BatchRecords { header, bytes, places, next, kept: None }
     }
 
-    /// The LSN of the next record, and its byte range in the batch.
-    pub(crate) fn next_lsn_and_range(&mut self) -> Result<Option<(Lsn, Range<usize>)>, Corruption> {
+    /// The LSN of the next record, and its place in the batch.
+    #[inline]
+    pub(crate) fn next_lsn_and_place(&mut self) -> Result<Option<(Lsn, RecordPlace)>, Corruption> {
         let lsn = self.next;
-        let range = self.ranges.next_in(&self.bytes).map_err(|fault| {
+        let place = self.places.next_place_in(&self.bytes).map_err(|fault| {
             let BatchHeader { segment, offset, .. } = self.header;
             Corruption { segment, offset, lsn, fault }
         })?;
         self.next = lsn.next();
-        Ok(range.map(|range| (lsn, range)))
+        Ok(place.map(|place| (lsn, place)))
     }
 
-    /// Builds an owned record from the LSN and range that [`BatchRecords::next_lsn_and_range`] has
+    /// Borrows the record whose LSN and place [`BatchRecords::next_lsn_and_place`] has returned.
+    #[inline]
+    pub(crate) fn borrow(&self, lsn: Lsn, place: RecordPlace) -> RecordRef<'_> {
+        let BatchHeader { epoch, time_ms, .. } = self.header;
+        let batch = &*self.bytes;
+        RecordRef {
+            lsn,
+            epoch,
+            time_ms,
+            envelope: &batch[place.envelope()],
+            bytes: &batch[place.body()],
+        }
+    }
+
+    /// Builds an owned record from the LSN and place that [`BatchRecords::next_lsn_and_place`] has
     /// just returned. The reader ends at `end_lsn`, so later records are not copied.
-    pub(crate) fn record(&mut self, lsn: Lsn, range: Range<usize>, end_lsn: Lsn) -> Record {
+    pub(crate) fn record(&mut self, lsn: Lsn, place: RecordPlace, end_lsn: Lsn) -> Record {
+        let range = place.stored();
         // Reuse the previous copy only if it also contains this record.
         if self.kept.as_ref().is_some_and(|kept| kept.part.end < range.end) {
             self.kept = None;
@@ -200,14 +261,14 @@ impl BatchRecords {
             };
             KeptBytes::of(&self.bytes, range.start..end)
         });
-        kept.record(&self.header, lsn, range)
+        kept.record(&self.header, lsn, place)
     }
 
     /// The next record at or after `from`.
     pub(crate) fn next_from(&mut self, from: Lsn) -> Result<Option<Record>, Corruption> {
-        while let Some((lsn, range)) = self.next_lsn_and_range()? {
+        while let Some((lsn, place)) = self.next_lsn_and_place()? {
             if lsn >= from {
-                return Ok(Some(self.record(lsn, range, Lsn::MAX)));
+                return Ok(Some(self.record(lsn, place, Lsn::MAX)));
             }
         }
         Ok(None)

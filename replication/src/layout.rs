@@ -53,6 +53,17 @@ impl Checked {
         out.put_slice(value);
     }
 
+    /// Writes `prefix` and `body` as one value, without joining them in memory first.
+    pub(crate) fn put_joined(prefix: &[u8], body: &[u8], out: &mut impl Sink) {
+        let mut checksum = crc32fast::Hasher::new();
+        checksum.update(prefix);
+        checksum.update(body);
+        put_count(prefix.len() + body.len(), out);
+        put(&checksum.finalize(), out);
+        out.put_slice(prefix);
+        out.put_slice(body);
+    }
+
     fn take_slice<'a>(from: &mut Decoder<'a>) -> Result<&'a [u8], Malformed> {
         let (count, checksum) = from.take::<(u32, u32)>()?;
         let value = from.bytes(usize::try_from(count).unwrap_or(usize::MAX))?;

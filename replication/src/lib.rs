@@ -156,8 +156,9 @@ pub mod transport;
 pub mod wire;
 
 pub use cairnlog_engine::streams::{
-    BranchInfo, ConsumerInfo, StreamAppend, StreamError, StreamInfo, StreamPlace, StreamSettings,
-    StreamsSummary,
+    BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, NewRecord,
+    OptionsChange, StreamAppend, StreamError, StreamInfo, StreamOptions, StreamPlace,
+    StreamSettings, StreamsSummary, TimestampMode,
 };
 pub use cairnlog_engine::{Epoch, Lsn, LsnRange};
 pub use client::append::Appended;

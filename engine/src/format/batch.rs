@@ -7,6 +7,7 @@
 //! A batch is a header, its records, its runs, and padding to a block boundary.
 //!
 //! - A *run* assigns consecutive records to one producer or stream.
+//! - An *envelope* precedes the body of a record that has a key, headers or a timestamp.
 //! - An *epoch start* is a batch without records that opens an epoch (a leader's term).
 //! - A *lost range* is a marker batch that stands in for records that a repair could not recover.
 //! - A log's *level* is a number that determines which format features the log may use.
@@ -21,12 +22,13 @@
 use std::ops::Range;
 
 use super::bytes::{checksum, round_up, to_u32, to_u64, to_usize};
+use super::envelope::Envelope;
 use super::layout::{Decoder, Layout, encode, put};
 use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, all_below_count_max};
 use super::stream_runs::is_stream_run;
 use super::version::{
-    Fault, LEVEL_MIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION, VERSION_LOST_RANGE, VERSION_MIN,
-    is_high_level,
+    Fault, LEVEL_ENVELOPES, LEVEL_MIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION, VERSION_LOST_RANGE,
+    VERSION_MIN, is_high_level,
 };
 use crate::{Epoch, Lsn, layout};
 
@@ -34,6 +36,8 @@ use crate::{Epoch, Lsn, layout};
 pub const HEADER_BYTES: usize = 128;
 /// The size of the length prefix before each record.
 pub const RECORD_PREFIX_BYTES: usize = 4;
+/// Set in the length prefix of a record that begins with an envelope.
+const ENVELOPE_BIT: u32 = 1 << 30;
 /// Maximum length of a batch. The largest record fits with its prefix and header.
 pub const LENGTH_MAX: usize = 32 << 20;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
@@ -401,6 +405,65 @@ impl EpochStart {
     }
 }
 
+/// The length prefix of a record. `stored_bytes` counts its envelope and its body.
+#[inline]
+pub(crate) fn record_prefix(stored_bytes: usize, has_envelope: bool) -> [u8; RECORD_PREFIX_BYTES] {
+    let bit = if has_envelope { ENVELOPE_BIT } else { 0 };
+    (to_u32(stored_bytes) | bit).to_le_bytes()
+}
+
+/// Where a record is in its batch. Whatever copies a record has to keep its envelope apart from its
+/// body, so this is not a plain range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordPlace {
+    start: usize,
+    body_start: usize,
+    end: usize,
+}
+
+impl RecordPlace {
+    /// The place of a record that fills a buffer of its own.
+    pub(crate) fn filling(envelope_bytes: usize, body_bytes: usize) -> RecordPlace {
+        RecordPlace { start: 0, body_start: envelope_bytes, end: envelope_bytes + body_bytes }
+    }
+
+    /// The envelope. The range is empty if the record has none.
+    #[inline]
+    #[must_use]
+    pub fn envelope(&self) -> Range<usize> {
+        self.start..self.body_start
+    }
+
+    /// The body.
+    #[inline]
+    #[must_use]
+    pub fn body(&self) -> Range<usize> {
+        self.body_start..self.end
+    }
+
+    /// The envelope and the body.
+    #[inline]
+    #[must_use]
+    pub fn stored(&self) -> Range<usize> {
+        self.start..self.end
+    }
+
+    /// The length prefix of the record.
+    pub(crate) fn prefix(&self) -> [u8; RECORD_PREFIX_BYTES] {
+        record_prefix(self.stored().len(), self.body_start > self.start)
+    }
+
+    /// The place in a copy of the batch that begins at `offset`.
+    #[inline]
+    pub(crate) fn relative_to(self, offset: usize) -> RecordPlace {
+        RecordPlace {
+            start: self.start - offset,
+            body_start: self.body_start - offset,
+            end: self.end - offset,
+        }
+    }
+}
+
 /// The positions of the records in a batch, in order, as byte ranges of the batch.
 #[derive(Clone, Debug)]
 pub struct Records {
@@ -422,13 +485,22 @@ impl Records {
         Records { offset: HEADER_BYTES, end, remaining: header.record_count }
     }
 
-    /// The byte range of the next record in `batch`; `None` after the last.
+    /// The byte range of the next record's body in `batch`; `None` after the last.
     ///
     /// # Errors
-    /// [`Fault::Field`] if the lengths of the records do not add up to the payload, or `batch` is
-    /// too short. No writer produces such a batch.
+    /// As for [`Records::next_place_in`].
     #[inline]
     pub fn next_in(&mut self, batch: &[u8]) -> Result<Option<Range<usize>>, Fault> {
+        Ok(self.next_place_in(batch)?.map(|place| place.body()))
+    }
+
+    /// The place of the next record in `batch`; `None` after the last.
+    ///
+    /// # Errors
+    /// [`Fault::Field`] if the lengths of the records do not add up to the payload, an envelope is
+    /// invalid, or `batch` is too short. No writer produces such a batch.
+    #[inline]
+    pub fn next_place_in(&mut self, batch: &[u8]) -> Result<Option<RecordPlace>, Fault> {
         if self.remaining == 0 {
             return if self.offset == self.end { Ok(None) } else { Err(Fault::Field) };
         }
@@ -436,24 +508,35 @@ impl Records {
         if start > self.end || self.end > batch.len() {
             return Err(Fault::Field);
         }
-        let length: u32 = Decoder::new(&batch[self.offset..start]).take()?;
-        let end = to_u64(start).saturating_add(u64::from(length));
+        let prefix: u32 = Decoder::new(&batch[self.offset..start]).take()?;
+        let end = to_u64(start).saturating_add(u64::from(prefix & !ENVELOPE_BIT));
         if end > to_u64(self.end) {
             return Err(Fault::Field);
         }
-        self.offset = to_usize(end);
+        let end = to_usize(end);
+        let has_envelope = prefix & ENVELOPE_BIT != 0;
+        let body_start = if has_envelope { body_start_in(batch, start..end)? } else { start };
+        self.offset = end;
         self.remaining -= 1;
-        Ok(Some(start..self.offset))
+        Ok(Some(RecordPlace { start, body_start, end }))
     }
 }
 
-/// The positions of all records in a batch. See [`Records::next_in`] for the error.
-pub(crate) fn record_byte_ranges(
-    header: &BatchHeader,
-    batch: &[u8],
-) -> Result<Vec<Range<usize>>, Fault> {
+/// Validates the envelope of a record, and returns the offset of its body.
+fn body_start_in(batch: &[u8], stored: Range<usize>) -> Result<usize, Fault> {
+    if level_of(batch) < LEVEL_ENVELOPES {
+        return Err(Fault::Field);
+    }
+    let record = &batch[stored.clone()];
+    let (envelope, body) = record.split_at(Envelope::length_in(record).map_err(|_| Fault::Field)?);
+    Envelope::decode_with_body(envelope, body).map_err(|_| Fault::Field)?;
+    Ok(stored.start + envelope.len())
+}
+
+/// The places of all records in a batch. See [`Records::next_place_in`] for the error.
+pub(crate) fn record_places(header: &BatchHeader, batch: &[u8]) -> Result<Vec<RecordPlace>, Fault> {
     let mut records = Records::new(header);
-    std::iter::from_fn(|| records.next_in(batch).transpose()).collect()
+    std::iter::from_fn(|| records.next_place_in(batch).transpose()).collect()
 }
 
 #[cfg(test)]

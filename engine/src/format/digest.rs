@@ -7,7 +7,6 @@
 //! batch that assigns consecutive records to one producer or stream.
 
 use super::batch::{BatchHeader, ProducerRun, Records, producer_runs};
-use super::bytes::to_u32;
 use super::stream_runs::{StreamRun, stream_runs};
 use super::table::Digest;
 use super::version::Fault;
@@ -40,7 +39,7 @@ impl DigestWriter {
         let mut streams = RunsByRecord::new(runs);
         let mut records = Records::new(header);
         let mut index = 0;
-        while let Some(range) = records.next_in(batch)? {
+        while let Some(place) = records.next_place_in(batch)? {
             // Zeros stand for a record without a producer.
             let (producer_id, sequence) = producers.advance_to(index).unwrap_or((0, 0));
             for part in [
@@ -49,8 +48,8 @@ impl DigestWriter {
                 &header.time_ms.to_le_bytes(),
                 &producer_id.to_le_bytes(),
                 &sequence.to_le_bytes(),
-                &to_u32(range.len()).to_le_bytes(),
-                &batch[range],
+                &place.prefix(),
+                &batch[place.stored()],
             ] {
                 self.buffer.extend_from_slice(part);
             }

@@ -7,6 +7,7 @@ pub(crate) mod bytes;
 pub mod checkpoint;
 pub mod consumer;
 mod digest;
+pub(crate) mod envelope;
 pub(crate) mod epoch;
 pub mod fork;
 #[doc(hidden)]

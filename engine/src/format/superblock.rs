@@ -360,7 +360,7 @@ impl Superblock {
 mod tests {
     use super::*;
     use crate::format::batch::EpochStart;
-    use crate::format::version::LEVEL_LOGS;
+    use crate::format::version::{LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MAX};
 
     #[test]
     fn round_trip_and_every_flipped_bit() {
@@ -411,6 +411,7 @@ mod tests {
             (LEVEL_STREAMS, true, [4, 0, 3, 1]),
             (LEVEL_LOGS, false, [4, 0, 4, 0]),
             (LEVEL_LOGS, true, [4, 0, 4, 1]),
+            (LEVEL_ENVELOPES, false, [4, 0, 5, 0]),
         ] {
             superblock.encode(Requirements { level, packing }, &mut block);
             assert_eq!(block[VERSION_AT..VERSION_AT + 4], version);
@@ -418,8 +419,8 @@ mod tests {
             assert_eq!(Requirements::of(&block), Requirements { level, packing });
         }
         // A newer engine has written it.
-        superblock.encode(Requirements { level: LEVEL_LOGS + 1, packing: false }, &mut block);
-        assert_eq!(Superblock::decode(&block), Err(Fault::Version(u16::from(LEVEL_LOGS) + 1)));
+        superblock.encode(Requirements { level: LEVEL_MAX + 1, packing: false }, &mut block);
+        assert_eq!(Superblock::decode(&block), Err(Fault::Version(u16::from(LEVEL_MAX) + 1)));
         block[LEVEL_AT..LEVEL_AT + 2].copy_from_slice(&[LEVEL_LOGS, 2]);
         seal_block(&mut block, CHECKSUM_AT);
         assert!(matches!(Superblock::decode(&block), Err(Fault::Version(_))));

@@ -28,11 +28,15 @@ pub(crate) const LEVEL_MIN: u8 = 1;
 pub(crate) const LEVEL_STREAMS: u8 = 3;
 /// The level of a log that contains a list of the node's additional logs.
 pub(crate) const LEVEL_LOGS: u8 = 4;
+/// The level of a log whose records may have envelopes, and whose streams may have options.
+pub(crate) const LEVEL_ENVELOPES: u8 = 5;
+/// The highest level that this version supports.
+pub(crate) const LEVEL_MAX: u8 = LEVEL_ENVELOPES;
 
 /// Whether `version` is a supported level above [`LEVEL_STREAMS`]. The value comes from a batch's
 /// version field or a superblock's level field.
 pub(crate) fn is_high_level(version: u16) -> bool {
-    version > LEVEL_STREAMS.into() && version <= LEVEL_LOGS.into()
+    version > LEVEL_STREAMS.into() && version <= LEVEL_MAX.into()
 }
 
 pub(crate) const MAGIC_BATCH: u32 = u32::from_le_bytes(*b"CLbt");

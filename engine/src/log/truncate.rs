@@ -47,11 +47,12 @@ use super::open::{Opening, RecoveryCause};
 use super::shared::LogShared;
 use crate::directory::superblock::SuperblockStore;
 use crate::events::event;
-use crate::format::batch::{record_byte_ranges, runs_within};
+use crate::format::batch::{level_of, record_places, runs_within};
 use crate::format::checkpoint::Kind;
 use crate::format::{BatchHeader, Cut, Restore, Superblock, Truncations, to_usize};
 use crate::segment::fork;
 use crate::sync::{Arc, MutexGuard};
+use crate::wal::payload::WholeRecord;
 use crate::wal::scan::LogPosition;
 use crate::{AppendError, ChangeError, Config, IoFailure, Lsn, LsnRange, OpenError, checkpoint};
 
@@ -343,27 +344,38 @@ impl LogShared {
     }
 
     /// Appends the records of a batch below `end_lsn` that are missing from the log, preserving
-    /// their streams, producers and timestamp.
+    /// their envelopes, streams, producers and timestamp.
     pub(crate) fn reappend_batch(
         &self,
         header: &BatchHeader,
         bytes: &[u8],
         end_lsn: Lsn,
     ) -> Result<(), IoFailure> {
-        let ranges = record_byte_ranges(header, bytes).map_err(|fault| {
+        let places = record_places(header, bytes).map_err(|fault| {
             let error = io::Error::new(io::ErrorKind::InvalidData, fault.to_string());
             IoFailure::new("re-append", "the records that a truncation has saved", error)
         })?;
 
         // An earlier attempt may already have appended some of the records.
         let start = to_usize(self.lock_state().writer.end_lsn().since(header.base_lsn));
-        let end = to_usize(end_lsn.since(header.base_lsn)).min(ranges.len());
+        let end = to_usize(end_lsn.since(header.base_lsn)).min(places.len());
         if start >= end {
             return Ok(());
         }
 
-        let records: Vec<_> =
-            ranges[start..end].iter().map(|range| &bytes[range.clone()]).collect();
+        // A repair may have replaced the superblock, and with it the level that the batch needs.
+        self.raise_level(level_of(bytes)).map_err(|error| {
+            IoFailure::new(
+                "re-append",
+                "the records that a truncation has saved",
+                io::Error::other(error),
+            )
+        })?;
+        let records = places[start..end].iter().map(|place| WholeRecord {
+            envelope: bytes[place.envelope()].into(),
+            ..WholeRecord::plain(&bytes[place.body()])
+        });
+        let records: Vec<_> = records.collect();
         let runs = runs_within(header, bytes, start..end);
         self.clock.begin_restore(header.time_ms);
         let appended = self.append_holding_turn(&records, &runs);

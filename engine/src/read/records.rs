@@ -13,12 +13,11 @@
 mod read_ahead;
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
 use super::view::View;
 use crate::epoch::Epoch;
 use crate::error::{Corruption, ReadError};
-use crate::format::batch::producer_runs;
+use crate::format::batch::{RecordPlace, producer_runs};
 use crate::format::stream_runs::streams_of;
 use crate::format::version::Fault;
 use crate::format::{BatchHeader, ProducerRun, to_u64};
@@ -126,10 +125,9 @@ impl Records {
     /// [`ReadError::Corrupt`] and others. The iteration is then over; start a new one after the
     /// damage.
     pub fn next_record(&mut self) -> Result<Option<RecordRef<'_>>, ReadError> {
-        let Some((lsn, range)) = self.advance()? else { return Ok(None) };
+        let Some((lsn, place)) = self.advance()? else { return Ok(None) };
         let batch = self.batch.as_ref().expect("advanced into a batch");
-        let BatchHeader { epoch, time_ms, .. } = batch.header;
-        Ok(Some(RecordRef { lsn, epoch, time_ms, bytes: &batch.bytes[range] }))
+        Ok(Some(batch.borrow(lsn, place)))
     }
 
     /// Like [`Records::next_record`], with the id of the stream that has the record; `None` if no
@@ -139,11 +137,10 @@ impl Records {
     /// As for [`Records::next_record`].
     #[doc(hidden)]
     pub fn next_of_any(&mut self) -> Result<Option<(RecordRef<'_>, Option<Lsn>)>, ReadError> {
-        let Some((lsn, range)) = self.advance()? else { return Ok(None) };
+        let Some((lsn, place)) = self.advance()? else { return Ok(None) };
         let batch = self.batch.as_ref().expect("advanced into a batch");
-        let BatchHeader { epoch, time_ms, .. } = batch.header;
         let stream = self.batch_streams.stream_of(batch, lsn);
-        Ok(Some((RecordRef { lsn, epoch, time_ms, bytes: &batch.bytes[range] }, stream)))
+        Ok(Some((batch.borrow(lsn, place), stream)))
     }
 
     /// The released name of [`Records::next_record`].
@@ -155,18 +152,18 @@ impl Records {
         self.next_record()
     }
 
-    /// Moves past the next record. Returns its LSN, and its byte range in the current batch.
-    fn advance(&mut self) -> Result<Option<(Lsn, Range<usize>)>, ReadError> {
+    /// Moves past the next record. Returns its LSN, and its place in the current batch.
+    fn advance(&mut self) -> Result<Option<(Lsn, RecordPlace)>, ReadError> {
         loop {
             if self.next >= self.end {
                 return Ok(None);
             }
             if let Some(batch) = &mut self.batch {
-                match batch.next_lsn_and_range() {
+                match batch.next_lsn_and_place() {
                     Ok(Some((lsn, _))) if lsn < self.next => continue,
-                    Ok(Some((lsn, range))) => {
+                    Ok(Some((lsn, place))) => {
                         self.next = lsn.next();
-                        return Ok(Some((lsn, range)));
+                        return Ok(Some((lsn, place)));
                     }
                     Ok(None) => self.batch = None,
                     Err(corruption) => {
@@ -386,8 +383,8 @@ impl Iterator for Records {
 
     fn next(&mut self) -> Option<Self::Item> {
         let found = self.advance().transpose()?;
-        Some(found.map(|(lsn, range)| {
-            self.batch.as_mut().expect("advanced into a batch").record(lsn, range, self.end)
+        Some(found.map(|(lsn, place)| {
+            self.batch.as_mut().expect("advanced into a batch").record(lsn, place, self.end)
         }))
     }
 }

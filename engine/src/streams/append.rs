@@ -5,7 +5,7 @@
 //! 1. `prepare` does the lookups that need disk I/O, before the table of streams is locked.
 //! 2. `duplicates` recognizes the retry of an idempotent append.
 //! 3. `planner` checks the `conditions`, and builds a `plan`: the records to append, and their
-//!    effect on the table.
+//!    effect on the table. `stamping` gives the records their stream times.
 //! 4. `submit` assigns LSNs to those records, and applies the plan to the table.
 //! 5. `outcome` reconstructs the response from the log, if the client retries later.
 //!
@@ -31,7 +31,9 @@ mod outcome;
 mod plan;
 mod planner;
 mod prepare;
+mod stamping;
 mod submit;
+mod whole;
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -40,9 +42,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::logs::{KnownLogs, LogList};
+use super::options::OptionsChange;
 use super::settings::StreamSettings;
 use super::table::Request;
 use crate::Lsn;
+use crate::format::envelope::StreamTime;
 
 pub(super) use self::conditions::check_json;
 #[cfg(test)]
@@ -63,6 +67,20 @@ pub struct StreamAppend<'a> {
     stream: Option<Cow<'a, str>>,
     #[serde(skip)]
     records: Vec<&'a [u8]>,
+    /// The encoded envelopes of `records`, up to the last record that has one.
+    #[serde(skip)]
+    envelopes: Vec<Cow<'a, [u8]>>,
+    /// Whether records may have envelopes. A server that does not support these refuses the field,
+    /// so it never stores such a record as a plain one.
+    #[serde(rename = "envelopes", skip_serializing_if = "std::ops::Not::not")]
+    has_envelopes: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trim_hint: Option<TrimHint>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fencing_token: Option<Cow<'a, str>>,
+    /// Whether the part may create a stream with a reserved name.
+    #[serde(rename = "reserved", skip_serializing_if = "std::ops::Not::not")]
+    is_reserved: bool,
     /// The id that the stream must have. Another stream may have taken over the name.
     #[serde(skip_serializing_if = "Option::is_none")]
     stream_id: Option<Lsn>,
@@ -78,9 +96,20 @@ pub struct StreamAppend<'a> {
     mark: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     branch: Option<BranchPoint<'a>>,
-    /// Applied in this order, except that new settings and trims precede the records.
+    /// Applied in this order, except that new settings, options and trims precede the records.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     changes: Vec<Change<'a>>,
+}
+
+/// The greatest trim among the commands of a part. The commands decide what is trimmed. This only
+/// lets [`StreamAppend::prepare`] look up from which LSN on the stream then needs the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TrimHint {
+    first_sequence: u64,
+    /// No record from `first_sequence` on has a lower LSN.
+    #[serde(skip)]
+    first_lsn: Option<Lsn>,
 }
 
 /// Where a new stream branches off another one.
@@ -113,6 +142,10 @@ pub struct StreamPlace {
     pub last_lsn: Lsn,
     /// The number of the producer's newest request, if the append has a producer.
     pub request: Option<u64>,
+    /// The stream times of the first and the last record. Only a leader knows them: they are not
+    /// part of the plain response to a client.
+    #[doc(hidden)]
+    pub times: [StreamTime; 2],
 }
 
 impl StreamPlace {
@@ -120,7 +153,7 @@ impl StreamPlace {
     #[doc(hidden)]
     #[must_use]
     pub fn new(sequences: Range<u64>, last_lsn: Lsn, request: Option<u64>) -> StreamPlace {
-        StreamPlace { sequences, last_lsn, request }
+        StreamPlace { sequences, last_lsn, request, times: [StreamTime::ARRIVAL; 2] }
     }
 
     /// The position of a part without records, in a stream that ends before `next_sequence`.
@@ -166,6 +199,10 @@ enum Change<'a> {
         timeline: String,
     },
     SetLogs(KnownLogs),
+    /// Changes options of the stream.
+    Configure(OptionsChange),
+    /// Like `Configure`, if the append creates the stream.
+    ConfigureNew(OptionsChange),
 }
 
 impl Change<'_> {
@@ -399,7 +436,7 @@ impl<'a> StreamAppend<'a> {
         self.stream.as_deref()
     }
 
-    /// The records, in order.
+    /// The bodies of the records, in order.
     #[doc(hidden)]
     #[must_use]
     pub fn record_bytes(&self) -> &[&'a [u8]] {

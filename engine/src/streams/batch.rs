@@ -7,24 +7,19 @@
 //!   deleting it.
 //! - The *id* of a stream is the LSN of the record that created the stream.
 
-use std::ops::Range;
-
 use super::reading::StreamRecord;
 use crate::Lsn;
 use crate::error::{Corruption, ReadError};
 use crate::format::batch::{
-    BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, record_byte_ranges,
+    BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, RecordPlace, record_places,
 };
 use crate::format::bytes::to_u64;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::record::{BatchBytes, KeptBytes};
 
-/// The byte range of each record in a batch.
-pub(super) fn record_ranges(
-    header: &BatchHeader,
-    batch: &[u8],
-) -> Result<Vec<Range<usize>>, ReadError> {
-    record_byte_ranges(header, batch).map_err(|fault| {
+/// The place of each record in a batch.
+pub(super) fn places_in(header: &BatchHeader, batch: &[u8]) -> Result<Vec<RecordPlace>, ReadError> {
+    record_places(header, batch).map_err(|fault| {
         ReadError::from(Corruption {
             segment: header.segment,
             offset: header.offset + HEADER_BYTES as u64,
@@ -51,11 +46,11 @@ pub(super) fn stream_bytes(header: &BatchHeader, batch: &[u8], runs: &[ProducerR
     }
 
     // If the lengths are invalid, the batch counts as empty. Its readers report the corruption.
-    let ranges = record_byte_ranges(header, batch).unwrap_or_default();
+    let places = record_places(header, batch).unwrap_or_default();
     let mut bytes = 0;
     for run in record_runs {
-        let records = ranges.iter().skip(run.first_record as usize).take(run.record_count as usize);
-        bytes += to_u64(records.map(Range::len).sum());
+        let records = places.iter().skip(run.first_record as usize).take(run.record_count as usize);
+        bytes += to_u64(records.map(|place| place.stored().len()).sum());
     }
     bytes
 }
@@ -70,8 +65,8 @@ pub(super) fn for_each_record<T: Clone>(
     select: impl Fn(Lsn) -> Option<T>,
     mut visit: impl FnMut(T, StreamRecord),
 ) -> Result<(), ReadError> {
-    // The record ranges are decoded lazily, so a batch without a selected stream costs nothing.
-    let mut ranges = Vec::new();
+    // The places are decoded lazily, so a batch without a selected stream costs nothing.
+    let mut places = Vec::new();
     for run in stream_runs(header, batch) {
         let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(&run) else {
             continue;
@@ -79,18 +74,18 @@ pub(super) fn for_each_record<T: Clone>(
         let Some(selection) = select(stream_id) else {
             continue;
         };
-        if ranges.is_empty() {
-            ranges = record_ranges(header, batch)?;
+        if places.is_empty() {
+            places = places_in(header, batch)?;
         }
 
-        let run_ranges = &ranges[run.first_record as usize..][..run.record_count as usize];
-        let (Some(first), Some(last)) = (run_ranges.first(), run_ranges.last()) else {
+        let run_places = &places[run.first_record as usize..][..run.record_count as usize];
+        let (Some(first), Some(last)) = (run_places.first(), run_places.last()) else {
             continue;
         };
-        let bytes = KeptBytes::of(batch, first.start..last.end);
+        let bytes = KeptBytes::of(batch, first.stored().start..last.stored().end);
         let first_lsn = header.base_lsn.plus(run.first_record.into());
-        for (index, range) in (0..).zip(run_ranges) {
-            let record = bytes.record(header, first_lsn.plus(index), range.clone());
+        for (index, place) in (0..).zip(run_places) {
+            let record = bytes.record(header, first_lsn.plus(index), *place);
             visit(selection.clone(), StreamRecord { sequence: first_sequence + index, record });
         }
     }

@@ -8,7 +8,7 @@
 //!   deleting it.
 //! - The *id* of a stream is the LSN of the record that created the stream.
 
-use super::batch::record_ranges;
+use super::batch::places_in;
 use super::error::StreamError;
 use super::operation::Operation;
 use super::replica_streams::ReplicaStreams;
@@ -85,9 +85,9 @@ fn report_batch(
         return Ok(());
     }
 
-    let ranges = record_ranges(header, batch)?;
+    let places = places_in(header, batch)?;
     for run in runs.iter().filter(|run| is_operation_run(run)) {
-        let record = &batch[ranges[run.first_record as usize].clone()];
+        let record = &batch[places[run.first_record as usize].body()];
         match &Operation::decode(record) {
             Ok(Operation::Close { stream } | Operation::Delete { stream, .. }) => {
                 report(StreamChange::Ended(stream));

@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use super::batch::record_ranges;
+use super::batch::places_in;
 use super::operation::Operation;
 use crate::error::ReadError;
 use crate::format::batch::BatchHeader;
@@ -46,10 +46,10 @@ fn batch_deletes(header: &BatchHeader, batch: &[u8], name: &str) -> Result<bool,
         return Ok(false);
     }
 
-    let ranges = record_ranges(header, batch)?;
+    let places = places_in(header, batch)?;
     for run in runs {
-        if let Some(range) = ranges.get(run.first_record as usize)
-            && let Ok(Operation::Delete { stream, .. }) = Operation::decode(&batch[range.clone()])
+        if let Some(place) = places.get(run.first_record as usize)
+            && let Ok(Operation::Delete { stream, .. }) = Operation::decode(&batch[place.body()])
             && stream == name
         {
             return Ok(true);

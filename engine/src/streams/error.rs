@@ -325,6 +325,54 @@ pub enum StreamError {
     #[error(transparent)]
     #[serde(skip)]
     Change(#[from] ChangeError),
+    /// The stream has another fencing token than the append expects. Nothing was written.
+    #[error(
+        "the fencing token of the append does not match that of stream {name:?}, {token:?}: another writer has taken over"
+    )]
+    FencingToken {
+        /// The stream.
+        name: String,
+        /// The fencing token of the stream. It is empty if there is none.
+        token: String,
+    },
+    /// A record has an invalid key, header, timestamp or command. Nothing was written.
+    #[error("cannot append record {record} of the request to stream {name:?}: {reason}")]
+    InvalidRecord {
+        /// The stream.
+        name: String,
+        /// The number of the record in the append, from 0.
+        record: usize,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// The append needs a format level above [`Config::level_max`](crate::Config::level_max).
+    /// Nothing was written.
+    #[error(
+        "keys, headers, timestamps, commands and stream options need format level {needed}, but \
+         `level_max` is {level_max}: remove that setting when you no longer need to downgrade"
+    )]
+    LevelMax {
+        /// The level that the append needs.
+        needed: u8,
+        /// The value of the setting.
+        level_max: u8,
+    },
+    /// The writer has to do something that may wait for the disk, and then submit the append again.
+    /// Callers of [`StreamLog`](super::StreamLog) never get this error.
+    #[doc(hidden)]
+    #[error("the append has to wait for the disk: try again")]
+    #[serde(skip)]
+    Unprepared(Prerequisite),
+}
+
+/// What a writer has to do before it can accept an append:
+/// see [`ReplicaStreams::fulfill`](super::ReplicaStreams::fulfill).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Prerequisite {
+    /// Raise the log to this format level. In a cluster, all other nodes must support it.
+    Level(u8),
+    /// Read the stream time of the record with this LSN, which is the newest one of its stream.
+    LastRecord(Lsn),
 }
 
 impl StreamError {
@@ -359,7 +407,7 @@ impl StreamError {
     #[must_use]
     pub fn is_refusal(&self) -> bool {
         use StreamError::{
-            AnotherState, Append, Change, Lost, Newer, NoTable, OldList, Open, Read,
+            AnotherState, Append, Change, Lost, Newer, NoTable, OldList, Open, Read, Unprepared,
         };
         !matches!(
             self,
@@ -372,6 +420,7 @@ impl StreamError {
                 | Append(_)
                 | Read(_)
                 | Change(_)
+                | Unprepared(_)
         )
     }
 }

@@ -369,6 +369,13 @@ impl Scan<'_> {
         if is_past_limit(stream, &self.clock, idle_ms) {
             return true;
         }
+        // `submit_due` cancels the deletion if a record is appended meanwhile.
+        if stream.sequences().is_empty()
+            && let Some(limit_ms) = empty_limit_ms(stream)
+            && self.old_records.end_lsn(limit_ms, stream.used_lsn()).is_some()
+        {
+            return true;
+        }
 
         // If the stream has not been used since this replica became the leader, fall back to the
         // age of the last use that the log records. Wait for the grace period first (EXPIRY-3).
@@ -392,7 +399,8 @@ impl OldRecords {
     fn find(streams: &Streams, clock: &TrustedClock) -> Result<OldRecords, StreamError> {
         let mut ranges_by_limit = BTreeMap::new();
         streams.scan_streams_with_limits(|stream| {
-            let limits_ms = [logged_idle_limit_ms(stream), age_limit_ms(stream)];
+            let limits_ms =
+                [logged_idle_limit_ms(stream), age_limit_ms(stream), empty_limit_ms(stream)];
             for limit_ms in limits_ms.into_iter().flatten() {
                 ranges_by_limit.insert(limit_ms, Vec::new());
             }
@@ -426,6 +434,11 @@ impl OldRecords {
 /// The maximum age of the records of a stream.
 fn age_limit_ms(stream: &Stream) -> Option<u64> {
     stream.settings()?.retain_seconds.map(seconds_to_ms)
+}
+
+/// How long after its last use an empty stream is deleted.
+fn empty_limit_ms(stream: &Stream) -> Option<u64> {
+    stream.options().delete_empty_seconds.map(seconds_to_ms)
 }
 
 /// How old the last use of a stream in the log may be before the stream counts as idle.

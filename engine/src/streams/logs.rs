@@ -28,6 +28,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::error::StreamError;
+use super::table::RESERVED_PREFIX;
 use crate::format::consumer::is_name;
 
 /// The maximum number of logs. It includes log 1, and lost logs that are being replaced.
@@ -141,7 +142,9 @@ impl LogList {
     /// without log 1.
     fn past_owners_of(&self, stream: &str) -> impl Iterator<Item = u32> {
         let mut longest_prefix = 0;
-        self.logs.iter().filter_map(move |log| {
+        // The server's own streams are always in log 1.
+        let logs = if stream.starts_with(RESERVED_PREFIX) { &[][..] } else { &self.logs };
+        logs.iter().filter_map(move |log| {
             let key = log.shard_key(stream)?;
             let prefix_length = log.folder.as_ref()?.len();
             if prefix_length < longest_prefix || !log.owns_shard_key(key) {

@@ -8,6 +8,8 @@
 //!   gaps. Each record also has its LSN in the log.
 //! - A **name** has 1 to 1024 bytes of UTF-8 without control characters, for example
 //!   `orders/2026/eu`.
+//! - A **record** has a body, and may have a key, headers and a timestamp: see [`NewRecord`] and
+//!   [`Envelope`].
 //! - One append can write to several streams atomically: see [`StreamAppend`].
 //!
 //! ```
@@ -51,9 +53,12 @@ mod error;
 mod expiry;
 mod index;
 mod indexing;
+mod last_times;
 mod logs;
 mod lookup;
+mod new_record;
 mod operation;
+mod options;
 mod prefix;
 mod ranking;
 mod reading;
@@ -66,18 +71,23 @@ mod stream_log;
 mod stream_reader;
 mod summary;
 mod table;
+mod timestamp_search;
 
 pub use append::{StreamAppend, StreamPlace};
 pub use error::StreamError;
 pub use logs::{LogEntry, LogList};
+pub use new_record::NewRecord;
 pub use operation::is_operation;
+pub use options::{OptionsChange, StreamOptions, TimestampMode};
 pub use ranking::{ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer};
 pub use reading::{StreamRecord, StreamRecords, StreamTail};
 pub use settings::StreamSettings;
 pub use stream_log::{StreamLog, StreamTicket};
 pub use stream_reader::StreamReader;
 pub use summary::StreamsSummary;
-pub use table::{BranchInfo, ConsumerInfo, StreamInfo};
+pub use table::{BranchInfo, ConsumerInfo, RESERVED_PREFIX, StreamInfo};
+
+pub use crate::format::envelope::{Command, Envelope, EnvelopeError, Header, Headers};
 
 /// What a server needs to run streams on a replica. [`crate::internals`] documents these items.
 pub(crate) mod server {
@@ -85,9 +95,11 @@ pub(crate) mod server {
     pub use super::changes::StreamChange;
     pub use super::checkpoint::{SavedStreams, skip_streams};
     pub use super::deletions::has_deletion;
+    pub use super::error::Prerequisite;
     pub use super::expiry::{DueOperation, StreamUse};
     pub use super::prefix::FolderRecord;
     pub use super::replica_streams::ReplicaStreams;
+    pub use crate::format::envelope::StreamTime;
 }
 
 // These paths are released, and keep working.

@@ -17,6 +17,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::logs::KnownLogs;
+use super::options::OptionsChange;
 use super::settings::StreamSettings;
 use crate::Lsn;
 
@@ -85,6 +86,10 @@ pub(crate) enum Operation {
     },
     /// Replaces the list of logs.
     Logs(KnownLogs),
+    /// Sets the fencing token. An empty token removes it.
+    Fence { stream: String, token: String },
+    /// Changes the options and notes that it mentions.
+    Configure { stream: String, options: OptionsChange },
 }
 
 /// The point at which a branch leaves its source. The branch inherits the records before
@@ -211,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn branches_and_marks_are_lines_of_json() {
+    fn later_operations_are_lines_of_json() {
         let stream = || "é\"".to_owned();
         let branch = |copied_bytes| {
             let source_id = Lsn::new(5);
@@ -242,6 +247,22 @@ mod tests {
                 r#"{"operation":"mark","stream":"é\"","mark":"09"}"#,
             ),
             (Operation::Renew { stream: stream() }, r#"{"operation":"renew","stream":"é\""}"#),
+            (
+                Operation::Fence { stream: stream(), token: "t".to_owned() },
+                r#"{"operation":"fence","stream":"é\"","token":"t"}"#,
+            ),
+            (
+                Operation::Configure {
+                    stream: stream(),
+                    options: OptionsChange::default()
+                        .timestamps(crate::streams::TimestampMode::ClientRequire)
+                        .uncapped(false)
+                        .delete_empty_seconds(None)
+                        .note("a", "b")
+                        .remove_note("c"),
+                },
+                r#"{"operation":"configure","stream":"é\"","options":{"timestamps":"client-require","uncapped":false,"delete_empty_seconds":null,"notes":{"a":"b","c":null}}}"#,
+            ),
         ] {
             assert_eq!(String::from_utf8(operation.encode()).unwrap(), text);
             assert_eq!(Operation::decode(text.as_bytes()), Ok(operation));

@@ -20,7 +20,9 @@ use super::replica_streams::ReplicaStreams;
 use super::table::StreamTable;
 use crate::Lsn;
 use crate::epoch::Epoch;
+use crate::format::batch::RecordPlace;
 use crate::format::consumer::is_name;
+use crate::format::envelope::Envelope;
 use crate::record::{BatchBytes, Record};
 
 /// The name of a stream, and a record of that stream.
@@ -32,8 +34,20 @@ impl StreamRecord {
     #[must_use]
     pub fn copied(sequence: u64, lsn: Lsn, epoch: Epoch, time_ms: u64, bytes: &[u8]) -> Self {
         let batch = BatchBytes::Read(bytes.into());
-        let record = Record { lsn, epoch, time_ms, batch, range: 0..bytes.len() };
-        StreamRecord { sequence, record }
+        let place = RecordPlace::filling(0, bytes.len());
+        StreamRecord { sequence, record: Record { lsn, epoch, time_ms, batch, place } }
+    }
+
+    /// Gives a [copied](StreamRecord::copied) record its envelope.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_envelope(mut self, envelope: Envelope<'_>) -> Self {
+        if !envelope.is_empty() {
+            let stored = [envelope.encoded(), self.record.bytes()].concat();
+            self.record.place = RecordPlace::filling(envelope.encoded().len(), self.len());
+            self.record.batch = BatchBytes::Read(stored.into());
+        }
+        self
     }
 }
 

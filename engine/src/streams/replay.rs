@@ -11,9 +11,8 @@
 //! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
 
 use std::io::BufReader;
-use std::ops::Range;
 
-use super::batch::record_ranges;
+use super::batch::places_in;
 use super::error::StreamError;
 use super::operation::Operation;
 use super::table::StreamTable;
@@ -100,7 +99,7 @@ fn apply_batch(
     batch: &[u8],
 ) -> Result<(), StreamError> {
     let runs = stream_runs(header, batch);
-    let ranges = if runs.is_empty() { Vec::new() } else { record_ranges(header, batch)? };
+    let places = if runs.is_empty() { Vec::new() } else { places_in(header, batch)? };
     // A checkpoint may end in the middle of a batch, so skip the records that it covers.
     let applied_count = u32::try_from(table.end_lsn().since(header.base_lsn)).unwrap_or(u32::MAX);
 
@@ -120,13 +119,14 @@ fn apply_batch(
                 };
                 let lsn = header.base_lsn.plus(start.into());
                 let sequence = first_sequence.saturating_add((start - run.first_record).into());
-                let lengths = ranges[start as usize..end as usize].iter().map(Range::len);
+                let lengths =
+                    places[start as usize..end as usize].iter().map(|place| place.stored().len());
                 table.apply_records(slot, lsn, sequence, lengths);
             }
             Some(StreamRun::Operations) => {
                 for index in start..end {
                     let lsn = header.base_lsn.plus(index.into());
-                    let operation = Operation::decode(&batch[ranges[index as usize].clone()])
+                    let operation = Operation::decode(&batch[places[index as usize].body()])
                         .map_err(|reason| StreamError::Newer { lsn, reason })?;
                     table.apply_operation(lsn, &operation);
                 }

@@ -29,7 +29,7 @@
 //! [`ReplicaStreams::follow`] on a follower.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering, Ordering::Relaxed};
 
 use super::error::StreamError;
 use super::expiry::{ExpiryState, timeline_of};
@@ -41,9 +41,10 @@ use super::replay::{Finality, StoredTable, replay};
 use super::shared::{LiveTable, Streams};
 use super::summary::SummaryState;
 use super::table::{ConsumerInfo, Expiry, StreamInfo};
+use super::timestamp_search::sequence_at_timestamp;
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, IoFailure};
-use crate::format::version::LEVEL_STREAMS;
+use crate::format::version::{LEVEL_ENVELOPES, LEVEL_STREAMS};
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::replica::Replica;
@@ -115,6 +116,13 @@ impl ReplicaStreams {
     #[must_use]
     pub fn are_on(replica: &Replica) -> bool {
         replica.log().has_streams()
+    }
+
+    /// Whether records of the log may have envelopes: keys, headers and timestamps. Versions
+    /// without these can then neither open the log nor follow it.
+    #[must_use]
+    pub fn have_envelopes(replica: &Replica) -> bool {
+        replica.log().shared().level.load(Ordering::Acquire) >= LEVEL_ENVELOPES
     }
 
     /// Durably enables streams on the log. Versions that do not support streams can no longer open
@@ -350,6 +358,19 @@ impl ReplicaStreams {
     /// As for [`ReplicaStreams::read`].
     pub fn sequence_at_time(&self, stream: &str, time_ms: u64) -> Result<u64, StreamError> {
         self.streams.sequence_at_time(stream, time_ms)
+    }
+
+    /// Finds a record by its stream time, like
+    /// [`StreamLog::sequence_at_timestamp`](super::StreamLog::sequence_at_timestamp).
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::read`].
+    pub fn sequence_at_timestamp(&self, stream: &str, timestamp: u64) -> Result<u64, StreamError> {
+        if self.shared().level.load(Ordering::Acquire) < LEVEL_ENVELOPES {
+            // All records have the time of their arrival, for which there is a faster search.
+            return self.sequence_at_time(stream, timestamp);
+        }
+        sequence_at_timestamp(&self.streams, stream, timestamp)
     }
 
     /// Runs periodic maintenance: checks for a clock jump, updates the index and refreshes the

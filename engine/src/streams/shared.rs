@@ -20,8 +20,8 @@ use std::ops::ControlFlow;
 
 use super::error::StreamError;
 use super::index::Index;
+use super::last_times::LastTimes;
 use super::replay::{Finality, StoredTable, replay};
-use super::settings::StreamSettings;
 use super::table::{ConsumerInfo, Stream, StreamInfo, StreamTable};
 use crate::Lsn;
 use crate::epoch::Epoch;
@@ -47,6 +47,8 @@ pub(super) struct Streams {
 #[derive(Debug)]
 pub(super) struct LiveTable {
     pub(super) table: StreamTable,
+    /// Empty on a follower.
+    pub(super) last_times: LastTimes,
     /// The number of the log's refusals that the table reflects. If the log's count is higher, the
     /// table has to roll records back.
     refusals: u64,
@@ -80,6 +82,7 @@ impl LiveTable {
     pub(super) fn step_down(&mut self) {
         if self.leader_epoch != Epoch::NONE {
             self.table.roll_back_unsettled();
+            self.last_times = LastTimes::default();
             self.leader_epoch = Epoch::NONE;
         }
     }
@@ -96,6 +99,7 @@ impl LiveTable {
         drop(state);
 
         self.table.roll_back(refused_lsn);
+        self.last_times.roll_back(refused_lsn);
         true
     }
 }
@@ -125,7 +129,12 @@ impl Streams {
         Ok(Streams {
             view: Mutex::new(view),
             log_id,
-            live: Mutex::new(LiveTable { table, refusals: 0, leader_epoch: Epoch::NONE }),
+            live: Mutex::new(LiveTable {
+                table,
+                last_times: LastTimes::default(),
+                refusals: 0,
+                leader_epoch: Epoch::NONE,
+            }),
             index: Mutex::new(index),
         })
     }
@@ -217,13 +226,11 @@ impl Streams {
         &self,
         mut visit: impl FnMut(&Stream) -> ControlFlow<()>,
     ) {
-        self.scan(|stream| {
-            if stream.settings().is_some_and(StreamSettings::has_limits) {
-                visit(stream)
-            } else {
-                ControlFlow::Continue(())
-            }
-        });
+        self.scan(
+            |stream| {
+                if stream.has_limits() { visit(stream) } else { ControlFlow::Continue(()) }
+            },
+        );
     }
 
     fn describe(&self, stream: &Stream) -> Result<StreamInfo, StreamError> {

@@ -1,7 +1,7 @@
 //! [`StreamLog`]: a log of many streams for a program that embeds the engine.
 //!
 //! It works like a cluster of one node that is always the leader. `replica_streams` implements the
-//! calls without blocking, and `background` runs the maintenance. This file adds the blocking: it
+//! calls without blocking, and `background` runs the maintenance. `waiting` adds the blocking: it
 //! waits for capacity in the log, and until every record that a result depends on is durable.
 //!
 //! Terms:
@@ -9,9 +9,6 @@
 //!   consumers.
 //! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
 //!   write, for example because the disk is full.
-//! - A change of the table is *settled* once its record can no longer be rolled back.
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
 //! - A *ticket* is a handle that completes when the submitted records are durable.
 //!
 //! Invariants, with tests in tests/streams
@@ -21,6 +18,8 @@
 //!     records that may still be rolled back.
 //!     Test: `a_refusal_waits_for_what_it_rests_on`.
 
+mod waiting;
+
 use std::borrow::Cow;
 use std::ops::Range;
 use std::path::Path;
@@ -28,9 +27,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use super::append::{Admitted, Enqueue, StreamAppend, admit_append, check_json};
+use self::waiting::Accepted;
+use super::append::{Admitted, Enqueue, StreamAppend, admit_append};
 use super::background::Background;
 use super::error::StreamError;
+use super::new_record::NewRecord;
 use super::reading::{StreamRecords, StreamTail};
 use super::replica_streams::ReplicaStreams;
 use super::settings::StreamSettings;
@@ -38,18 +39,12 @@ use super::shared::LiveTable;
 use super::table::{ConsumerInfo, StreamInfo, StreamTable};
 use crate::disk::Disk;
 use crate::error::{AppendError, OpenError};
-use crate::format::bytes::to_u32;
-use crate::format::stream_runs::StreamRun;
 use crate::format::version::LEVEL_STREAMS;
 use crate::log::Ticket;
 use crate::log::shared::LogShared;
 use crate::read::Waiter;
-use crate::wal::commit::Commit;
+use crate::wal::payload::WholeRecord;
 use crate::{Config, Log, Lsn, RecoveryReport};
-
-/// When the table has this many unsettled changes, those that are durable are settled, which bounds
-/// the undo log.
-const UNSETTLED_MAX: usize = 1024;
 
 /// Which thread writes the records of an append.
 #[derive(Clone, Copy, Debug)]
@@ -102,14 +97,6 @@ impl Future for StreamTicket {
         ready!(Pin::new(&mut self.ticket).poll(context))?;
         Poll::Ready(Ok(self.sequences.clone()))
     }
-}
-
-/// Records of one stream that the log has accepted.
-struct Accepted {
-    sequences: Range<u64>,
-    first_lsn: Lsn,
-    /// The commit that makes the records durable.
-    commit: Arc<Commit>,
 }
 
 impl StreamLog {
@@ -202,7 +189,9 @@ impl StreamLog {
         stream: &str,
         records: &[R],
     ) -> Result<Range<u64>, StreamError> {
-        let accepted = self.append_to_stream(stream, records, LogShared::try_append)?;
+        let Some(accepted) = self.append_to_stream(stream, records, LogShared::try_append)? else {
+            return self.submit_part(StreamAppend::to(stream).records(records))?.wait();
+        };
         self.wait_for_commit(&accepted.commit)?;
         Ok(accepted.sequences)
     }
@@ -216,11 +205,36 @@ impl StreamLog {
         stream: &str,
         records: &[R],
     ) -> Result<StreamTicket, StreamError> {
-        let Accepted { sequences, first_lsn, commit } =
-            self.append_to_stream(stream, records, LogShared::try_submit)?;
+        let Some(accepted) = self.append_to_stream(stream, records, LogShared::try_submit)? else {
+            return self.submit_part(StreamAppend::to(stream).records(records));
+        };
+        let Accepted { sequences, first_lsn, commit } = accepted;
         let ticket = Ticket::new(self.log().shared(), (first_lsn, commit), records.len());
         self.background.run_inline_if_threadless();
         Ok(StreamTicket { ticket, sequences })
+    }
+
+    /// Like [`StreamLog::submit`], for records with keys, headers or timestamps.
+    ///
+    /// # Errors
+    /// As for [`StreamLog::submit`], and [`StreamError::InvalidRecord`].
+    pub fn submit_whole<'a>(
+        &self,
+        stream: &'a str,
+        records: impl IntoIterator<Item = NewRecord<'a>>,
+    ) -> Result<StreamTicket, StreamError> {
+        self.submit_part(records.into_iter().fold(StreamAppend::to(stream), StreamAppend::whole))
+    }
+
+    /// Submits the records of one part through the planner.
+    fn submit_part(&self, part: StreamAppend<'_>) -> Result<StreamTicket, StreamError> {
+        let Admitted::Appended { ticket, mut positions } =
+            self.admit_all(&[part], Writing::ByCommitThread)?
+        else {
+            return Err(AppendError::Empty.into());
+        };
+        self.background.run_inline_if_threadless();
+        Ok(StreamTicket { ticket, sequences: positions.swap_remove(0).sequences })
     }
 
     /// Appends to several streams atomically: either all records are in their streams, or
@@ -255,14 +269,21 @@ impl StreamLog {
             self.streams.prepare(appends.to_mut())?;
         }
 
-        let enqueue: Enqueue<Cow<'_, [u8]>> = match writing {
+        let enqueue: Enqueue<WholeRecord<'_>> = match writing {
             Writing::ByCaller => LogShared::try_append,
             Writing::ByCommitThread => LogShared::try_submit,
         };
         loop {
             let refusals = shared.lock_state().refusal_count();
-            let admitted = self
-                .retry_until_admitted(|live| admit_append(live, shared, &appends, None, enqueue))?;
+            let attempt =
+                |live: &mut LiveTable| admit_append(live, shared, &appends, None, enqueue);
+            let admitted = match self.retry_until_admitted(attempt) {
+                Err(StreamError::Unprepared(prerequisite)) => {
+                    self.streams.fulfill(prerequisite)?;
+                    continue;
+                }
+                admitted => admitted?,
+            };
             // For a duplicate, the original append may not be durable yet, and could still be
             // rolled back. Wait for it, and plan again if there was a rollback.
             let is_noop = matches!(admitted, Admitted::Noop { .. });
@@ -403,6 +424,15 @@ impl StreamLog {
         self.streams.sequence_at_time(stream, time_ms)
     }
 
+    /// The number of the first record whose [stream time](super::Envelope::stream_time_ms) is at
+    /// least `timestamp`. If there is none, the number that the next record gets.
+    ///
+    /// # Errors
+    /// As for [`StreamLog::read`].
+    pub fn sequence_at_timestamp(&self, stream: &str, timestamp: u64) -> Result<u64, StreamError> {
+        self.streams.sequence_at_timestamp(stream, timestamp)
+    }
+
     /// Reads a stream from a sequence number on, and waits for new records.
     ///
     /// # Errors
@@ -451,127 +481,6 @@ impl StreamLog {
     pub fn close(self) -> Result<(), StreamError> {
         self.background.stop();
         Ok(self.log().clone().close()?)
-    }
-
-    /// Waits until the commit of an append is durable.
-    fn wait_for_commit(&self, commit: &Arc<Commit>) -> Result<(), StreamError> {
-        self.log().shared().wait_for_append(commit)?;
-        self.background.run_inline_if_threadless();
-        Ok(())
-    }
-
-    /// Assigns sequence numbers and LSNs to records of one stream. This is the fast path for an
-    /// append without conditions: it builds no plan.
-    fn append_to_stream<R: AsRef<[u8]>>(
-        &self,
-        name: &str,
-        records: &[R],
-        enqueue: Enqueue<R>,
-    ) -> Result<Accepted, StreamError> {
-        let shared = self.log().shared();
-        let count = to_u32(records.len());
-        self.retry_until_admitted(|live| {
-            live.table.check_no_lost_operations()?;
-            let (slot, stream) = live.table.find_open(name)?;
-            if stream.settings().is_some_and(StreamSettings::is_json) {
-                check_json(name, records)?;
-            }
-
-            let first_sequence = stream.next_sequence;
-            let runs = [
-                StreamRun::Records { stream_id: stream.id, first_sequence }.over(0, count),
-                StreamRun::Append.over(0, count),
-            ];
-            // The `Append` run marks the records as atomic, which a single record does not need.
-            let runs = if count > 1 { &runs[..] } else { &runs[..1] };
-            let Some((first_lsn, commit)) = enqueue(shared, records, runs, Some(live.refusals()))?
-            else {
-                return Ok(None);
-            };
-
-            let lengths = records.iter().map(|record| record.as_ref().len());
-            live.table.apply_records(slot, first_lsn, first_sequence, lengths);
-            live.table.advance(first_lsn.plus(count.into()));
-            let sequences = first_sequence..first_sequence + u64::from(count);
-            Ok(Some(Accepted { sequences, first_lsn, commit }))
-        })
-    }
-
-    /// Runs `attempt` with the table locked. The attempt returns `None` if the log has no capacity,
-    /// and is then retried. If the attempt fails, the error is returned only after the records that
-    /// it was checked against are durable (STREAM-LOG-2).
-    fn retry_until_admitted<T>(
-        &self,
-        mut attempt: impl FnMut(&mut LiveTable) -> Result<Option<T>, StreamError>,
-    ) -> Result<T, StreamError> {
-        let shared = self.log().shared();
-        shared.check_process().map_err(AppendError::Poisoned)?;
-        loop {
-            let mut live = self.streams.streams.lock();
-            if live.table.unsettled() >= UNSETTLED_MAX {
-                // Read the durable LSN before the rollback. If it were read afterwards, a refusal
-                // in between could let new records reuse the LSNs, and the table would settle
-                // changes that it has to roll back.
-                let durable_lsn = shared.progress.durable_lsn();
-                live.roll_back_refused(shared);
-                live.table.settle(durable_lsn);
-            }
-
-            let error = match attempt(&mut live) {
-                Ok(Some(admitted)) => return Ok(admitted),
-                Ok(None) => {
-                    drop(live);
-                    shared.wait_for_room()?;
-                    continue;
-                }
-                Err(error) => error,
-            };
-            if live.roll_back_refused(shared) {
-                // The error may be based on records that the log no longer has.
-                continue;
-            }
-
-            let end_lsn = live.table.end_lsn();
-            let refusals = live.refusals();
-            drop(live);
-            if self.wait_until_durable(end_lsn, refusals)? {
-                return Err(error);
-            }
-        }
-    }
-
-    /// Runs a query, and waits until the records below the LSN that it returns are durable. Retries
-    /// if the log refuses some of them.
-    fn query_durable<T>(
-        &self,
-        query: impl Fn(&ReplicaStreams) -> (T, Lsn),
-    ) -> Result<T, StreamError> {
-        loop {
-            let refusals = {
-                let mut live = self.streams.streams.lock();
-                live.roll_back_refused(self.log().shared());
-                live.refusals()
-            };
-            let (result, end_lsn) = query(&self.streams);
-            if self.wait_until_durable(end_lsn, refusals)? {
-                return Ok(result);
-            }
-        }
-    }
-
-    /// Waits until all records below `end_lsn` are durable. `refusals` is the log's refusal count
-    /// as the caller last saw it. Returns false if the count has changed, which means that records
-    /// were rolled back.
-    fn wait_until_durable(&self, end_lsn: Lsn, refusals: u64) -> Result<bool, StreamError> {
-        let shared = self.log().shared();
-        let is_durable = end_lsn <= shared.progress.durable_lsn();
-        let sync_result = if is_durable { Ok(end_lsn) } else { self.log().sync() };
-        // A refusal also fails the sync. The caller then retries instead of reporting that error.
-        if shared.lock_state().refusal_count() != refusals {
-            return Ok(false);
-        }
-        sync_result?;
-        Ok(true)
     }
 
     fn change(&self, change: StreamAppend<'_>) -> Result<(), StreamError> {

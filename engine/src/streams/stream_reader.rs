@@ -17,9 +17,9 @@ use super::error::StreamError;
 use super::logs::{KnownLogs, LogList};
 use super::reading::StreamRecords;
 use super::replay::StoredTable;
-use super::settings::StreamSettings;
 use super::shared::Streams;
 use super::table::{ConsumerInfo, StreamInfo};
+use super::timestamp_search::sequence_at_timestamp;
 use crate::Lsn;
 use crate::checkpoint::newest;
 use crate::directory::superblock::SuperblockStore;
@@ -72,7 +72,7 @@ impl StreamReader {
 
         let mut some_expire = false;
         reader.streams.scan_streams_with_limits(|stream| {
-            some_expire = stream.settings().is_some_and(StreamSettings::has_time_limits);
+            some_expire = stream.has_time_limits();
             if some_expire { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         Ok(some_expire)
@@ -167,6 +167,21 @@ impl StreamReader {
     /// As for [`StreamReader::read`].
     pub fn sequence_at_time(&self, stream: &str, time_ms: u64) -> Result<u64, StreamError> {
         self.streams.sequence_at_time(stream, time_ms)
+    }
+
+    /// Like [`StreamLog::sequence_at_timestamp`](super::StreamLog::sequence_at_timestamp).
+    ///
+    /// # Errors
+    /// As for [`StreamReader::read`].
+    pub fn sequence_at_timestamp(&self, stream: &str, timestamp: u64) -> Result<u64, StreamError> {
+        sequence_at_timestamp(&self.streams, stream, timestamp)
+    }
+
+    /// The format level of the log. From level 5 on, its records may have envelopes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn level(&self) -> u8 {
+        SuperblockStore::read_requirements(&*self.reader.snapshot().disk).level
     }
 
     /// The consumers of the whole log.

@@ -63,8 +63,9 @@ use crate::format::consumer::is_name;
 
 /// The maximum number of streams in a log.
 pub(super) const STREAMS_MAX: usize = 1_000_000;
-/// New streams cannot begin with this prefix. Later versions may need such names.
-const RESERVED_PREFIX: &str = "__cairnlog/";
+/// Servers keep their own state in streams whose names begin with this prefix. Programs cannot
+/// create such streams, and a list leaves them out unless its prefix begins with this one.
+pub const RESERVED_PREFIX: &str = "__cairnlog/";
 /// A claim id starts with this many characters of the timeline, which identify the lineage.
 const LINEAGE_CHARS: usize = 8;
 
@@ -242,7 +243,15 @@ impl StreamTable {
 
     /// Checks that a stream with this name can be created.
     pub(super) fn check_new(&self, name: &str) -> Result<(), StreamError> {
-        if !is_name(name) || name.starts_with(RESERVED_PREFIX) {
+        if name.starts_with(RESERVED_PREFIX) {
+            return Err(StreamError::Name(name.to_owned()));
+        }
+        self.check_new_even_if_reserved(name)
+    }
+
+    /// Like [`StreamTable::check_new`], for the server's own streams too.
+    pub(super) fn check_new_even_if_reserved(&self, name: &str) -> Result<(), StreamError> {
+        if !is_name(name) {
             return Err(StreamError::Name(name.to_owned()));
         }
         if self.slots_by_name.contains_key(name) {
@@ -309,9 +318,11 @@ impl StreamTable {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
         };
+        let shows_reserved = prefix.starts_with(RESERVED_PREFIX);
         self.sorted_slots
             .range::<str, _>((start, Bound::Unbounded))
             .take_while(move |(name, _)| name.starts_with(prefix))
+            .filter(move |(name, _)| shows_reserved || !name.starts_with(RESERVED_PREFIX))
             .map(|(_, slot)| self.at(*slot))
             .filter(|stream| !stream.is_left_to_branches())
             .take(max)
@@ -337,6 +348,8 @@ impl StreamTable {
             | Operation::Delete { stream, .. }
             | Operation::Produce { stream, .. }
             | Operation::Mark { stream, .. }
+            | Operation::Fence { stream, .. }
+            | Operation::Configure { stream, .. }
             | Operation::Renew { stream } => {
                 self.find(stream)?;
             }

@@ -1,5 +1,7 @@
 //! The bytes of a record that is being appended, in one slice or in several.
 
+use std::borrow::Cow;
+
 /// The bytes of one record.
 pub(crate) trait Payload {
     /// The length of the record.
@@ -7,6 +9,18 @@ pub(crate) trait Payload {
 
     /// The slices that form the record, in their order.
     fn slices(&self) -> impl Iterator<Item = &[u8]>;
+
+    /// Whether the record begins with an envelope.
+    #[inline]
+    fn has_envelope(&self) -> bool {
+        false
+    }
+
+    /// The earliest time that the batch of the record may have, in milliseconds since 1970.
+    #[inline]
+    fn batch_ms_min(&self) -> u64 {
+        0
+    }
 }
 
 impl<R: AsRef<[u8]>> Payload for R {
@@ -32,5 +46,42 @@ impl Payload for Vectored<'_> {
 
     fn slices(&self) -> impl Iterator<Item = &[u8]> {
         self.0.iter().copied()
+    }
+}
+
+/// A record that may have an envelope: a key, headers or a timestamp before its body.
+pub(crate) struct WholeRecord<'a> {
+    /// Empty for a plain record.
+    pub(crate) envelope: Cow<'a, [u8]>,
+    pub(crate) body: Cow<'a, [u8]>,
+    pub(crate) batch_ms_min: u64,
+}
+
+impl<'a> WholeRecord<'a> {
+    pub(crate) fn plain(body: impl Into<Cow<'a, [u8]>>) -> WholeRecord<'a> {
+        WholeRecord { envelope: Cow::Borrowed(&[]), body: body.into(), batch_ms_min: 0 }
+    }
+}
+
+impl Payload for WholeRecord<'_> {
+    #[inline]
+    fn length(&self) -> usize {
+        self.envelope.len() + self.body.len()
+    }
+
+    #[inline]
+    fn slices(&self) -> impl Iterator<Item = &[u8]> {
+        let envelope = self.has_envelope().then_some(&*self.envelope);
+        envelope.into_iter().chain([&*self.body])
+    }
+
+    #[inline]
+    fn has_envelope(&self) -> bool {
+        !self.envelope.is_empty()
+    }
+
+    #[inline]
+    fn batch_ms_min(&self) -> u64 {
+        self.batch_ms_min
     }
 }

@@ -30,7 +30,7 @@
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::AppendError;
-use cairnlog_engine::internals::{ReplicaStreams, StreamSubmission};
+use cairnlog_engine::internals::{Prerequisite, ReplicaStreams, StreamSubmission};
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::{StreamAppend, StreamError};
 use cairnlog_engine::{Log, Lsn, LsnRange, OrderedAppender, Ticket};
@@ -77,6 +77,9 @@ pub(crate) enum Admission {
     WaitForWrites,
     /// The log has no capacity for more bytes in flight. Retry when capacity is free.
     WaitForCapacity,
+    /// The table of streams needs something from the disk, or a higher format level. Retry after
+    /// [`ReplicaStreams::fulfill`].
+    Unprepared(Prerequisite),
 }
 
 /// Whether a quorum must confirm that this node still leads, before it responds.
@@ -281,8 +284,13 @@ impl Admitter {
             return Ok(Admission::WaitForWrites);
         }
 
-        let Some(submission) = submit_to_streams(log, append, parts)? else {
-            return Ok(Admission::WaitForTables);
+        let submission = match submit_to_streams(log, append, parts) {
+            Ok(Some(submission)) => submission,
+            Ok(None) => return Ok(Admission::WaitForTables),
+            Err(Rejection::StreamTable(StreamError::Unprepared(prerequisite))) => {
+                return Ok(Admission::Unprepared(prerequisite));
+            }
+            Err(rejection) => return Err(rejection),
         };
         let (effect, end_lsn) = match submission {
             StreamSubmission::New(ticket, positions) => {

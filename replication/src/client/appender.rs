@@ -13,11 +13,11 @@ mod task;
 
 use std::sync::Arc;
 
-use cairnlog_engine::streams::StreamAppend;
+use cairnlog_engine::streams::NewRecord;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 
-use self::grouper::Grouper;
+use self::grouper::{FramesByForm, Grouper};
 use self::task::AppenderTask;
 use super::append::{AppendHeader, Appended, check_limits};
 use super::cluster::Cluster;
@@ -25,8 +25,8 @@ use super::error::ClientError;
 use super::options::{AppendOptions, Numbering};
 use super::producers::{AppenderProducer, Producers};
 use super::window::{AppendResult, earlier_append_failed};
+use crate::wire::envelopes::RecordForm;
 use crate::wire::request::APPENDS_IN_FLIGHT_MAX;
-use crate::wire::request_codec::StreamFrames;
 
 /// A pipeline of appends to a log or a stream: many in flight, stored in order.
 ///
@@ -64,7 +64,12 @@ enum Destination {
         next_header: AppendHeader,
     },
     /// The [`Grouper`] of the task finishes the frames, and assigns their sequence numbers.
-    Stream(StreamFrames),
+    Stream {
+        frames: FramesByForm,
+        /// Changes to whole records with the first envelope, and then stays, so that appends with
+        /// and without envelopes can share a frame.
+        form: RecordForm,
+    },
 }
 
 /// An append that the submitter passes to the task.
@@ -72,6 +77,7 @@ enum Destination {
 struct Submission {
     frame: Vec<u8>,
     record_count: usize,
+    form: RecordForm,
     deadline: Instant,
     permits: Permits,
 }
@@ -144,15 +150,14 @@ impl Appender {
         let destination = match stream {
             None => Destination::Log { next_header: AppendHeader { ack, expected_lsn, sequence } },
             Some(stream) => {
-                let description = StreamAppend::to(stream).description();
-                let frames = StreamFrames::new(ack.into(), sequence, description);
+                let frames = FramesByForm::new(ack.into(), sequence, stream);
                 grouper = Some(Grouper::new(frames.clone(), sequence, numbering));
-                Destination::Stream(frames)
+                Destination::Stream { frames, form: RecordForm::Body }
             }
         };
         let sequence_offset = match &destination {
             Destination::Log { next_header } => next_header.sequence_offset(),
-            Destination::Stream(frames) => frames.sequence_offset(),
+            Destination::Stream { frames, form } => frames.of(*form).sequence_offset(),
         };
         let producer = sequence.map(|_| AppenderProducer::new(sequence_offset, numbering));
 
@@ -190,6 +195,16 @@ impl Appender {
         Ok(())
     }
 
+    /// Like [`submit`](Self::submit), for records with keys, headers or timestamps.
+    ///
+    /// # Errors
+    /// As for [`submit`](Self::submit). Also if the appender does not append to a stream.
+    pub async fn submit_whole(&mut self, records: &[NewRecord<'_>]) -> Result<(), ClientError> {
+        self.submitter.submit_whole(records).await?;
+        self.in_flight += 1;
+        Ok(())
+    }
+
     /// The result of the oldest append in flight, or `None` if there is none. Cancel safe.
     ///
     /// # Errors
@@ -222,18 +237,48 @@ impl AppendSubmitter {
     /// # Errors
     /// Those of [`Appender::submit`].
     pub async fn submit<R: AsRef<[u8]>>(&mut self, records: &[R]) -> Result<(), ClientError> {
-        let record_count = records.len();
-        let frame = match &self.destination {
-            Destination::Log { next_header } => next_header.encode(records)?,
-            Destination::Stream(frames) => {
-                check_limits(record_count, frames.frame_bytes(records))?;
-                frames.encode(records)
+        let (frame, form) = match &self.destination {
+            Destination::Log { next_header } => (next_header.encode(records)?, RecordForm::Body),
+            Destination::Stream { frames, form } => {
+                let plain = records.iter().map(|record| (&[][..], record.as_ref()));
+                check_limits(records.len(), frames.of(*form).frame_bytes(plain.clone()))?;
+                (frames.of(*form).encode(plain), *form)
             }
         };
-        let permits = self.budget.acquire(frame.len()).await?;
+        self.send(frame, records.len(), form).await
+    }
 
-        let submission =
-            Submission { frame, record_count, deadline: self.cluster.deadline(), permits };
+    /// Submits the records as one atomic append, like [`Appender::submit_whole`].
+    ///
+    /// # Errors
+    /// Those of [`Appender::submit_whole`].
+    pub async fn submit_whole(&mut self, records: &[NewRecord<'_>]) -> Result<(), ClientError> {
+        let Destination::Stream { frames, form } = &mut self.destination else {
+            return Err(ClientError::invalid(
+                "cannot append keys, headers or timestamps without a stream: use `stream_appender`",
+            ));
+        };
+        let envelopes: Vec<Vec<u8>> = records.iter().map(NewRecord::encode_envelope).collect();
+        if envelopes.iter().any(|envelope| !envelope.is_empty()) {
+            *form = RecordForm::Whole;
+        }
+        let form = *form;
+        let whole = envelopes.iter().map(Vec::as_slice).zip(records.iter().map(NewRecord::body));
+        check_limits(records.len(), frames.of(form).frame_bytes(whole.clone()))?;
+        let frame = frames.of(form).encode(whole);
+        self.send(frame, records.len(), form).await
+    }
+
+    /// Waits for the budget, and passes an encoded append to the task.
+    async fn send(
+        &mut self,
+        frame: Vec<u8>,
+        record_count: usize,
+        form: RecordForm,
+    ) -> Result<(), ClientError> {
+        let permits = self.budget.acquire(frame.len()).await?;
+        let deadline = self.cluster.deadline();
+        let submission = Submission { frame, record_count, form, deadline, permits };
         self.submissions.send(submission).map_err(|_| earlier_append_failed())?;
         if let Destination::Log { next_header } = &mut self.destination {
             *next_header = next_header.after(record_count);

@@ -16,7 +16,8 @@
 //! Bounds: none; a cursor holds no records.
 
 use super::options::{ReadOptions, Visibility};
-use crate::wire::request::{Reason, Request, WireRecord};
+use super::record::Record;
+use crate::wire::request::{Reason, Request};
 use crate::{Epoch, Lsn};
 
 /// Which records a reader has returned, and which it still has to return.
@@ -88,8 +89,8 @@ impl Cursor {
     /// records.
     pub(super) fn handle_record(
         &mut self,
-        record: WireRecord,
-    ) -> Result<Option<WireRecord>, RecordMismatch> {
+        record: Record,
+    ) -> Result<Option<Record>, RecordMismatch> {
         let identity =
             RecordIdentity { lsn: record.lsn, epoch: record.epoch, time_ms: record.time_ms };
         if let Some(next) = self.remaining.from {
@@ -185,8 +186,15 @@ impl Cursor {
 mod tests {
     use super::*;
 
-    fn record(lsn: u64) -> WireRecord {
-        WireRecord { lsn: Lsn::new(lsn), epoch: Epoch::new(1), time_ms: 0, data: Vec::new().into() }
+    fn record(lsn: u64) -> Record {
+        let data = Vec::new().into();
+        crate::wire::request::WireRecord {
+            lsn: Lsn::new(lsn),
+            epoch: Epoch::new(1),
+            time_ms: 0,
+            data,
+        }
+        .into()
     }
 
     #[test]
@@ -250,8 +258,8 @@ mod tests {
             let mut cursor = Cursor::new(ReadOptions { visibility, ..ReadOptions::default() });
             cursor.handle_record(record(7)).expect("the first");
             assert_eq!(cursor.handle_record(record(7)), Ok(None), "it comes again");
-            assert_eq!(cursor.handle_record(WireRecord { time_ms: 1, ..record(7) }), expected);
-            let other = WireRecord { epoch: Epoch::new(2), ..record(7) };
+            assert_eq!(cursor.handle_record(Record { time_ms: 1, ..record(7) }), expected);
+            let other = Record { epoch: Epoch::new(2), ..record(7) };
             assert_eq!(cursor.handle_record(other), expected);
             let shorter = Reason::OutOfRange(Lsn::new(1)..Lsn::new(6));
             assert_eq!(cursor.is_node_lagging(Some(&shorter)), expected.is_ok());

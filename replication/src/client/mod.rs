@@ -41,6 +41,7 @@ pub(crate) mod options;
 mod producers;
 mod read_lane;
 pub(crate) mod reader;
+mod record;
 mod retry;
 pub(crate) mod slow_connect;
 mod stream_reader;

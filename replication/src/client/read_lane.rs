@@ -10,6 +10,7 @@ use super::cluster::{Cluster, decode_and_check};
 use super::error::ClientError;
 use super::net::Lane;
 use super::retry::Route;
+use crate::wire::envelopes::RecordForm;
 use crate::wire::request::{Outcome, Request, Response};
 use crate::wire::request_codec::encode_request;
 
@@ -61,6 +62,11 @@ impl ReadLane {
         self.open.is_some()
     }
 
+    /// The form of the records on the open lane.
+    pub(super) fn form(&self) -> RecordForm {
+        RecordForm::for_server(self.open.as_ref().map_or(0, |open| open.lane.version()))
+    }
+
     /// Opens a lane. The caller then sends its request.
     pub(super) async fn open(&mut self, deadline: Instant) -> Result<(), ClientError> {
         let lane = self.cluster.open_lane(self.route.target(), deadline).await?;
@@ -69,8 +75,9 @@ impl ReadLane {
     }
 
     pub(super) fn send(&self, request: &Request) -> Result<(), ClientError> {
-        let frame = encode_request(request);
+        let mut frame = encode_request(request);
         self.cluster.check_version(self.route.target(), &frame)?;
+        self.form().request_in(&mut frame);
         if let Some(open) = &self.open {
             open.lane.send(frame);
         }

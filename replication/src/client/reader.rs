@@ -17,12 +17,10 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
-use std::ops::Deref;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use futures_core::Stream;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -33,58 +31,9 @@ use super::error::{ClientError, Why};
 use super::net::BoxFuture;
 use super::options::ReadOptions;
 use super::read_lane::{AtEnd, ReadLane};
-use crate::wire::request::{Outcome, Reason, Response, WireRecord};
-use crate::{Epoch, Lsn};
-
-/// A record that was read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Record {
-    /// The record's LSN.
-    pub lsn: Lsn,
-    /// The epoch of the leader that appended it.
-    pub epoch: Epoch,
-    /// When it was appended, in milliseconds since 1970, by the clock of that leader.
-    pub time_ms: u64,
-    /// The payload. It shares a buffer of about 512 KiB with neighboring records, so copy it if you
-    /// keep it for long.
-    pub data: Bytes,
-}
-
-impl Record {
-    /// The content.
-    #[must_use]
-    pub fn bytes(&self) -> &[u8] {
-        &self.data
-    }
-}
-
-impl Deref for Record {
-    type Target = [u8];
-    fn deref(&self) -> &[u8] {
-        self.bytes()
-    }
-}
-
-impl AsRef<[u8]> for Record {
-    fn as_ref(&self) -> &[u8] {
-        self.bytes()
-    }
-}
-
-impl From<WireRecord> for Record {
-    fn from(record: WireRecord) -> Record {
-        let WireRecord { lsn, epoch, time_ms, data } = record;
-        Record { lsn, epoch, time_ms, data }
-    }
-}
-
-impl From<Record> for WireRecord {
-    fn from(record: Record) -> WireRecord {
-        let Record { lsn, epoch, time_ms, data } = record;
-        WireRecord { lsn, epoch, time_ms, data }
-    }
-}
+pub use super::record::Record;
+use crate::Lsn;
+use crate::wire::request::{Outcome, Reason, Response};
 
 /// Reads records in order. Continues at another server if the connection breaks.
 ///
@@ -230,7 +179,7 @@ struct Fetcher {
     cursor: Cursor,
     lane: ReadLane,
     /// Received records that were not returned yet.
-    received: VecDeque<WireRecord>,
+    received: VecDeque<Record>,
     /// Number of consecutive nodes that have trimmed the next record.
     nodes_without_record: usize,
     /// The id of the log, if it is known.
@@ -248,7 +197,7 @@ impl Fetcher {
         let mut is_deadline_extended = false;
         loop {
             let error = match self.step(deadline).await {
-                Ok(Some(record)) => return Ok(Some(record.into())),
+                Ok(Some(record)) => return Ok(Some(record)),
                 Ok(None) if self.cursor.is_done() => {
                     self.lane.close();
                     return Ok(None);
@@ -301,7 +250,7 @@ impl Fetcher {
 
     /// Returns the next buffered record. If there is none, receives one response and returns
     /// `None`; the caller then calls again, unless the cursor is done.
-    async fn step(&mut self, deadline: Instant) -> Result<Option<WireRecord>, ClientError> {
+    async fn step(&mut self, deadline: Instant) -> FetchResult {
         while let Some(record) = self.received.pop_front() {
             if let Some(record) = self.cursor.handle_record(record).map_err(mismatch_error)? {
                 self.lane.reset_backoff();
@@ -321,7 +270,9 @@ impl Fetcher {
 
         let deadline = if self.cursor.follows() { None } else { Some(deadline) };
         match self.lane.response(deadline).await {
-            Ok(Response::Records(records)) => self.received = records.into(),
+            Ok(Response::Records(records)) => {
+                self.received = Record::decode_all(records, self.lane.form())?
+            }
             Ok(Response::End(lsn)) if self.cursor.handle_end(lsn) => {}
             Ok(Response::End(_)) => {
                 return Err(ClientError::retryable(

@@ -13,16 +13,18 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::{StreamError, StreamInfo};
 use tokio::time::Instant;
 
 use super::error::ClientError;
 use super::handle::Client;
 use super::read_lane::{AtEnd, ReadLane};
 use super::reader::Record;
-use super::streams::json_request;
+use super::retry::Idempotence;
+use super::streams::{decode_json, json_request};
 use crate::Lsn;
 use crate::setters::setters;
+use crate::wire::envelopes::TimestampRequest;
 use crate::wire::request::{Response, WireRecord};
 use crate::wire::streams::{StreamRead, StreamReadBegins, StreamRequest, StreamStart};
 
@@ -71,6 +73,58 @@ impl Client {
             next_on_lane: None,
             has_ended: false,
         })
+    }
+
+    /// The sequence number of the first record whose [stream time](crate::Envelope::stream_time_ms)
+    /// is at least `timestamp`. If there is none, the number that the next record gets.
+    ///
+    /// # Errors
+    /// As for [`stream_info`](Self::stream_info).
+    pub async fn sequence_at_timestamp(
+        &self,
+        stream: &str,
+        timestamp: u64,
+    ) -> Result<u64, ClientError> {
+        self.in_log_of_stream(stream, |client| async move {
+            let info = client.stream_info_in_this_log(stream).await?;
+            client.sequence_at_timestamp_in(&info, timestamp).await
+        })
+        .await
+    }
+
+    /// Searches the stream of `info`, which is in the log of this client, up to the end in `info`.
+    pub(crate) async fn sequence_at_timestamp_in(
+        &self,
+        info: &StreamInfo,
+        timestamp: u64,
+    ) -> Result<u64, ClientError> {
+        let search = TimestampRequest::SequenceAtTimestamp {
+            stream: info.name.clone(),
+            id: info.id,
+            timestamp,
+        };
+        let request = json_request(&search);
+        match self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json).await
+        {
+            Ok(sequence) => Ok(info.sequences.end.min(sequence)),
+            // In the log of an older leader, the stream time of each record is its arrival.
+            Err(error) if error.needs_upgrade() => self.sequence_at_time_in(info, timestamp).await,
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The first record of the stream of `info` that was appended at or after a time, or else the
+    /// end in `info`.
+    pub(crate) async fn sequence_at_time_in(
+        &self,
+        info: &StreamInfo,
+        time_ms: u64,
+    ) -> Result<u64, ClientError> {
+        let options = StreamReadOptions::default().identified(info.id).after(info.last_lsn);
+        let mut reader =
+            self.read_stream(&info.name, options.with_since_ms(time_ms).with_count(1)).await?;
+        let first = reader.next_record().await?;
+        Ok(first.map_or(info.sequences.end, |record| record.sequence.min(info.sequences.end)))
     }
 }
 
@@ -263,8 +317,8 @@ impl StreamReader {
             ));
         };
         self.received.reserve(records.len());
-        for record in records {
-            self.received.push_back(StreamRecord::new(*sequence, record.into()));
+        for record in Record::decode_all(records, self.lane.form())? {
+            self.received.push_back(StreamRecord::new(*sequence, record));
             *sequence += 1;
         }
         Ok(())

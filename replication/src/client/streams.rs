@@ -431,13 +431,7 @@ fn encode_appends(
         )));
     }
 
-    let parts = appends
-        .iter()
-        .map(|append| StreamPart {
-            description: append.description(),
-            records: append.record_bytes().iter().map(|record| record.to_vec()).collect(),
-        })
-        .collect();
+    let parts = appends.iter().map(StreamPart::of).collect();
     let frame = encode_request(&Request::AppendToStreams { ack: ack.into(), sequence, parts });
 
     let bytes = frame.len() - LENGTH_BYTES;

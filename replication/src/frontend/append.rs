@@ -202,5 +202,5 @@ impl LogHandle {
 }
 
 fn record_bytes(appends: &[StreamAppend<'_>]) -> usize {
-    appends.iter().flat_map(StreamAppend::record_bytes).map(|record| record.len()).sum()
+    appends.iter().map(StreamAppend::stored_bytes).sum()
 }

@@ -297,6 +297,7 @@ impl NodeStreams {
                 lsn: record.lsn,
                 time_ms: record.time_ms,
                 bytes: record.bytes.to_vec(),
+                envelope: record.envelope.encoded().to_vec(),
             });
             if record.sequence + 1 < end {
                 ControlFlow::Continue(())

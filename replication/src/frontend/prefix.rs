@@ -390,7 +390,8 @@ async fn fetch_group(
             record.epoch,
             record.time_ms,
             &record,
-        );
+        )
+        .with_envelope(record.envelope());
         records.push((Arc::from(wanted.stream.as_str()), copy));
     }
     Ok(())

@@ -13,7 +13,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUse};
+use cairnlog_engine::streams::{Envelope, ReplicaStreams, StreamError, StreamInfo, StreamUse};
 use cairnlog_engine::{Lsn, RecordRef};
 
 use super::NodeStreams;
@@ -37,8 +37,18 @@ pub struct RecordView<'a> {
     pub lsn: Lsn,
     /// When the record was appended, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The content.
+    /// The body.
     pub bytes: &'a [u8],
+    /// The key, the headers and the client's timestamp.
+    pub envelope: Envelope<'a>,
+}
+
+impl RecordView<'_> {
+    /// See [`Envelope::stream_time_ms`].
+    #[must_use]
+    pub fn stream_time_ms(&self) -> u64 {
+        self.envelope.stream_time_ms(self.time_ms)
+    }
 }
 
 /// The position of a reader in one stream. It keeps its segment open between reads, so the next
@@ -168,14 +178,37 @@ impl NodeStreams {
                     .await?
             }
             Route::Remote(client) => {
-                let options = options_for(info).with_since_ms(time_ms).with_count(1);
-                let mut reader = client.read_stream(&info.name, options).await?;
-                let first = reader.next_record().await.map_err(missing_as_deleted)?;
-                first.map_or(info.sequences.end, |record| record.sequence)
+                client.sequence_at_time_in(info, time_ms).await.map_err(missing_as_deleted)?
             }
         };
         // Clamp the result to the end in `info`. The stream may have grown since, on a leader even
         // by uncommitted records.
+        Ok(sequence.min(info.sequences.end))
+    }
+
+    /// Like [`sequence_at_time`](Self::sequence_at_time), but finds the first record whose
+    /// [stream time](Envelope::stream_time_ms) is at least `timestamp`.
+    ///
+    /// # Errors
+    /// As for [`read_records`](Self::read_records).
+    pub async fn sequence_at_timestamp(
+        &self,
+        info: &StreamInfo,
+        timestamp: u64,
+    ) -> Result<u64, ClientError> {
+        let node = self.log(info.log)?.node()?;
+        let sequence = match route(&node, Need::Stream(info)) {
+            Route::Local(copy) => {
+                look_up(copy, info, move |streams, name| {
+                    streams.sequence_at_timestamp(name, timestamp)
+                })
+                .await?
+            }
+            Route::Remote(client) => client
+                .sequence_at_timestamp_in(info, timestamp)
+                .await
+                .map_err(missing_as_deleted)?,
+        };
         Ok(sequence.min(info.sequences.end))
     }
 }
@@ -197,8 +230,13 @@ impl LogHandle {
             .unwrap_or_else(|| RecordCursor::of_stream(&info.name, info.id, from));
         let visit = move |read_state: &mut (T, ReadProgress), sequence, record: RecordRef<'_>| {
             let (state, progress) = read_state;
-            let bytes = record.bytes();
-            let record = RecordView { sequence, lsn: record.lsn, time_ms: record.time_ms, bytes };
+            let record = RecordView {
+                sequence,
+                lsn: record.lsn,
+                time_ms: record.time_ms,
+                bytes: record.bytes(),
+                envelope: record.envelope(),
+            };
             progress.advance_past(&record);
             match visit(state, record) {
                 ControlFlow::Continue(()) => Visit::Continue,
@@ -252,6 +290,7 @@ async fn read_remotely(
                 lsn: next.record.lsn,
                 time_ms: next.record.time_ms,
                 bytes: &next,
+                envelope: next.record.envelope(),
             };
             progress.advance_past(&record);
             if visit(record).is_break() {

@@ -21,7 +21,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamPlace};
+use cairnlog_engine::streams::{Envelope, ReplicaStreams, StreamAppend, StreamPlace};
 use cairnlog_engine::{Epoch, Lsn, LsnRange, RecordRef};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -73,6 +73,9 @@ pub struct Receipt {
 pub struct PartReceipt {
     /// The sequence numbers of the records of the part. Empty if it has none.
     pub sequences: Range<u64>,
+    /// The [stream time](Envelope::stream_time_ms) of the first record of the part. `None` if it has
+    /// no record, or if the time is not known.
+    pub first_stream_time_ms: Option<u64>,
     /// The end of the stream at the commit of the append.
     pub tail: Tail,
 }
@@ -86,8 +89,18 @@ pub struct Tail {
     /// The LSN of the last record. [`Lsn::NONE`] if the stream has no record, or if that is not
     /// known any more after a retry.
     pub last_lsn: Lsn,
-    /// The time of the last record, in milliseconds since 1970. `None` if it is not known.
+    /// When the last record was appended, in milliseconds since 1970. `None` if it is not known.
     pub time_ms: Option<u64>,
+    /// The [stream time](Envelope::stream_time_ms) of the last record. `None` if it is not known.
+    pub stream_time_ms: Option<u64>,
+}
+
+/// The result of a lookup.
+#[derive(Clone, Copy, Debug)]
+struct RecordTimes {
+    /// The time that [`TimeOf`] selects.
+    time_ms: u64,
+    stream_time_ms: u64,
 }
 
 /// Which timestamp a lookup extracts from a record.
@@ -100,11 +113,12 @@ enum TimeOf {
 }
 
 impl TimeOf {
-    fn extract(self, appended_ms: u64, record: &[u8]) -> Option<u64> {
-        match self {
-            TimeOf::Append => Some(appended_ms),
-            TimeOf::Creation => ReplicaStreams::created_ms(record),
-        }
+    fn extract(self, appended_ms: u64, envelope: Envelope<'_>, body: &[u8]) -> Option<RecordTimes> {
+        let time_ms = match self {
+            TimeOf::Append => appended_ms,
+            TimeOf::Creation => ReplicaStreams::created_ms(body)?,
+        };
+        Some(RecordTimes { time_ms, stream_time_ms: envelope.stream_time_ms(appended_ms) })
     }
 }
 
@@ -139,18 +153,15 @@ impl NodeStreams {
         }
 
         let mut parts = Vec::with_capacity(appended.places.len());
-        for part in &appended.places {
-            let tail_ms = if part.sequences.is_empty() {
-                Box::pin(lookup.time_of_last_record(part)).await
+        for (append, place) in appends.iter().zip(&appended.places) {
+            // Only a response with the time of the append has the stream times of its records.
+            let needs_lookup = place.sequences.is_empty()
+                || (appended.time_ms.is_none() && append.has_envelopes());
+            parts.push(if needs_lookup {
+                Box::pin(lookup.receipt_of(place)).await
             } else {
-                time_ms
-            };
-            let tail = Tail {
-                next_sequence: part.sequences.end,
-                last_lsn: part.last_lsn,
-                time_ms: tail_ms,
-            };
-            parts.push(PartReceipt { sequences: part.sequences.clone(), tail });
+                PartReceipt::of(place, time_ms)
+            });
         }
 
         // This is last, so that it does not use up the deadline before the lookups that every
@@ -172,7 +183,32 @@ impl NodeStreams {
     /// # Errors
     /// No node can read the record at the moment.
     pub async fn time_at(&self, log: u32, lsn: Lsn) -> Result<Option<u64>, ClientError> {
-        self.log(log)?.time_in_record(lsn, TimeOf::Append).await
+        let times = self.log(log)?.time_in_record(lsn, TimeOf::Append).await?;
+        Ok(times.map(|times| times.time_ms))
+    }
+
+    /// Like [`time_at`](Self::time_at), but returns the [stream time](Envelope::stream_time_ms) of
+    /// the record.
+    ///
+    /// # Errors
+    /// As for [`time_at`](Self::time_at).
+    pub async fn stream_time_at(&self, log: u32, lsn: Lsn) -> Result<Option<u64>, ClientError> {
+        let times = self.log(log)?.time_in_record(lsn, TimeOf::Append).await?;
+        Ok(times.map(|times| times.stream_time_ms))
+    }
+}
+
+impl PartReceipt {
+    /// The receipt of a part whose records were appended at `time_ms`.
+    fn of(place: &StreamPlace, time_ms: Option<u64>) -> PartReceipt {
+        let [first, last] = place.times.map(|time| time_ms.map(|time_ms| time.resolve(time_ms)));
+        let tail = Tail {
+            next_sequence: place.sequences.end,
+            last_lsn: place.last_lsn,
+            time_ms,
+            stream_time_ms: last,
+        };
+        PartReceipt { sequences: place.sequences.clone(), first_stream_time_ms: first, tail }
     }
 }
 
@@ -197,7 +233,23 @@ impl TimeLookup<'_> {
         // If the stream itself recognized the append as a retry, the response has no LSNs, but it
         // has the original sequence numbers. Use the last of those records.
         let part = self.appended.places.iter().find(|part| !part.sequences.is_empty())?;
-        self.time_of_last_record(part).await
+        Some(self.times_at(part.last_lsn).await?.time_ms)
+    }
+
+    /// Reads the times of the first and the last record of a part from the log.
+    async fn receipt_of(&self, place: &StreamPlace) -> PartReceipt {
+        let mut receipt = PartReceipt::of(place, None);
+        let last = self.times_at(place.last_lsn).await;
+        receipt.tail.time_ms = last.map(|times| times.time_ms);
+        receipt.tail.stream_time_ms = last.map(|times| times.stream_time_ms);
+        if !place.sequences.is_empty() {
+            // The records of a part have consecutive LSNs.
+            let later_records = place.sequences.end - place.sequences.start - 1;
+            let first_lsn = Lsn::new(place.last_lsn.get().saturating_sub(later_records));
+            let first = if later_records == 0 { last } else { self.times_at(first_lsn).await };
+            receipt.first_stream_time_ms = first.map(|times| times.stream_time_ms);
+        }
+        receipt
     }
 
     async fn time_in_first_record(&self, time_of: TimeOf) -> Option<u64> {
@@ -211,7 +263,7 @@ impl TimeLookup<'_> {
             }
             log.time_in_record(self.appended.lsns.start, time_of).await.ok()?
         };
-        timeout_at(self.deadline, lookup).await.ok()?
+        Some(timeout_at(self.deadline, lookup).await.ok()??.time_ms)
     }
 
     /// Waits for the local copy to catch up with the append, if the copy does not contain the
@@ -224,15 +276,12 @@ impl TimeLookup<'_> {
         }
     }
 
-    async fn time_of_last_record(&self, part: &StreamPlace) -> Option<u64> {
-        if part.last_lsn == Lsn::NONE || Instant::now() >= self.deadline {
+    async fn times_at(&self, lsn: Lsn) -> Option<RecordTimes> {
+        if lsn == Lsn::NONE || Instant::now() >= self.deadline {
             return None;
         }
-        let lookup = self.streams.time_at(self.appended.log, part.last_lsn);
-        match timeout_at(self.deadline, lookup).await {
-            Ok(Ok(time_ms)) => time_ms,
-            Ok(Err(_)) | Err(_) => None,
-        }
+        let log = self.streams.log(self.appended.log).ok()?;
+        timeout_at(self.deadline, log.time_in_record(lsn, TimeOf::Append)).await.ok()?.ok()?
     }
 }
 
@@ -260,7 +309,11 @@ impl LogHandle {
         true
     }
 
-    async fn time_in_record(&self, lsn: Lsn, time_of: TimeOf) -> Result<Option<u64>, ClientError> {
+    async fn time_in_record(
+        &self,
+        lsn: Lsn,
+        time_of: TimeOf,
+    ) -> Result<Option<RecordTimes>, ClientError> {
         match self.read_time(lsn, time_of).await {
             // Retention or a repair has removed the record.
             Err(ClientError::Final(_)) => Ok(None),
@@ -268,14 +321,18 @@ impl LogHandle {
         }
     }
 
-    async fn read_time(&self, lsn: Lsn, time_of: TimeOf) -> Result<Option<u64>, ClientError> {
+    async fn read_time(
+        &self,
+        lsn: Lsn,
+        time_of: TimeOf,
+    ) -> Result<Option<RecordTimes>, ClientError> {
         // A node that stops still completes the receipts of its appends.
         let node = self.node_even_if_stopping()?;
         let _permit = request_permit(&node)?;
         match route(&node, Need::Record(lsn)) {
             Route::Local(log) => {
-                let visit = move |time_ms: &mut Option<u64>, _, record: RecordRef<'_>| {
-                    *time_ms = time_of.extract(record.time_ms, record.bytes());
+                let visit = move |times: &mut Option<RecordTimes>, _, record: RecordRef<'_>| {
+                    *times = time_of.extract(record.time_ms, record.envelope(), record.bytes());
                     Visit::Stop
                 };
                 let _read_permit = self.read_permits.acquire().await;
@@ -286,7 +343,9 @@ impl LogHandle {
                 let options =
                     ReadOptions::default().with_from(lsn).with_count(1).with_min_lsn(lsn.next());
                 let record = client.read(options).await?.next_record().await?;
-                Ok(record.and_then(|record| time_of.extract(record.time_ms, record.bytes())))
+                Ok(record.and_then(|record| {
+                    time_of.extract(record.time_ms, record.envelope(), record.bytes())
+                }))
             }
         }
     }

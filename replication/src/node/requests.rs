@@ -14,8 +14,10 @@ use cairnlog_engine::Epoch;
 use cairnlog_engine::streams::{ReplicaStreams, StreamUse};
 
 use super::error::RequestError;
+use super::read::cursor::check_id;
 use super::{Log, failure};
 use crate::wire::claims::{ClaimRequest, HeldClaim};
+use crate::wire::envelopes::TimestampRequest;
 use crate::wire::request::{Outcome, Reason, Response};
 use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
 
@@ -91,6 +93,26 @@ impl Log {
             }
         };
         Ok(Response::Json(text))
+    }
+
+    /// Serves a search by stream time. Fails unless this node is the leader.
+    pub(crate) async fn respond_about_timestamps(
+        self: &Arc<Self>,
+        request: TimestampRequest,
+    ) -> Result<Response, RequestError> {
+        let TimestampRequest::SequenceAtTimestamp { stream, id, timestamp } = request;
+        // This fails if the stream does not exist, and waits until its records are committed.
+        self.describe_stream(&stream, StreamUse::Look).await?;
+        let search = self.with_streams(move |streams| {
+            let sequence = streams.sequence_at_timestamp(&stream, timestamp);
+            check_id(streams, &stream, id)?;
+            sequence
+        });
+        match search.await {
+            Ok(sequence) => Ok(Response::Json(json(&sequence))),
+            Err(RequestError::Refused(error)) => Err(self.committed_refusal(error).await),
+            Err(error) => Err(error),
+        }
     }
 
     /// Grants a claim without its records. The client reads the records itself, from any node.

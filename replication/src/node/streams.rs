@@ -14,11 +14,14 @@
 //!      that supports streams. See `Log::enable_streams`.
 //!  NODESTREAMS-2. A log creates a stream, or reports it as missing, only if no older log has it.
 //!      See `Log::redirect_to_other_log`.
+//!  NODESTREAMS-3. The log reaches the format level of envelopes only when every other node has
+//!      reported a version that supports them. See `Log::fulfill`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairnlog_engine::Epoch;
+use cairnlog_engine::internals::Prerequisite;
 use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError};
 
 use super::error::RequestError;
@@ -28,6 +31,7 @@ use crate::admission::{Append, Content, Rejection};
 use crate::driver::node_status::list_of;
 use crate::protocol::node_id::NodeId;
 use crate::transport::STREAMS_VERSION;
+use crate::wire::envelopes::ENVELOPES_VERSION;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, Response, Visibility};
 
 /// An upper bound for the memory that the append of a list of logs needs.
@@ -94,13 +98,27 @@ impl Log {
         });
         let mut prepared: Vec<StreamAppend<'a>> = Vec::with_capacity(appends.len());
         for (copy, append) in copies.await?.into_iter().zip(appends) {
-            let mut part: StreamAppend<'a> = copy;
-            for record in append.record_bytes() {
-                part = part.record(*record);
-            }
-            prepared.push(part);
+            let part: StreamAppend<'a> = copy;
+            prepared.push(part.with_records_of(append));
         }
         Ok(prepared)
+    }
+
+    /// Does what the table of streams needs before it can accept an append.
+    pub(super) async fn fulfill(
+        self: &Arc<Self>,
+        prerequisite: Prerequisite,
+    ) -> Result<(), Failure> {
+        if let Prerequisite::Level(_) = prerequisite {
+            // A witness counts too: it serves clients, and would return records without envelopes.
+            let feature = "keys, headers, timestamps, commands or stream options";
+            self.require_version(ENVELOPES_VERSION, None, feature)?;
+        }
+        self.with_streams(move |streams| streams.fulfill(prerequisite)).await?;
+        if let Prerequisite::Level(_) = prerequisite {
+            self.site.peers.require_min_version(ENVELOPES_VERSION);
+        }
+        Ok(())
     }
 
     /// Separates the refusals of streams from the failures of this node.

@@ -238,13 +238,12 @@ async fn submit_group(
 }
 
 fn parse_part(part: &StreamPart) -> Result<StreamAppend<'_>, Failure> {
-    let append = StreamAppend::described(&part.description)
-        .map_err(|text| failure(Outcome::Final, Reason::Invalid, text))?;
+    let append = part.parse().map_err(|text| failure(Outcome::Final, Reason::Invalid, text))?;
     if append.sets_logs() {
         let text = "an append cannot change the list of logs: use `log add` or `log set`";
         return Err(failure(Outcome::Final, Reason::Invalid, text));
     }
-    Ok(append.records(&part.records))
+    Ok(append)
 }
 
 /// Sends the responses of a lane in order. Responses that are ready at the same time are sent in

@@ -28,6 +28,7 @@ use crate::node::read::visibility::{StallDetector, out_of_range};
 use crate::node::requests::json;
 use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
+use crate::wire::envelopes::RecordForm;
 use crate::wire::request::{Failure, Outcome, Reason, Response, Visibility};
 use crate::wire::request_codec::RecordsFrame;
 use crate::wire::streams::{StreamRead, StreamReadBegins, StreamStart};
@@ -46,6 +47,7 @@ pub(super) struct ReadRequest {
     pub(super) min_lsn: Option<Lsn>,
     pub(super) visibility: Visibility,
     pub(super) follows: bool,
+    pub(super) form: RecordForm,
 }
 
 /// Why a read ends early.
@@ -145,7 +147,7 @@ pub(super) async fn read(
         }
 
         let cursor = RecordCursor::of_log(start..end);
-        match send_records(log, client, cursor, &mut records_left, sender).await {
+        match send_records(log, client, cursor, wanted.form, &mut records_left, sender).await {
             Ok((cursor, _)) if cursor.next_lsn() > Some(start) => next = cursor.next_lsn(),
             Ok(_) => {
                 let text = "the log was truncated during the read";
@@ -170,6 +172,7 @@ pub(super) async fn read_stream(
     log: &Arc<Log>,
     client: &Client,
     wanted: StreamRead,
+    form: RecordForm,
     sender: &mut LaneSender,
 ) -> Result<Lsn, ReadError> {
     let follows = wanted.follows;
@@ -212,7 +215,7 @@ pub(super) async fn read_stream(
 
         let records_left_before = records_left;
         let (cursor, read_end) =
-            match send_records(log, client, cursor, &mut records_left, sender).await {
+            match send_records(log, client, cursor, form, &mut records_left, sender).await {
                 Err(ReadError::Stopped(RequestError::Refused(error))) => {
                     return Err(log.committed_refusal(error).await.into());
                 }
@@ -295,11 +298,12 @@ async fn send_records(
     log: &Arc<Log>,
     client: &Client,
     cursor: RecordCursor,
+    form: RecordForm,
     records_left: &mut u64,
     sender: &mut LaneSender,
 ) -> Result<(RecordCursor, ReadEnd), ReadError> {
     let mut budget = until_disconnect(sender, client.response_budget()).await?;
-    let mut read = read_response(log, client, cursor, *records_left, &budget).await?;
+    let mut read = read_response(log, client, cursor, form, *records_left, &budget).await?;
     loop {
         let ReadStep { mut cursor, state: content, end: read_end } = read;
         let frame = match content {
@@ -310,7 +314,7 @@ async fn send_records(
                 drop(budget);
                 budget =
                     until_disconnect(sender, client.long_response_budget(record_bytes)).await?;
-                read = read_response(log, client, cursor, *records_left, &budget).await?;
+                read = read_response(log, client, cursor, form, *records_left, &budget).await?;
                 continue;
             }
             Content::Records(frame) => frame,
@@ -331,7 +335,7 @@ async fn send_records(
             return Ok((cursor, read_end));
         }
 
-        let reading = read_response(log, client, cursor, *records_left, &budget);
+        let reading = read_response(log, client, cursor, form, *records_left, &budget);
         let (sent, next) = tokio::join!(sending, reading);
         sent?;
         read = next?;
@@ -368,6 +372,7 @@ async fn read_response(
     log: &Arc<Log>,
     client: &Client,
     cursor: RecordCursor,
+    form: RecordForm,
     count_max: u64,
     budget: &ResponseBudget,
 ) -> Result<ReadStep<Content>, RequestError> {
@@ -380,9 +385,11 @@ async fn read_response(
         // Capture the permit in this closure, so that it is held until the disk read ends, even if
         // the client disconnects.
         let _read_budget = &read_budget;
+        let prefix = form.prefix(record.envelope().encoded());
+        let record_bytes = prefix.len() + record.len();
         if matches!(content, Content::Empty) {
-            if RECORD_OVERHEAD_BYTES + record.len() > bytes_max {
-                *content = Content::TooLong { record_bytes: record.len() };
+            if RECORD_OVERHEAD_BYTES + record_bytes > bytes_max {
+                *content = Content::TooLong { record_bytes };
                 return Visit::Decline;
             }
             // Allocate an eighth more, because the last record usually overshoots the target.
@@ -391,10 +398,10 @@ async fn read_response(
         }
 
         let Content::Records(frame) = content else { return Visit::Decline };
-        if frame.bytes() + RECORD_OVERHEAD_BYTES + record.len() > bytes_max {
+        if frame.bytes() + RECORD_OVERHEAD_BYTES + record_bytes > bytes_max {
             return Visit::Decline;
         }
-        frame.push(record.lsn, record.epoch, record.time_ms, record.bytes());
+        frame.push_prefixed(record.lsn, record.epoch, record.time_ms, prefix, record.bytes());
         let is_full = frame.count() >= records_max || frame.bytes() >= target_bytes;
         if is_full { Visit::Stop } else { Visit::Continue }
     };

@@ -26,6 +26,7 @@ use crate::transport::{
     Accepted, ClientConnection, Lane, LaneReceiver, LaneSender, TransportError,
 };
 use crate::wire::claims::ClaimRequest;
+use crate::wire::envelopes::{RecordForm, TimestampRequest};
 use crate::wire::prefix::PrefixRequest;
 use crate::wire::request::{Failure, Outcome, Reason, Request, Response};
 use crate::wire::request_codec::{decode_request, encode_response};
@@ -205,6 +206,7 @@ async fn serve_lane(
         }
     };
     let format = take_response_format(&mut frame);
+    let form = RecordForm::take_from(&mut frame);
     let request = decode_request(&frame).map_err(TransportError::Frame)?;
     drop(frame);
 
@@ -220,13 +222,14 @@ async fn serve_lane(
             return appending::serve(log, client, request, budget, format, sender, receiver).await;
         }
         Request::Read { from, to, count, min_lsn, visibility, follows } => {
-            let wanted = reading::ReadRequest { from, to, count, min_lsn, visibility, follows };
+            let wanted =
+                reading::ReadRequest { from, to, count, min_lsn, visibility, follows, form };
             drop(budget);
             reading::response(reading::read(log, client, wanted, &mut sender).await)?
         }
         Request::Streams(request) => {
             drop(budget);
-            serve_json_request(process, log, client, &request, &mut sender).await?
+            serve_json_request(process, log, client, &request, form, &mut sender).await?
         }
         Request::Copy(part) => return copying::serve(log, client, part, &mut sender).await,
         Request::WatchLeader => return watch_leader(log, &mut sender).await,
@@ -268,13 +271,14 @@ fn status(process: &Process) -> Response {
     Response::Json(process.status().to_json().to_string())
 }
 
-/// Serves a [`Request::Streams`], whose JSON is one of three types. Returns the last response,
+/// Serves a [`Request::Streams`], whose JSON is one of four types. Returns the last response,
 /// which the caller sends.
 async fn serve_json_request(
     process: &Arc<Process>,
     log: &Arc<Log>,
     client: &Client,
     request: &str,
+    form: RecordForm,
     sender: &mut LaneSender,
 ) -> Result<Response, TransportError> {
     if let Ok(PrefixRequest::ScanPrefix(scan)) = serde_json::from_str(request) {
@@ -285,12 +289,19 @@ async fn serve_json_request(
     // If the JSON matches none of the types, report the parse error for `StreamRequest`, the most
     // common type.
     let error = match serde_json::from_str::<StreamRequest>(request) {
-        Ok(request) => return serve_stream_request(process, log, client, request, sender).await,
+        Ok(request) => {
+            return serve_stream_request(process, log, client, request, form, sender).await;
+        }
         Err(error) => error,
     };
 
     if let Ok(request) = serde_json::from_str::<ClaimRequest>(request) {
         let result = until_disconnect(sender, log.respond_about_claims(request)).await?;
+        return Ok(result.unwrap_or_else(Response::from));
+    }
+
+    if let Ok(request) = serde_json::from_str::<TimestampRequest>(request) {
+        let result = until_disconnect(sender, log.respond_about_timestamps(request)).await?;
         return Ok(result.unwrap_or_else(Response::from));
     }
 
@@ -303,11 +314,12 @@ async fn serve_stream_request(
     log: &Arc<Log>,
     client: &Client,
     request: StreamRequest,
+    form: RecordForm,
     sender: &mut LaneSender,
 ) -> Result<Response, TransportError> {
     match request {
         StreamRequest::Read(read) => {
-            reading::response(reading::read_stream(log, client, read, sender).await)
+            reading::response(reading::read_stream(log, client, read, form, sender).await)
         }
         StreamRequest::WatchCommits => {
             report_commits(log, sender).await?;

@@ -57,6 +57,18 @@ pub(super) fn finish(mut frame: Vec<u8>) -> Vec<u8> {
     frame
 }
 
+/// Gives a frame another kind, if it has `old_kind`. Returns whether it had. `frame` excludes the
+/// length prefix.
+pub(super) fn replace_kind(frame: &mut [u8], old_kind: u32, new_kind: u32) -> bool {
+    match frame.first_chunk_mut() {
+        Some(kind) if *kind == old_kind.to_le_bytes() => {
+            *kind = new_kind.to_le_bytes();
+            true
+        }
+        _ => false,
+    }
+}
+
 /// Decodes a message. `frame` excludes the length prefix.
 ///
 /// # Errors

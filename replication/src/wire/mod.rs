@@ -7,6 +7,7 @@
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only a node encodes responses"))]
 
 pub(crate) mod claims;
+pub(crate) mod envelopes;
 pub mod frame;
 pub(crate) mod prefix;
 pub mod request;

@@ -18,7 +18,9 @@
 use bytes::Bytes;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::streams::StreamAppend;
 
+use super::envelopes::RecordForm;
 use super::frame::{Fault, LENGTH_BYTES, begin, finish};
 use super::request::{Ack, RECORDS_MAX, Request, Response, Sequence};
 use super::streams::StreamPart;
@@ -102,11 +104,21 @@ pub(crate) struct StreamFrames {
     /// A [`Request::AppendToStreams`] with one part and no records. It ends with the record count.
     header: Vec<u8>,
     sequence_offset: usize,
+    form: RecordForm,
 }
 
 impl StreamFrames {
-    /// `description` is that of the only [`StreamPart`].
-    pub(crate) fn new(ack: Ack, sequence: Option<Sequence>, description: String) -> StreamFrames {
+    /// Frames for appends to `stream` whose records have this form.
+    pub(crate) fn new(
+        ack: Ack,
+        sequence: Option<Sequence>,
+        stream: &str,
+        form: RecordForm,
+    ) -> StreamFrames {
+        let description = match form {
+            RecordForm::Body => StreamAppend::to(stream).description(),
+            RecordForm::Whole => StreamAppend::to(stream).expecting_envelopes().description(),
+        };
         // A request without a sequence and without parts ends with the count of its parts, at the
         // offset that a sequence would have.
         let bare = begin(&Request::AppendToStreams { ack, sequence: None, parts: Vec::new() }, 0);
@@ -114,6 +126,7 @@ impl StreamFrames {
         StreamFrames {
             header: begin(&Request::AppendToStreams { ack, sequence, parts }, 0),
             sequence_offset: bare.len() - COUNT_BYTES,
+            form,
         }
     }
 
@@ -122,11 +135,16 @@ impl StreamFrames {
         self.sequence_offset
     }
 
-    /// The length of the frame for these records, with the length prefix.
-    pub(crate) fn frame_bytes<R: AsRef<[u8]>>(&self, records: &[R]) -> usize {
+    /// The length of the frame for these records, with the length prefix. `records` yields the
+    /// encoded envelope and the body of each.
+    pub(crate) fn frame_bytes<'a>(
+        &self,
+        records: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+    ) -> usize {
         records
-            .iter()
-            .map(|record| RECORD_HEADER_BYTES + record.as_ref().len())
+            .map(|(envelope, body)| {
+                RECORD_HEADER_BYTES + self.form.prefix(envelope).len() + body.len()
+            })
             .fold(self.header.len(), usize::saturating_add)
     }
 
@@ -138,10 +156,13 @@ impl StreamFrames {
     }
 
     /// Starts a frame with these records. It needs [`StreamFrames::finish`] before it is sent.
-    pub(crate) fn encode<R: AsRef<[u8]>>(&self, records: &[R]) -> Vec<u8> {
-        let mut frame = self.begin(self.frame_bytes(records) - self.header.len());
-        for record in records {
-            Checked::put_slice(record.as_ref(), &mut frame);
+    pub(crate) fn encode<'a>(
+        &self,
+        records: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
+    ) -> Vec<u8> {
+        let mut frame = self.begin(self.frame_bytes(records.clone()) - self.header.len());
+        for (envelope, body) in records {
+            Checked::put_joined(self.form.prefix(envelope), body, &mut frame);
         }
         frame
     }
@@ -216,9 +237,22 @@ impl RecordsFrame {
 
     /// Adds a record.
     pub fn push(&mut self, lsn: Lsn, epoch: Epoch, time_ms: u64, data: &[u8]) {
-        self.frame.reserve_exact(RECORD_METADATA_BYTES + RECORD_HEADER_BYTES + data.len());
+        self.push_prefixed(lsn, epoch, time_ms, &[], data);
+    }
+
+    /// Adds a record whose bytes are `prefix` and then `body`.
+    pub(crate) fn push_prefixed(
+        &mut self,
+        lsn: Lsn,
+        epoch: Epoch,
+        time_ms: u64,
+        prefix: &[u8],
+        body: &[u8],
+    ) {
+        let bytes = RECORD_METADATA_BYTES + RECORD_HEADER_BYTES + prefix.len() + body.len();
+        self.frame.reserve_exact(bytes);
         put(&(lsn, epoch, time_ms), &mut self.frame);
-        Checked::put_slice(data, &mut self.frame);
+        Checked::put_joined(prefix, body, &mut self.frame);
         self.count += 1;
     }
 

@@ -12,6 +12,7 @@ use cairnlog_engine::internals::StreamUse;
 use cairnlog_engine::streams::{StreamAppend, StreamError};
 use serde::{Deserialize, Serialize};
 
+use super::envelopes::RecordForm;
 use super::request::{JSON_BYTES_MAX, RECORDS_MAX};
 use crate::layout::{Checked, Text, UpTo, layout};
 use crate::setters::setters;
@@ -28,6 +29,40 @@ layout! {
         /// The records.
         pub records: Vec<Vec<u8>> as UpTo<RECORDS_MAX, Checked>,
     }
+}
+
+impl StreamPart {
+    pub(crate) fn of(append: &StreamAppend<'_>) -> StreamPart {
+        let form = form_of(append);
+        let bodies = append.record_bytes().iter().enumerate();
+        let records =
+            bodies.map(|(index, body)| [form.prefix(append.envelope_bytes(index)), body].concat());
+        StreamPart { description: append.description(), records: records.collect() }
+    }
+
+    /// The append that this part describes. The leader validates its envelopes later.
+    ///
+    /// # Errors
+    /// A message, if the description or the length of an envelope is invalid.
+    #[cfg(feature = "server")]
+    pub(crate) fn parse(&self) -> Result<StreamAppend<'_>, String> {
+        let mut append = StreamAppend::described(&self.description)?;
+        let form = form_of(&append);
+        if form == RecordForm::Body {
+            return Ok(append.records(&self.records));
+        }
+        for (index, record) in self.records.iter().enumerate() {
+            let (envelope, body) = form
+                .split(record)
+                .map_err(|error| format!("cannot append record {index} of the request: {error}"))?;
+            append = append.with_envelope(envelope.into(), body);
+        }
+        Ok(append)
+    }
+}
+
+fn form_of(append: &StreamAppend<'_>) -> RecordForm {
+    if append.has_envelopes() { RecordForm::Whole } else { RecordForm::Body }
 }
 
 /// A request about streams, or about the logs that have them. All but `Claim` are idempotent.

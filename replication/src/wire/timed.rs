@@ -10,11 +10,12 @@
 use std::ops::Range;
 
 use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::internals::StreamTime;
 use cairnlog_engine::streams::StreamPlace;
 use cairnlog_engine::{Lsn, LsnRange};
 use serde::{Deserialize, Serialize};
 
-use super::frame::LENGTH_BYTES;
+use super::frame::{LENGTH_BYTES, replace_kind};
 use super::request::{Ack, Response};
 use crate::protocol::node_id::NodeId;
 
@@ -53,16 +54,6 @@ pub(crate) fn take_response_format(frame: &mut [u8]) -> ResponseFormat {
     if convert_to_plain(frame) { ResponseFormat::Timed } else { ResponseFormat::Plain }
 }
 
-fn replace_kind(frame: &mut [u8], old_kind: u32, new_kind: u32) -> bool {
-    match frame.first_chunk_mut() {
-        Some(kind) if *kind == old_kind.to_le_bytes() => {
-            *kind = new_kind.to_le_bytes();
-            true
-        }
-        _ => false,
-    }
-}
-
 /// The fields of `Response::AppendedToStreams`, and the time of the records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TimedAppended {
@@ -82,6 +73,13 @@ struct TimedPart {
     sequences: Range<u64>,
     last_lsn: Lsn,
     request: Option<u64>,
+    /// The stream times of the first and the last record.
+    #[serde(default, skip_serializing_if = "are_arrival_times")]
+    times: [StreamTime; 2],
+}
+
+fn are_arrival_times(times: &[StreamTime; 2]) -> bool {
+    *times == [StreamTime::ARRIVAL; 2]
 }
 
 /// The names of the ack levels in JSON.
@@ -105,6 +103,7 @@ impl TimedAppended {
             sequences: place.sequences,
             last_lsn: place.last_lsn,
             request: place.request,
+            times: place.times,
         });
         let timed = TimedAppended {
             lsns,
@@ -117,12 +116,13 @@ impl TimedAppended {
         Response::Json(serde_json::to_string(&timed).expect("plain data serializes"))
     }
 
-    /// The response that the plain request would have got.
+    /// The response that the plain request would have got, with the stream times in its places.
     pub(crate) fn into_plain(self) -> Response {
-        let places = self
-            .parts
-            .into_iter()
-            .map(|part| StreamPlace::new(part.sequences, part.last_lsn, part.request));
+        let places = self.parts.into_iter().map(|part| {
+            let mut place = StreamPlace::new(part.sequences, part.last_lsn, part.request);
+            place.times = part.times;
+            place
+        });
         Response::AppendedToStreams {
             lsns: self.lsns,
             epoch: Epoch::new(self.epoch),

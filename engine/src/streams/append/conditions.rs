@@ -16,8 +16,10 @@ use serde::de::IgnoredAny;
 use super::{BranchPoint, StreamAppend};
 use crate::Lsn;
 use crate::format::consumer::NAME_BYTES_MAX;
+use crate::format::envelope::Envelope;
 use crate::streams::error::StreamError;
 use crate::streams::operation::Branch;
+use crate::streams::options::StreamOptions;
 use crate::streams::settings::{StreamSettings, UNKNOWN_TYPE};
 use crate::streams::table::{Stream, StreamTable};
 
@@ -51,6 +53,39 @@ impl Target<'_> {
             Target::Existing(stream) => stream.last_lsn,
             Target::New { branch: Some(branch), .. } => branch.last_lsn,
             Target::New { branch: None, .. } => Lsn::NONE,
+        }
+    }
+
+    /// The options before the append.
+    pub(super) fn options(&self) -> &StreamOptions {
+        match self {
+            Target::Existing(stream) => stream.options(),
+            Target::New { .. } => StreamOptions::defaults(),
+        }
+    }
+
+    /// Whether the records that the stream has or inherits may have stream times in the future.
+    pub(super) fn was_uncapped(&self, table: &StreamTable) -> bool {
+        match self {
+            Target::Existing(stream) => stream.was_uncapped(),
+            Target::New { branch: Some(branch), .. } => {
+                table.find_by_id(branch.source_id).is_some_and(Stream::was_uncapped)
+            }
+            Target::New { branch: None, .. } => false,
+        }
+    }
+
+    /// The LSN of the newest record, unless the stream has no record now.
+    pub(super) fn last_kept_lsn(&self) -> Option<Lsn> {
+        let is_empty = matches!(self, Target::Existing(stream) if stream.sequences().is_empty());
+        Some(self.last_lsn()).filter(|lsn| !is_empty && *lsn != Lsn::NONE)
+    }
+
+    /// Empty if the stream has none.
+    fn fencing_token(&self) -> &str {
+        match self {
+            Target::Existing(stream) => stream.fencing_token(),
+            Target::New { .. } => "",
         }
     }
 
@@ -105,8 +140,8 @@ pub(super) fn check_claim(
     Ok(())
 }
 
-/// Checks, in this order, that the stream is open, and that the part's content type, mark and
-/// expected sequence number are acceptable.
+/// Checks, in this order, that the stream is open, and that the part's content type, mark,
+/// fencing token and expected sequence number are acceptable.
 pub(super) fn check_conditions(
     table: &StreamTable,
     name: &str,
@@ -136,6 +171,11 @@ pub(super) fn check_conditions(
         });
     }
 
+    if part.fencing_token.as_deref().is_some_and(|token| token != target.fencing_token()) {
+        let token = target.fencing_token().to_owned();
+        return Err(StreamError::FencingToken { name: name.to_owned(), token });
+    }
+
     let next_sequence = target.next_sequence();
     if let Some(expected) = part.expected
         && expected != next_sequence
@@ -155,7 +195,10 @@ fn check_content_type(
         // A caller that declares a content type has validated the records itself. No type was
         // declared, so validate the records here.
         if settings.is_some_and(StreamSettings::is_json) {
-            check_json(name, &part.records)?;
+            // Tombstones and commands have no body.
+            let has_body = |index| !Envelope::of_valid(part.envelope_bytes(index)).has_null_body();
+            let records = part.records.iter().copied().enumerate();
+            check_json(name, records.filter(|(index, _)| has_body(*index)))?;
         }
         return Ok(());
     };
@@ -169,13 +212,13 @@ fn check_content_type(
     Ok(())
 }
 
-/// Checks that each record is one JSON value.
-pub(in crate::streams) fn check_json<R: AsRef<[u8]>>(
+/// Checks that each record is one JSON value. `records` yields the index and the body of each.
+pub(in crate::streams) fn check_json<'a>(
     name: &str,
-    records: &[R],
+    records: impl Iterator<Item = (usize, &'a [u8])>,
 ) -> Result<(), StreamError> {
-    for (index, record) in records.iter().enumerate() {
-        if let Err(error) = serde_json::from_slice::<IgnoredAny>(record.as_ref()) {
+    for (index, record) in records {
+        if let Err(error) = serde_json::from_slice::<IgnoredAny>(record) {
             return Err(StreamError::NotJson {
                 name: name.to_owned(),
                 record: index,

@@ -12,8 +12,10 @@
 use super::{Change, StreamAppend, StreamPlace};
 use crate::error::ReadError;
 use crate::format::batch::ProducerRun;
+use crate::format::envelope::{Envelope, StreamTime};
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::Records;
+use crate::streams::batch::places_in;
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
 use crate::streams::replica_streams::ReplicaStreams;
@@ -99,6 +101,12 @@ impl ReplicaStreams {
         // An append of a single record has no run of its own.
         let append_records = run_covering(&append_runs, index).map_or(1, |run| run.record_count);
 
+        let places = places_in(&header, &batch)?;
+        let time_at = |index: u32| match places.get(index as usize) {
+            Some(place) => Envelope::of_valid(&batch[place.envelope()]).stream_time(),
+            None => StreamTime::ARRIVAL,
+        };
+
         let mut positions = Vec::new();
         for &count in record_counts {
             if count == 0 {
@@ -116,7 +124,10 @@ impl ReplicaStreams {
             // Records that belong to no stream are numbered by their LSNs.
             let first = sequence_in_batch(&content_runs, index).unwrap_or(first_lsn.get());
             let last_lsn = first_lsn.plus(u64::from(count) - 1);
-            positions.push(StreamPlace::new(first..first + u64::from(count), last_lsn, None));
+            positions.push(StreamPlace {
+                times: [time_at(index), time_at(index.saturating_add(count - 1))],
+                ..StreamPlace::new(first..first + u64::from(count), last_lsn, None)
+            });
             index += count;
         }
         Ok((lsn..lsn.plus(append_records.into()), positions))

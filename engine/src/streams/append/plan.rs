@@ -16,18 +16,23 @@
 use std::borrow::Cow;
 
 use super::StreamPlace;
+use super::stamping::Stamped;
 use crate::Lsn;
 use crate::format::batch::ProducerRun;
 use crate::format::bytes::to_u32;
+use crate::format::envelope::StreamTime;
 use crate::format::stream_runs::{StreamRun, run_for_new_stream};
+use crate::format::version::LEVEL_ENVELOPES;
+use crate::streams::last_times::LastTimes;
 use crate::streams::operation::Operation;
 use crate::streams::table::StreamTable;
+use crate::wal::payload::{Payload, WholeRecord};
 
 /// A validated append, ready to be passed to the log.
 #[derive(Default)]
 pub(in crate::streams) struct Plan<'a> {
     /// The caller's records and the encoded operations, in the order of the log.
-    records: Vec<Cow<'a, [u8]>>,
+    records: Vec<WholeRecord<'a>>,
     /// The runs that tell readers of the batch which stream each record belongs to.
     runs: Vec<ProducerRun>,
     /// For each part of the append, the position of its records.
@@ -36,6 +41,19 @@ pub(in crate::streams) struct Plan<'a> {
     steps: Vec<Step<'a>>,
     /// True if the append is a duplicate or changes nothing, so that nothing is written.
     is_noop: bool,
+    /// The format level that the records need, if it is above that of streams.
+    level: u8,
+    /// The stream times that the next appends to the same streams need.
+    last_times: Vec<LastTime>,
+}
+
+/// The stream time of the last record of a part.
+struct LastTime {
+    /// An index into [`Plan::positions`].
+    part: usize,
+    /// The newest record of the stream before the append.
+    previous_lsn: Lsn,
+    time: StreamTime,
 }
 
 /// The effect of consecutive records on the table.
@@ -89,8 +107,18 @@ impl<'a> Plan<'a> {
         self.is_noop
     }
 
-    pub(in crate::streams) fn records(&self) -> &[Cow<'a, [u8]>] {
+    pub(in crate::streams) fn records(&self) -> &[WholeRecord<'a>] {
         &self.records
+    }
+
+    /// The format level that the log must have for this append, or 0 for any log with streams.
+    pub(super) fn level(&self) -> u8 {
+        self.level
+    }
+
+    /// Notes that the append uses a feature of the level for envelopes.
+    pub(super) fn require_envelopes(&mut self) {
+        self.level = self.level.max(LEVEL_ENVELOPES);
     }
 
     pub(super) fn runs(&self) -> &[ProducerRun] {
@@ -110,7 +138,10 @@ impl<'a> Plan<'a> {
     /// Adds the record for an operation, and returns the index of that record.
     pub(super) fn push_operation(&mut self, operation: Operation) -> u32 {
         let first_record = self.record_count();
-        self.records.push(Cow::Owned(operation.encode()));
+        if matches!(operation, Operation::Fence { .. } | Operation::Configure { .. }) {
+            self.require_envelopes();
+        }
+        self.records.push(WholeRecord::plain(operation.encode()));
         self.runs.push(StreamRun::Operations.over(first_record, 1));
         self.steps.push(Step { first_record, effect: Effect::Operation(operation) });
         first_record
@@ -124,10 +155,13 @@ impl<'a> Plan<'a> {
         stream_ref: StreamRef,
         position: StreamPlace,
         records: &[&'a [u8]],
+        stamped: Stamped<'a>,
     ) {
         let part = self.positions.len();
         let first_sequence = position.sequences.start;
-        self.positions.push(position);
+        let previous_lsn = position.last_lsn;
+        self.positions
+            .push(StreamPlace { times: [stamped.first_time, stamped.last_time], ..position });
         if records.is_empty() {
             return;
         }
@@ -136,7 +170,18 @@ impl<'a> Plan<'a> {
         let count = to_u32(records.len());
         let effect = Effect::StreamRecords { part, stream, first_sequence, count };
         self.steps.push(Step { first_record, effect });
-        self.records.extend(records.iter().copied().map(Cow::Borrowed));
+        if stamped.must_remember {
+            self.last_times.push(LastTime { part, previous_lsn, time: stamped.last_time });
+        }
+        if stamped.envelopes.iter().any(|envelope| !envelope.is_empty()) {
+            self.require_envelopes();
+        }
+        let mut envelopes = stamped.envelopes.into_iter();
+        self.records.extend(records.iter().map(|body| WholeRecord {
+            envelope: envelopes.next().unwrap_or(Cow::Borrowed(&[])),
+            body: Cow::Borrowed(body),
+            batch_ms_min: stamped.batch_ms_min,
+        }));
         self.runs.push(match stream_ref {
             StreamRef::Existing { id } => {
                 StreamRun::Records { stream_id: id, first_sequence }.over(first_record, count)
@@ -153,7 +198,7 @@ impl<'a> Plan<'a> {
         self.steps.push(Step { first_record: self.record_count(), effect });
         // The numbers of these records are their LSNs, which `apply` fills in.
         self.positions.push(StreamPlace::default());
-        self.records.extend(records.iter().copied().map(Cow::Borrowed));
+        self.records.extend(records.iter().copied().map(WholeRecord::plain));
     }
 
     /// Completes the plan after its last part.
@@ -178,7 +223,7 @@ impl<'a> Plan<'a> {
 
                     let slot = table.find_slot(stream).expect("the stream was found or created");
                     let records = &self.records[step.first_record as usize..][..*count as usize];
-                    let lengths = records.iter().map(|record| record.len());
+                    let lengths = records.iter().map(Payload::length);
                     table.apply_records(slot, lsn, *first_sequence, lengths);
                 }
                 Effect::LogRecords { part, count } => {
@@ -187,6 +232,14 @@ impl<'a> Plan<'a> {
             }
         }
         table.advance(first_lsn.plus(self.records.len() as u64));
+    }
+
+    /// Updates the leader's cache of stream times, after [`Plan::apply`].
+    pub(super) fn remember_times(&self, cache: &mut LastTimes, durable_lsn: impl Fn() -> Lsn) {
+        for last in &self.last_times {
+            cache.remove(last.previous_lsn);
+            cache.insert(self.positions[last.part].last_lsn, last.time, durable_lsn());
+        }
     }
 
     fn record_count(&self) -> u32 {

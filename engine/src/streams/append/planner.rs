@@ -16,6 +16,7 @@
 //! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
 //!   logs.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::ops::Range;
 
@@ -24,13 +25,21 @@ use super::conditions::{
 };
 use super::duplicates::find_duplicate;
 use super::plan::{Plan, StreamRef};
-use super::{BranchPoint, Change, StreamAppend, StreamPlace};
+use super::stamping::{Stamped, Stamping};
+use super::{Change, StreamAppend, StreamPlace};
 use crate::Lsn;
+use crate::format::envelope::StreamTime;
 use crate::streams::error::StreamError;
+use crate::streams::last_times::LastRecord;
 use crate::streams::logs::KnownLogs;
 use crate::streams::operation::Operation;
+use crate::streams::options::StreamOptions;
 use crate::streams::settings::StreamSettings;
 use crate::streams::table::{ProposedCommit, STREAMS_MAX, StreamTable};
+
+/// Returns the stream time of the newest record of a stream.
+pub(in crate::streams) type LastTimeOf<'t> =
+    &'t dyn Fn(LastRecord) -> Result<StreamTime, StreamError>;
 
 impl<'a> Plan<'a> {
     /// Plans an append at the end of the table's log.
@@ -41,6 +50,7 @@ impl<'a> Plan<'a> {
         table: &StreamTable,
         parts: &'a [StreamAppend<'a>],
         now_ms: u64,
+        last_time_of: LastTimeOf<'_>,
     ) -> Result<Plan<'a>, StreamError> {
         if parts.iter().any(|part| part.stream.is_some()) {
             table.check_no_lost_operations()?;
@@ -50,7 +60,8 @@ impl<'a> Plan<'a> {
             return Ok(Plan::of_duplicate(positions));
         }
 
-        let mut planner = Planner { table, now_ms, plan: Plan::default(), created_streams: 0 };
+        let mut planner =
+            Planner { table, now_ms, last_time_of, plan: Plan::default(), created_streams: 0 };
         let mut names = HashSet::new();
         for part in parts {
             let name = part.stream_name();
@@ -71,6 +82,7 @@ struct Planner<'a, 't> {
     /// The table before the append. It does not reflect the parts that were already added.
     table: &'t StreamTable,
     now_ms: u64,
+    last_time_of: LastTimeOf<'t>,
     plan: Plan<'a>,
     /// The number of streams that the plan creates so far.
     created_streams: usize,
@@ -105,10 +117,12 @@ impl<'a: 't, 't> Planner<'a, 't> {
         let has_condition = part.expected.is_some()
             || part.content_type.is_some()
             || part.mark.is_some()
-            || part.branch.is_some();
+            || part.branch.is_some()
+            || part.fencing_token.is_some()
+            || part.has_envelopes;
         if has_condition || !part.changes.iter().all(Change::applies_to_log) {
             let reason = "the append specifies no stream, but has an option that applies only to \
-                          streams, such as an expected offset or a content type. Specify a \
+                          streams, such as an expected offset, a key or a header. Specify a \
                           stream, or remove the option";
             return Err(StreamError::setting("to_log", reason));
         }
@@ -135,6 +149,10 @@ impl<'a: 't, 't> Planner<'a, 't> {
             Target::Existing(stream) => StreamRef::Existing { id: stream.id },
             Target::New { settings, branch } => {
                 self.created_streams += 1;
+                if part.is_reserved {
+                    // Older versions would show the stream to their clients.
+                    self.plan.require_envelopes();
+                }
                 let record = self.plan.push_operation(Operation::Create {
                     stream: name.to_owned(),
                     time_ms: self.now_ms,
@@ -151,13 +169,26 @@ impl<'a: 't, 't> Planner<'a, 't> {
             self.add_change(&mut context, change)?;
         }
 
+        let options = self.add_options(name, part, &target)?;
+
         let first_sequence = target.next_sequence();
+        let stamped = self.stamp(part, &target, &options)?;
+        let Stamped { fencing_token, trim_point, .. } = stamped;
         let position = StreamPlace::new(
             first_sequence..first_sequence + record_count,
             target.last_lsn(),
             part.request().map(|request| request.number),
         );
-        self.plan.push_stream_part(name, stream_ref, position, &part.records);
+        self.plan.push_stream_part(name, stream_ref, position, &part.records, stamped);
+
+        // The table never depends on an envelope, so each command also needs its operation.
+        if let Some(token) = fencing_token {
+            let operation = Operation::Fence { stream: name.to_owned(), token: token.to_owned() };
+            self.plan.push_operation(operation);
+        }
+        if let Some(trim_point) = trim_point {
+            self.add_trim_of_command(name, part, first_sequence, trim_point);
+        }
 
         if let Some(mark) = &part.mark {
             let operation = Operation::Mark { stream: name.to_owned(), mark: mark.to_string() };
@@ -167,6 +198,74 @@ impl<'a: 't, 't> Planner<'a, 't> {
             self.add_change(&mut context, change)?;
         }
         Ok(())
+    }
+
+    /// Adds the changes of options that have an effect. Returns the options after them.
+    fn add_options<'o>(
+        &mut self,
+        name: &str,
+        part: &StreamAppend<'_>,
+        target: &'o Target<'t>,
+    ) -> Result<Cow<'o, StreamOptions>, StreamError> {
+        let mut options = Cow::Borrowed(target.options());
+        for change in &part.changes {
+            let change = match (change, target) {
+                (Change::Configure(change), _)
+                | (Change::ConfigureNew(change), Target::New { .. }) => change,
+                _ => continue,
+            };
+            let changed = options.with(change);
+            if changed != *options {
+                changed.check()?;
+                let operation =
+                    Operation::Configure { stream: name.to_owned(), options: change.clone() };
+                self.plan.push_operation(operation);
+                options = Cow::Owned(changed);
+            }
+        }
+        Ok(options)
+    }
+
+    /// Validates the envelopes of a part, and computes the stream times of its records.
+    fn stamp(
+        &self,
+        part: &'a StreamAppend<'a>,
+        target: &Target<'t>,
+        options: &StreamOptions,
+    ) -> Result<Stamped<'a>, StreamError> {
+        let was_uncapped = target.was_uncapped(self.table);
+        let last_time = || match target.last_kept_lsn() {
+            Some(lsn) => (self.last_time_of)(LastRecord { lsn, was_uncapped }),
+            None => Ok(StreamTime::exactly(0)),
+        };
+        let stamping = Stamping {
+            options,
+            was_uncapped: was_uncapped || options.uncapped,
+            now_ms: self.now_ms,
+            first_sequence: target.next_sequence(),
+            last_time: &last_time,
+        };
+        stamping.stamp(part)
+    }
+
+    /// Adds the trim that the commands of a part demand. Its records begin at `first_new`.
+    fn add_trim_of_command(
+        &mut self,
+        name: &str,
+        part: &StreamAppend<'_>,
+        first_new: u64,
+        first_sequence: u64,
+    ) {
+        // The hint comes from the client. Its LSN is a lower bound only for later records.
+        let hint = part
+            .trim_hint
+            .filter(|hint| hint.first_sequence <= first_sequence || first_new <= first_sequence);
+        let first_lsn = hint.and_then(|hint| hint.first_lsn).unwrap_or(Lsn::NONE).get();
+        self.plan.push_operation(Operation::Trim {
+            stream: name.to_owned(),
+            first_sequence,
+            first_lsn,
+        });
     }
 
     /// Finds the stream of a part, or checks that the part can create it.
@@ -188,7 +287,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             }
             Err(error) => match creation {
                 Some(creation) if error.is_absent_stream() => {
-                    self.new_target(name, creation.settings, part.branch.as_ref())
+                    self.new_target(name, creation.settings, part)
                 }
                 _ => Err(with_branch_name_hint(self.table, part, error)),
             },
@@ -200,15 +299,19 @@ impl<'a: 't, 't> Planner<'a, 't> {
         &self,
         name: &str,
         settings: &'a StreamSettings,
-        branch_point: Option<&BranchPoint<'_>>,
+        part: &StreamAppend<'_>,
     ) -> Result<Target<'t>, StreamError> {
-        self.table.check_new(name)?;
+        if part.is_reserved {
+            self.table.check_new_even_if_reserved(name)?;
+        } else {
+            self.table.check_new(name)?;
+        }
         settings.check_at(self.now_ms)?;
         if self.table.len() + self.created_streams >= STREAMS_MAX {
             return Err(StreamError::TooMany(STREAMS_MAX));
         }
 
-        let branch = match branch_point {
+        let branch = match &part.branch {
             Some(point) => Some(resolve_branch(self.table, point)?),
             None => None,
         };
@@ -223,8 +326,11 @@ impl<'a: 't, 't> Planner<'a, 't> {
     ) -> Result<(), StreamError> {
         let name = context.name();
         match change {
-            // `add_stream_part` has added the creation.
-            Change::Create(_) | Change::CreateNew(_) => Ok(()),
+            // `add_stream_part` adds the creation and the options.
+            Change::Create(_)
+            | Change::CreateNew(_)
+            | Change::Configure(_)
+            | Change::ConfigureNew(_) => Ok(()),
             // `Close` and `Produce` were checked together with the part. They bypass
             // `add_operation`, whose check would fail for a stream that this same append creates.
             Change::Close => {

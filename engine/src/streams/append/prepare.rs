@@ -11,10 +11,15 @@
 //!   logs.
 
 use super::{BranchPoint, Change, StreamAppend};
+use crate::Lsn;
+use crate::epoch::Epoch;
+use crate::error::ReadError;
+use crate::format::envelope::StreamTime;
 use crate::format::version::LEVEL_LOGS;
 use crate::log::shared::LogShared;
-use crate::streams::error::StreamError;
+use crate::streams::error::{Prerequisite, StreamError};
 use crate::streams::expiry::timeline_of;
+use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::shared::Streams;
 
 impl StreamAppend<'_> {
@@ -25,7 +30,9 @@ impl StreamAppend<'_> {
         let change_needs_lookup = self.changes.iter().any(|change| {
             matches!(change, Change::Trim { .. } | Change::ResumeExpiry { .. } | Change::SetLogs(_))
         });
-        change_needs_lookup || self.branch.as_ref().is_some_and(|point| point.sequence.is_some())
+        change_needs_lookup
+            || self.trim_hint.is_some()
+            || self.branch.as_ref().is_some_and(|point| point.sequence.is_some())
     }
 
     /// Fills in the fields whose lookup needs disk I/O, or a lock other than the table's. For a new
@@ -39,6 +46,13 @@ impl StreamAppend<'_> {
     ) -> Result<(), StreamError> {
         if let Some(point) = &mut self.branch {
             point.prepare(streams)?;
+        }
+
+        if let Some(hint) = &mut self.trim_hint
+            && let Some(name) = &self.stream
+            && let Ok(stream) = streams.stream(name)
+        {
+            hint.first_lsn = Some(streams.batch_lsn_of(&stream, hint.first_sequence)?);
         }
 
         for change in &mut self.changes {
@@ -71,6 +85,45 @@ impl BranchPoint<'_> {
             && let Ok(source) = streams.stream(&self.source)
         {
             self.last_lsn = streams.lsn_of_record(&source, last_sequence)?;
+        }
+        Ok(())
+    }
+}
+
+impl ReplicaStreams {
+    /// Does what [`ReplicaStreams::submit`] has demanded with [`StreamError::Unprepared`]. May wait
+    /// for the disk. The caller then submits the append again.
+    ///
+    /// # Errors
+    /// The superblock cannot be written, or the record cannot be read.
+    pub fn fulfill(&self, prerequisite: Prerequisite) -> Result<(), StreamError> {
+        match prerequisite {
+            Prerequisite::Level(level) => Ok(self.log.shared().raise_level(level)?),
+            Prerequisite::LastRecord(lsn) => self.load_last_time(lsn),
+        }
+    }
+
+    /// Reads the stream time of a record into the leader's cache.
+    fn load_last_time(&self, lsn: Lsn) -> Result<(), StreamError> {
+        // The append is planned again afterwards, and then notices if the record was rolled back.
+        if lsn >= self.log.durable_lsn() && self.log.sync()? <= lsn {
+            return Ok(());
+        }
+        let epoch = self.led();
+        let time_ms = match self.log.read(lsn) {
+            Ok(record) => record.stream_time_ms(),
+            // Retention has removed this record, and so all earlier ones.
+            Err(ReadError::OutOfRange { .. }) if lsn < self.log.first_lsn() => 0,
+            // A repair has discarded the record. No earlier record arrived after the newest batch.
+            Err(ReadError::Lost { .. }) => self.log.newest_time_ms(),
+            Err(error) => return Err(error.into()),
+        };
+
+        let durable_lsn = self.log.durable_lsn();
+        let mut live = self.streams.lock();
+        // Under another leader, the LSN may belong to another record.
+        if epoch != Epoch::NONE && live.leader_epoch() == epoch {
+            live.last_times.insert(lsn, StreamTime::exactly(time_ms), durable_lsn);
         }
         Ok(())
     }

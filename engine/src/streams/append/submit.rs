@@ -15,8 +15,8 @@
 //!   write, for example because the disk is full.
 //! - A *ticket* is a handle that completes when the submitted records are durable.
 
-use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::plan::Plan;
 use super::{StreamAppend, StreamPlace};
@@ -25,12 +25,13 @@ use crate::error::AppendError;
 use crate::format::batch::ProducerRun;
 use crate::log::producer_run_for;
 use crate::log::shared::LogShared;
-use crate::streams::error::StreamError;
+use crate::streams::error::{Prerequisite, StreamError};
 use crate::streams::expiry::StreamUse;
 use crate::streams::operation::Operation;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::shared::LiveTable;
 use crate::wal::commit::Commit;
+use crate::wal::payload::WholeRecord;
 use crate::{Lsn, Ticket};
 
 /// The result of [`ReplicaStreams::submit`].
@@ -83,7 +84,8 @@ impl ReplicaStreams {
     /// idempotent: it is the id of the producer and the number of this append.
     ///
     /// # Errors
-    /// [`AppendError::NotLeading`], or the log has failed.
+    /// [`AppendError::NotLeading`], or the log has failed. After [`StreamError::Unprepared`], call
+    /// [`ReplicaStreams::fulfill`], and submit the append again.
     pub fn submit(
         &self,
         epoch: Epoch,
@@ -139,17 +141,23 @@ pub(in crate::streams) fn admit_append<'a>(
     shared: &Arc<LogShared>,
     parts: &'a [StreamAppend<'a>],
     producer_run: Option<ProducerRun>,
-    enqueue: Enqueue<Cow<'a, [u8]>>,
+    enqueue: Enqueue<WholeRecord<'a>>,
 ) -> Result<Option<Admitted>, StreamError> {
-    let mut plan = Plan::build(&live.table, parts, shared.now_ms())?;
+    let build = |live: &LiveTable| {
+        let last_time_of = |record| live.last_times.time_of(record, shared);
+        Plan::build(&live.table, parts, shared.now_ms(), &last_time_of)
+    };
+    let mut plan = build(live)?;
     if plan.is_noop() && live.roll_back_refused(shared) {
         // The append may have looked like a no-op only because of records that were just rolled
         // back, so plan it again.
-        plan = Plan::build(&live.table, parts, shared.now_ms())?;
+        plan = build(live)?;
     }
     if plan.is_noop() {
         return Ok(Some(Admitted::Noop { positions: plan.into_positions() }));
     }
+
+    check_level(shared, plan.level())?;
 
     if let Some(run) = producer_run {
         plan.push_producer_run(run);
@@ -161,8 +169,21 @@ pub(in crate::streams) fn admit_append<'a>(
     };
 
     plan.apply(&mut live.table, first_lsn);
+    plan.remember_times(&mut live.last_times, || shared.progress.durable_lsn());
     let ticket = Ticket::new(shared, (first_lsn, commit), plan.records().len());
     Ok(Some(Admitted::Appended { ticket, positions: plan.into_positions() }))
+}
+
+/// Checks that the log has the format level that a valid append needs. So an append that would be
+/// refused never raises the level.
+fn check_level(shared: &LogShared, needed: u8) -> Result<(), StreamError> {
+    if needed <= shared.level.load(Ordering::Acquire) {
+        return Ok(());
+    }
+    match shared.config.level_max {
+        Some(level_max) if level_max < needed => Err(StreamError::LevelMax { needed, level_max }),
+        _ => Err(StreamError::Unprepared(Prerequisite::Level(needed))),
+    }
 }
 
 /// Checks one operation, appends it and applies it to the table. Returns false if the log has no

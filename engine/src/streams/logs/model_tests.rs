@@ -132,8 +132,10 @@ impl OneLog {
     }
 
     fn append(&mut self, appends: &[StreamAppend<'_>]) -> Result<(), StreamError> {
-        let mut plan = Plan::build(&self.leader, appends, 0)?;
-        let decode = |record: &std::borrow::Cow<'_, [u8]>| Operation::decode(record).unwrap();
+        let mut plan = Plan::build(&self.leader, appends, 0, &|_| unreachable!("no timestamps"))?;
+        let decode = |record: &crate::wal::payload::WholeRecord<'_>| {
+            Operation::decode(&record.body).unwrap()
+        };
         self.operations.extend(plan.records().iter().map(decode));
         let end_lsn = self.leader.end_lsn();
         plan.apply(&mut self.leader, end_lsn);

@@ -311,7 +311,7 @@ impl Page {
         if record.record.lsn < self.from_lsn || self.full_at.is_some() {
             return;
         }
-        self.bytes += record.len() + RECORD_OVERHEAD_BYTES;
+        self.bytes += record.record.stored_bytes() + RECORD_OVERHEAD_BYTES;
         let exceeds_bytes = !self.records.is_empty() && self.bytes > self.bytes_max;
         if self.records.len() == self.records_max || exceeds_bytes {
             self.full_at = Some(record.record.lsn);

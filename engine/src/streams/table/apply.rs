@@ -114,6 +114,12 @@ impl StreamTable {
                 });
             }
             Operation::Logs(logs) => self.replace_logs(lsn, logs),
+            Operation::Fence { stream, token } => {
+                self.change_stream(lsn, stream, |stream| stream.fence(token));
+            }
+            Operation::Configure { stream, options } => {
+                self.change_stream(lsn, stream, |stream| stream.configure(lsn, options));
+            }
         }
     }
 

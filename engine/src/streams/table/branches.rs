@@ -122,7 +122,10 @@ impl Stream {
             inherited.extents = source.extents_before(end_sequence);
         }
         self.bytes = inherited.bytes;
-        self.change_extras(|extras| extras.inherited = Some(Box::new(inherited)));
+        self.change_extras(|extras| {
+            extras.inherited = Some(Box::new(inherited));
+            extras.was_uncapped = source.is_some_and(Stream::was_uncapped);
+        });
     }
 
     /// Estimates the bytes of the records before `end_sequence`, as if all had the same length.

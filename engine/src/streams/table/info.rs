@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::stream::Stream;
 use crate::Lsn;
 use crate::streams::operation::Branch;
+use crate::streams::options::StreamOptions;
 use crate::streams::settings::StreamSettings;
 
 /// A stream, as [`StreamLog::info`](crate::streams::StreamLog::info) describes it.
@@ -35,6 +36,12 @@ pub struct StreamInfo {
     pub is_closed: bool,
     /// Its settings.
     pub settings: StreamSettings,
+    /// Its options and notes.
+    #[serde(default, skip_serializing_if = "StreamOptions::is_default")]
+    pub options: StreamOptions,
+    /// Its fencing token. It is empty if there is none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub fencing_token: String,
     /// Its consumers, sorted by name.
     pub consumers: Vec<ConsumerInfo>,
     /// Where it branches off another stream, if it does.
@@ -112,6 +119,8 @@ impl From<&Stream> for StreamInfo {
             created_ms: stream.created_ms,
             is_closed: stream.is_closed,
             settings: stream.settings().cloned().unwrap_or_default(),
+            options: stream.options().clone(),
+            fencing_token: stream.fencing_token().to_owned(),
             consumers: stream.consumers.describe(&stream.sequences()),
             branch: stream.inherited().map(|inherited| {
                 let Branch { source_id, next_sequence, copied_bytes, .. } = inherited.branch;

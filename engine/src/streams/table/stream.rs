@@ -21,6 +21,7 @@ use super::producers::Producers;
 use super::size_marks::SizeMarks;
 use crate::Lsn;
 use crate::streams::index::prorate_from;
+use crate::streams::options::{OptionsChange, StreamOptions, TimestampMode};
 use crate::streams::settings::StreamSettings;
 
 /// The state of one stream. The fields are visible to other modules, but those modules only get
@@ -73,6 +74,14 @@ pub(super) struct Extras {
     pub(super) inherited: Option<Box<Inherited>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_left_to_branches: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) options: Option<Box<StreamOptions>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) fencing_token: Option<Box<str>>,
+    /// Whether the stream, or a stream that it has branched off, was ever uncapped. Its records may
+    /// then have stream times in the future.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) was_uncapped: bool,
 }
 
 impl Stream {
@@ -107,6 +116,57 @@ impl Stream {
             self.deadline_lsn = lsn;
         }
         self.change_extras(|extras| extras.settings = settings.clone());
+    }
+
+    /// Changes the options with the operation at `lsn`.
+    pub(super) fn configure(&mut self, lsn: Lsn, change: &OptionsChange) {
+        let options = self.options().with(change);
+        self.change_extras(|extras| {
+            extras.was_uncapped |= options.uncapped;
+            extras.options = (!options.is_default()).then(|| Box::new(options));
+        });
+        if change.touches_deletion() {
+            // The new limit counts from now on, and a deletion that is already due is cancelled.
+            self.renew(lsn);
+        }
+    }
+
+    /// Sets the fencing token. An empty token removes it.
+    pub(super) fn fence(&mut self, token: &str) {
+        self.change_extras(|extras| {
+            extras.fencing_token = (!token.is_empty()).then(|| token.into())
+        });
+    }
+
+    pub(crate) fn options(&self) -> &StreamOptions {
+        let options = self.extras.as_ref().and_then(|extras| extras.options.as_deref());
+        options.unwrap_or(StreamOptions::defaults())
+    }
+
+    /// The fencing token. It is empty if there is none.
+    pub(crate) fn fencing_token(&self) -> &str {
+        self.extras.as_ref().and_then(|extras| extras.fencing_token.as_deref()).unwrap_or_default()
+    }
+
+    /// Whether records of the stream may have stream times in the future.
+    pub(crate) fn was_uncapped(&self) -> bool {
+        self.extras.as_ref().is_some_and(|extras| extras.was_uncapped)
+    }
+
+    /// Whether a record without an envelope is always stored as it is.
+    pub(crate) fn takes_plain_records_unchanged(&self) -> bool {
+        !self.was_uncapped() && self.options().timestamps != TimestampMode::ClientRequire
+    }
+
+    /// Whether some setting or option removes records or the stream itself.
+    pub(crate) fn has_limits(&self) -> bool {
+        self.has_time_limits() || self.settings().is_some_and(StreamSettings::has_limits)
+    }
+
+    /// Whether records or the stream itself expire with time.
+    pub(crate) fn has_time_limits(&self) -> bool {
+        self.settings().is_some_and(StreamSettings::has_time_limits)
+            || self.options().delete_empty_seconds.is_some()
     }
 
     /// Changes the extras. Default extras are stored as `None`, so that equal streams compare

@@ -175,7 +175,9 @@ fn a_stream_with_a_reserved_name_stays_usable() {
     let stream = "__cairnlog/notes".to_owned();
     let create = Operation::Create { stream, time_ms: 0, settings: settings.clone(), branch: None };
     let append = [StreamAppend::to("__cairnlog/notes").creating(settings).record("a plum")];
-    let refused = |table: &StreamTable| Plan::build(table, &append, 0).err();
+    let refused = |table: &StreamTable| {
+        Plan::build(table, &append, 0, &|_| unreachable!("no timestamps")).err()
+    };
     assert!(matches!(refused(&table), Some(StreamError::Name(_))));
     table.apply_operation(Lsn::FIRST, &create);
     assert_eq!(refused(&table), None);

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use super::Writer;
 use crate::Lsn;
 use crate::disk::{Appendable, Pool};
-use crate::format::batch::{HEADER_BYTES, Kind, RECORD_PREFIX_BYTES, batch_bytes, finish_at_level};
+use crate::format::batch::{
+    HEADER_BYTES, Kind, RECORD_PREFIX_BYTES, batch_bytes, finish_at_level, record_prefix,
+};
 use crate::format::bytes::to_u32;
 use crate::format::stream_runs::{StreamRun, is_stream_run, resolve_stream_id};
 use crate::format::{BatchHeader, EpochStart, ProducerRun, to_usize};
@@ -66,6 +68,8 @@ pub(super) struct OpenBatch {
     pub(super) record_count: u32,
     runs: Vec<ProducerRun>,
     streams: Streams,
+    /// The earliest time that the batch may get, even if the clock steps back before it closes.
+    time_ms_min: u64,
     /// The batch holds records whose appender does not wait for the commit.
     has_buffered_records: bool,
     /// Number of threads that wait for the batch and could write it.
@@ -126,7 +130,8 @@ impl Writer {
         let first_lsn = self.end_lsn();
         let open = self.open.as_mut().expect("a batch is open");
         for record in records {
-            self.buffer.push(&to_u32(record.length()).to_le_bytes());
+            self.buffer.push(&record_prefix(record.length(), record.has_envelope()));
+            open.time_ms_min = open.time_ms_min.max(record.batch_ms_min());
             for slice in record.slices() {
                 self.buffer.push(slice);
             }
@@ -157,9 +162,8 @@ impl Writer {
     /// Closes the open batch, if there is one, and assigns its position, so that the next batch can
     /// be opened. After an error the batch is still open.
     pub(crate) fn close(&mut self, now_ms: u64) -> Result<(), NoSegment> {
-        if self.open.is_none() {
-            return Ok(());
-        }
+        let Some(open) = &self.open else { return Ok(()) };
+        let now_ms = now_ms.max(open.time_ms_min);
         let payload = self.open_payload_bytes();
         let length = self.batch_bytes(payload);
         self.queue_epoch_start(now_ms)?;

@@ -28,14 +28,38 @@ use crate::client::error::ClientError;
 use crate::client::options::Numbering;
 use crate::client::producers::write_sequence;
 use crate::client::window::AppendResult;
-use crate::wire::request::{Reason, Sequence};
+use crate::wire::envelopes::RecordForm;
+use crate::wire::request::{Ack, Reason, Sequence};
 use crate::wire::request_codec::StreamFrames;
 
 /// Maximum size of the encoded records of a group. It fits in a segment of the minimum size.
 const GROUP_BYTES_MAX: usize = 32 << 10;
 
+/// The frames of appends to one stream, for both forms of records.
+#[derive(Clone, Debug)]
+pub(super) struct FramesByForm {
+    body: StreamFrames,
+    whole: StreamFrames,
+}
+
+impl FramesByForm {
+    pub(super) fn new(ack: Ack, sequence: Option<Sequence>, stream: &str) -> FramesByForm {
+        FramesByForm {
+            body: StreamFrames::new(ack, sequence, stream, RecordForm::Body),
+            whole: StreamFrames::new(ack, sequence, stream, RecordForm::Whole),
+        }
+    }
+
+    pub(super) fn of(&self, form: RecordForm) -> &StreamFrames {
+        match form {
+            RecordForm::Body => &self.body,
+            RecordForm::Whole => &self.whole,
+        }
+    }
+}
+
 pub(super) struct Grouper {
-    frames: StreamFrames,
+    frames: FramesByForm,
     /// The sequence number of the next group. `None` if the appends are not idempotent.
     next_sequence: Option<Sequence>,
     /// If false, each append is a group of its own.
@@ -51,6 +75,8 @@ struct Member {
     record_count: usize,
     /// The size of the encoded records.
     bytes: usize,
+    /// It is the same for all appends of a group.
+    form: RecordForm,
     permits: Permits,
 }
 
@@ -62,7 +88,7 @@ pub(super) struct Group {
 
 impl Grouper {
     pub(super) fn new(
-        frames: StreamFrames,
+        frames: FramesByForm,
         first_sequence: Option<Sequence>,
         numbering: Numbering,
     ) -> Grouper {
@@ -83,27 +109,34 @@ impl Grouper {
 
     /// Takes the oldest waiting appends, and assigns the next sequence number to them.
     pub(super) fn next_group(&mut self) -> Option<Group> {
-        let Submission { mut frame, record_count, deadline, permits } = self.waiting.pop_front()?;
-        let mut group_bytes = self.frames.records_of(&frame).len();
-        let mut members = vec![Member { record_count, bytes: group_bytes, permits }];
+        let Submission { mut frame, record_count, form, deadline, permits } =
+            self.waiting.pop_front()?;
+        let frames = self.frames.of(form);
+        let mut group_bytes = frames.records_of(&frame).len();
+        let mut members = vec![Member { record_count, bytes: group_bytes, form, permits }];
 
         while self.may_combine
             && let Some(next) = self.waiting.pop_front()
         {
-            let records = self.frames.records_of(&next.frame);
+            let records = self.frames.of(next.form).records_of(&next.frame);
             let bytes = records.len();
-            if group_bytes + bytes > GROUP_BYTES_MAX {
+            if next.form != form || group_bytes + bytes > GROUP_BYTES_MAX {
                 self.waiting.push_front(next);
                 break;
             }
             frame.extend_from_slice(records);
             group_bytes += bytes;
-            members.push(Member { record_count: next.record_count, bytes, permits: next.permits });
+            members.push(Member {
+                record_count: next.record_count,
+                bytes,
+                form,
+                permits: next.permits,
+            });
         }
 
-        let mut frame = self.frames.finish(frame, total_records(&members));
+        let mut frame = frames.finish(frame, total_records(&members));
         if let Some(sequence) = &mut self.next_sequence {
-            write_sequence(&mut frame[self.frames.sequence_offset()..], *sequence);
+            write_sequence(&mut frame[frames.sequence_offset()..], *sequence);
             sequence.first = sequence.first.saturating_add(1);
         }
         self.groups.push_back(members);
@@ -136,7 +169,9 @@ impl Grouper {
     /// group was refused with `error`.
     pub(super) fn may_succeed_in_part(&self, error: &ClientError) -> bool {
         let is_caused_by_records = match error {
-            ClientError::Stream(refusal) => matches!(refusal, StreamError::NotJson { .. }),
+            ClientError::Stream(refusal) => {
+                matches!(refusal, StreamError::NotJson { .. } | StreamError::InvalidRecord { .. })
+            }
             // A record or the whole group exceeds a limit of the server.
             ClientError::Final(why) => why.reason == Some(Reason::Invalid),
             _ => false,
@@ -155,13 +190,14 @@ impl Grouper {
         }
 
         for (group_frame, members) in group_frames.into_iter().zip(self.groups.drain(..)) {
-            let mut remaining_records = self.frames.records_of(&group_frame);
-            for Member { record_count, bytes, permits } in members {
+            let frames = self.frames.of(members[0].form);
+            let mut remaining_records = frames.records_of(&group_frame);
+            for Member { record_count, bytes, form, permits } in members {
                 let (records, rest) = remaining_records.split_at(bytes);
                 remaining_records = rest;
-                let mut frame = self.frames.begin(bytes);
+                let mut frame = frames.begin(bytes);
                 frame.extend_from_slice(records);
-                self.waiting.push_back(Submission { frame, record_count, deadline, permits });
+                self.waiting.push_back(Submission { frame, record_count, form, deadline, permits });
             }
         }
     }
@@ -177,7 +213,7 @@ mod tests {
 
     use super::*;
     use crate::client::appender::InFlightBudget;
-    use crate::wire::request::{Ack, Request};
+    use crate::wire::request::Request;
     use crate::wire::request_codec::encode_request;
     use crate::wire::streams::StreamPart;
 
@@ -205,14 +241,15 @@ mod tests {
         let records = [vec![1], vec![], vec![2; 100], vec![3; GROUP_BYTES_MAX], vec![4]];
         let appends = [&records[..2], &records[2..3], &records[3..4], &records[4..]];
 
-        let frames = StreamFrames::new(Ack::Quorum, sequence(0), description());
+        let frames = FramesByForm::new(Ack::Quorum, sequence(0), "orders");
         let mut grouper = Grouper::new(frames.clone(), sequence(0), Numbering::Client);
         let budget = InFlightBudget::new(1 << 20, appends.len());
         let deadline = Instant::now();
         for append in appends {
-            let frame = frames.encode(append);
+            let form = RecordForm::Body;
+            let frame = frames.of(form).encode(append.iter().map(|body| (&[][..], &body[..])));
             let permits = budget.acquire(frame.len()).await.unwrap();
-            grouper.add(Submission { frame, record_count: append.len(), deadline, permits });
+            grouper.add(Submission { frame, record_count: append.len(), form, deadline, permits });
         }
 
         let groups = take_frames(&mut grouper);

@@ -204,6 +204,12 @@ pub(super) fn explain_old_version(address: &str, error: ClientError) -> ClientEr
         Some("logs" | "add_logs" | "set_log") => {
             too_old_error(address, "does not support several logs")
         }
+        Some("envelopes" | "fencing_token" | "trim_hint") => {
+            too_old_error(address, "does not support keys, headers, timestamps or commands")
+        }
+        Some("configure" | "configure_new" | "reserved") => {
+            too_old_error(address, "does not support the options of streams")
+        }
         Some(part) => too_old_error(address, &format!("does not support `{part}`")),
         None => error,
     }

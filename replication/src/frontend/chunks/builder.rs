@@ -169,7 +169,16 @@ mod tests {
         let mut builder = ChunkBuilder::new(Commas, plan, Reservation::default());
         for (sequence, &bytes) in (0..).zip(records) {
             let lsn = Lsn::new(sequence + 1);
-            if builder.add(RecordView { sequence, lsn, time_ms: sequence, bytes }).is_break() {
+            if builder
+                .add(RecordView {
+                    sequence,
+                    lsn,
+                    time_ms: sequence,
+                    bytes,
+                    envelope: crate::Envelope::default(),
+                })
+                .is_break()
+            {
                 break;
             }
         }

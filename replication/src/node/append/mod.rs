@@ -299,6 +299,8 @@ impl Log {
                         return Err(self.appends.timeout_failure());
                     }
                 }
+                // Boxed, so that this rarely used future does not enlarge that of every append.
+                Admission::Unprepared(prerequisite) => Box::pin(self.fulfill(prerequisite)).await?,
                 Admission::WaitForCapacity => {
                     let waited = self.storage.wait_for_room().await;
                     waited.map_err(|error| self.failure_of(&error.into()))?;

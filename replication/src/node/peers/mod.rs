@@ -220,10 +220,10 @@ impl Peers {
     /// nodes, and refuses these nodes from now on.
     pub(super) fn require_min_version(&self, version: u8) {
         let mut state = self.state.lock();
-        let previous = std::mem::replace(&mut state.version_min, version);
-        if previous >= version {
+        if state.version_min >= version {
             return;
         }
+        state.version_min = version;
         for peer in state.connections.values() {
             if peer.connection.version() < version {
                 peer.connection.close();

@@ -50,6 +50,7 @@ use crate::producers::{
 };
 use crate::ticks;
 use crate::transport::{LOGS_VERSION, STREAMS_VERSION};
+use crate::wire::envelopes::ENVELOPES_VERSION;
 
 /// The interval between updates while the log grows: short, so that new records are still cached.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(10);
@@ -203,7 +204,9 @@ impl Tables {
         }
         let streams = open_streams(log)?;
         let has_several_logs = streams.logs().version > 0;
-        log.site.peers.require_min_version(if has_several_logs {
+        log.site.peers.require_min_version(if ReplicaStreams::have_envelopes(log.replica()) {
+            ENVELOPES_VERSION
+        } else if has_several_logs {
             LOGS_VERSION
         } else {
             STREAMS_VERSION

@@ -13,6 +13,8 @@
 //!
 //! Invariants
 //!  WORK-1. A claim covers only committed records. See [`next_records`].
+//!  WORK-2. A claim never contains a command (a record that fences or trims its stream). The leader
+//!      commits the consumer past it. Test: `workers_step_over_commands` in tests/envelopes.rs.
 
 mod claims;
 pub(super) mod passing;
@@ -21,16 +23,19 @@ pub(crate) mod turns;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::streams::{ReplicaStreams, StreamChange, StreamError};
+use cairnlog_engine::streams::{
+    Envelope, ReplicaStreams, StreamChange, StreamError, StreamRecords,
+};
 use cairnlog_engine::{Epoch, Lsn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::RequestError;
 use super::{Log, failure};
+use crate::admission::{Append, Content};
 use crate::transport::LOGS_VERSION;
 use crate::wire::claims::CLAIMS_VERSION;
-use crate::wire::request::{Outcome, Reason, UPGRADE_ADVICE};
+use crate::wire::request::{Ack, Failure, Outcome, Reason, Response, UPGRADE_ADVICE};
 use crate::wire::streams::{Claim, ClaimOptions};
 use claims::{Claims, SearchPage};
 
@@ -41,6 +46,10 @@ const RECORD_OVERHEAD_BYTES: usize = 8;
 /// If more records were committed since the last request, it is cheaper to search the table of
 /// streams for work than to read these records.
 const CATCH_UP_RECORDS_MAX: u64 = 1 << 16;
+/// One commit moves a consumer past at most this many commands.
+const SKIPPED_COMMANDS_MAX: u64 = 10_000;
+/// An upper bound for the memory that the commit of a consumer needs.
+const COMMIT_BYTES_MAX: usize = 4 << 10;
 /// The number of streams that one search step examines.
 const SEARCH_PAGE_STREAMS: usize = 1024;
 /// The shortest time between two attempts of a waiting worker.
@@ -58,8 +67,18 @@ pub struct OwnedRecord {
     pub lsn: Lsn,
     /// When the record was appended, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The content.
+    /// The body.
     pub bytes: Vec<u8>,
+    /// A valid envelope, or nothing.
+    pub(crate) envelope: Vec<u8>,
+}
+
+impl OwnedRecord {
+    /// The key, the headers and the client's timestamp.
+    #[must_use]
+    pub fn envelope(&self) -> Envelope<'_> {
+        Envelope::of_valid(&self.envelope)
+    }
 }
 
 /// Whether a [`Grant`] includes its records.
@@ -91,11 +110,24 @@ impl CopiedRecords {
     }
 }
 
-/// The records that a consumer gets next from a stream.
-struct NextRecords {
-    claim: Claim,
-    /// Empty with [`RecordCopies::Omit`].
-    records: Vec<OwnedRecord>,
+/// What comes next for a consumer in a stream.
+enum NextRecords {
+    None,
+    /// Records for a worker. `records` is empty with [`RecordCopies::Omit`].
+    Work {
+        claim: Claim,
+        records: Vec<OwnedRecord>,
+    },
+    /// Only commands, which the leader commits itself (WORK-2).
+    Commands(Claim),
+}
+
+/// The result of one search for work.
+#[derive(Default)]
+struct Attempt {
+    grant: Option<Grant>,
+    /// The commands at which the consumer stands in other streams.
+    commands: Vec<Claim>,
 }
 
 /// The claims of the epoch that this node leads, or has led last.
@@ -193,7 +225,15 @@ impl Log {
                 let copy_permit = permits.and_then(|permits| permits.try_acquire_owned().ok());
                 grant(claims, streams, &options, copy_permit, now_ms)
             });
-            let granted = attempt.await?;
+            let Attempt { grant: granted, commands } = attempt.await?;
+            if !commands.is_empty() {
+                let skipped = Box::pin(self.skip_commands(&commands)).await;
+                if granted.is_none() {
+                    // Records may follow the commands, so search again, even without a wait.
+                    skipped?;
+                    continue;
+                }
+            }
             if granted.is_some() || Instant::now() >= deadline || self.site.is_shutting_down() {
                 return Ok(granted);
             }
@@ -208,6 +248,34 @@ impl Log {
                 .wait_for(|progress| progress.led.is_none() || self.committed_lsn() > attempt_lsn);
             drop(timeout(ATTEMPT_INTERVAL, next_commit).await);
         }
+    }
+
+    /// Commits consumers past the commands at which they stand (WORK-2). A commit that is refused,
+    /// because the consumer has moved meanwhile, is no error.
+    async fn skip_commands(self: &Arc<Self>, commands: &[Claim]) -> Result<(), Failure> {
+        let mut result = Ok(());
+        let mut responses = Vec::with_capacity(commands.len());
+        for claim in commands {
+            let parts = [claim.commit()];
+            let content = Content::Streams(&parts);
+            let append =
+                Append { ack: Ack::Quorum, sequence: None, content, bytes: COMMIT_BYTES_MAX };
+            match self.submit(self.responder(), &self.new_lane(), append).await {
+                Ok(submitted) => responses.push(submitted.response),
+                Err(failure) => result = Err(failure),
+            }
+        }
+        for response in responses {
+            if let Ok(Response::Failed(failure)) = response.await.map(|timed| timed.response) {
+                result = Err(failure);
+            }
+        }
+        result.map_err(|failure| {
+            // The search has taken these streams from its queue.
+            self.claims.lock().claims.search_again();
+            // No claim was granted, so the worker can retry.
+            Failure { outcome: Outcome::Retryable, ..failure }
+        })
     }
 
     /// On the leader: renews a claim for `seconds`, or releases it with 0. Returns whether the
@@ -273,7 +341,7 @@ fn grant(
     wanted: &ClaimOptions,
     copy_permit: Option<OwnedSemaphorePermit>,
     now_ms: u64,
-) -> Result<Option<Grant>, StreamError> {
+) -> Result<Attempt, StreamError> {
     let consumer = wanted.consumer.as_str();
     let prefix = wanted.prefix.as_str();
     ReplicaStreams::check_consumer(consumer)?;
@@ -290,18 +358,29 @@ fn grant(
     // Each call of `read` overwrites `records`. The granted claim comes from the last call, so
     // `records` ends up holding the records of that claim.
     let mut records = Vec::new();
+    let mut commands = Vec::new();
     let read = |stream: &str, limit| -> Result<Option<Claim>, StreamError> {
         // Frees the copies of a stream that was skipped because a worker holds its records.
         records.clear();
-        let Some(next) = next_records(streams, consumer, stream, limit, copies)? else {
-            return Ok(None);
-        };
-        records = next.records;
-        Ok(Some(next.claim))
+        match next_records(streams, consumer, stream, limit, copies)? {
+            NextRecords::None => Ok(None),
+            NextRecords::Commands(claim) => {
+                commands.push(claim);
+                Ok(None)
+            }
+            NextRecords::Work { claim, records: copied } => {
+                records = copied;
+                Ok(Some(claim))
+            }
+        }
     };
-    let Some(claim) = claims.grant_next(wanted, now_ms, search, read)? else { return Ok(None) };
+    let claim = claims.grant_next(wanted, now_ms, search, read);
+    if claim.is_err() && !commands.is_empty() {
+        // The streams with commands have left the queue, and nobody commits them now.
+        claims.search_again();
+    }
     let records = copy_permit.map(|permit| CopiedRecords { records, _permit: permit });
-    Ok(Some(Grant { claim, records }))
+    Ok(Attempt { grant: claim?.map(|claim| Grant { claim, records }), commands })
 }
 
 /// Whether the consumer has yet to commit records of this claim. The position of the consumer
@@ -316,15 +395,15 @@ fn is_uncommitted(streams: &ReplicaStreams, claim: &Claim) -> bool {
 }
 
 /// Reads the next records of a consumer in a stream, at most `limit`, to determine the range of
-/// their claim. `None` if there are none.
+/// their claim.
 fn next_records(
     streams: &ReplicaStreams,
     consumer: &str,
     stream: &str,
     limit: u64,
     copies: RecordCopies,
-) -> Result<Option<NextRecords>, StreamError> {
-    let (Ok(info), _) = streams.info(stream) else { return Ok(None) };
+) -> Result<NextRecords, StreamError> {
+    let (Ok(info), _) = streams.info(stream) else { return Ok(NextRecords::None) };
     let position = info.consumers.iter().find(|known| known.name == consumer);
     let first = info.next_of(consumer);
     let mut claim = Claim {
@@ -356,7 +435,15 @@ fn next_records(
             }
             Err(error) => return Err(error),
         };
-        bytes += next.len() + RECORD_OVERHEAD_BYTES;
+        let envelope = next.record.envelope();
+        if envelope.command().is_some() {
+            if has_records {
+                break;
+            }
+            claim.to = end_of_commands(next.sequence + 1, &mut reader);
+            return Ok(NextRecords::Commands(claim));
+        }
+        bytes += next.record.stored_bytes() + RECORD_OVERHEAD_BYTES;
         if has_records && bytes > CLAIM_BYTES_MAX {
             break;
         }
@@ -369,12 +456,26 @@ fn next_records(
                 lsn: next.record.lsn,
                 time_ms: next.record.time_ms,
                 bytes: next.to_vec(),
+                envelope: envelope.encoded().to_vec(),
             });
         }
     }
 
     if claim.to == claim.first {
-        return Ok(None);
+        return Ok(NextRecords::None);
     }
-    Ok(Some(NextRecords { claim, records }))
+    Ok(NextRecords::Work { claim, records })
+}
+
+/// The sequence number after the commands with which `reader` continues at `next_sequence`. An error
+/// ends them too, and the next claim reports it.
+fn end_of_commands(next_sequence: u64, reader: &mut StreamRecords) -> u64 {
+    let mut end = next_sequence;
+    while end - next_sequence < SKIPPED_COMMANDS_MAX
+        && let Ok(Some(next)) = reader.next_record()
+        && next.record.envelope().command().is_some()
+    {
+        end += 1;
+    }
+    end
 }

@@ -254,6 +254,13 @@ impl Appends {
                 None
             }
             Admission::WaitForWrites => None,
+            Admission::Unprepared(prerequisite) => {
+                let streams = node.streams.expect("the table of streams has demanded this");
+                match streams.fulfill(prerequisite) {
+                    Ok(()) => self.decide(request, lane, epoch, node, needs),
+                    Err(error) => Some(Decision::failed(Rejection::from_stream_table_error(error))),
+                }
+            }
             Admission::WaitForCapacity => {
                 // A server would wait for the log, which would write its buffered records.
                 needs.write = node.replica.log().durable_lsn() != node.replica.log().end_lsn();

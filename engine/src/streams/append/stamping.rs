@@ -1,0 +1,153 @@
+//! Validates the envelopes of a part, gives its records their stream times, and finds its commands.
+//! Changes nothing and performs no I/O.
+//!
+//! Terms:
+//! - An *envelope* holds the key, the headers and the client's timestamp of a record.
+//! - The *stream time* of a record is derived from that timestamp, and never decreases within a
+//!   stream. A record without a timestamp has the time of its batch.
+//! - A *command* is a record that sets the fencing token of its stream, or trims the stream.
+//!
+//! Invariants
+//!  STAMPING-1. Stream time never decreases within a stream. Test: `stream_time_never_goes_back` in
+//!     tests/streams.
+//!  STAMPING-2. No batch is dated before the stream time of its records, unless their stream is or
+//!     was uncapped. So a record without a timestamp needs no lookup of its predecessor.
+
+use std::borrow::Cow;
+
+use super::StreamAppend;
+use crate::format::envelope::{Command, Envelope, StreamTime};
+use crate::streams::error::StreamError;
+use crate::streams::options::{StreamOptions, TimestampMode};
+
+/// What decides the stream times of the records of one part.
+pub(super) struct Stamping<'s> {
+    pub(super) options: &'s StreamOptions,
+    /// Whether earlier records of the stream may have a stream time in the future.
+    pub(super) was_uncapped: bool,
+    pub(super) now_ms: u64,
+    /// The sequence number of the first record of the part.
+    pub(super) first_sequence: u64,
+    /// Returns the stream time of the last record before the part.
+    pub(super) last_time: &'s dyn Fn() -> Result<StreamTime, StreamError>,
+}
+
+/// The records of a part, ready to be stored.
+#[derive(Default)]
+pub(super) struct Stamped<'a> {
+    /// The final envelope of each record. The vector is empty if the records are stored as they
+    /// are.
+    pub(super) envelopes: Vec<Cow<'a, [u8]>>,
+    pub(super) first_time: StreamTime,
+    pub(super) last_time: StreamTime,
+    /// The batch of the records must not be dated earlier (STAMPING-2).
+    pub(super) batch_ms_min: u64,
+    /// Whether the leader has to remember `last_time` for the next append to the stream.
+    pub(super) must_remember: bool,
+    /// The token of the last `fence` command.
+    pub(super) fencing_token: Option<&'a str>,
+    /// The first sequence number that all `trim` commands keep.
+    pub(super) trim_point: Option<u64>,
+}
+
+impl Stamping<'_> {
+    /// # Errors
+    /// An envelope is invalid, a required timestamp is missing, or `last_time` fails.
+    pub(super) fn stamp<'a>(&self, part: &'a StreamAppend<'a>) -> Result<Stamped<'a>, StreamError> {
+        let mut stamped = Stamped::default();
+        let requires_timestamps = self.options.timestamps == TimestampMode::ClientRequire;
+        if !part.has_envelopes && !requires_timestamps && !self.was_uncapped {
+            return Ok(stamped);
+        }
+
+        stamped.envelopes.reserve_exact(part.records.len());
+        let mut previous = None;
+        for (index, sequence) in (0..part.records.len()).zip(self.first_sequence..) {
+            let envelope = valid_envelope(part, index)?;
+            let timestamp = match self.options.timestamps {
+                TimestampMode::Arrival => None,
+                TimestampMode::ClientPrefer | TimestampMode::ClientRequire => envelope.timestamp(),
+            };
+            if requires_timestamps && timestamp.is_none() {
+                let reason = "it has no timestamp, which the stream requires".to_owned();
+                return Err(invalid_record(part, index, reason));
+            }
+
+            let mut time = self.time_of(timestamp, previous)?;
+            stamped.batch_ms_min = stamped.batch_ms_min.max(time.explicit_ms.min(self.now_ms));
+            if timestamp.is_none() && time.explicit_ms <= self.now_ms {
+                // The time of the batch is late enough, so the record needs no correction.
+                time = StreamTime::ARRIVAL;
+            }
+            previous = Some(time);
+            if index == 0 {
+                stamped.first_time = time;
+            }
+            stamped.last_time = time;
+
+            let is_unchanged = timestamp == envelope.timestamp() && time == envelope.stream_time();
+            stamped.envelopes.push(if is_unchanged {
+                Cow::Borrowed(envelope.encoded())
+            } else {
+                Cow::Owned(envelope.with_time(timestamp, time))
+            });
+            stamped.add_command(envelope.command(), sequence);
+        }
+        stamped.must_remember = self.was_uncapped || stamped.last_time != StreamTime::ARRIVAL;
+        Ok(stamped)
+    }
+
+    /// The stream time of a record. `previous` is that of the record before it in the same part.
+    fn time_of(
+        &self,
+        timestamp: Option<u64>,
+        previous: Option<StreamTime>,
+    ) -> Result<StreamTime, StreamError> {
+        if timestamp.is_none() && !self.was_uncapped {
+            return Ok(StreamTime::ARRIVAL);
+        }
+        let previous = match previous {
+            Some(previous) => previous,
+            None => (self.last_time)()?,
+        };
+        let Some(timestamp) = timestamp else {
+            return Ok(StreamTime { explicit_ms: previous.explicit_ms, has_floor: true });
+        };
+        let wanted_ms = if self.options.uncapped { timestamp } else { timestamp.min(self.now_ms) };
+        // A predecessor with a floor is in a batch that has no time yet. This record is in the same
+        // batch or a later one, so the floor keeps it from getting an earlier time.
+        Ok(StreamTime { explicit_ms: wanted_ms.max(previous.explicit_ms), ..previous })
+    }
+}
+
+impl<'a> Stamped<'a> {
+    fn add_command(&mut self, command: Option<Command<'a>>, sequence: u64) {
+        match command {
+            Some(Command::Fence(token)) => self.fencing_token = Some(token),
+            Some(Command::Trim(wanted)) => {
+                // A trim reaches at most its own command, never a later record.
+                self.trim_point = self.trim_point.max(Some(wanted.min(sequence + 1)));
+            }
+            None => {}
+        }
+    }
+}
+
+/// The envelope of a record, as a client may send it.
+fn valid_envelope<'a>(
+    part: &'a StreamAppend<'a>,
+    index: usize,
+) -> Result<Envelope<'a>, StreamError> {
+    let envelope = Envelope::decode_with_body(part.envelope_bytes(index), part.records[index])
+        .map_err(|error| invalid_record(part, index, error.to_string()))?;
+    if envelope.has_correction() {
+        let reason = "it has a correction of its timestamp, which only the server may add";
+        return Err(invalid_record(part, index, reason.to_owned()));
+    }
+    Ok(envelope)
+}
+
+fn invalid_record(part: &StreamAppend<'_>, record: usize, reason: String) -> StreamError {
+    let name = part.stream_name().unwrap_or_default().to_owned();
+    StreamError::InvalidRecord { name, record, reason }
+}

@@ -1,0 +1,107 @@
+//! The methods of [`StreamAppend`] for records with envelopes, commands, fencing and options.
+//!
+//! An *envelope* holds the key, the headers and the client's timestamp of a record.
+
+use std::borrow::Cow;
+
+use super::{Change, StreamAppend, TrimHint};
+use crate::format::envelope::Command;
+use crate::streams::new_record::NewRecord;
+use crate::streams::options::OptionsChange;
+
+impl<'a> StreamAppend<'a> {
+    /// Adds a record with its key, headers and timestamp. Only streams accept these.
+    ///
+    /// The first such record raises the log to format level 5, which older versions cannot open.
+    /// So do commands and options. [`Config::level_max`](crate::Config::level_max) prevents that.
+    #[expect(clippy::needless_pass_by_value, reason = "callers build the record in the argument")]
+    pub fn whole(self, record: NewRecord<'a>) -> StreamAppend<'a> {
+        self.with_envelope(Cow::Owned(record.encode_envelope()), record.body())
+    }
+
+    /// Adds a command. It is stored as a record with a null body, and takes effect in the same
+    /// atomic append.
+    pub fn command(mut self, command: Command<'_>, timestamp: Option<u64>) -> StreamAppend<'a> {
+        if let Command::Trim(first_sequence) = command
+            && self.trim_hint.is_none_or(|hint| hint.first_sequence < first_sequence)
+        {
+            self.trim_hint = Some(TrimHint { first_sequence, first_lsn: None });
+        }
+        self.with_envelope(Cow::Owned(command.encode(timestamp)), &[])
+    }
+
+    /// Appends only if the stream has this fencing token, which [`Command::Fence`] sets. An empty
+    /// token stands for none. An append without this condition is never fenced.
+    pub fn with_fencing_token(mut self, token: &'a str) -> StreamAppend<'a> {
+        self.fencing_token = Some(Cow::Borrowed(token));
+        self
+    }
+
+    /// Changes options of the stream, before the records of this part are appended. Nothing is
+    /// written for a change that has no effect.
+    pub fn configuring(self, change: OptionsChange) -> StreamAppend<'a> {
+        self.with_change(Change::Configure(change))
+    }
+
+    /// Like [`StreamAppend::configuring`], but only if this append creates the stream.
+    pub fn configuring_if_new(self, change: OptionsChange) -> StreamAppend<'a> {
+        self.with_change(Change::ConfigureNew(change))
+    }
+
+    /// Permits the creation of a stream below `__cairnlog/`, where servers keep their own state.
+    #[doc(hidden)]
+    pub fn reserved(mut self) -> StreamAppend<'a> {
+        self.is_reserved = true;
+        self
+    }
+
+    /// Adds a record with an encoded envelope, which may be empty. The leader validates it.
+    #[doc(hidden)]
+    pub fn with_envelope(mut self, envelope: Cow<'a, [u8]>, body: &'a [u8]) -> StreamAppend<'a> {
+        if !envelope.is_empty() {
+            self.has_envelopes = true;
+            self.envelopes.resize(self.records.len(), Cow::Borrowed(&[]));
+            self.envelopes.push(envelope);
+        }
+        self.records.push(body);
+        self
+    }
+
+    /// Declares in the description that records may have envelopes, before any is added.
+    #[doc(hidden)]
+    pub fn expecting_envelopes(mut self) -> StreamAppend<'a> {
+        self.has_envelopes = true;
+        self
+    }
+
+    /// Replaces the records with those of another part.
+    #[doc(hidden)]
+    pub fn with_records_of(mut self, other: &StreamAppend<'a>) -> StreamAppend<'a> {
+        self.records.clone_from(&other.records);
+        self.envelopes.clone_from(&other.envelopes);
+        self.has_envelopes = other.has_envelopes;
+        self
+    }
+
+    /// Whether records of this part may have envelopes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_envelopes(&self) -> bool {
+        self.has_envelopes
+    }
+
+    /// The encoded envelope of the record with this index. It is empty for a plain record.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn envelope_bytes(&self, index: usize) -> &[u8] {
+        self.envelopes.get(index).map_or(&[], |envelope| envelope)
+    }
+
+    /// The length of all records, with their envelopes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored_bytes(&self) -> usize {
+        let body_bytes: usize = self.records.iter().map(|record| record.len()).sum();
+        body_bytes + self.envelopes.iter().map(|envelope| envelope.len()).sum::<usize>()
+    }
+}

@@ -1,0 +1,54 @@
+//! Finds the first record of a stream with a given stream time, by bisection.
+//!
+//! The *stream time* of a record is derived from its client's timestamp, and never decreases within
+//! a stream. The timestamps themselves may, so they cannot be bisected.
+//!
+//! Bounds: reads at most one batch for each halving of the stream.
+
+use std::sync::Arc;
+
+use super::error::StreamError;
+use super::reading::{StreamRecord, StreamRecords};
+use super::shared::Streams;
+
+/// The sequence number of the first record whose stream time is at least `timestamp`. If there is
+/// none, the number after the last committed record.
+pub(super) fn sequence_at_timestamp(
+    streams: &Arc<Streams>,
+    name: &str,
+    timestamp: u64,
+) -> Result<u64, StreamError> {
+    let mut unsearched = streams.retained(&streams.stream(name)?)?.sequences();
+    let mut found = unsearched.end;
+    while !unsearched.is_empty() {
+        let middle = unsearched.start + (unsearched.end - unsearched.start) / 2;
+        match first_record_from(streams, name, middle)? {
+            Some(next) if next.record.stream_time_ms() < timestamp => {
+                unsearched.start = next.sequence + 1;
+            }
+            next => {
+                found = next.map_or(middle, |next| next.sequence);
+                unsearched.end = middle;
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// The first committed record at or after `sequence`. Steps over records that were removed.
+fn first_record_from(
+    streams: &Arc<Streams>,
+    name: &str,
+    mut sequence: u64,
+) -> Result<Option<StreamRecord>, StreamError> {
+    loop {
+        let records = StreamRecords::new(streams, name, sequence);
+        match records.and_then(|mut records| records.next_record()) {
+            Err(StreamError::OutOfRange { range, .. }) if range.start > sequence => {
+                sequence = range.start;
+            }
+            Err(StreamError::OutOfRange { .. }) => return Ok(None),
+            result => return result,
+        }
+    }
+}
