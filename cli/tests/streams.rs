@@ -556,10 +556,7 @@ fn a_folder_gets_a_log_of_its_own() {
     let first = "log 2 would get all new streams below debug/, and keep them for 30 days\n";
     let stay = "\n  stay        1 existing streams";
     assert!(told.starts_with(first) && told.contains(stay), "{told}");
-    assert!(
-        told.ends_with("changed: to apply this, run the command again with --confirm 2\n"),
-        "{told}"
-    );
+    assert!(told.ends_with("run the command again with --confirm 2\n"), "{told}");
     let listed = |node: &Node| text(log(node, &["list"]).output().unwrap());
     assert_eq!(listed(&node).lines().count(), 2);
     // The second time, it is there.

@@ -48,6 +48,7 @@ equal "$(cairnlog read --dir "$dir" | tail -n 1)" 1000
 on 1
 eventually has_committed 1001
 kill_nodes 2 3
+on 1
 run most-nodes-are-gone-for-good.1
 output most-nodes-are-gone-for-good.1 | grep -E '^commit_lsn +1001$'
 run most-nodes-are-gone-for-good.2
