@@ -21,8 +21,16 @@ use super::values::Format;
 pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:7400";
 
 /// Flags that need `--dir`.
-const DIRECTORY_FLAGS: [&str; 7] =
-    ["backend", "force", "parity", "retain_bytes", "retain_seconds", "salvage", "segment_bytes"];
+const DIRECTORY_FLAGS: [&str; 8] = [
+    "backend",
+    "force",
+    "level_max",
+    "parity",
+    "retain_bytes",
+    "retain_seconds",
+    "salvage",
+    "segment_bytes",
+];
 
 /// Flags that need `--server`.
 const SERVER_FLAGS: [&str; 6] =

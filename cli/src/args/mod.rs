@@ -53,7 +53,7 @@ pub(crate) use records::{AppendArgs, BenchArgs, ReadArgs, WorkArgs};
 pub(crate) use serve::{ConfigArgs, Coordination, ServeArgs};
 pub(crate) use settings::{Setting, settings};
 pub(crate) use streams::{StreamCommand, StreamSettingArgs};
-pub(crate) use values::{Format, RecordFormat, Switch, ack_of_directory, config_for};
+pub(crate) use values::{Format, InputFormat, RecordFormat, Switch, ack_of_directory, config_for};
 pub(crate) use variables::{add_variables_note, unknown_variables};
 
 /// Server, client and tools of a crash-safe replicated log with streams and work queues.

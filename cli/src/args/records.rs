@@ -11,7 +11,9 @@ use super::examples;
 use super::location::{ChosenLog, Cluster, Location, Target, WhichLog, require_servers};
 use super::moment::{Moment, parse_moment};
 use super::units::{parse_bytes, parse_duration, seconds};
-use super::values::{ACKS, BackendArgs, Choice, Limits, RecordFormat, one_of, parse_lsn};
+use super::values::{
+    ACKS, BackendArgs, Choice, InputFormat, Limits, RecordFormat, one_of, parse_lsn,
+};
 
 /// Append each line of the input as a record, to a stream or a log.
 ///
@@ -40,6 +42,11 @@ pub(crate) struct AppendArgs {
     /// File to read the lines from. `-` is standard input. [default: -]
     #[arg(long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
+    /// Format of the lines. `json` accepts the output of `read --format json`, and skips its
+    /// commands. It requires --stream, and does not work with --buffer.
+    #[arg(long, value_enum, value_name = "FORMAT", default_value_t = InputFormat::Raw,
+          requires_if("json", "stream"), conflicts_with = "buffer")]
+    pub(crate) input_format: InputFormat,
     /// Spool up to 1 GiB of lines in this directory while no server is available. The next run with
     /// the same directory sends the remaining lines first. Each line is stored exactly once, even
     /// after a crash. Only with --server.
@@ -140,6 +147,11 @@ const VISIBILITIES: &[Choice<Visibility>] = &[
 /// With --stream, it also has its offset as `sequence`. Without --stream, a record that describes a
 /// change, such as the creation of a stream, has `"operation":true`, and with --dir, a record of a
 /// stream has the name as `stream`.
+///
+/// A record of a stream may also have `key`, `headers`, `timestamp`, `"tombstone":true` or
+/// `command`, and then has `stream_time_ms` and `envelope_base64`. A key or headers that are not
+/// UTF-8 are in `key_base64` or `headers_base64`. The raw format prints only bodies, and skips
+/// commands.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, after_help = examples::READ)]
 pub(crate) struct ReadArgs {

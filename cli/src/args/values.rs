@@ -9,7 +9,7 @@ use cairnlog_engine::{Config, Lsn};
 use cairnlog_replication::Ack::{self, All, Buffered, Local, Quorum};
 use cairnlog_replication::events::Level;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use clap::{Args as ClapArgs, ValueEnum};
+use clap::{Args as ClapArgs, ValueEnum, value_parser};
 
 use super::units::{parse_bytes, seconds};
 
@@ -33,7 +33,16 @@ pub(crate) enum RecordFormat {
     /// The record, then a newline
     Raw,
     /// One object per line: `lsn`, `epoch`, `time_ms` (Unix time), and `data`, or `data_base64` if
-    /// the record is not UTF-8
+    /// the record is not UTF-8; also `key`, `headers` and `timestamp` if the record has them
+    Json,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum InputFormat {
+    /// Each line is a record
+    Raw,
+    /// Each line is an object with `data` or `data_base64`, and optionally `key`, `headers`,
+    /// `timestamp` and `tombstone`
     Json,
 }
 
@@ -174,6 +183,13 @@ pub(crate) struct Limits {
     /// Write a parity file for each sealed segment, from which corrupt blocks can be rebuilt.
     #[arg(long, value_enum, default_value_t = Switch::On, env = "CAIRNLOG_PARITY")]
     parity: Switch,
+    /// Highest format level to which an append may raise the log: 4 or 5. Level 5 adds keys,
+    /// headers, timestamps, commands and stream options, and older versions cannot open it. With 4,
+    /// appends that need these are refused, so that you can still downgrade. Set it on all nodes:
+    /// a follower accepts the level of its leader. [default: no limit]
+    #[arg(long, value_name = "LEVEL", value_parser = value_parser!(u8).range(4..=5),
+          env = "CAIRNLOG_LEVEL_MAX")]
+    level_max: Option<u8>,
     #[command(flatten)]
     pub(crate) driver: BackendArgs,
 }
@@ -184,6 +200,7 @@ impl Limits {
         config.retain_bytes = self.retain_bytes;
         config.retain_seconds = self.retain_seconds;
         config.parity = self.parity.is_on();
+        config.level_max = self.level_max;
         self.driver.apply_to(&mut config);
         config
     }

@@ -21,7 +21,7 @@ use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::stream::{warn_if_unknown_consumer, warn_of_skipped_records};
 use super::streams::{Access, ReadEvent, ReadRange, Streams, forward_records, read_failure};
-use crate::args::{Cluster, Location, ReadArgs};
+use crate::args::{Cluster, Location, ReadArgs, RecordFormat};
 use crate::exit::Failure;
 use crate::output::print_message;
 use printer::Printer;
@@ -129,7 +129,8 @@ async fn print_log_from_servers(
     let mut options = ReadOptions::default().with_follow(printer.follows());
     options.from = args.from;
     options.to = args.to;
-    options.count = args.count;
+    // The server would count commands, which the raw format skips.
+    options.count = args.count.filter(|count| args.format == RecordFormat::Json || *count == 0);
     options.min_lsn = args.min_lsn;
     options.log_id = args.log_id;
     options.visibility = args.visibility.unwrap_or_default();

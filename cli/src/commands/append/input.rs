@@ -22,7 +22,7 @@ use crate::args::AppendArgs;
 use crate::exit::{Context, Failure};
 
 /// Some editors begin files with this mark.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The outcome of submitting a batch of lines.
 pub(super) enum Submitted {
@@ -236,11 +236,15 @@ pub(super) fn reject_invalid_json(source: &Source, first_line: u64, batch: &mut 
         *line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
         let Err(error) = serde_json::from_slice::<IgnoredAny>(line) else { return true };
 
-        // Strip the position from the error: it always says line 1, which would mislead.
-        let error = error.to_string();
-        let reason = error.split(" at line ").next().unwrap_or_default();
+        let reason = describe_json_error(&error);
         rejected.report(number, line, Failure::no(format!("it is not valid JSON ({reason})")));
         rejected.save(&[*line, b"\n"].concat());
         false
     });
+}
+
+/// The error without its position: that always says line 1, which would mislead.
+pub(super) fn describe_json_error(error: &serde_json::Error) -> String {
+    let error = error.to_string();
+    error.split(" at line ").next().unwrap_or_default().to_owned()
 }

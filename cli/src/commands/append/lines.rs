@@ -47,6 +47,10 @@ impl Lines {
         Lines { buffer, start: 0, searched: 0, end: 0, line_bytes_max, batch_bytes_max }
     }
 
+    pub(super) fn with_line_bytes_max(self, line_bytes_max: usize) -> Lines {
+        Lines { line_bytes_max, ..self }
+    }
+
     pub(super) fn line_bytes_max(&self) -> usize {
         self.line_bytes_max
     }

@@ -16,7 +16,7 @@ use super::producer::{Producer, StoredLines};
 use super::tally::{Failed, Stored};
 use super::transfer::Transfer;
 use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, pipeline, stream};
-use crate::args::Cluster;
+use crate::args::{Cluster, InputFormat};
 use crate::commands::connecting;
 use crate::exit::Failure;
 
@@ -27,7 +27,7 @@ const STREAM_OVERHEAD_BYTES: usize = 512;
 
 pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Failure> {
     let config = client_config(&transfer, cluster);
-    let mut builder = if transfer.args.stream.is_some() && transfer.buffer.is_some() {
+    let mut builder = if transfer.args.stream.is_some() && !uses_pipeline(&transfer) {
         // The main thread blocks on a channel, so it cannot drive the network.
         Builder::new_multi_thread()
     } else {
@@ -53,6 +53,11 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
             None => append_to_log(transfer, runtime, client, line_bytes_max),
         }
     })
+}
+
+/// Whether an append to a stream has many batches in flight, instead of one.
+fn uses_pipeline(transfer: &Transfer<'_>) -> bool {
+    transfer.buffer.is_none() && transfer.args.input_format == InputFormat::Raw
 }
 
 fn client_config(transfer: &Transfer<'_>, cluster: &Cluster) -> ClientConfig {
@@ -191,7 +196,7 @@ fn append_to_stream(
     let options = AppendOptions::default().with_ack(transfer.args.ack.unwrap_or_default());
     let info = || runtime.block_on(client.stream_info(name));
     let close = || close(runtime, client.clone());
-    if transfer.buffer.is_none() {
+    if uses_pipeline(&transfer) {
         let create = |append: StreamAppend<'_>| {
             Ok(runtime.block_on(client.append_to_streams(&[append], options))?.ack)
         };

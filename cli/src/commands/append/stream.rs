@@ -1,9 +1,10 @@
-//! Appends lines to a stream, one batch at a time: in a directory, or from a buffer to servers.
-//! Other appends to a stream on servers use `pipeline`.
+//! Appends lines to a stream, one batch at a time: in a directory, from a buffer to servers, or from
+//! JSON input. Other appends to a stream on servers use `pipeline`.
 //!
 //! With `--buffer`, the lines come from a local log that spools them. Its *mark* records the
 //! idempotent producer and how many lines were stored; a *pass* is one attempt to send the rest.
 
+use std::borrow::Cow;
 use std::sync::mpsc::channel;
 
 use cairnlog_replication::{
@@ -12,10 +13,11 @@ use cairnlog_replication::{
 
 use super::buffer::Mark;
 use super::input::Submitted;
+use super::json::{self, ParsedRecord, Requirements};
 use super::lines::Lines;
 use super::tally::Stored;
 use super::transfer::Transfer;
-use crate::args::AppendArgs;
+use crate::args::{AppendArgs, InputFormat};
 use crate::exit::Failure;
 
 /// Appends the lines to the stream `name`. `append`, `info` and `close` abstract over a local or
@@ -29,6 +31,9 @@ pub(super) fn append(
     close: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     create_or_check(transfer.args, name, &append, info)?;
+    if transfer.args.input_format == InputFormat::Json {
+        return append_json(transfer, name, lines, append, close);
+    }
 
     let buffer = transfer.buffer.clone();
     let mut producer = None;
@@ -65,6 +70,64 @@ pub(super) fn append(
         outage.end();
         if let Some(buffer) = &buffer {
             buffer.record_sent(next_line);
+        }
+        Ok(Submitted::Accepted)
+    };
+    transfer.run(lines, submit, responses.into_iter(), close)
+}
+
+/// Appends the records that lines of JSON describe. The limit of `lines` applies to each record.
+fn append_json(
+    transfer: Transfer<'_>,
+    name: &str,
+    lines: Lines,
+    append: impl Fn(StreamAppend<'_>) -> Result<Ack, ClientError> + Send + 'static,
+    close: impl FnOnce() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let record_bytes_max = lines.line_bytes_max();
+    let lines = lines.with_line_bytes_max(json::line_bytes_max(record_bytes_max));
+    let mut requirements = Requirements { record_bytes_max, requires_json: false };
+
+    let (response_sender, responses) = channel();
+    let source = transfer.input.source.clone();
+    let outage = transfer.outage.clone();
+    let name = name.to_owned();
+    let submit = move |lines: &[&[u8]], next_line: u64| {
+        // The loop runs a second time only when the stream turns out to require JSON.
+        let parsed = loop {
+            let parsed: Vec<_> = lines.iter().map(|line| json::parse(line, requirements)).collect();
+            let records: Vec<&ParsedRecord> = parsed.iter().flatten().flatten().collect();
+            if records.is_empty() {
+                break parsed;
+            }
+            let mut batch = StreamAppend::to(&name);
+            for record in &records {
+                batch = batch.with_envelope(Cow::Borrowed(&record.envelope), &record.body);
+            }
+            match append(batch) {
+                Ok(ack) => {
+                    let stored = Stored { records: records.len() as u64, lsns: None, ack };
+                    // The main thread receives until this closure is dropped.
+                    let _ = response_sender.send(Ok(stored));
+                    outage.end();
+                    break parsed;
+                }
+                Err(ClientError::Stream(StreamError::NotJson { .. }))
+                    if !requirements.requires_json =>
+                {
+                    requirements.requires_json = true;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        };
+
+        let first_number = next_line - lines.len() as u64 + 1;
+        let mut rejected = source.rejected();
+        for ((number, line), result) in (first_number..).zip(lines).zip(parsed) {
+            if let Err(reason) = result {
+                rejected.report(number, line, Failure::no(reason));
+                rejected.save(&[line, &b"\n"[..]].concat());
+            }
         }
         Ok(Submitted::Accepted)
     };

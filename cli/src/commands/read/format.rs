@@ -1,5 +1,5 @@
-//! The output formats of a record. `json` preserves every byte; `raw` does so unless a record
-//! contains a newline.
+//! The output formats of a record. `json` preserves every byte; `raw` prints only bodies, and
+//! preserves them unless they contain a newline.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -7,8 +7,9 @@ use std::io::{self, BufWriter, Write};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::streams::{StreamRecord, is_operation};
+use cairnlog_engine::streams::{Command, Envelope, StreamRecord, is_operation};
 use cairnlog_engine::{Lsn, RecordRef};
+use serde_json::json;
 
 use crate::args::RecordFormat;
 use crate::exit::Failure;
@@ -23,19 +24,37 @@ pub(in crate::commands) struct OutputRecord<'a> {
     pub(super) epoch: Epoch,
     pub(in crate::commands) time_ms: u64,
     pub(in crate::commands) data: &'a [u8],
+    /// The key, the headers and the client's timestamp.
+    pub(in crate::commands) envelope: Envelope<'a>,
 }
 
 impl<'a> From<RecordRef<'a>> for OutputRecord<'a> {
     fn from(record: RecordRef<'a>) -> OutputRecord<'a> {
         let RecordRef { lsn, epoch, time_ms, .. } = record;
-        OutputRecord { sequence: None, stream: None, lsn, epoch, time_ms, data: record.bytes() }
+        OutputRecord {
+            sequence: None,
+            stream: None,
+            lsn,
+            epoch,
+            time_ms,
+            data: record.bytes(),
+            envelope: record.envelope(),
+        }
     }
 }
 
 impl<'a> From<&'a cairnlog_replication::Record> for OutputRecord<'a> {
     fn from(record: &'a cairnlog_replication::Record) -> OutputRecord<'a> {
         let cairnlog_replication::Record { lsn, epoch, time_ms, .. } = *record;
-        OutputRecord { sequence: None, stream: None, lsn, epoch, time_ms, data: &record.data }
+        OutputRecord {
+            sequence: None,
+            stream: None,
+            lsn,
+            epoch,
+            time_ms,
+            data: &record.data,
+            envelope: record.envelope(),
+        }
     }
 }
 
@@ -65,7 +84,15 @@ impl RecordWriter {
         RecordWriter { output, format }
     }
 
+    /// Whether [`RecordWriter::write`] skips the record. A command has no body to print.
+    pub(super) fn skips(&self, record: &OutputRecord<'_>) -> bool {
+        self.format == RecordFormat::Raw && record.envelope.command().is_some()
+    }
+
     pub(in crate::commands) fn write(&mut self, record: &OutputRecord<'_>) -> Result<(), Failure> {
+        if self.skips(record) {
+            return Ok(());
+        }
         let written = match self.format {
             RecordFormat::Raw => write_raw(&mut self.output, record),
             RecordFormat::Json => write_json(&mut self.output, record),
@@ -99,15 +126,69 @@ fn write_json(output: &mut impl Write, record: &OutputRecord<'_>) -> io::Result<
         // The record is stream metadata, such as a creation or a deletion, not user data.
         output.write_all(br#""operation":true,"#)?;
     }
-    match std::str::from_utf8(record.data) {
+    if !record.envelope.is_empty() {
+        write_envelope(output, record.envelope, record.time_ms)?;
+    }
+    write_bytes_field(output, "data", record.data)?;
+    output.write_all(b"}\n")
+}
+
+/// Writes the fields of an envelope, each followed by a comma.
+fn write_envelope(output: &mut impl Write, envelope: Envelope<'_>, time_ms: u64) -> io::Result<()> {
+    if let Some(key) = envelope.key() {
+        write_bytes_field(output, "key", key)?;
+        output.write_all(b",")?;
+    }
+    if envelope.headers().next().is_some() {
+        write_headers(output, envelope)?;
+        output.write_all(b",")?;
+    }
+    if let Some(timestamp) = envelope.timestamp() {
+        write!(output, r#""timestamp":{timestamp},"#)?;
+    }
+    if envelope.is_tombstone() {
+        output.write_all(br#""tombstone":true,"#)?;
+    }
+    if let Some(command) = envelope.command() {
+        let command = match command {
+            Command::Fence(token) => json!({ "fence": token }),
+            Command::Trim(offset) => json!({ "trim": offset }),
+            // `envelope_base64` has the content of any other command.
+            _ => json!({}),
+        };
+        write!(output, r#""command":{command},"#)?;
+    }
+    write!(output, r#""stream_time_ms":{},"#, envelope.stream_time_ms(time_ms))?;
+    write!(output, r#""envelope_base64":"{}","#, BASE64_STANDARD.encode(envelope.encoded()))
+}
+
+/// Writes the field `headers`, or `headers_base64` if any name or value is not UTF-8.
+fn write_headers(output: &mut impl Write, envelope: Envelope<'_>) -> io::Result<()> {
+    let is_text = envelope.headers().all(|header| {
+        str::from_utf8(header.name).is_ok()
+            && str::from_utf8(header.value.unwrap_or_default()).is_ok()
+    });
+    let encode = |bytes| {
+        if is_text { String::from_utf8_lossy(bytes) } else { BASE64_STANDARD.encode(bytes).into() }
+    };
+    write!(output, r#""{}":["#, if is_text { "headers" } else { "headers_base64" })?;
+    for (index, header) in envelope.headers().enumerate() {
+        if index > 0 {
+            output.write_all(b",")?;
+        }
+        serde_json::to_writer(&mut *output, &(encode(header.name), header.value.map(encode)))?;
+    }
+    output.write_all(b"]")
+}
+
+/// Writes the field `name`, or `NAME_base64` if the bytes are not UTF-8.
+fn write_bytes_field(output: &mut impl Write, name: &str, bytes: &[u8]) -> io::Result<()> {
+    match str::from_utf8(bytes) {
         Ok(text) => {
-            output.write_all(br#""data":"#)?;
-            serde_json::to_writer(&mut *output, text)?;
-            output.write_all(b"}\n")
+            write!(output, r#""{name}":"#)?;
+            Ok(serde_json::to_writer(output, text)?)
         }
         // Base64 needs no JSON escapes.
-        Err(_) => {
-            writeln!(output, r#""data_base64":"{}"}}"#, BASE64_STANDARD.encode(record.data))
-        }
+        Err(_) => write!(output, r#""{name}_base64":"{}""#, BASE64_STANDARD.encode(bytes)),
     }
 }

@@ -54,7 +54,7 @@ impl Printer {
         if record.time_ms >= self.until_ms {
             // The first record at or after `--until` ends the read.
             self.remaining_records = 0;
-        } else if record.time_ms >= self.since_ms && !self.is_done() {
+        } else if record.time_ms >= self.since_ms && !self.is_done() && !self.writer.skips(record) {
             self.writer.write(record)?;
             self.remaining_records -= 1;
             self.printed_records += 1;
