@@ -207,6 +207,7 @@ fn change_settings<'a>(
 fn check_json(streams: &Streams<'_>, info: &StreamInfo) -> Result<(), Failure> {
     streams.read(&info.name, ReadRange::default(), |event| {
         if let ReadEvent::Record(record) = event
+            && !record.envelope.has_null_body()
             && let Err(error) = serde_json::from_slice::<IgnoredAny>(record.data)
         {
             let number = record.sequence.unwrap_or_default();

@@ -1,16 +1,18 @@
 //! `restore --stream`: copies streams of a restored log to servers, under new names.
 //!
-//! The records get new LSNs and timestamps. The copy of a trimmed stream is renumbered from 0.
-//! Consumer positions are not copied.
+//! The records keep their keys, headers and clients' timestamps, and get new LSNs, arrival times
+//! and stream times. A copy is numbered from 0, without gaps. Settings and options are copied, but
+//! not consumer positions, commands, the fencing token, or the streams below `__cairnlog/`.
 
 use std::path::Path;
 
 use cairnlog_engine::internals::has_deletion;
-use cairnlog_engine::streams::{StreamReader, StreamRecord};
+use cairnlog_engine::streams::{RESERVED_PREFIX, StreamReader, StreamRecord};
 use cairnlog_replication::backup::directories;
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{
-    AppendOptions, Client, ClientError, ErrorKind, StreamAppend, StreamError, StreamInfo,
+    AppendOptions, Client, ClientError, ErrorKind, NewRecord, OptionsChange, StreamAppend,
+    StreamError, StreamInfo, StreamOptions,
 };
 use serde_json::json;
 
@@ -99,6 +101,10 @@ impl StreamCopier<'_> {
     }
 
     async fn copy(&mut self, reader: &StreamReader, info: &StreamInfo) -> Result<(), Failure> {
+        // These streams hold the state of the servers that wrote the backup.
+        if info.name.starts_with(RESERVED_PREFIX) {
+            return Ok(());
+        }
         let new_name = format!("{}{}", self.new_name, &info.name[self.name.len()..]);
         match copy_one(&self.client, reader, info, &new_name).await {
             Ok(records) => {
@@ -194,11 +200,19 @@ struct NewStream<'a> {
 
 impl NewStream<'_> {
     async fn fill(&mut self, reader: &StreamReader, info: &StreamInfo) -> Result<(), Failure> {
+        // The stream times of the copies depend on this option, so it is set first.
+        if info.options.uncapped {
+            let change = OptionsChange::default().uncapped(true);
+            self.send(StreamAppend::to(self.name).configuring(change)).await?;
+        }
         let mut pending = Vec::new();
         let mut pending_bytes = 0;
         for record in reader.read(&info.name, info.sequences.start)? {
             let record = record?;
-            pending_bytes += record.len();
+            if record.record.envelope().command().is_some() {
+                continue;
+            }
+            pending_bytes += record.record.stored_bytes();
             pending.push(record);
             if pending.len() >= RECORDS_MAX || pending_bytes >= BYTES_MAX {
                 self.append(&pending).await?;
@@ -207,19 +221,30 @@ impl NewStream<'_> {
             }
         }
         self.append(&pending).await?;
+        // The other options are set last. The records may be older than the timestamp mode, which
+        // would then refuse them, or drop their timestamps.
+        if !info.options.is_default() {
+            self.send(StreamAppend::to(self.name).configuring(change_to(&info.options))).await?;
+        }
         if info.is_closed {
-            let close = StreamAppend::to(self.name).closing();
-            self.client.append_to_streams(&[close], AppendOptions::default()).await?;
+            self.send(StreamAppend::to(self.name).closing()).await?;
         }
         Ok(())
+    }
+
+    async fn send(&self, append: StreamAppend<'_>) -> Result<(), ClientError> {
+        self.client.append_to_streams(&[append], AppendOptions::default()).await.map(drop)
     }
 
     /// Appends records, in as many batches as the servers need.
     async fn append(&mut self, mut records: &[StreamRecord]) -> Result<(), Failure> {
         while !records.is_empty() {
             let (batch, rest) = records.split_at(self.count_fitting_records(records));
-            match self.client.append_to_stream(self.name, batch).await {
-                Ok(_) => {
+            let copies = batch.iter().filter_map(|StreamRecord { record, .. }| {
+                NewRecord::copy_of(record.envelope(), record.bytes())
+            });
+            match self.send(copies.fold(StreamAppend::to(self.name), StreamAppend::whole)).await {
+                Ok(()) => {
                     self.records += batch.len() as u64;
                     records = rest;
                 }
@@ -247,5 +272,17 @@ impl NewStream<'_> {
 }
 
 fn bytes_in_batch(record: &StreamRecord) -> usize {
-    record.len() + LENGTH_BYTES
+    record.record.stored_bytes() + LENGTH_BYTES
+}
+
+/// The change that gives a new stream these options.
+fn change_to(options: &StreamOptions) -> OptionsChange {
+    let mut change = OptionsChange::default()
+        .timestamps(options.timestamps)
+        .uncapped(options.uncapped)
+        .delete_empty_seconds(options.delete_empty_seconds);
+    for (name, text) in &options.notes {
+        change = change.note(name, text);
+    }
+    change
 }

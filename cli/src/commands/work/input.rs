@@ -143,8 +143,11 @@ pub(super) fn records_for_next_run(
         bytes += match format {
             // One more byte for the newline.
             RecordFormat::Raw => length + 1,
-            // Enough for Base64, and for text with few control characters.
-            RecordFormat::Json => 2 * length + JSON_FIELDS_BYTES,
+            // Enough for Base64, and for text with few control characters. The key and the headers
+            // are printed twice.
+            RecordFormat::Json => {
+                2 * length + 4 * record.record.envelope().encoded().len() + JSON_FIELDS_BYTES
+            }
         };
         if bytes > PIPE_BYTES_MAX || has_several_lines(record, format) {
             // Stop before this record, unless it is the first: then it runs alone.

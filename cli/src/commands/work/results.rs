@@ -2,13 +2,13 @@
 //! `--results`, or a dead letter for `--failed`.
 //!
 //! A *claim* is a lease on a range of records, and committing it advances the consumer's position.
-//! A dead letter is an unchanged copy of the record. Its *origin* (stream, sequence, consumer and
-//! reason) is stored as JSON in a companion stream.
+//! A dead letter is an unchanged copy of the record, with its key, headers and timestamp. Its
+//! *origin* (stream, sequence, consumer and reason) is stored as JSON in a companion stream.
 
 use std::fmt::Display;
 
 use cairnlog_replication::{
-    AppendOptions, Claim, Client, ClientError, StreamAppend, StreamError, StreamRecord,
+    AppendOptions, Claim, Client, ClientError, NewRecord, StreamAppend, StreamError, StreamRecord,
     StreamSettings,
 };
 use serde_json::json;
@@ -104,7 +104,17 @@ impl DeadLetter<'_> {
     }
 
     async fn store_without_origin(&self, client: &Client) -> Result<(), ClientError> {
-        commit(client, self.claim, self.failed, &[&self.record.record.data]).await
+        append(client, &[self.claim.commit(), self.letter()]).await
+    }
+
+    /// The append of the record's copy to `--failed`.
+    fn letter(&self) -> StreamAppend<'_> {
+        let record = &self.record.record;
+        let append = StreamAppend::to(self.failed).creating(StreamSettings::default());
+        // Only a command has no copy, and a claim never contains one.
+        NewRecord::copy_of(record.envelope(), record.bytes())
+            .into_iter()
+            .fold(append, StreamAppend::whole)
     }
 
     async fn store_with_origin(&self, client: &Client, origins: &str) -> Result<(), ClientError> {
@@ -129,10 +139,9 @@ impl DeadLetter<'_> {
                 "reason": self.reason,
             });
             let origin = origin.to_string();
-            let letter = StreamAppend::to(self.failed).creating(StreamSettings::default());
             let appends = [
                 self.claim.commit(),
-                letter.expecting(expected_sequence).record(&self.record.record.data),
+                self.letter().expecting(expected_sequence),
                 StreamAppend::to(origins).creating(settings.clone()).record(&origin),
             ];
             match append_with_origin(client, &appends, origins).await {
