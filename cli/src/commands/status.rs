@@ -11,6 +11,7 @@ pub(crate) mod ready;
 mod tests;
 mod watch;
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -21,11 +22,14 @@ use super::connecting::{self, REQUEST_TIMEOUT};
 use super::{facts, log};
 use crate::args::{Cluster, Format, StatusArgs};
 use crate::exit::{Exit, Failure};
-use crate::health::{ClusterHealth, KnownAddress, NodeHealth, items};
+use crate::health::{ClusterHealth, KnownAddress, NodeHealth, items, replicas_of};
 use crate::output::{self, print_message};
 
 /// The timeout for servers that were discovered, not specified by the user.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The format level from which records may have keys, headers and timestamps.
+pub(super) const LEVEL_ENVELOPES: u64 = 5;
 
 /// The response of a server to a status request.
 struct Response {
@@ -58,9 +62,33 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
             if health.logs().len() > 1 {
                 output::print(&format!("\n{}", log::to_text(&health)))?;
             }
+            output::print(&describe_format_levels(&responses))?;
         }
     }
     if have_all_responded { Ok(()) } else { Err(Exit::Failed.into()) }
+}
+
+/// A paragraph about the logs whose format level locks out older versions. Empty without any.
+fn describe_format_levels(responses: &[Response]) -> String {
+    let mut levels = BTreeMap::new();
+    for replica in statuses(responses).flat_map(replicas_of) {
+        if let Some(level) = replica.status["format_level"].as_u64()
+            && level >= LEVEL_ENVELOPES
+        {
+            let highest = levels.entry(replica.log).or_insert(level);
+            *highest = level.max(*highest);
+        }
+    }
+    if levels.is_empty() {
+        return String::new();
+    }
+    let levels: Vec<String> =
+        levels.iter().map(|(log, level)| format!("log {log} has format level {level}")).collect();
+    format!(
+        "\n{}. Versions without support for keys and headers are locked out: they cannot run a \
+         node, open the directory or write a backup. Older clients read only the bodies.\n",
+        levels.join(", ")
+    )
 }
 
 /// Formats a node's full status: first log 1, then a paragraph for each additional log.

@@ -125,6 +125,12 @@ impl ReplicaStreams {
         replica.log().shared().level.load(Ordering::Acquire) >= LEVEL_ENVELOPES
     }
 
+    /// The format level of the log: which features of the on-disk format it may use.
+    #[must_use]
+    pub fn format_level(replica: &Replica) -> u8 {
+        replica.log().shared().level.load(Ordering::Acquire)
+    }
+
     /// Durably enables streams on the log. Versions that do not support streams can no longer open
     /// it.
     ///

@@ -128,6 +128,9 @@ pub struct Status {
     pub dates_ahead_ms: u64,
     /// The total size of the log's segments, in bytes.
     pub log_bytes: u64,
+    /// The format level of the log. From level 5 on, versions that do not support keys and headers
+    /// can neither open the log nor join its cluster. `None` while the node has no open log.
+    pub format_level: Option<u8>,
     /// The longest record that the log accepts, in bytes. `None` on a witness.
     pub record_bytes_max: Option<usize>,
     /// The median latency of appends on this leader in the last 10 s, from arrival to response, in
@@ -227,6 +230,7 @@ impl Status {
             "certificates": self.certificates.iter().map(certificate_to_json).collect::<Vec<_>>(),
         });
         status["build_commit"] = json!(self.build_commit);
+        status["format_level"] = json!(self.format_level);
         if !self.logs.is_empty() {
             status["logs"] = self.logs.iter().map(LogStatus::to_json).collect();
         }

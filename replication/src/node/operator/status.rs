@@ -138,6 +138,7 @@ impl Log {
             clock_ahead_ms: self.site.peers.clocks.ahead_ms(),
             dates_ahead_ms: self.dates_ahead_ms(),
             log_bytes: stats.segment_bytes,
+            format_level: Some(ReplicaStreams::format_level(self.replica())),
             record_bytes_max: self.site.record_bytes_max(),
             append_p50_ms: latency.map(|latency| latency.p50_ms),
             append_p99_ms: latency.map(|latency| latency.p99_ms),
