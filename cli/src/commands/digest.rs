@@ -79,8 +79,12 @@ fn add_line(args: &DigestArgs, streams: &Streams<'_>, locked: &mut File) -> Resu
     let subject = Subject::open(streams, args.stream.as_deref())?;
     let mut content = Vec::new();
     locked.read_to_end(&mut content).context(&path)?;
-    let mut file = parse_and_check(&content, &subject)
-        .map_err(|text| Failure::no(format!("{path}: {text}")))?;
+    let mut file = if content.is_empty() {
+        DigestFile::new(subject.version_of_new_file()?, subject.log_id(), subject.stream())
+    } else {
+        parse_and_check(&content, &subject)
+            .map_err(|text| Failure::no(format!("{path}: {text}")))?
+    };
 
     let mut addition = if content.is_empty() { file.header().to_owned() } else { String::new() };
     // The committed records that no line covers yet, except those that were already trimmed.
@@ -103,14 +107,10 @@ fn add_line(args: &DigestArgs, streams: &Streams<'_>, locked: &mut File) -> Resu
     output::print(&file.to_text())
 }
 
-/// Parses the content of a file, which may be empty, and checks that the file belongs to `subject`
-/// and covers no records beyond the subject's end.
+/// Parses the content of a file, and checks that the file belongs to `subject` and covers no
+/// records beyond the subject's end.
 fn parse_and_check(content: &[u8], subject: &Subject<'_>) -> Result<DigestFile, String> {
-    let file = if content.is_empty() {
-        DigestFile::new(subject.log_id(), subject.stream())
-    } else {
-        DigestFile::parse(content)?
-    };
+    let file = DigestFile::parse(content)?;
     if file.stream() != subject.stream() {
         return Err(format!(
             "--stream does not match the digest file, which covers `{}`: correct --stream, or use \
@@ -138,8 +138,18 @@ fn new_line(
 ) -> Result<String, Failure> {
     let time = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
     let fields = format!("{} {} {time} ", numbers.start, numbers.end);
-    let mut hasher = LineHasher::new(file.text_before(file.lines().len()), &fields);
-    let lost = subject.for_each_record(numbers, |number, record| hasher.add(number, record))?;
+    let mut hasher = LineHasher::new(file.version(), file.text_before(file.lines().len()), &fields);
+    let mut is_bodies_only = false;
+    let lost = subject.for_each_record(numbers, |number, record| {
+        is_bodies_only |= file.version().omits_part_of(record);
+        hasher.add(number, record);
+    })?;
+    if is_bodies_only {
+        print_message(
+            "the new digest covers bodies only, because the digest file has version 1. To cover \
+             keys, headers and timestamps too, use a new --file",
+        );
+    }
     if !lost.is_empty() {
         let lost = format_ranges(&lost);
         print_message(format_args!("the new digest omits records {lost}, because they are lost"));

@@ -98,7 +98,11 @@ impl Comparison {
 
         let lost: Vec<Value> =
             check.lost.iter().map(|lost| json!({ "start": lost.start, "end": lost.end })).collect();
-        self.json.push(json!({ "stream": file.stream(), "lines": lines, "lost": lost }));
+        let mut json = json!({ "stream": file.stream(), "lines": lines, "lost": lost });
+        if check.is_bodies_only {
+            json["bodies_only"] = true.into();
+        }
+        self.json.push(json);
     }
 }
 
@@ -129,6 +133,8 @@ struct FileCheck {
     states: Vec<LineState>,
     /// The ranges of records that are lost, for example to corruption.
     lost: Vec<Range<u64>>,
+    /// Whether records have keys, headers or timestamps that the file's version does not cover.
+    is_bodies_only: bool,
 }
 
 impl FileCheck {
@@ -145,7 +151,8 @@ impl FileCheck {
             }
         }
         let intact = self.count(LineState::Intact);
-        format!("{subject}: {intact} of {} digests match{removed}", self.states.len())
+        let scope = if self.is_bodies_only { " (bodies only)" } else { "" };
+        format!("{subject}: {intact} of {} digests match{scope}{removed}", self.states.len())
     }
 }
 
@@ -158,14 +165,16 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
 
     let mut hashers = Vec::new();
     for (index, line) in lines.iter().enumerate() {
-        hashers.push(LineHasher::new(file.text_before(index), line.fields()));
+        hashers.push(LineHasher::new(file.version(), file.text_before(index), line.fields()));
     }
     let start = lines.first().map_or(retained.end, |line| line.numbers.start.max(retained.start));
     let end = file.end().min(retained.end);
+    let mut is_bodies_only = false;
     let lost = subject.for_each_record(start..end, |number, record| {
         // Find the line that covers this record. There may be gaps between lines.
         let index = lines.partition_point(|line| line.numbers.end <= number);
         if lines.get(index).is_some_and(|line| line.numbers.contains(&number)) {
+            is_bodies_only |= file.version().omits_part_of(record);
             hashers[index].add(number, record);
         }
     })?;
@@ -182,7 +191,7 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
             LineState::Changed
         });
     }
-    Ok(FileCheck { states, lost })
+    Ok(FileCheck { states, lost, is_bodies_only })
 }
 
 /// Describes what is wrong with a line's records, completing the sentence "records A to B". Removed

@@ -15,11 +15,27 @@ use crate::commands::read::format::OutputRecord;
 use crate::exit::{Context, Failure};
 use crate::output::escape_controls;
 
-const HEADER_PREFIX: &str = "cairnlog-digests 1 ";
+const HEADER_PREFIX: &str = "cairnlog-digests ";
 const DIGEST_DIGITS: usize = 64;
 const LOG_ID_DIGITS: usize = 32;
 
+/// What the hashes of a file cover. A file never changes its version.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Version {
+    Bodies = 1,
+    /// Also the envelopes: keys, headers and timestamps.
+    WholeRecords = 2,
+}
+
+impl Version {
+    /// Whether the hash leaves out a part of this record.
+    pub(super) fn omits_part_of(self, record: &OutputRecord<'_>) -> bool {
+        self == Version::Bodies && !record.envelope.is_empty()
+    }
+}
+
 pub(in crate::commands) struct DigestFile {
+    version: Version,
     log_id: u128,
     stream: Option<String>,
     /// The first line, which names the log and the stream, with its newline.
@@ -39,10 +55,10 @@ pub(super) struct Line {
 }
 
 impl DigestFile {
-    pub(super) fn new(log_id: u128, stream: Option<&str>) -> DigestFile {
+    pub(super) fn new(version: Version, log_id: u128, stream: Option<&str>) -> DigestFile {
         let name = stream.map(|name| format!(" {name}")).unwrap_or_default();
-        let header = format!("{HEADER_PREFIX}{log_id:032x}{name}\n");
-        DigestFile { log_id, stream: stream.map(str::to_owned), header, lines: Vec::new() }
+        let header = format!("{HEADER_PREFIX}{} {log_id:032x}{name}\n", version as u8);
+        DigestFile { version, log_id, stream: stream.map(str::to_owned), header, lines: Vec::new() }
     }
 
     pub(in crate::commands) fn read(path: &Path) -> Result<DigestFile, Failure> {
@@ -73,12 +89,23 @@ impl DigestFile {
         let Some(fields) = header.strip_prefix(HEADER_PREFIX) else {
             return Err(format!("not a digest file: it does not start with {HEADER_PREFIX:?}"));
         };
+        let (version, fields) = match fields.split_once(' ') {
+            Some(("1", fields)) => (Version::Bodies, fields),
+            Some(("2", fields)) => (Version::WholeRecords, fields),
+            _ => {
+                return Err(
+                    "line 1 has an unsupported version: this program reads digest files of \
+                            versions 1 and 2"
+                        .to_owned(),
+                );
+            }
+        };
         let (id, stream) = match fields.split_once(' ') {
             Some((id, stream)) => (id, Some(stream)),
             None => (fields, None),
         };
         match u128::from_str_radix(id, 16) {
-            Ok(log_id) if id.len() == LOG_ID_DIGITS => Ok(DigestFile::new(log_id, stream)),
+            Ok(log_id) if id.len() == LOG_ID_DIGITS => Ok(DigestFile::new(version, log_id, stream)),
             _ => Err("line 1 is invalid: expected a log ID of 32 hexadecimal digits".to_owned()),
         }
     }
@@ -93,6 +120,10 @@ impl DigestFile {
             }
             _ => false,
         }
+    }
+
+    pub(super) fn version(&self) -> Version {
+        self.version
     }
 
     pub(super) fn log_id(&self) -> u128 {
@@ -155,28 +186,35 @@ impl Line {
 }
 
 /// Computes the digest of a line. It includes the previous line, so the lines form a hash chain.
-pub(super) struct LineHasher(ring::digest::Context);
+pub(super) struct LineHasher {
+    context: ring::digest::Context,
+    version: Version,
+}
 
 impl LineHasher {
     /// `fields` is the text of the line before its digest.
-    pub(super) fn new(previous_line: &str, fields: &str) -> LineHasher {
+    pub(super) fn new(version: Version, previous_line: &str, fields: &str) -> LineHasher {
         let mut context = ring::digest::Context::new(&SHA256);
         context.update(previous_line.as_bytes());
         context.update(fields.as_bytes());
-        LineHasher(context)
+        LineHasher { context, version }
     }
 
     pub(super) fn add(&mut self, number: u64, record: &OutputRecord<'_>) {
-        // The format has a field for the headers of a record, but records have none yet.
-        let headers = 0;
-        for field in [number, record.lsn.get(), record.time_ms, headers, record.data.len() as u64] {
-            self.0.update(&field.to_le_bytes());
+        let envelope = match self.version {
+            Version::Bodies => &[],
+            Version::WholeRecords => record.envelope.encoded(),
+        };
+        let (envelope_bytes, body_bytes) = (envelope.len() as u64, record.data.len() as u64);
+        for field in [number, record.lsn.get(), record.time_ms, envelope_bytes, body_bytes] {
+            self.context.update(&field.to_le_bytes());
         }
-        self.0.update(record.data);
+        self.context.update(envelope);
+        self.context.update(record.data);
     }
 
     /// Returns the digest in hexadecimal.
     pub(super) fn finish(self) -> String {
-        hex_digest(self.0.finish().as_ref())
+        hex_digest(self.context.finish().as_ref())
     }
 }

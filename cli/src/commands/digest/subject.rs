@@ -11,11 +11,13 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::Lsn;
 use cairnlog_replication::backup::{DirectorySource, Source, SourceError};
 
-use super::file::DigestFile;
-use crate::commands::open;
+use super::file::{DigestFile, Version};
 use crate::commands::read::format::OutputRecord;
+use crate::commands::status::LEVEL_ENVELOPES;
 use crate::commands::streams::{ReadEvent, ReadRange, Streams};
+use crate::commands::{connecting, open};
 use crate::exit::Failure;
+use crate::health::replicas_of;
 
 /// How long to wait for a committed record that a lagging server does not have yet.
 const LAG_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,6 +102,26 @@ impl<'a> Subject<'a> {
             // Servers report committed records only.
             (Streams::Servers { .. }, _) => self.numbers.end,
         })
+    }
+
+    /// The version of a file that is created now. Version 2 is used only for a log that may have
+    /// envelopes, because older programs cannot read such a file.
+    pub(super) fn version_of_new_file(&self) -> Result<Version, Failure> {
+        let level = match self.streams {
+            // The records outside of streams can be readable although the streams are not.
+            Streams::Directory(directory) => {
+                open::stream_reader(directory).ok().map(|reader| u64::from(reader.level()))
+            }
+            Streams::Servers { runtime, client } => {
+                let status = connecting::parse_json(&runtime.block_on(client.status())?)?;
+                let log_id = format!("{:032x}", self.log_id);
+                let replicas = replicas_of(&status);
+                let replica = replicas.iter().find(|replica| replica.status["log_id"] == log_id);
+                // Older servers report no level.
+                replica.and_then(|replica| replica.status["format_level"].as_u64())
+            }
+        };
+        Ok(if level >= Some(LEVEL_ENVELOPES) { Version::WholeRecords } else { Version::Bodies })
     }
 
     pub(super) fn check_log_id(&self, file: &DigestFile) -> Result<(), String> {
