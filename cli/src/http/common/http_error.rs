@@ -166,6 +166,9 @@ impl From<StreamError> for HttpError {
                 HttpError::condition_failed(name)
                     .with_json(json!({"seq_num_mismatch": next_sequence}))
             }
+            // A `fence` command has set another token than the append expected.
+            StreamError::FencingToken { token, .. } => with_status(StatusCode::PRECONDITION_FAILED)
+                .with_json(json!({"fencing_token_mismatch": token})),
             // The consumer is not at the position that its commit expected.
             StreamError::Position { position, .. } => with_status(StatusCode::PRECONDITION_FAILED)
                 .with_json(json!({"position_mismatch": position})),
@@ -194,6 +197,7 @@ impl From<StreamError> for HttpError {
             StreamError::Name(_)
             | StreamError::Client(_)
             | StreamError::Setting { .. }
+            | StreamError::InvalidRecord { .. }
             | StreamError::NotJson { .. } => {
                 with_status(StatusCode::BAD_REQUEST).with_code("invalid")
             }

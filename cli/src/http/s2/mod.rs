@@ -34,6 +34,7 @@ mod records;
 mod request;
 mod streams;
 mod text_lengths;
+mod whole;
 
 use std::time::Duration;
 

@@ -11,17 +11,15 @@ use cairnlog_replication::frontend::{Encoder, RecordView};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::whole::{self, OutputRecord};
 use crate::http::common::HttpError;
 use crate::http::common::request::header;
 
-/// The fixed overhead that S2 counts for each record. Limits apply to the *metered* size: the
-/// record's length plus this overhead.
-pub(super) const RECORD_OVERHEAD_BYTES: usize = 8;
 /// The beginning of every response that contains records. The records follow, separated by commas.
 pub(super) const RECORDS_OPENING: &[u8] = b"{\"records\":[";
 
 /// A position in a stream. For the tail (the end of a stream), `seq_num` is the sequence number of
-/// the next record, and `timestamp` is the time of the last record.
+/// the next record, and `timestamp` is the stream time of the last record.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Position {
     seq_num: u64,
@@ -48,7 +46,7 @@ pub(super) struct JsonRecord<'a> {
     pub(super) body: &'a [u8],
 }
 
-/// How the body of a record is represented as a JSON string.
+/// How the body and the headers of a record are represented as JSON strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Format {
     /// As text. Bytes that are not UTF-8 become U+FFFD.
@@ -72,19 +70,30 @@ impl Format {
     pub(super) fn decode(self, body: String) -> Result<Vec<u8>, HttpError> {
         match self {
             Format::Text => Ok(body.into_bytes()),
-            Format::Base64 => BASE64_STANDARD.decode(body).map_err(|error| {
-                HttpError::invalid(format!("body: the value is not valid base64: {error}"))
-            }),
+            Format::Base64 => Format::decode_base64("body", body.as_bytes()),
         }
+    }
+
+    /// Decodes a string in this `field` of a request whose format is [`Format::Base64`].
+    pub(super) fn decode_base64(field: &str, text: &[u8]) -> Result<Vec<u8>, HttpError> {
+        BASE64_STANDARD.decode(text).map_err(|error| {
+            HttpError::invalid(format!("{field}: the value is not valid base64: {error}"))
+        })
+    }
+
+    /// Appends `bytes` to `json`, as a string.
+    pub(super) fn write_string(self, bytes: &[u8], json: &mut Vec<u8>) {
+        let text = match self {
+            Format::Text => String::from_utf8_lossy(bytes),
+            Format::Base64 => Cow::Owned(BASE64_STANDARD.encode(bytes)),
+        };
+        // Writing to a vector cannot fail.
+        let _ = serde_json::to_writer(json, &text);
     }
 
     /// Appends a record to `json`, as an object.
     pub(super) fn write(self, record: &JsonRecord<'_>, json: &mut Vec<u8>) {
         let JsonRecord { stream, sequence, time_ms, body } = *record;
-        let body = match self {
-            Format::Text => String::from_utf8_lossy(body),
-            Format::Base64 => Cow::Owned(BASE64_STANDARD.encode(body)),
-        };
 
         // Writing to a vector cannot fail.
         json.push(b'{');
@@ -92,7 +101,7 @@ impl Format {
             let _ = write!(json, "\"stream\":{},", Value::from(stream));
         }
         let _ = write!(json, "\"seq_num\":{sequence},\"timestamp\":{time_ms},\"body\":");
-        let _ = serde_json::to_writer(&mut *json, &body);
+        self.write_string(body, json);
         json.push(b'}');
     }
 
@@ -113,10 +122,33 @@ impl Format {
     }
 }
 
+/// Writes records as the routes below `/v1/streams` show them.
 impl Encoder for Format {
-    fn encode(&self, record: RecordView<'_>, output: &mut Vec<u8>) {
-        let RecordView { sequence, time_ms, bytes, .. } = record;
-        self.write(&JsonRecord { stream: None, sequence, time_ms, body: bytes }, output);
+    fn encode(&self, record: RecordView<'_>, json: &mut Vec<u8>) {
+        let record = OutputRecord::of(record);
+        let OutputRecord { seq_num, timestamp, .. } = record;
+        // Writing to a vector cannot fail.
+        let _ = write!(json, "{{\"seq_num\":{seq_num},\"timestamp\":{timestamp},");
+
+        let mut has_headers = false;
+        for (name, value) in record.headers() {
+            json.extend_from_slice(if has_headers { b",[" } else { b"\"headers\":[[" });
+            self.write_string(name, json);
+            json.push(b',');
+            self.write_string(value, json);
+            json.push(b']');
+            has_headers = true;
+        }
+        if has_headers {
+            json.extend_from_slice(b"],");
+        }
+
+        if record.is_tombstone() {
+            json.extend_from_slice(b"\"tombstone\":true,");
+        }
+        json.extend_from_slice(b"\"body\":");
+        self.write_string(&record.body, json);
+        json.push(b'}');
     }
 
     fn separator(&self) -> &[u8] {
@@ -124,6 +156,10 @@ impl Encoder for Format {
     }
 
     fn metered_bytes(&self, record: RecordView<'_>) -> u64 {
-        (record.bytes.len() + RECORD_OVERHEAD_BYTES) as u64
+        OutputRecord::of(record).metered_bytes() as u64
+    }
+
+    fn envelope_bytes(&self, record: RecordView<'_>) -> usize {
+        whole::envelope_bytes(record)
     }
 }

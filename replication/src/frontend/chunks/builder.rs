@@ -67,7 +67,9 @@ impl<E: Encoder> ChunkBuilder<E> {
     pub(super) fn add(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
         let metered_bytes = self.chunk.metered_bytes + self.encoder.metered_bytes(record);
         let limits = self.plan.limits;
+        let stream_time_ms = record.stream_time_ms();
         if limits.until_ms.is_some_and(|until_ms| record.time_ms >= until_ms)
+            || limits.until_stream_time_ms.is_some_and(|until_ms| stream_time_ms >= until_ms)
             || limits.metered_bytes.is_some_and(|limit| metered_bytes > limit)
         {
             self.stop_reason = StopReason::Limited;
@@ -77,14 +79,17 @@ impl<E: Encoder> ChunkBuilder<E> {
         let is_first = self.chunk.records == 0;
         let delivered_bytes = if is_first { self.plan.delivered_bytes } else { 0 };
         let content = record.bytes.get(delivered_bytes..).unwrap_or_default();
-        if !self.has_capacity_for(content) {
-            if is_first && self.plan.may_split {
+        let may_split = is_first && self.plan.may_split;
+        // Only a body can be split, so an envelope is no reason for a split.
+        let bytes = content.len() + if may_split { 0 } else { self.encoder.envelope_bytes(record) };
+        if !self.has_capacity_for(bytes) {
+            if may_split {
                 let part = &content[..self.plan.capacity_bytes];
                 self.write(RecordView { bytes: part, ..record });
                 self.stop_reason =
                     StopReason::Split { delivered_bytes: delivered_bytes + part.len() };
             } else {
-                self.stop_reason = StopReason::LeftOut { bytes: content.len() };
+                self.stop_reason = StopReason::LeftOut { bytes };
             }
             return ControlFlow::Break(());
         }
@@ -93,7 +98,8 @@ impl<E: Encoder> ChunkBuilder<E> {
         let RecordView { sequence, lsn, time_ms, .. } = record;
         self.chunk.metered_bytes = metered_bytes;
         self.chunk.next_sequence = sequence + 1;
-        self.chunk.last_record = Some(LastRecord { lineage: self.plan.lineage, lsn, time_ms });
+        self.chunk.last_record =
+            Some(LastRecord { lineage: self.plan.lineage, lsn, time_ms, stream_time_ms });
 
         if self.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
@@ -106,14 +112,13 @@ impl<E: Encoder> ChunkBuilder<E> {
         (self.chunk, self.stop_reason)
     }
 
-    /// Whether `content` fits into the reserved memory. Content that is too small to be counted
-    /// against the memory budget always fits.
-    fn has_capacity_for(&self, content: &[u8]) -> bool {
+    /// Whether a record of this length fits into the reserved memory. One that is too small to be
+    /// counted against the memory budget always fits.
+    fn has_capacity_for(&self, bytes: usize) -> bool {
         // The capacity was chosen to fit the first record alone, so the header of the chunk is not
         // counted for that record.
         let used_bytes = if self.chunk.records == 0 { 0 } else { self.chunk.bytes.len() };
-        content.len() <= MemoryBudget::UNCOUNTED_BYTES_MAX
-            || used_bytes + content.len() <= self.plan.capacity_bytes
+        bytes <= MemoryBudget::UNCOUNTED_BYTES_MAX || used_bytes + bytes <= self.plan.capacity_bytes
     }
 
     fn write(&mut self, record: RecordView<'_>) {

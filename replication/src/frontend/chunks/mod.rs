@@ -61,6 +61,12 @@ pub trait Encoder: Clone + Eq + Hash + Send + Sync + 'static {
         record.bytes.len() as u64
     }
 
+    /// How many bytes of a record's key and headers the encoder writes. They count like the body
+    /// for the memory of a chunk and for [`ReadLimits::record_bytes`]. By default there are none.
+    fn envelope_bytes(&self, _record: RecordView<'_>) -> usize {
+        0
+    }
+
     /// Completes a chunk after its last record, for example with a frame around it. This is also
     /// called for a chunk without records. By default it does nothing.
     fn finish(&self, _chunk: &mut Chunk) {}
@@ -72,6 +78,8 @@ pub trait Encoder: Clone + Eq + Hash + Send + Sync + 'static {
 pub struct ReadLimits {
     /// Stop at the first record from this time or later, in milliseconds since 1970.
     pub until_ms: Option<u64>,
+    /// Like `until_ms`, but compares the [stream time](RecordView::stream_time_ms) of records.
+    pub until_stream_time_ms: Option<u64>,
     /// The maximum total size of the records of one chunk, as measured by
     /// [`Encoder::metered_bytes`].
     pub metered_bytes: Option<u64>,
@@ -157,13 +165,15 @@ pub struct LastRecord {
     pub lsn: Lsn,
     /// When the record was appended, in milliseconds since 1970.
     pub time_ms: u64,
+    /// The [stream time](RecordView::stream_time_ms) of the record.
+    pub stream_time_ms: u64,
 }
 
 /// Why a [`ChunkReader`] cannot deliver the next records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cutoff {
-    /// The next record is beyond [`ReadLimits::until_ms`] or [`ReadLimits::metered_bytes`].
+    /// The next record is beyond a time limit of the reader, or [`ReadLimits::metered_bytes`].
     Limit,
     /// The next record is longer than [`ReadLimits::record_bytes`]. The chunk has no records.
     RecordTooLong {

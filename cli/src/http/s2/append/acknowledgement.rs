@@ -27,14 +27,15 @@ struct Acknowledgement {
 }
 
 impl Acknowledgement {
-    /// `time_ms` is the time of the new records. A tail whose time is unknown is reported with 0.
+    /// Reports stream times. `time_ms` stands in for those of new records if they are unknown. A
+    /// tail whose time is unknown is reported with 0.
     fn of(part: &PartReceipt, time_ms: u64) -> Acknowledgement {
         if part.sequences.is_empty() {
-            let tail = position(part.tail.next_sequence, part.tail.time_ms.unwrap_or(0));
+            let tail = position(part.tail.next_sequence, part.tail.stream_time_ms.unwrap_or(0));
             return Acknowledgement { end: None, start: None, tail };
         }
-        let start = position(part.sequences.start, time_ms);
-        let end = position(part.sequences.end, time_ms);
+        let start = position(part.sequences.start, part.first_stream_time_ms.unwrap_or(time_ms));
+        let end = position(part.sequences.end, part.tail.stream_time_ms.unwrap_or(time_ms));
         Acknowledgement { end: Some(end), start: Some(start), tail: end }
     }
 }

@@ -14,19 +14,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::http::common::HttpError;
 use crate::http::common::body::RECORDS_MAX;
-use crate::http::s2::BATCH_RECORDS_MAX;
 use crate::http::s2::records::Format;
-
-/// An append to one stream.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "an object with the field `records`")]
-pub(super) struct Input {
-    #[serde(deserialize_with = "deserialize_records::<_, BATCH_RECORDS_MAX>")]
-    pub(super) records: Vec<Record>,
-    pub(super) match_seq_num: Option<u64>,
-    /// Not supported. The field is parsed only so that the error can suggest an alternative.
-    pub(super) fencing_token: Option<IgnoredAny>,
-}
 
 /// An append to several streams.
 #[derive(Debug, Deserialize)]
@@ -91,7 +79,9 @@ fn unsupported_field_error(index: usize, field: &str) -> HttpError {
 }
 
 /// Parses a string, with advice for a client that has sent another type.
-fn deserialize_body<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+pub(super) fn deserialize_body<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<String, D::Error> {
     struct BodyVisitor;
 
     impl Visitor<'_> for BodyVisitor {

@@ -3,10 +3,11 @@
 //! consumer.
 //!
 //! Bounds: as in S2, an append to one stream is limited to `BATCH_RECORDS_MAX` records and
-//! [`BATCH_BYTES_MAX`] bytes. An append to several streams is subject only to the general request
+//! `BATCH_BYTES_MAX` bytes. An append to several streams is subject only to the general request
 //! limits. The limit on the number of records also applies to the number of parts.
 
 mod acknowledgement;
+mod batch;
 mod input;
 
 use std::mem;
@@ -16,11 +17,12 @@ use axum::http::{Request, StatusCode};
 use cairnlog_replication::frontend::{Permission, Permissions};
 use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError, StreamSettings};
 
-use self::input::{Input, Part, Parts};
-use super::BATCH_BYTES_MAX;
+use self::batch::Batch;
+use self::input::{Part, Parts};
 use super::errors::error_json;
-use super::records::{Format, RECORD_OVERHEAD_BYTES};
+use super::records::Format;
 use super::request::{JsonBody, check_log_route, json_body};
+use super::whole;
 use crate::http::common::{Context, HttpError, Reply, response};
 
 pub(super) async fn to_one_stream(
@@ -32,42 +34,23 @@ pub(super) async fn to_one_stream(
     let format = Format::of(request.headers())?;
     // `_received` keeps the memory of the body reserved until this function returns.
     let JsonBody { value, received: _received } = json_body(context, request).await?;
-    let Some(Input { records, match_seq_num, fencing_token }) = value else {
+    let Some(Batch { mut records, match_seq_num, fencing_token }) = value else {
         return Err(HttpError::invalid(
             "the request body is empty: send {\"records\": [{\"body\": TEXT}]}",
         ));
     };
-    if fencing_token.is_some() {
-        return Err(HttpError::invalid(
-            "fencing_token: fencing tokens are not supported: use match_seq_num",
-        ));
+    for record in &mut records {
+        record.decode(format)?;
     }
-    let records = input::decode(records, format)?;
-    check_batch_size(&records)?;
+    whole::check_batch(context.permissions, name, records.iter().map(batch::Record::as_input))?;
 
-    let mut append = StreamAppend::to(name).records(&records);
-    if let Some(expected) = match_seq_num {
-        append = append.expecting(expected);
+    let mut append = whole::begin_append(name, match_seq_num, fencing_token.as_deref())?;
+    for (index, record) in records.iter().enumerate() {
+        append = record.as_input().add_to(append, index)?;
     }
     let receipt = context.streams.append_with_receipt(&[append], Ack::default()).await?;
 
     Ok(response::json(StatusCode::OK, acknowledgement::for_one_stream(&receipt)))
-}
-
-/// Rejects a batch that is empty or too large. The parser has already limited the number of
-/// records.
-fn check_batch_size(records: &[Vec<u8>]) -> Result<(), HttpError> {
-    if records.is_empty() {
-        return Err(HttpError::invalid("records: the array is empty: send at least one record"));
-    }
-    let bytes: usize = records.iter().map(|record| record.len() + RECORD_OVERHEAD_BYTES).sum();
-    if bytes <= BATCH_BYTES_MAX {
-        return Ok(());
-    }
-    Err(HttpError::invalid(format!(
-        "the append has {bytes} bytes (including {RECORD_OVERHEAD_BYTES} bytes of overhead per \
-         record), and exceeds the limit of {BATCH_BYTES_MAX}: split it, or use /v1/log/append"
-    )))
 }
 
 pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<Body>) -> Reply {

@@ -54,7 +54,7 @@ pub(super) async fn respond(
     let from = query.first_sequence(context.streams, info).await?;
 
     let mut reader = context.reader(info, from, BatchEncoder(format));
-    reader.limits_mut().until_ms = query.until_ms;
+    reader.limits_mut().until_stream_time_ms = query.until_ms;
     reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
     let delivered = last_event.map(|id| id.delivered).unwrap_or_default();
     let session =
@@ -97,7 +97,8 @@ fn idle_timeout(query: &Query) -> Option<Duration> {
 struct EventId {
     last_sequence: u64,
     delivered: Delivered,
-    stream_id: u64,
+    /// An extension of S2's id, which has only the other three numbers. The server always sends it.
+    stream_id: Option<u64>,
 }
 
 impl EventId {
@@ -115,7 +116,7 @@ impl EventId {
             );
             return Err(HttpError::invalid(message));
         };
-        if id.stream_id != info.id.get() {
+        if id.stream_id.is_some_and(|stream_id| stream_id != info.id.get()) {
             let message = format!(
                 "cannot resume: the stream {:?} was deleted and recreated since Last-Event-ID \
                  {text} was issued. Omit that header, and read from seq_num=0",
@@ -129,7 +130,12 @@ impl EventId {
     fn parse(text: &str) -> Option<EventId> {
         let numbers: Vec<u64> =
             text.split(',').map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        let [last_sequence, records, metered_bytes, stream_id] = numbers[..] else { return None };
+        let (&[last_sequence, records, metered_bytes], rest) = numbers.split_first_chunk()?;
+        let stream_id = match *rest {
+            [] => None,
+            [stream_id] => Some(stream_id),
+            _ => return None,
+        };
         Some(EventId { last_sequence, delivered: Delivered { records, metered_bytes }, stream_id })
     }
 }
@@ -137,7 +143,11 @@ impl EventId {
 impl fmt::Display for EventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Delivered { records, metered_bytes } = self.delivered;
-        write!(f, "{},{records},{metered_bytes},{}", self.last_sequence, self.stream_id)
+        write!(f, "{},{records},{metered_bytes}", self.last_sequence)?;
+        match self.stream_id {
+            Some(stream_id) => write!(f, ",{stream_id}"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -159,13 +169,17 @@ impl Encoder for BatchEncoder {
         self.0.metered_bytes(record)
     }
 
+    fn envelope_bytes(&self, record: RecordView<'_>) -> usize {
+        self.0.envelope_bytes(record)
+    }
+
     /// Closes the list of records, and adds the tail if the batch has reached it.
     fn finish(&self, chunk: &mut Chunk) {
         chunk.bytes.push(b']');
         if chunk.is_at_end
             && let Some(last) = chunk.last_record
         {
-            let tail = position(chunk.next_sequence, last.time_ms);
+            let tail = position(chunk.next_sequence, last.stream_time_ms);
             chunk.bytes.extend_from_slice(format!(",\"tail\":{tail}").as_bytes());
         }
         chunk.bytes.extend_from_slice(b"}\n");
@@ -215,7 +229,7 @@ impl EventStream {
 
     /// Builds the event for a non-empty chunk.
     async fn batch_event(&mut self, chunk: Arc<Chunk>) -> Result<Bytes, HttpError> {
-        self.last_time_ms = chunk.last_record.map(|last| last.time_ms);
+        self.last_time_ms = chunk.last_record.map(|last| last.stream_time_ms);
         let trailer = format!("id: {}\n\n", self.resume_id(chunk.next_sequence));
         Ok(self.session.reader().with_trailer(chunk, trailer.as_bytes()).await?)
     }
@@ -256,7 +270,7 @@ impl EventStream {
         EventId {
             last_sequence: next_sequence.saturating_sub(1),
             delivered: self.session.delivered(),
-            stream_id: self.session.reader().info().id.get(),
+            stream_id: Some(self.session.reader().info().id.get()),
         }
     }
 }

@@ -20,11 +20,12 @@ use serde_json::json;
 
 use self::query::Query;
 use super::BATCH_BYTES_MAX;
-use super::records::{Format, RECORD_OVERHEAD_BYTES};
+use super::records::Format;
 use super::request::wants_events;
+use super::whole::RECORD_OVERHEAD_BYTES;
 use crate::http::common::{Context, HttpError, Reply, response};
 
-/// The longest record that fits into a batch.
+/// The longest record that fits into a batch, with the metered size of its headers.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - RECORD_OVERHEAD_BYTES;
 /// The size of the JSON at which a batch is considered full. It leaves a margin because the reader
 /// always adds one last record if that record is small enough to be exempt from the memory budget.

@@ -16,8 +16,11 @@ use tokio::time::Instant;
 use super::query::{Query, Start};
 use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long, tail};
 use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
+use crate::http::s2::BATCH_RECORDS_MAX;
 use crate::http::s2::records::{Format, RECORDS_OPENING, position};
-use crate::http::s2::{BATCH_RECORDS_MAX, WAIT_SECONDS_MAX};
+
+/// A larger `wait` is reduced to this value, as in S2.
+const WAIT_SECONDS_MAX: u64 = 60;
 
 pub(super) async fn respond(
     context: &Context<'_>,
@@ -79,7 +82,7 @@ impl BatchRead<'_> {
             Some(Chunk { last_record: Some(last), next_sequence, .. })
                 if *next_sequence == info.sequences.end =>
             {
-                position(info.sequences.end, last.time_ms)
+                position(info.sequences.end, last.stream_time_ms)
             }
             _ => tail::to_json(self.context.streams, info).await?,
         };
@@ -105,7 +108,7 @@ impl BatchRead<'_> {
 
         let mut reader = self.context.reader(info, from, self.format);
         let limits = reader.limits_mut();
-        limits.until_ms = self.query.until_ms;
+        limits.until_stream_time_ms = self.query.until_ms;
         limits.metered_bytes = self.query.metered_bytes_max;
         limits.record_bytes = Some(RECORD_BYTES_MAX);
 

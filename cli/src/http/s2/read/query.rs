@@ -13,7 +13,7 @@ use crate::http::s2::request::QueryFields;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Start {
     Sequence(u64),
-    /// At the first record whose timestamp is at least this value, in milliseconds since 1970.
+    /// At the first record whose stream time is at least this value, in milliseconds since 1970.
     Time(u64),
     /// This many records before the tail.
     TailOffset(u64),
@@ -28,7 +28,7 @@ pub(super) struct Query {
     pub(super) records_max: Option<u64>,
     /// The limit on the size of the records, including S2's fixed overhead for each record.
     pub(super) metered_bytes_max: Option<u64>,
-    /// Only records before this time are read.
+    /// Only records before this stream time are read.
     pub(super) until_ms: Option<u64>,
     /// How long to wait for records.
     pub(super) wait_seconds: Option<u64>,
@@ -94,7 +94,7 @@ impl Query {
             // record. The client can detect the gap from the sequence numbers.
             Start::Sequence(sequence) => Ok(sequence.clamp(retained.start, retained.end)),
             Start::Time(time_ms) => {
-                let sequence = streams.sequence_at_time(info, time_ms).await?;
+                let sequence = streams.sequence_at_timestamp(info, time_ms).await?;
                 // The requested time is in the future. Waiting at the tail would return records
                 // that are older than requested.
                 if sequence == retained.end && time_ms > now_ms() && !self.clamp_to_tail {

@@ -19,8 +19,8 @@ pub(super) async fn to_json(
     Ok(position(info.sequences.end, time_ms.unwrap_or(0)))
 }
 
-/// The timestamp of the stream's last record. `None` if the stream is empty, or the record has been
-/// removed.
+/// The stream time of the stream's last record. `None` if the stream is empty, or the record has
+/// been removed.
 pub(super) async fn last_time_ms(
     streams: &NodeStreams,
     info: &StreamInfo,
@@ -28,7 +28,7 @@ pub(super) async fn last_time_ms(
     if info.sequences.is_empty() || info.last_lsn == Lsn::NONE {
         return Ok(None);
     }
-    streams.time_at(info.log, info.last_lsn).await
+    streams.stream_time_at(info.log, info.last_lsn).await
 }
 
 /// The error for a read that begins at or after the tail: a 416 that reports the tail. If the tail

@@ -1,0 +1,217 @@
+//! Converts between the records of the S2 API and those of the log, whatever their encoding is.
+//!
+//! A record of S2 has headers, a body and a timestamp. It has no key and no null values, so:
+//! - A key is a first header with the name `cairnlog-key`, in both directions.
+//! - A null header value and the body of a tombstone are shown as empty.
+//! - A *command* has a single header with an empty name and the value `fence` or `trim`. Its
+//!   argument is the body.
+//!
+//! S2's limits apply to the *metered* size of a record: 8 bytes, the body, and for each header
+//! 2 bytes, the name and the value.
+//!
+//! Invariants
+//!  S2WHOLE-1. A trim needs the permission `manage`, so a client that may only append cannot remove
+//!      records. Test: `a_trim_needs_the_permission_to_manage` in tests/s2/whole.rs.
+
+use std::borrow::Cow;
+
+use cairnlog_replication::frontend::{Permission, Permissions, RecordView};
+use cairnlog_replication::{Command, Envelope, NewRecord, StreamAppend};
+
+use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::http::common::HttpError;
+
+/// The fixed overhead in the metered size of each record.
+pub(super) const RECORD_OVERHEAD_BYTES: usize = 8;
+/// The fixed overhead in the metered size of each header.
+const HEADER_OVERHEAD_BYTES: usize = 2;
+const FENCING_TOKEN_BYTES_MAX: usize = 36;
+const KEY_HEADER: &[u8] = b"cairnlog-key";
+const FENCE: &[u8] = b"fence";
+const TRIM: &[u8] = b"trim";
+
+/// The name and the value of a header.
+pub(super) type HeaderPair<'a> = (&'a [u8], &'a [u8]);
+
+/// The metered size of a record with these headers and this body.
+pub(super) fn metered_bytes<'a>(
+    headers: impl Iterator<Item = HeaderPair<'a>>,
+    body: &[u8],
+) -> usize {
+    let header_bytes: usize =
+        headers.map(|(name, value)| HEADER_OVERHEAD_BYTES + name.len() + value.len()).sum();
+    RECORD_OVERHEAD_BYTES + header_bytes + body.len()
+}
+
+/// A record in a request. `H` iterates over its headers.
+pub(super) struct InputRecord<'a, H> {
+    pub(super) headers: H,
+    pub(super) body: &'a [u8],
+    pub(super) timestamp: Option<u64>,
+    /// An extension of the JSON format: the body is null.
+    pub(super) is_tombstone: bool,
+}
+
+impl<'a, H: Iterator<Item = HeaderPair<'a>> + Clone> InputRecord<'a, H> {
+    /// Adds this record or command to an append. `index` is its number in the request. The caller
+    /// must first pass its batch to [`check_batch`].
+    pub(super) fn add_to(
+        self,
+        append: StreamAppend<'a>,
+        index: usize,
+    ) -> Result<StreamAppend<'a>, HttpError> {
+        if let Some(command) = self.command(index)? {
+            return Ok(append.command(command, self.timestamp));
+        }
+
+        let mut record =
+            if self.is_tombstone { NewRecord::tombstone() } else { NewRecord::new(self.body) };
+        for (position, (name, value)) in self.headers.enumerate() {
+            let is_key = position == 0 && name == KEY_HEADER;
+            record = if is_key { record.key(value) } else { record.header(name, value) };
+        }
+        if let Some(timestamp) = self.timestamp {
+            record = record.timestamp(timestamp);
+        }
+        Ok(append.whole(record))
+    }
+
+    /// Validates the record, and returns its command if it is one.
+    #[expect(clippy::big_endian_bytes, reason = "S2 defines the offset of a trim as big-endian")]
+    fn command(&self, index: usize) -> Result<Option<Command<'a>>, HttpError> {
+        let invalid = |reason: &str| HttpError::invalid(format!("record {index}: {reason}"));
+        if self.is_tombstone && !self.body.is_empty() {
+            return Err(invalid("a tombstone cannot have a body"));
+        }
+        let Some((_, command)) = self.headers.clone().find(|(name, _)| name.is_empty()) else {
+            return Ok(None);
+        };
+        if self.headers.clone().count() > 1 || self.is_tombstone {
+            return Err(invalid(
+                "a header has an empty name, which is valid only as the single header of a command",
+            ));
+        }
+
+        match command {
+            FENCE => match std::str::from_utf8(self.body) {
+                Ok(token) if token.len() <= FENCING_TOKEN_BYTES_MAX => {
+                    Ok(Some(Command::Fence(token)))
+                }
+                _ => Err(invalid(&format!(
+                    "the body of `fence` must be up to {FENCING_TOKEN_BYTES_MAX} bytes of UTF-8"
+                ))),
+            },
+            TRIM => match self.body.try_into() {
+                Ok(offset) => Ok(Some(Command::Trim(u64::from_be_bytes(offset)))),
+                Err(_) => Err(invalid("the body of `trim` must be a big-endian offset of 8 bytes")),
+            },
+            _ => Err(invalid(
+                "a header with an empty name marks a command, but its value is neither `fence` nor \
+                 `trim`",
+            )),
+        }
+    }
+}
+
+/// Checks the records of one append to `stream`: their number, their size, their commands, and the
+/// permission that a trim needs (S2WHOLE-1).
+pub(super) fn check_batch<'a, H: Iterator<Item = HeaderPair<'a>> + Clone>(
+    permissions: &Permissions,
+    stream: &str,
+    records: impl Iterator<Item = InputRecord<'a, H>>,
+) -> Result<(), HttpError> {
+    let mut bytes = 0;
+    for (index, record) in records.enumerate() {
+        if index == BATCH_RECORDS_MAX {
+            let message = format!("the append exceeds the limit of {BATCH_RECORDS_MAX} records");
+            return Err(HttpError::invalid(message));
+        }
+        if let Some(Command::Trim(_)) = record.command(index)? {
+            permissions.check(Permission::Manage, stream)?;
+        }
+        bytes += metered_bytes(record.headers, record.body);
+    }
+
+    if bytes == 0 {
+        return Err(HttpError::invalid("records: the array is empty: send at least one record"));
+    }
+    if bytes > BATCH_BYTES_MAX {
+        return Err(HttpError::invalid(format!(
+            "the append has {bytes} bytes (including {RECORD_OVERHEAD_BYTES} bytes of overhead per \
+             record and {HEADER_OVERHEAD_BYTES} per header), and exceeds the limit of \
+             {BATCH_BYTES_MAX}: split it, or use /v1/log/append"
+        )));
+    }
+    Ok(())
+}
+
+/// Begins an append to `stream` with the conditions of a request.
+pub(super) fn begin_append<'a>(
+    stream: &'a str,
+    match_seq_num: Option<u64>,
+    fencing_token: Option<&'a str>,
+) -> Result<StreamAppend<'a>, HttpError> {
+    let mut append = StreamAppend::to(stream);
+    if let Some(expected) = match_seq_num {
+        append = append.expecting(expected);
+    }
+    if let Some(token) = fencing_token {
+        if token.len() > FENCING_TOKEN_BYTES_MAX {
+            return Err(HttpError::invalid(format!(
+                "fencing_token: the token has {} bytes, and exceeds the limit of \
+                 {FENCING_TOKEN_BYTES_MAX}",
+                token.len()
+            )));
+        }
+        append = append.with_fencing_token(token);
+    }
+    Ok(append)
+}
+
+/// A stored record as S2 shows it.
+pub(super) struct OutputRecord<'a> {
+    pub(super) seq_num: u64,
+    /// The stream time.
+    pub(super) timestamp: u64,
+    pub(super) body: Cow<'a, [u8]>,
+    /// The header that stands for the key or the command.
+    first_header: Option<HeaderPair<'a>>,
+    envelope: Envelope<'a>,
+}
+
+impl<'a> OutputRecord<'a> {
+    #[expect(clippy::big_endian_bytes, reason = "S2 defines the offset of a trim as big-endian")]
+    pub(super) fn of(record: RecordView<'a>) -> OutputRecord<'a> {
+        let envelope = record.envelope;
+        let command_header = |command| Some((&b""[..], command));
+        let (first_header, body) = match envelope.command() {
+            Some(Command::Fence(token)) => (command_header(FENCE), token.as_bytes().into()),
+            Some(Command::Trim(offset)) => {
+                (command_header(TRIM), offset.to_be_bytes().to_vec().into())
+            }
+            _ => (envelope.key().map(|key| (KEY_HEADER, key)), record.bytes.into()),
+        };
+        let timestamp = record.stream_time_ms();
+        OutputRecord { seq_num: record.sequence, timestamp, body, first_header, envelope }
+    }
+
+    pub(super) fn headers(&self) -> impl Iterator<Item = HeaderPair<'a>> + use<'a> {
+        let stored = self.envelope.headers();
+        let pairs = stored.map(|header| (header.name, header.value.unwrap_or_default()));
+        self.first_header.into_iter().chain(pairs)
+    }
+
+    pub(super) fn is_tombstone(&self) -> bool {
+        self.envelope.is_tombstone()
+    }
+
+    pub(super) fn metered_bytes(&self) -> usize {
+        metered_bytes(self.headers(), &self.body)
+    }
+}
+
+/// The part of a record's metered size that comes from its key, headers or command. Every encoder
+/// of this API returns it from `Encoder::envelope_bytes`.
+pub(super) fn envelope_bytes(record: RecordView<'_>) -> usize {
+    OutputRecord::of(record).metered_bytes() - RECORD_OVERHEAD_BYTES - record.bytes.len()
+}
