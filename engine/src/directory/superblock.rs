@@ -48,7 +48,8 @@ impl SuperblockStore {
         SuperblockStore::create_with(disk, content, Requirements::NONE)
     }
 
-    fn create_with(
+    /// Like [`SuperblockStore::create`], for a log that already uses features of the format.
+    pub(crate) fn create_with(
         disk: &dyn Disk,
         content: Superblock,
         requirements: Requirements,

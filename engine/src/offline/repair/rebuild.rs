@@ -24,6 +24,8 @@ use crate::directory::superblock::{FILE_NAME, SuperblockStore};
 use crate::disk::{Disk, DiskFile};
 use crate::error::none_if_missing_or_damaged;
 use crate::format::checkpoint::{Kind, file_name as checkpoint_name};
+use crate::format::superblock::Requirements;
+use crate::format::version::LEVEL_MIN;
 use crate::format::{Missing, SegmentHeader, Superblock, Truncations, file_name, parity};
 use crate::segment::batches::Window;
 use crate::segment::parity::Parity;
@@ -54,7 +56,10 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
         let failed = |error| IoFailure::new("repair", FILE_NAME, error);
         keep(disk, FILE_NAME, &mut kept).map_err(failed)?;
         remove_if_exists(disk, FILE_NAME).map_err(failed)?;
-        SuperblockStore::create(disk, plan.superblock.clone())?;
+        // Without its level, older versions would open the log, and misread its batches.
+        let level = plan.segments.iter().map(|segment| segment.level).max().unwrap_or(LEVEL_MIN);
+        let requirements = Requirements { level, ..Requirements::NONE };
+        SuperblockStore::create_with(disk, plan.superblock.clone(), requirements)?;
     } else if plan.early_end.is_some() || plan.clears_data_loss() {
         let mut superblock = SuperblockStore::open(disk)?;
         superblock.repair_copies(disk)?;

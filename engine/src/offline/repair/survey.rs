@@ -86,6 +86,8 @@ pub(crate) struct Surveyed {
     pub(crate) pieces: Vec<Piece>,
     /// The end of the segment, which the next batch must continue.
     pub(crate) end: Chain,
+    /// The format level that the intact batches need.
+    pub(crate) level: u8,
 }
 
 impl Surveyed {
@@ -404,6 +406,7 @@ impl Survey<'_> {
             source_has_ends: opened.header.is_some() && (has_footer || !is_sealed),
             sealing: if is_sealed { Sealing::Sealed } else { Sealing::Unsealed },
             end: walk.end(&header),
+            level: walk.level(),
             pieces: walk.into_pieces(),
             header,
         })

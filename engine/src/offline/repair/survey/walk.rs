@@ -14,7 +14,9 @@ use std::ops::Range;
 
 use super::{Loss, Piece, Surveyed};
 use crate::Lsn;
-use crate::format::batch::Lost;
+use crate::format::batch::{BatchHeader, Lost, level_of};
+use crate::format::stream_runs::stream_runs;
+use crate::format::version::{LEVEL_MIN, LEVEL_STREAMS};
 use crate::format::{Cut, SegmentHeader};
 use crate::segment::batches::Window;
 use crate::segment::rewriter::Sealing;
@@ -34,16 +36,22 @@ pub(super) struct End {
 pub(super) struct Walk {
     chain: Chain,
     pieces: Vec<Piece>,
+    level: u8,
 }
 
 impl Walk {
     pub(super) fn at(header: &SegmentHeader, cut: Cut) -> Walk {
-        Walk { chain: Chain::at_segment(header, cut), pieces: Vec::new() }
+        Walk { chain: Chain::at_segment(header, cut), pieces: Vec::new(), level: LEVEL_MIN }
     }
 
     /// The position that the walk has reached.
     pub(super) fn chain(&self) -> &Chain {
         &self.chain
+    }
+
+    /// The format level that the batches found so far need.
+    pub(super) fn level(&self) -> u8 {
+        self.level
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -56,7 +64,8 @@ impl Walk {
 
     /// Follows the chain of batches up to its first fault.
     pub(super) fn follow_chain(&mut self, window: &mut Window) -> io::Result<()> {
-        while let Ok((header, _)) = window.next_batch(&self.chain)? {
+        while let Ok((header, batch)) = window.next_batch(&self.chain)? {
+            self.level = self.level.max(level_needed(&header, batch));
             let offset = self.chain.offset;
             self.chain.advance(&header);
             self.push_intact(offset..self.chain.offset);
@@ -99,6 +108,7 @@ impl Walk {
             source_has_ends: false,
             sealing,
             end: self.end(&header),
+            level: self.level,
             pieces: self.pieces,
             header,
         }
@@ -168,4 +178,11 @@ impl Walk {
         self.push_lost(Lost { end_lsn: lsn, end_offset, link });
         Ok(())
     }
+}
+
+/// The lowest format level of a log that contains this batch. The version of a batch states only
+/// levels above that of streams.
+fn level_needed(header: &BatchHeader, batch: &[u8]) -> u8 {
+    let has_streams = !stream_runs(header, batch).is_empty();
+    level_of(batch).max(if has_streams { LEVEL_STREAMS } else { LEVEL_MIN })
 }
