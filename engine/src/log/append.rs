@@ -210,7 +210,7 @@ impl LogShared {
 
     /// Checks that there are records, that none is too long, and that they fit into one batch.
     #[inline]
-    fn check_sizes<R: Payload>(
+    pub(crate) fn check_sizes<R: Payload>(
         &self,
         records: &[R],
         runs: &[ProducerRun],

@@ -157,11 +157,10 @@ pub(in crate::streams) fn admit_append<'a>(
         return Ok(Some(Admitted::Noop { positions: plan.into_positions() }));
     }
 
-    check_level(shared, plan.level())?;
-
     if let Some(run) = producer_run {
         plan.push_producer_run(run);
     }
+    check_level(shared, &plan)?;
     let Some((first_lsn, commit)) =
         enqueue(shared, plan.records(), plan.runs(), Some(live.refusals()))?
     else {
@@ -176,10 +175,12 @@ pub(in crate::streams) fn admit_append<'a>(
 
 /// Checks that the log has the format level that a valid append needs. So an append that would be
 /// refused never raises the level.
-fn check_level(shared: &LogShared, needed: u8) -> Result<(), StreamError> {
+fn check_level(shared: &LogShared, plan: &Plan<'_>) -> Result<(), StreamError> {
+    let needed = plan.level();
     if needed <= shared.level.load(Ordering::Acquire) {
         return Ok(());
     }
+    shared.check_sizes(plan.records(), plan.runs())?;
     match shared.config.level_max {
         Some(level_max) if level_max < needed => Err(StreamError::LevelMax { needed, level_max }),
         _ => Err(StreamError::Unprepared(Prerequisite::Level(needed))),
