@@ -67,8 +67,23 @@ pub enum StreamUse {
 #[derive(Debug)]
 pub struct DueOperation {
     operation: Operation,
-    /// For a deletion, the LSN of the stream's newest use. A later use cancels the deletion.
-    used_lsn: Option<Lsn>,
+    /// For a deletion, the stream as the scan has found it. A change cancels the deletion.
+    scanned: Option<ScannedStream>,
+}
+
+/// The state of a stream that decides whether it has expired.
+#[derive(Debug, PartialEq, Eq)]
+struct ScannedStream {
+    /// The LSN of the stream's newest use.
+    used_lsn: Lsn,
+    /// An empty stream gets its records back without a use if its trim is rolled back.
+    is_empty: bool,
+}
+
+impl ScannedStream {
+    fn of(stream: &Stream) -> ScannedStream {
+        ScannedStream { used_lsn: stream.used_lsn(), is_empty: stream.sequences().is_empty() }
+    }
 }
 
 /// The leader's in-memory expiry state. Times come from the monotonic clock, `Disk::elapsed_ms`.
@@ -242,7 +257,9 @@ impl ReplicaStreams {
             return Ok(self.enable_expiry_if_needed(timeline));
         }
 
-        let scan = Scan { replica: self, clock, old_records, now_ms: reading.elapsed_ms, expiry };
+        let now_ms = reading.elapsed_ms;
+        let first_lsn = self.log.first_lsn();
+        let scan = Scan { replica: self, clock, old_records, now_ms, first_lsn, expiry };
         let mut operations = Vec::new();
         for stream in scan.candidates() {
             operations.extend(scan.operation_for(&stream)?);
@@ -271,7 +288,7 @@ impl ReplicaStreams {
         if !has_limited_stream {
             return Vec::new();
         }
-        vec![DueOperation { operation: Operation::Expire { timeline }, used_lsn: None }]
+        vec![DueOperation { operation: Operation::Expire { timeline }, scanned: None }]
     }
 
     /// Appends an operation from [`ReplicaStreams::due`], unless it has become obsolete.
@@ -282,11 +299,11 @@ impl ReplicaStreams {
         let mut live = self.lock_as_leader(epoch)?;
         live.roll_back_refused(self.log.shared());
         if let Operation::Delete { stream: name, .. } = &due.operation
-            && let Some(used_lsn) = due.used_lsn
+            && let Some(scanned) = &due.scanned
             && let Ok(stream) = live.table.find(name)
-            && stream.used_lsn() != used_lsn
+            && ScannedStream::of(stream) != *scanned
         {
-            // A client has used the stream since the scan.
+            // The stream has changed since the scan. The next scan decides again.
             return Ok(());
         }
 
@@ -307,6 +324,8 @@ struct Scan<'a> {
     old_records: OldRecords,
     /// The monotonic time at which the scan began.
     now_ms: u64,
+    /// The log's retention has dropped the records before this LSN.
+    first_lsn: Lsn,
     /// While expiry is paused, only size limits are enforced.
     expiry: Expiry,
 }
@@ -339,7 +358,7 @@ impl Scan<'_> {
         let is_active = self.expiry == Expiry::Active;
         if is_active && self.has_expired(stream) {
             let operation = Operation::Delete { stream: name, is_expired: true };
-            return Ok(Some(DueOperation { operation, used_lsn: Some(stream.used_lsn()) }));
+            return Ok(Some(DueOperation { operation, scanned: Some(ScannedStream::of(stream)) }));
         }
 
         let mut first_sequence = stream.size_trim_point().unwrap_or(0);
@@ -352,7 +371,7 @@ impl Scan<'_> {
 
         let first_lsn = streams.batch_lsn_of(stream, first_sequence)?.get();
         let operation = Operation::Trim { stream: name, first_sequence, first_lsn };
-        Ok(Some(DueOperation { operation, used_lsn: None }))
+        Ok(Some(DueOperation { operation, scanned: None }))
     }
 
     /// The LSN below which the records of a stream are too old, or `None` if even its oldest record
@@ -370,7 +389,7 @@ impl Scan<'_> {
             return true;
         }
         // `submit_due` cancels the deletion if a record is appended meanwhile.
-        if stream.sequences().is_empty()
+        if stream.needed_lsn_from(self.first_lsn).is_none()
             && let Some(limit_ms) = empty_limit_ms(stream)
             && self.old_records.end_lsn(limit_ms, stream.used_lsn()).is_some()
         {
