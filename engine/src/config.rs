@@ -120,9 +120,9 @@ pub struct Config {
     /// until [`Log::unpack`](crate::Log::unpack). Default: false.
     pub pack: bool,
     /// The highest format level to which an append may raise the log: 4 or 5. Level 5 adds keys,
-    /// headers, timestamps and options of streams, and version 0.1.0 cannot open it. With 4, appends
-    /// that need these are refused, so that you can still downgrade. A replica accepts the level of
-    /// its leader regardless. Default: `None`, any level.
+    /// headers, timestamps and options of streams, and version 0.1.0 cannot open it. With 4,
+    /// appends that need these are refused, so that you can still downgrade. A replica accepts the
+    /// level of its leader regardless. Default: `None`, any level.
     pub level_max: Option<u8>,
     /// Number of dropped segment files to keep for reuse. Default: 2.
     pub spare_segments_max: usize,

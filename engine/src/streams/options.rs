@@ -108,8 +108,8 @@ impl OptionsChange {
         self
     }
 
-    /// Adds or replaces a note. A stream has up to 8 notes, each with a name of 1 to 128 bytes and a
-    /// text of up to 4 KiB.
+    /// Adds or replaces a note. A stream has up to 8 notes, each with a name of 1 to 128 bytes and
+    /// a text of up to 4 KiB.
     pub fn note(mut self, name: impl Into<String>, text: impl Into<String>) -> OptionsChange {
         self.notes.insert(name.into(), Some(text.into()));
         self
