@@ -1,24 +1,30 @@
 //! Many streams in one log: what users see, and what must hold after crashes.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk as _;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::streams::{
-    StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings,
+    NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings,
 };
 use cairnlog_engine::{Config, Log, Lsn, Record};
 
 mod branches;
+mod commands;
 mod consumers;
 mod crashes;
 mod dead_front;
 mod deadlines;
+mod envelopes;
+mod levels;
 mod logs;
 mod model;
+mod options;
 mod quiet;
 mod settings;
+mod stream_time;
 mod truncating;
 
 use crate::common::{config, sim, within};
@@ -36,6 +42,40 @@ fn create(log: &StreamLog, names: &[&str]) {
 fn read_all(log: &StreamLog, stream: &str) -> Vec<String> {
     let records = log.read(stream, log.info(stream).unwrap().sequences.start).unwrap();
     records.map(|record| String::from_utf8(record.unwrap().to_vec()).unwrap()).collect()
+}
+
+fn records_of(log: &StreamLog, stream: &str) -> Vec<Record> {
+    let records = log.read(stream, log.info(stream).unwrap().sequences.start).unwrap();
+    records.map(|found| found.unwrap().record).collect()
+}
+
+fn append_whole<'a>(
+    log: &StreamLog,
+    stream: &'a str,
+    records: impl IntoIterator<Item = NewRecord<'a>>,
+) -> Result<Range<u64>, StreamError> {
+    log.submit_whole(stream, records)?.wait()
+}
+
+fn configure(log: &StreamLog, stream: &str, change: OptionsChange) -> Result<(), StreamError> {
+    log.append_all(&[StreamAppend::to(stream).configuring(change)]).map(drop)
+}
+
+/// The format level in the superblock.
+fn level_of(disk: &SimDisk) -> u8 {
+    match disk.read_file("superblock")[4..7] {
+        [4, 0, level] | [level, 0, 0] => level,
+        ref other => panic!("{other:?} is no version and level"),
+    }
+}
+
+/// The next open then rebuilds the streams from their records.
+fn remove_checkpoints_and_index(disk: &SimDisk) {
+    for name in disk.files() {
+        if name.ends_with(".checkpoint") || name.ends_with(".streams") {
+            disk.remove_file(&name);
+        }
+    }
 }
 
 #[test]

@@ -1,15 +1,17 @@
 //! The format of streams does not change: the directory `fixtures/streams` has the original
 //! streams, and the same calls write the same bytes. The directory `fixtures/logs` has the same
-//! streams, and a list of logs.
+//! streams, and a list of logs. The directory `fixtures/envelopes` adds a stream with envelopes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cairnlog_engine::Record;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::streams::{
-    LogEntry, LogList, StreamAppend, StreamError, StreamLog, StreamSettings,
+    Command, Header, LogEntry, LogList, NewRecord, OptionsChange, StreamAppend, StreamError,
+    StreamLog, StreamSettings, StreamTicket, TimestampMode,
 };
 
 use super::config;
@@ -21,10 +23,18 @@ enum Contents {
     Streams,
     /// The streams, and a list of logs.
     StreamsAndLogs,
+    /// The streams, and one with envelopes, commands and options.
+    StreamsAndEnvelopes,
 }
 
-const FIXTURES: [(&str, Contents); 2] =
-    [("streams", Contents::Streams), ("logs", Contents::StreamsAndLogs)];
+const FIXTURES: [(&str, Contents); 3] = [
+    ("streams", Contents::Streams),
+    ("logs", Contents::StreamsAndLogs),
+    ("envelopes", Contents::StreamsAndEnvelopes),
+];
+
+/// A time after that of every batch.
+const FUTURE_MS: u64 = 1_800_000_000_000;
 
 fn open(disk: Arc<dyn Disk>) -> StreamLog {
     StreamLog::open_on(disk, config()).expect("nothing is damaged")
@@ -69,8 +79,56 @@ fn written_now(contents: Contents) -> SimDisk {
         let set = StreamAppend::set_logs(1, &list);
         log.append_all(&[set]).expect("it is the first one");
     }
+    if contents == Contents::StreamsAndEnvelopes {
+        append_envelopes(&log);
+    }
     log.close().expect("nothing fails");
     still.disk.clone()
+}
+
+/// Uses every flag of an envelope, and every option.
+fn append_envelopes(log: &StreamLog) {
+    let options = OptionsChange::default().uncapped(true).delete_empty_seconds(3600);
+    let part = StreamAppend::to("whole")
+        .creating(StreamSettings::default())
+        .configuring(options.note("unit", "kelvin").remove_note("old"))
+        .whole(NewRecord::new("trimmed").timestamp(9))
+        .whole(NewRecord::new("all").timestamp(3).key("k").header("a", "1").null_header("b"))
+        .whole(NewRecord::tombstone().key(""))
+        .whole(NewRecord::new("future").timestamp(FUTURE_MS))
+        .record("plain")
+        .command(Command::Fence("writer"), Some(5))
+        .command(Command::Trim(1), None);
+    log.append_all(&[part]).expect("all records are valid");
+    let required = OptionsChange::default().timestamps(TimestampMode::ClientRequire);
+    let part = StreamAppend::to("whole").configuring(required.uncapped(false));
+    log.append_all(&[part]).expect("it exists");
+}
+
+fn check_envelopes(log: &StreamLog) {
+    let info = log.info("whole").expect("it exists");
+    assert_eq!((info.sequences, &*info.fencing_token), (1..7, "writer"));
+    let options = info.options;
+    assert_eq!((options.timestamps, options.uncapped), (TimestampMode::ClientRequire, false));
+    assert_eq!((options.delete_empty_seconds, &*options.notes["unit"]), (Some(3600), "kelvin"));
+
+    log.submit_whole("whole", [NewRecord::new("more").timestamp(1)])
+        .and_then(StreamTicket::wait)
+        .expect("it has a timestamp");
+    let records = log.read("whole", 1).expect("the stream has the record");
+    let records: Vec<_> = records.map(|found| found.expect("nothing is damaged").record).collect();
+    let bodies = ["all", "", "future", "plain", "", "", "more"];
+    assert!(records.iter().map(Record::bytes).eq(bodies.map(str::as_bytes)));
+    let times: Vec<u64> = records.iter().map(Record::stream_time_ms).collect();
+    assert_eq!((&times[..2], &times[2..]), (&[9, records[1].time_ms][..], &[FUTURE_MS; 5][..]));
+
+    let [all, tombstone, fence, trim] = [0, 1, 4, 5].map(|index| records[index].envelope());
+    assert_eq!((all.key(), all.timestamp()), (Some(&b"k"[..]), Some(3)));
+    let headers = [Header { name: b"a", value: Some(b"1") }, Header { name: b"b", value: None }];
+    assert!(all.headers().eq(headers));
+    assert_eq!((tombstone.key(), tombstone.is_tombstone()), (Some(&b""[..]), true));
+    assert_eq!((fence.command(), fence.timestamp()), (Some(Command::Fence("writer")), Some(5)));
+    assert_eq!(trim.command(), Some(Command::Trim(1)));
 }
 
 fn fixture(name: &str) -> PathBuf {
@@ -112,6 +170,9 @@ fn check(log: &StreamLog, contents: Contents) {
     let again = StreamAppend::to("orders/eu").record("plums").by_producer("shop", 1, 0);
     assert_eq!(log.append_all(&[again]).map(|mut all| all.pop()), Ok(Some(3..4)), "it is known");
     assert_eq!(log.append("orders/eu", &["more"]), Ok(4..5));
+    if contents == Contents::StreamsAndEnvelopes {
+        check_envelopes(log);
+    }
 }
 
 /// With the checkpoint and the index, and from the records alone.

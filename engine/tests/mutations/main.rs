@@ -2,11 +2,13 @@
 //! a copy of the engine, and the named test must detect it.
 //!
 //! The lists: `writing` (appends and recovery), `keeping` (checkpoints, parity, repair, deadlines),
-//! `truncating`, `replicating`, `splicing` (segment repair), `packing`, `raft`, `streaming`, and
-//! `handing` (group commit between threads). `mutation` runs them.
+//! `truncating`, `replicating`, `splicing` (segment repair), `packing`, `raft`, `streaming`,
+//! `enveloping` (keys, headers, timestamps and options), and `handing` (group commit between
+//! threads). `mutation` runs them.
 //!
 //! The run takes minutes, so the test is ignored by default and is a part of `.ci/deep`.
 
+mod enveloping;
 mod handing;
 mod keeping;
 mod mutation;
@@ -36,6 +38,7 @@ static ENGINE: Subject = Subject {
         raft::RAFT,
         handing::HANDING,
         streaming::STREAMING,
+        enveloping::ENVELOPING,
     ],
 };
 

@@ -15,7 +15,7 @@ pub(super) const STREAMING: &[Mutation] = &[
     Mutation {
         what: "streams: a refusal does not wait for the disk",
         edits: &[(
-            "streams/stream_log.rs",
+            "streams/stream_log/waiting.rs",
             "if self.wait_until_durable(end_lsn, refusals)? { return Err(error);",
             "if end_lsn < Lsn::MAX || refusals < u64::MAX { return Err(error);",
         )],

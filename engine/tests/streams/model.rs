@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
+use cairnlog_engine::Record;
+use cairnlog_engine::streams::{
+    Command, NewRecord, StreamAppend, StreamError, StreamLog, StreamSettings,
+};
 
 use crate::common::Random;
 
-/// First sequence number, whether it is closed, and its records.
+/// First sequence number, whether it is closed, and its records as [`describe`] shows them.
 pub(crate) type Content = BTreeMap<String, (u64, bool, Vec<String>)>;
 
 /// The state of the streams after each operation, and how many of these were acknowledged.
@@ -46,25 +49,18 @@ impl Model {
                 self.states.push(next);
                 log.close_stream(&name)
             }
-            2 if next.contains_key(&name) => {
-                let stream = next.get_mut(&name).expect("it is there");
-                let trimmed = stream.2.len() / 2;
-                stream.0 += trimmed as u64;
-                stream.2.drain(..trimmed);
-                let first = stream.0;
-                self.states.push(next);
-                log.trim(&name, first)
-            }
+            2 if next.contains_key(&name) => self.trim_half(log, next, &name),
             3 => return log.checkpoint(),
             4 => return log.drop_unused().map(drop),
             5..=7 if takes(&next, &name) && takes(&next, &other) && name != other => {
                 for name in [&name, &other] {
-                    let records = [text.clone(), "second".to_owned()];
+                    let records = [text.clone(), "key=k at=7 h=v second".to_owned()];
                     next.get_mut(name).expect("it is there").2.extend(records);
                 }
                 self.states.push(next);
-                let records = [&*text, "second"];
-                let both = [&name, &other].map(|name| StreamAppend::to(name).records(&records));
+                let second = NewRecord::new("second").key("k").timestamp(7).header("h", "v");
+                let part = |name| StreamAppend::to(name).record(&text).whole(second.clone());
+                let both = [part(&name), part(&other)];
                 log.append_all(&both).map(drop)
             }
             _ if takes(&next, &name) => {
@@ -99,6 +95,27 @@ impl Model {
         done.inspect(|()| self.acknowledged = self.states.len() - 1)
     }
 
+    /// Removes the older half of a stream's records, sometimes with a command.
+    fn trim_half(
+        &mut self,
+        log: &StreamLog,
+        mut next: Content,
+        name: &str,
+    ) -> Result<(), StreamError> {
+        let (first, is_closed, records) = next.get_mut(name).expect("it is there");
+        let trimmed = records.len() / 2;
+        *first += trimmed as u64;
+        records.drain(..trimmed);
+        let part = if *is_closed || self.states.len().is_multiple_of(2) {
+            StreamAppend::to(name).trimming(*first)
+        } else {
+            records.push(format!("Trim({first}) "));
+            StreamAppend::to(name).command(Command::Trim(*first), None)
+        };
+        self.states.push(next);
+        log.append_all(&[part]).map(drop)
+    }
+
     /// Checks that the log has all acknowledged operations, and perhaps the one that was
     /// interrupted. Continues from there.
     pub(crate) fn check(&mut self, log: &StreamLog) -> Result<(), String> {
@@ -121,10 +138,26 @@ pub(crate) fn content_of(log: &StreamLog) -> Result<Content, StreamError> {
         for record in log.read(&info.name, info.sequences.start)? {
             let record = record?;
             assert_eq!(record.sequence, info.sequences.start + records.len() as u64);
-            records.push(String::from_utf8_lossy(&record).into_owned());
+            records.push(describe(&record.record));
         }
         assert_eq!(records.len() as u64, info.sequences.end - info.sequences.start, "{info:?}");
         content.insert(info.name, (info.sequences.start, info.is_closed, records));
     }
     Ok(content)
+}
+
+/// The parts of a record's envelope, each followed by a space, and then its body.
+pub(crate) fn describe(record: &Record) -> String {
+    let text = String::from_utf8_lossy;
+    let envelope = record.envelope();
+    let mut parts = Vec::new();
+    parts.extend(envelope.key().map(|key| format!("key={}", text(key))));
+    parts.extend(envelope.timestamp().map(|timestamp| format!("at={timestamp}")));
+    for header in envelope.headers() {
+        parts.push(format!("{}={}", text(header.name), text(header.value.unwrap_or(b"null"))));
+    }
+    parts.extend(envelope.is_tombstone().then(|| "tombstone".to_owned()));
+    parts.extend(envelope.command().map(|command| format!("{command:?}")));
+    parts.push(text(record).into_owned());
+    parts.join(" ")
 }

@@ -1,0 +1,151 @@
+//! The format level rises only when a log first needs it, and then never falls.
+
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::internals::{Prerequisite, ReplicaStreams, StreamSubmission};
+use cairnlog_engine::offline::repair_on;
+use cairnlog_engine::streams::{
+    Command, NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings,
+    TimestampMode,
+};
+
+use super::{append_whole, create, level_of, open, read_all};
+use crate::common::replicas::{LOG, Node};
+use crate::common::{Random, config, sim};
+
+/// One append for each feature of level 5.
+fn appends_of_level_5() -> Vec<StreamAppend<'static>> {
+    let part = || StreamAppend::to("a");
+    let record = || NewRecord::new("x");
+    let change = OptionsChange::default;
+    vec![
+        part().whole(record().key("k")),
+        part().whole(record().header("h", "v")),
+        part().whole(record().timestamp(1)),
+        part().whole(NewRecord::tombstone()),
+        part().command(Command::Fence("t"), None),
+        part().command(Command::Trim(0), None),
+        part().configuring(change().timestamps(TimestampMode::Arrival)),
+        part().configuring(change().note("n", "text")),
+    ]
+}
+
+#[test]
+fn each_new_feature_raises_the_level() {
+    for append in appends_of_level_5() {
+        let disk = SimDisk::new(1);
+        let log = open(&disk);
+        create(&log, &["a"]);
+        assert_eq!(level_of(&disk), 3);
+        log.append_all(std::slice::from_ref(&append)).unwrap();
+        disk.restart_losing_all();
+        assert_eq!(level_of(&disk), 5, "{append:?}");
+    }
+}
+
+#[test]
+fn an_append_that_needs_no_new_feature_keeps_the_level() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    create(&log, &["a"]);
+    let part = || StreamAppend::to("a").record("x");
+    let defaults = OptionsChange::default().timestamps(TimestampMode::ClientPrefer).uncapped(false);
+    for append in [
+        part().whole(NewRecord::new("only a body")),
+        part().expecting_envelopes(),
+        part().with_fencing_token(""),
+        part().configuring(defaults.delete_empty_seconds(None).remove_note("n")),
+        part().configuring_if_new(OptionsChange::default().uncapped(true)),
+    ] {
+        log.append_all(std::slice::from_ref(&append)).unwrap();
+        assert_eq!(level_of(&disk), 3, "{append:?}");
+    }
+}
+
+#[test]
+fn a_refused_append_keeps_the_level() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    create(&log, &["a"]);
+    let keyed = |stream| StreamAppend::to(stream).whole(NewRecord::new("x").key("k"));
+    let too_long = vec![0; config().record_bytes_max];
+    for append in [
+        keyed("unknown"),
+        keyed("a").expecting(7),
+        keyed("a").with_fencing_token("other"),
+        keyed("a").whole(NewRecord::new("x").header("", "v")),
+        keyed("a").whole(NewRecord::new(&too_long).key("k")),
+        keyed("a").configuring(OptionsChange::default().delete_empty_seconds(0)),
+    ] {
+        let error = log.append_all(&[append]).unwrap_err();
+        assert_eq!(level_of(&disk), 3, "{error}");
+    }
+}
+
+#[test]
+fn level_max_refuses_new_features_and_strips_nothing() {
+    let disk = SimDisk::new(1);
+    let mut config = config();
+    config.level_max = Some(4);
+    let log = StreamLog::open_on(sim(&disk), config.clone()).unwrap();
+    create(&log, &["a"]);
+    for append in appends_of_level_5() {
+        let refused = log.append_all(&[append]);
+        assert_eq!(refused, Err(StreamError::LevelMax { needed: 5, level_max: 4 }));
+    }
+    log.append("a", &["plain"]).unwrap();
+    assert_eq!((read_all(&log, "a"), level_of(&disk)), (vec!["plain".to_owned()], 3));
+
+    for (level_max, is_valid) in [(3, false), (5, true), (6, false)] {
+        config.level_max = Some(level_max);
+        assert_eq!(config.check().is_ok(), is_valid, "{level_max}");
+    }
+}
+
+/// Otherwise an older version would open the repaired log.
+#[test]
+fn a_rebuilt_superblock_has_the_level_of_the_batches() {
+    for (record, level) in [(NewRecord::new("x"), 3), (NewRecord::new("x").timestamp(5), 5)] {
+        let disk = SimDisk::new(1);
+        let log = open(&disk);
+        create(&log, &["a"]);
+        append_whole(&log, "a", [record]).unwrap();
+        log.close().unwrap();
+        disk.remove_file("superblock");
+        repair_on(&disk, true).unwrap();
+        assert_eq!(level_of(&disk), level);
+        assert_eq!(read_all(&open(&disk), "a"), ["x"]);
+    }
+}
+
+/// A server first has to ask the other nodes, so a replica never raises the level on its own.
+#[test]
+fn a_leader_raises_the_level_on_demand_and_a_follower_with_the_first_batch() {
+    let [leader, follower] = [1, 2].map(|number| Node::new(number, LOG));
+    let epoch = Epoch::new(1);
+    leader.lead(1);
+    follower.promise_to(&leader);
+    let [streams, followed] =
+        [&leader, &follower].map(|node| ReplicaStreams::open(&node.replica).unwrap());
+    ReplicaStreams::switch_on(&leader.replica).unwrap();
+    streams.lead(epoch).unwrap();
+
+    let part = StreamAppend::to("a").creating(StreamSettings::default());
+    let append = [part.whole(NewRecord::new("x").key("k")).command(Command::Fence("t"), None)];
+    let demanded = streams.submit(epoch, &append, None).unwrap_err();
+    assert_eq!(demanded, StreamError::Unprepared(Prerequisite::Level(5)));
+    assert_eq!(level_of(&leader.disk), 3);
+    streams.fulfill(Prerequisite::Level(5)).unwrap();
+    let Ok(StreamSubmission::New(ticket, _)) = streams.submit(epoch, &append, None) else {
+        panic!("the log has the level");
+    };
+    ticket.wait().unwrap();
+
+    follower.catch_up(&leader, &mut Random(1));
+    assert_eq!(level_of(&follower.disk), 5);
+    follower.replica.set_commit_lsn(leader.log().durable_lsn());
+    followed.follow().unwrap();
+    let first = followed.read("a", 0).unwrap().next().unwrap().unwrap();
+    assert_eq!(super::model::describe(&first.record), "key=k x");
+    assert_eq!(followed.info("a").0.unwrap().fencing_token, "t");
+}
