@@ -21,6 +21,8 @@ use crate::forge;
 /// Longer inputs reach no more code.
 const BYTES_MAX: usize = 16 << 10;
 const SECTOR_BYTES: usize = 512;
+const VERSION_AT: usize = 4;
+const LEVEL_ENVELOPES: u8 = 5;
 
 /// Checks B1 to B4 on the raw bytes, on the bytes with a correct header checksum, and with both
 /// checksums correct.
@@ -37,6 +39,11 @@ pub fn check(bytes: &[u8]) {
     if let Ok(header) = BatchHeader::decode(&batch) {
         assert!(header.body_is_whole(&batch), "both checksums are correct");
     }
+    check_batch(&batch);
+
+    // Only batches of this level may have envelopes.
+    batch[VERSION_AT] = LEVEL_ENVELOPES;
+    forge::seal_batch(&mut batch);
     check_batch(&batch);
 }
 
@@ -75,11 +82,13 @@ fn check_records(header: &BatchHeader, bytes: &[u8]) {
     let mut records = Records::new(header);
     let mut end = HEADER_BYTES;
     let mut count = 0;
-    while let Ok(place) = records.next_in(bytes) {
+    while let Ok(place) = records.next_place_in(bytes) {
         let Some(place) = place else {
             assert_eq!(count, header.record_count, "B3");
             break;
         };
+        assert_eq!(place.envelope().end, place.body().start, "B3");
+        let place = place.stored();
         assert_eq!(place.start, end + RECORD_PREFIX_BYTES, "B3");
         assert!(place.start <= place.end && place.end <= payload_end.min(bytes.len()), "B3");
         count += 1;

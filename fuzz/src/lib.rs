@@ -4,6 +4,7 @@
 //! in `corpus` without libFuzzer, with any compiler.
 
 pub mod batch;
+pub mod envelope;
 pub mod frame;
 pub mod image;
 pub mod operations;

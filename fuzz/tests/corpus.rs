@@ -6,7 +6,7 @@ use std::path::Path;
 
 use arbitrary::{Arbitrary, Unstructured};
 use cairnlog_fuzz::{
-    batch, frame, image, operations, producers, protocol, request, root, states, streams,
+    batch, envelope, frame, image, operations, producers, protocol, request, root, states, streams,
 };
 
 fn replay(target: &str, run: impl Fn(&[u8])) {
@@ -32,6 +32,11 @@ fn replay_as<T: for<'a> Arbitrary<'a>>(target: &str, run: impl Fn(&T)) {
 #[test]
 fn batch_decode() {
     replay("batch_decode", batch::check);
+}
+
+#[test]
+fn envelope_decode() {
+    replay("envelope_decode", envelope::check);
 }
 
 #[test]
