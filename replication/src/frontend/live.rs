@@ -29,7 +29,8 @@ const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(15);
 #[derive(Debug)]
 pub enum PollOutcome {
     /// New records have arrived. If the chunk does not reach the end of the stream, the chunk may
-    /// contain only some of the new records, or be empty.
+    /// contain only some of the new records, or be empty. It is also empty if the encoder has
+    /// [skipped](Encoder::skips) all of them.
     Records(Arc<Chunk>),
     /// The stream is closed, and has no further records.
     Closed,
@@ -81,7 +82,7 @@ impl<E: Encoder> ChunkReader<E> {
     ) -> Result<PollOutcome, ChunkError> {
         loop {
             if let Some(chunk) = self.follow_for_client(permissions, request, deadline).await? {
-                if chunk.records > 0 || !chunk.is_at_end {
+                if chunk.last_record.is_some() || !chunk.is_at_end {
                     return Ok(PollOutcome::Records(chunk));
                 }
                 if chunk.is_closed {

@@ -19,6 +19,7 @@ use futures_util::{Stream, StreamExt, stream};
 
 use super::condition;
 use super::headers::{Continuation, TRUE, UP_TO_DATE, content_type_of};
+use super::messages::is_message;
 use super::offset::Offset;
 use crate::http::common::response::header_value;
 use crate::http::common::{Context, HttpError, Reply};
@@ -71,6 +72,10 @@ impl BodyFormat {
 impl Encoder for BodyFormat {
     fn encode(&self, record: RecordView<'_>, output: &mut Vec<u8>) {
         output.extend_from_slice(record.bytes);
+    }
+
+    fn skips(&self, record: RecordView<'_>) -> bool {
+        !is_message(record)
     }
 
     fn separator(&self) -> &[u8] {
@@ -177,8 +182,8 @@ impl CatchUp {
         // The first chunk is read before the headers are sent, so that an error can still set the
         // status code.
         let records = context.reader(&self.info, start, format).splitting_long_records();
-        let mut reader = BodyReader { records, end };
-        let first_chunk = reader.read_chunk(format.opening()).await?;
+        let mut reader = BodyReader { records, end, has_begun: false };
+        let first_chunk = reader.read_chunk().await?;
         if reader.is_finished() {
             return Ok(ResponseBody { body: Body::from(first_chunk), length: None });
         }
@@ -195,32 +200,46 @@ impl CatchUp {
     /// Computes the length of the body that ends before the sequence number `end`, by reading all
     /// of its records.
     async fn measure_body(&self, streams: &NodeStreams, end: u64) -> Result<u64, HttpError> {
-        let add_length = move |bytes: &mut usize, record: RecordView<'_>| {
-            *bytes += record.bytes.len();
-            if *bytes >= MEASURE_STEP_BYTES || record.sequence + 1 >= end {
+        let add_record = move |step: &mut Measured, record: RecordView<'_>| {
+            step.messages += u64::from(is_message(record));
+            step.body_bytes += record.bytes.len();
+            step.envelope_bytes += record.envelope.encoded().len();
+            let read_bytes = step.body_bytes + step.envelope_bytes;
+            if read_bytes >= MEASURE_STEP_BYTES || record.sequence + 1 >= end {
                 return ControlFlow::Break(());
             }
             ControlFlow::Continue(())
         };
 
-        let start = self.start.sequence();
-        let mut cursor = ReadCursor::at(start);
+        let mut cursor = ReadCursor::at(self.start.sequence());
+        let mut messages = 0;
         let mut content_bytes = 0;
         while cursor.next_sequence() < end {
             let from = cursor.next_sequence();
-            let (bytes, _) = streams.read_records(&self.info, &mut cursor, 0, add_length).await?;
+            let (step, _) = streams
+                .read_records(&self.info, &mut cursor, Measured::default(), add_record)
+                .await?;
             // No progress means that the records have not been replicated to this node yet.
             if cursor.next_sequence() == from {
                 return Err(HttpError::node_is_behind());
             }
-            content_bytes += bytes as u64;
+            messages += step.messages;
+            content_bytes += step.body_bytes as u64;
         }
 
         let format = BodyFormat::of(&self.info);
-        let delimiter_bytes = (end - start - 1) * format.delimiter().len() as u64;
+        let delimiter_bytes = messages.saturating_sub(1) * format.delimiter().len() as u64;
         let bracket_bytes = (format.opening().len() + format.closing().len()) as u64;
         Ok(content_bytes + delimiter_bytes + bracket_bytes)
     }
+}
+
+/// The records that one step of computing a `Content-Length` has read.
+#[derive(Default)]
+struct Measured {
+    messages: u64,
+    body_bytes: usize,
+    envelope_bytes: usize,
 }
 
 struct ResponseBody {
@@ -235,6 +254,8 @@ struct BodyReader {
     records: ChunkReader<BodyFormat>,
     /// The sequence number at which the body ends (exclusive).
     end: u64,
+    /// Whether the first chunk, which has the opening bracket, was read.
+    has_begun: bool,
 }
 
 impl BodyReader {
@@ -242,21 +263,44 @@ impl BodyReader {
         self.records.next_sequence() >= self.end
     }
 
-    /// Reads the next chunk, and prepends `header`: an opening bracket, a delimiter or nothing.
-    async fn read_chunk(&mut self, header: &'static [u8]) -> Result<Bytes, HttpError> {
+    /// The bytes before the next record, or before the next part of a long record.
+    fn next_header(&self) -> &'static [u8] {
+        let format = self.records.encoder();
+        if !self.has_begun {
+            format.opening()
+        } else if self.records.is_inside_record() {
+            b""
+        } else {
+            format.delimiter()
+        }
+    }
+
+    /// Reads the next chunk that contains a message or ends the body.
+    async fn read_chunk(&mut self) -> Result<Bytes, HttpError> {
         // Do not reserve memory for a full chunk if the entire stream is smaller.
         let stream_bytes = usize::try_from(self.records.info().bytes).unwrap_or(usize::MAX);
         let target_bytes = stream_bytes.clamp(MemoryBudget::UNCOUNTED_BYTES_MAX, CHUNK_BYTES);
-        let request =
-            ChunkRequest::new(target_bytes).with_header(header).with_end_sequence(self.end);
+        let request = ChunkRequest::new(target_bytes)
+            .with_header(self.next_header())
+            .with_end_sequence(self.end);
 
-        let mut chunk = self.records.read(request).await?;
-        if chunk.records == 0 {
-            return Err(HttpError::node_is_behind());
+        let mut chunk = loop {
+            let chunk = self.records.read(request).await?;
+            if chunk.records > 0 || self.is_finished() {
+                break chunk;
+            }
+            if chunk.last_record.is_none() {
+                return Err(HttpError::node_is_behind());
+            }
+        };
+        if chunk.records == 0 && self.has_begun {
+            // Only skipped records were left, so no message follows the delimiter.
+            chunk.bytes.clear();
         }
         if self.is_finished() {
             chunk.bytes.extend_from_slice(self.records.encoder().closing());
         }
+        self.has_begun = true;
         Ok(chunk.into_bytes())
     }
 
@@ -270,13 +314,7 @@ impl BodyReader {
             if reader.is_finished() {
                 return Ok(None);
             }
-            // A long record may span chunks, and must not be interrupted by a delimiter.
-            let header: &[u8] = if reader.records.is_inside_record() {
-                b""
-            } else {
-                reader.records.encoder().delimiter()
-            };
-            match reader.read_chunk(header).await {
+            match reader.read_chunk().await {
                 Ok(chunk) => Ok(Some((chunk, reader))),
                 Err(http_error) => Err(io::Error::other(http_error.message())),
             }

@@ -13,6 +13,7 @@ use cairnlog_replication::{
 };
 
 use super::headers::{self, content_type_of};
+use super::messages::is_message;
 use super::offset::Start;
 use super::{PATH_PREFIX, stream_name};
 use crate::http::common::request::header;
@@ -173,7 +174,7 @@ impl Point {
     }
 }
 
-/// Returns the point `sub_offset` past the start of record `start`. The sub-offset counts records
+/// Returns the point `sub_offset` past the start of record `start`. The sub-offset counts messages
 /// in a JSON stream, and bytes in any other stream.
 async fn apply_sub_offset(
     streams: &NodeStreams,
@@ -181,15 +182,20 @@ async fn apply_sub_offset(
     start: u64,
     sub_offset: u64,
 ) -> Result<Point, HttpError> {
-    if source.settings.is_json() || sub_offset == 0 {
-        return check_in_bounds(source, Point::before(start.saturating_add(sub_offset)));
+    if sub_offset == 0 {
+        return check_in_bounds(source, Point::before(start));
+    }
+    let counts_messages = source.settings.is_json();
+    // A stream has at most as many messages as records, so this refusal needs no read.
+    if counts_messages && sub_offset > source.sequences.end.saturating_sub(start) {
+        return Err(past_the_end_error());
     }
 
-    let search = ByteSearch { point: Point::before(start), remaining_bytes: sub_offset };
+    let search = Search { point: Point::before(start), remaining: sub_offset, counts_messages };
     let mut cursor = ReadCursor::at(start);
     let (search, _) =
-        streams.read_records(source, &mut cursor, search, ByteSearch::consume_record).await?;
-    if search.remaining_bytes > 0 {
+        streams.read_records(source, &mut cursor, search, Search::consume_record).await?;
+    if search.remaining > 0 {
         return Err(past_the_end_error());
     }
     check_in_bounds(source, search.point)
@@ -204,24 +210,29 @@ fn past_the_end_error() -> HttpError {
     HttpError::bad_request("stream-fork-sub-offset: the value is past the end of the source stream")
 }
 
-/// Moves a point forward by a number of bytes, record by record.
-struct ByteSearch {
+/// Moves a point forward by a sub-offset, record by record.
+struct Search {
     point: Point,
-    remaining_bytes: u64,
+    /// What is left of the sub-offset.
+    remaining: u64,
+    /// Whether the sub-offset counts messages instead of bytes.
+    counts_messages: bool,
 }
 
-impl ByteSearch {
-    /// Moves the point past `record`, or into it if fewer bytes remain. Breaks once no bytes
-    /// remain.
+impl Search {
+    /// Moves the point past `record`, or into it if fewer bytes remain. Breaks once nothing
+    /// remains.
     fn consume_record(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
-        let remaining_bytes = usize::try_from(self.remaining_bytes).unwrap_or(usize::MAX);
-        if remaining_bytes < record.bytes.len() {
-            self.point.partial_record = record.bytes[..remaining_bytes].to_vec();
-            self.remaining_bytes = 0;
+        let size =
+            if self.counts_messages { usize::from(is_message(record)) } else { record.bytes.len() };
+        let remaining = usize::try_from(self.remaining).unwrap_or(usize::MAX);
+        if remaining < size {
+            self.point.partial_record = record.bytes[..remaining].to_vec();
+            self.remaining = 0;
         } else {
             self.point.sequence = record.sequence + 1;
-            self.remaining_bytes -= record.bytes.len() as u64;
+            self.remaining -= size as u64;
         }
-        if self.remaining_bytes == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if self.remaining == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }

@@ -1,9 +1,11 @@
-//! Splits the body of a request into records, which the Durable Streams protocol calls messages.
+//! Splits the body of a request into records, which the Durable Streams protocol calls messages,
+//! and decides which stored records are messages.
 //!
 //! Bounds: [`RECORDS_MAX`] records in a body.
 
 use axum::http::StatusCode;
 use cairnlog_replication::StreamSettings;
+use cairnlog_replication::frontend::RecordView;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
@@ -12,6 +14,12 @@ use crate::http::common::body::RECORDS_MAX;
 
 /// Some editors begin a file with these bytes.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// Whether readers get this record. Tombstones and commands have a null body, for which the protocol
+/// has no form, so offsets advance past them.
+pub(super) fn is_message(record: RecordView<'_>) -> bool {
+    !record.envelope.has_null_body()
+}
 
 /// Splits a body into records. An empty body yields no records. For a JSON stream, an array yields
 /// one record for each element. Any other body is a single record.

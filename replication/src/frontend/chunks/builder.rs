@@ -9,6 +9,9 @@ use super::{Chunk, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits};
 use crate::frontend::RecordView;
 use crate::frontend::memory::{MemoryBudget, Reservation};
 
+/// A chunk ends after this many bytes of skipped records, so that other reads can run in between.
+const SKIPPED_BYTES_MAX: usize = 1 << 20;
+
 /// Everything that decides which records go into a chunk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChunkPlan {
@@ -44,6 +47,8 @@ pub(super) struct ChunkBuilder<E> {
     plan: ChunkPlan,
     chunk: Chunk,
     stop_reason: StopReason,
+    /// The stored size of the records that the encoder has skipped.
+    skipped_bytes: usize,
 }
 
 impl<E: Encoder> ChunkBuilder<E> {
@@ -59,12 +64,17 @@ impl<E: Encoder> ChunkBuilder<E> {
             cutoff: None,
             reservation,
         };
-        ChunkBuilder { encoder, plan, chunk, stop_reason: StopReason::Complete }
+        ChunkBuilder { encoder, plan, chunk, stop_reason: StopReason::Complete, skipped_bytes: 0 }
     }
 
     /// Offers the next record of the stream. Returns `Break` when the chunk accepts no more
     /// records.
     pub(super) fn add(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
+        if self.encoder.skips(record) {
+            self.skipped_bytes += record.envelope.encoded().len() + record.bytes.len();
+            return self.move_past(record);
+        }
+
         let metered_bytes = self.chunk.metered_bytes + self.encoder.metered_bytes(record);
         let limits = self.plan.limits;
         let stream_time_ms = record.stream_time_ms();
@@ -95,8 +105,14 @@ impl<E: Encoder> ChunkBuilder<E> {
         }
 
         self.write(RecordView { bytes: content, ..record });
-        let RecordView { sequence, lsn, time_ms, .. } = record;
         self.chunk.metered_bytes = metered_bytes;
+        self.move_past(record)
+    }
+
+    /// Makes `record` the last one of the chunk. Returns `Break` if the chunk is full.
+    fn move_past(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
+        let RecordView { sequence, lsn, time_ms, .. } = record;
+        let stream_time_ms = record.stream_time_ms();
         self.chunk.next_sequence = sequence + 1;
         self.chunk.last_record =
             Some(LastRecord { lineage: self.plan.lineage, lsn, time_ms, stream_time_ms });
@@ -133,6 +149,7 @@ impl<E: Encoder> ChunkBuilder<E> {
         let request = &self.plan.request;
         self.chunk.bytes.len() >= request.target_bytes
             || self.chunk.next_sequence >= request.end_sequence
+            || self.skipped_bytes >= SKIPPED_BYTES_MAX
     }
 }
 
@@ -150,6 +167,10 @@ mod tests {
     impl Encoder for Commas {
         fn encode(&self, record: RecordView<'_>, output: &mut Vec<u8>) {
             output.extend_from_slice(record.bytes);
+        }
+
+        fn skips(&self, record: RecordView<'_>) -> bool {
+            record.bytes.starts_with(b"#")
         }
 
         fn separator(&self) -> &[u8] {
@@ -200,6 +221,17 @@ mod tests {
             assert_eq!(chunk.next_sequence, 2);
             assert_eq!(stop_reason, StopReason::Complete);
         }
+    }
+
+    #[test]
+    fn skipped_records_advance_a_chunk_and_get_no_separator() {
+        let (chunk, _) = build(plan(), &[b"#", b"a", b"#", b"b", b"#"]);
+        assert_eq!((&chunk.bytes[..], chunk.records, chunk.next_sequence), (&b"a,b"[..], 2, 5));
+
+        let long = vec![b'#'; SKIPPED_BYTES_MAX / 2];
+        let (chunk, stop_reason) = build(plan(), &[&long, &long, b"a"]);
+        assert_eq!((chunk.records, chunk.next_sequence, stop_reason), (0, 2, StopReason::Complete));
+        assert_eq!(chunk.last_record.map(|last| last.lsn), Some(Lsn::new(2)));
     }
 
     #[test]

@@ -50,6 +50,12 @@ pub trait Encoder: Clone + Eq + Hash + Send + Sync + 'static {
     /// Appends one record to `output`. This runs on a thread that reads the log, and must not wait.
     fn encode(&self, record: RecordView<'_>, output: &mut Vec<u8>);
 
+    /// Whether the protocol has no form for this record. The reader then moves past it, without
+    /// calling [`encode`](Self::encode). By default no record is skipped.
+    fn skips(&self, _record: RecordView<'_>) -> bool {
+        false
+    }
+
     /// The bytes between two records of a chunk. By default there are none.
     fn separator(&self) -> &[u8] {
         b""
@@ -125,13 +131,14 @@ impl ChunkRequest {
 pub struct Chunk {
     /// The header, followed by the encoded records.
     pub bytes: Vec<u8>,
-    /// The number of records. A part of a split record counts as one.
+    /// The number of records, except [skipped](Encoder::skips) ones. A part of a split record counts
+    /// as one.
     pub records: usize,
     /// The sum of [`Encoder::metered_bytes`] over the records that end in this chunk.
     pub metered_bytes: u64,
     /// The sequence number at which the next chunk begins.
     pub next_sequence: u64,
-    /// The last record that ends in this chunk, if there is one.
+    /// The last record that ends in this chunk, if there is one. It may be a skipped record.
     pub last_record: Option<LastRecord>,
     /// Whether the stream had no further record.
     pub is_at_end: bool,

@@ -179,7 +179,8 @@ impl<E: Encoder> ChunkReader<E> {
     /// Reads the next chunk, without waiting for new records.
     ///
     /// A chunk has no records if the reader is at the end of the stream, if it has a
-    /// [cutoff](Chunk::cutoff), or if this node does not have the records yet.
+    /// [cutoff](Chunk::cutoff), if this node does not have the records yet, or if the encoder has
+    /// [skipped](Encoder::skips) all of them.
     ///
     /// # Errors
     /// The stream or the next record is gone, the log cannot be read, or no memory became free.
@@ -251,7 +252,7 @@ impl<E: Encoder> ChunkReader<E> {
             if let StopReason::LeftOut { bytes } = stop_reason {
                 let limit = self.limits.record_bytes.unwrap_or(usize::MAX);
                 self.longest_record_bytes = self.longest_record_bytes.max(bytes).min(limit);
-                if chunk.records == 0 {
+                if chunk.last_record.is_none() {
                     if bytes <= limit {
                         // The next attempt reserves enough for the record.
                         continue;
@@ -346,8 +347,8 @@ impl<E: Encoder> ChunkReader<E> {
         reader
     }
 
-    /// The task of a shared read. Returns the first chunk that has records, or `None` at a closed
-    /// stream, a cutoff or an error.
+    /// The task of a shared read. Returns the first chunk that advances the reader, or `None` at a
+    /// closed stream, a cutoff or an error.
     async fn wait_for_records(
         mut self,
         watch: Arc<StreamWatch>,
@@ -357,7 +358,7 @@ impl<E: Encoder> ChunkReader<E> {
             // Subscribe before the read, so that no record arrives unnoticed in between.
             let changed = watch.changed();
             let mut chunk = self.read_unfinished(request).await.ok()?;
-            if chunk.records > 0 {
+            if chunk.last_record.is_some() {
                 self.encoder.finish(&mut chunk);
                 return Some(Arc::new(chunk));
             }

@@ -14,6 +14,7 @@ use cairnlog_replication::frontend::{Chunk, Cutoff, Encoder, RecordView};
 
 use super::Subscription;
 use crate::http::durable::headers::content_type_of;
+use crate::http::durable::messages::is_message;
 use crate::http::durable::offset::Offset;
 
 /// How the records of a chunk become the data of an event.
@@ -82,6 +83,10 @@ impl Encoder for Encoding {
         output.extend_from_slice(record.bytes);
     }
 
+    fn skips(&self, record: RecordView<'_>) -> bool {
+        !is_message(record)
+    }
+
     fn separator(&self) -> &[u8] {
         if *self == Encoding::Json { b"," } else { b"" }
     }
@@ -89,7 +94,7 @@ impl Encoder for Encoding {
     /// Replaces the chunk's bytes, which are the joined records, with the data event that carries
     /// them. A chunk without records stays empty.
     fn finish(&self, chunk: &mut Chunk) {
-        let Some(offset) = Offset::after(chunk) else { return };
+        let Some(offset) = Offset::after(chunk).filter(|_| chunk.records > 0) else { return };
         if !self.can_encode(&chunk.bytes) {
             chunk.cutoff = Some(Cutoff::Unencodable);
             return;

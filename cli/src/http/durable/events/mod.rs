@@ -3,7 +3,7 @@
 //!
 //! Records are read in chunks. Each chunk becomes a data event, followed by a control event with
 //! the next offset and a *cursor*, which is a number that the client puts into its next URL to
-//! bypass caches.
+//! bypass caches. A chunk of only tombstones and commands becomes just the control event.
 //!
 //! Invariants
 //!  SSE-1. If an append closes a stream, live readers receive its records before they are told that
@@ -82,7 +82,7 @@ pub(super) async fn respond(
     }
 
     let is_at_closed_end =
-        first_chunk.as_ref().is_some_and(|chunk| chunk.records == 0 && chunk.is_closed);
+        first_chunk.as_ref().is_some_and(|chunk| chunk.last_record.is_none() && chunk.is_closed);
     if subscription.is_reconnect && is_at_closed_end {
         // Only 204 stops an `EventSource`. It would reconnect after any other success.
         let continuation = Continuation { offset: subscription.start, is_closed: true };
