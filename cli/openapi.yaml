@@ -373,8 +373,8 @@ paths:
       tags: [log]
       summary: Append to several streams atomically
       description: |
-        Applies all parts, or none. A part can create its stream, append records, check the tail, and commit a consumer offset. Each stream
-        may occur once, and all streams must be in the same log. The parts have at most 65,536 records in total.
+        Applies all parts, or none. A part can create its stream, append records, check the tail and the fencing token, and commit a consumer
+        offset. Each stream may occur once, and all streams must be in the same log. The parts have at most 65,536 records in total.
 
         A part requires the permission `append`, unless it only creates its stream. `create` requires `manage`, and `consumer` also `read`.
       requestBody:
@@ -475,7 +475,7 @@ paths:
       summary: Read all streams with a prefix
       description: |
         Returns the records of all streams whose names begin with a prefix, in the order of the log. A response has at most 1,000 records, and
-        at most 1 MiB or one longer record. Requires the permission `read` for the prefix.
+        at most 1 MiB or one longer record, including keys and headers. Commands are skipped. Requires the permission `read` for the prefix.
       parameters:
         - name: prefix
           in: query
@@ -930,10 +930,47 @@ components:
         - records: [{seq_num: 0, timestamp: 1798031618037, body: a plum}]
           tail: {seq_num: 1, timestamp: 1798031618037}
 
+    NewLogRecord:
+      description: A record for `/v1/log/append`. Its strings are text, or base64 if `s2-format` says so. It cannot be a command.
+      type: object
+      additionalProperties: false
+      properties:
+        body: {type: string, description: "In a stream of the type `application/json`, it must contain one JSON value, except in a tombstone."}
+        key: {type: [string, "null"], description: An empty key differs from none.}
+        headers: {$ref: "#/components/schemas/LogHeaders"}
+        timestamp: {type: [integer, "null"], format: uint64, minimum: 0, maximum: 18446744073709551615, description: The client's timestamp.}
+        tombstone: {type: boolean, description: "If true, the body is null, and `body` must be absent or empty."}
+      examples:
+        - {key: plum, headers: [[unit, EUR], [sale, null]], timestamp: 1700000002000, body: "0.40"}
+    LogHeaders:
+      description: Pairs of a name and a value, in their stored order. A name is not empty, and may repeat. A value may be null.
+      type: array
+      maxItems: 349525
+      items:
+        type: array
+        minItems: 2
+        maxItems: 2
+        prefixItems:
+          - {type: string, minLength: 1}
+          - {type: [string, "null"]}
+        items: {type: [string, "null"]}
+    LogRecord:
+      description: A claimed record. Its strings are text, or base64 if `s2-format` says so. It is never a command.
+      type: object
+      required: [seq_num, timestamp, body]
+      properties:
+        seq_num: {$ref: "#/components/schemas/Offset"}
+        timestamp: {$ref: "#/components/schemas/Timestamp", description: "The stream time, which never decreases within a stream."}
+        client_timestamp: {$ref: "#/components/schemas/Timestamp", description: "The client's timestamp, if one was stored."}
+        key: {type: string}
+        headers: {$ref: "#/components/schemas/LogHeaders"}
+        tombstone: {type: boolean, description: "Present and true if the body is null. `body` is then empty."}
+        body: {type: string}
+
     Part:
       description: |
-        The changes to one stream. A part needs at least one of `records`, `create`, `match_seq_num` and `consumer`. The fields `consumer`,
-        `from` and `to` must be sent together.
+        The changes to one stream. A part needs at least one of `records`, `create`, `match_seq_num`, `fencing_token` and `consumer`. The fields
+        `consumer`, `from` and `to` must be sent together.
       type: object
       additionalProperties: false
       required: [stream]
@@ -943,7 +980,11 @@ components:
         records:
           type: array
           maxItems: 65536
-          items: {$ref: "#/components/schemas/NewRecord"}
+          items: {$ref: "#/components/schemas/NewLogRecord"}
+        fencing_token:
+          description: The append succeeds only if the stream has this fencing token, of up to 36 bytes. The empty string stands for none.
+          type: [string, "null"]
+          maxLength: 36
         match_seq_num: {$ref: "#/components/schemas/OptionalOffset", description: The append succeeds only if the tail is at this offset.}
         consumer: {type: [string, "null"], minLength: 1, maxLength: 1024, description: The consumer whose offset this part commits.}
         from: {$ref: "#/components/schemas/OptionalOffset", description: "The expected consumer offset, which is 0 for a new consumer."}
@@ -958,6 +999,7 @@ components:
       properties:
         stream: {type: string}
         seq_num_mismatch: {$ref: "#/components/schemas/Offset", description: "`match_seq_num` has failed. This is the offset of the tail."}
+        fencing_token_mismatch: {type: string, description: "`fencing_token` has failed. This is the stream's token, or empty if it has none."}
         position_mismatch: {$ref: "#/components/schemas/Offset", description: "`from` has failed. This is the consumer offset."}
         id_mismatch: {type: [string, "null"], description: "`id` has failed. This is the stream's current id, or null if it does not exist."}
       examples:
@@ -995,10 +1037,10 @@ components:
         attempt: [commit]
       properties:
         records:
-          description: Consecutive records of one stream, with at most 1 MiB or one longer record.
+          description: Consecutive records of one stream, with at most 1 MiB or one longer record, including keys and headers.
           type: array
           maxItems: 1000
-          items: {$ref: "#/components/schemas/Record"}
+          items: {$ref: "#/components/schemas/LogRecord"}
         attempt: {type: integer, minimum: 1, description: "How often the first record has been delivered, including this time."}
         commit: {$ref: "#/components/schemas/Commit"}
         missing:
@@ -1027,13 +1069,18 @@ components:
           type: string
 
     PrefixRecord:
+      description: A `LogRecord` with the name of its stream.
       type: object
       required: [stream, seq_num, timestamp, body]
       properties:
         stream: {type: string}
         seq_num: {$ref: "#/components/schemas/Offset"}
-        timestamp: {$ref: "#/components/schemas/Timestamp"}
-        body: {type: string, description: "Text, or base64 if `s2-format` says so."}
+        timestamp: {$ref: "#/components/schemas/Timestamp", description: "The stream time, which never decreases within a stream."}
+        client_timestamp: {$ref: "#/components/schemas/Timestamp", description: "The client's timestamp, if one was stored."}
+        key: {type: string}
+        headers: {$ref: "#/components/schemas/LogHeaders"}
+        tombstone: {type: boolean, description: "Present and true if the body is null. `body` is then empty."}
+        body: {type: string}
     PrefixBatch:
       type: object
       required: [records, after, has_more]

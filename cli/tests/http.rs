@@ -3,6 +3,7 @@
 mod any_request;
 mod many_connections;
 mod many_readers;
+mod whole_records;
 
 use std::fmt::Write as _;
 use std::fs;

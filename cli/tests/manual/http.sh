@@ -16,6 +16,7 @@ run list-streams
 run stream-settings
 run delete-a-stream
 run append-to-several-streams
+run records-of-the-log-routes
 VARIES='"(id|holder)":"[^"]+"' run claim-records.1
 run claim-records.2
 VARIES='"after":"[^"]+"' run read-a-prefix

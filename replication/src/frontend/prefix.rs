@@ -111,7 +111,7 @@ pub struct PrefixBatch {
 }
 
 /// Reads the records of all streams whose names begin with a prefix.
-/// [`NodeStreams::open_prefix`] returns it.
+/// [`NodeStreams::open_prefix`] returns it. It skips commands, which fence or trim a stream.
 #[derive(Debug)]
 pub struct PrefixReader {
     streams: NodeStreams,
@@ -252,7 +252,9 @@ impl PrefixReader {
             for (stream, record) in scanned.records {
                 let next_lsn = record.record.lsn.next();
                 position.0.insert(number, PositionInLog { lineage, next_lsn });
-                round.records.push(PrefixRecord { stream, record, position: position.clone() });
+                if record.record.envelope().command().is_none() {
+                    round.records.push(PrefixRecord { stream, record, position: position.clone() });
+                }
             }
             if scanned.next > Lsn::NONE {
                 position.0.insert(number, PositionInLog { lineage, next_lsn: scanned.next });

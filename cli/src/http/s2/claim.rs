@@ -14,7 +14,8 @@ use serde_json::json;
 
 use super::WAIT_SECONDS_MAX;
 use super::json_object::Object;
-use super::records::{Format, JsonRecord};
+use super::log_records::{LogRecord, begin_response};
+use super::records::Format;
 use super::request::{JsonBody, check_log_route, json_body};
 use crate::http::common::{Context, HttpError, Reply, response};
 
@@ -126,12 +127,16 @@ async fn respond_with_claim(
     format: Format,
 ) -> Reply {
     let ClaimedRecords { claim, records, .. } = claimed;
-    let mut json = format.begin_response(records.iter().map(|record| JsonRecord {
-        stream: None,
-        sequence: record.sequence,
-        time_ms: record.time_ms,
-        body: &record.bytes,
-    }));
+    let mut json = begin_response(
+        format,
+        records.iter().map(|record| LogRecord {
+            stream: None,
+            sequence: record.sequence,
+            arrival_ms: record.time_ms,
+            envelope: record.envelope(),
+            body: &record.bytes,
+        }),
+    );
     json.extend_from_slice(json_after_records(&claim).as_bytes());
     // Free the records before waiting for the memory budget, which accounts only for the JSON.
     drop(records);

@@ -27,6 +27,7 @@ mod append;
 mod claim;
 mod errors;
 mod json_object;
+mod log_records;
 pub(super) mod openapi;
 mod prefix;
 mod read;

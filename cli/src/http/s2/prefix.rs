@@ -22,7 +22,8 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::errors::{error_event, error_json};
-use super::records::{Format, JsonRecord};
+use super::log_records::{LogRecord, begin_response};
+use super::records::Format;
 use super::request::{QueryFields, check_log_route, wants_events};
 use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, PING_INTERVAL, WAIT_SECONDS_MAX};
 use crate::http::common::request::header;
@@ -84,7 +85,7 @@ impl PrefixRead {
         let after = encode_position(self.reader.position());
         let closing = format!("],\"after\":\"{after}\",\"has_more\":{}}}", batch.may_have_more);
 
-        let mut json = self.format.begin_response(batch.records.iter().map(to_json_record));
+        let mut json = begin_response(self.format, batch.records.iter().map(to_log_record));
         json.extend_from_slice(closing.as_bytes());
         Ok(response::json(StatusCode::OK, self.memory.charge(json).await?))
     }
@@ -115,7 +116,7 @@ impl PrefixRead {
         for record in records {
             let id = encode_position(&record.position);
             events.extend_from_slice(format!("id: {id}\ndata: ").as_bytes());
-            self.format.write(&to_json_record(&record), &mut events);
+            to_log_record(&record).write(self.format, &mut events);
             events.extend_from_slice(b"\n\n");
         }
         Ok(self.memory.charge(events).await?)
@@ -131,11 +132,12 @@ impl PrefixRead {
     }
 }
 
-fn to_json_record(PrefixRecord { stream, record, .. }: &PrefixRecord) -> JsonRecord<'_> {
-    JsonRecord {
+fn to_log_record(PrefixRecord { stream, record, .. }: &PrefixRecord) -> LogRecord<'_> {
+    LogRecord {
         stream: Some(stream),
         sequence: record.sequence,
-        time_ms: record.record.time_ms,
+        arrival_ms: record.record.time_ms,
+        envelope: record.record.envelope(),
         body: record,
     }
 }

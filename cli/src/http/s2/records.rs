@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use cairnlog_replication::frontend::{Encoder, RecordView};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::whole::{self, OutputRecord};
 use crate::http::common::HttpError;
@@ -37,15 +37,6 @@ impl fmt::Display for Position {
     }
 }
 
-/// A record in a response.
-pub(super) struct JsonRecord<'a> {
-    /// The stream's name. Set only in a response that covers several streams.
-    pub(super) stream: Option<&'a str>,
-    pub(super) sequence: u64,
-    pub(super) time_ms: u64,
-    pub(super) body: &'a [u8],
-}
-
 /// How the body and the headers of a record are represented as JSON strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Format {
@@ -66,14 +57,6 @@ impl Format {
         }
     }
 
-    /// Decodes the `body` field of a record in a request.
-    pub(super) fn decode(self, body: String) -> Result<Vec<u8>, HttpError> {
-        match self {
-            Format::Text => Ok(body.into_bytes()),
-            Format::Base64 => Format::decode_base64("body", body.as_bytes()),
-        }
-    }
-
     /// Decodes a string in this `field` of a request whose format is [`Format::Base64`].
     pub(super) fn decode_base64(field: &str, text: &[u8]) -> Result<Vec<u8>, HttpError> {
         BASE64_STANDARD.decode(text).map_err(|error| {
@@ -89,36 +72,6 @@ impl Format {
         };
         // Writing to a vector cannot fail.
         let _ = serde_json::to_writer(json, &text);
-    }
-
-    /// Appends a record to `json`, as an object.
-    pub(super) fn write(self, record: &JsonRecord<'_>, json: &mut Vec<u8>) {
-        let JsonRecord { stream, sequence, time_ms, body } = *record;
-
-        // Writing to a vector cannot fail.
-        json.push(b'{');
-        if let Some(stream) = stream {
-            let _ = write!(json, "\"stream\":{},", Value::from(stream));
-        }
-        let _ = write!(json, "\"seq_num\":{sequence},\"timestamp\":{time_ms},\"body\":");
-        self.write_string(body, json);
-        json.push(b'}');
-    }
-
-    /// Encodes the start of a response: [`RECORDS_OPENING`] and the records. The caller must close
-    /// the JSON array and object.
-    pub(super) fn begin_response<'a>(
-        self,
-        records: impl Iterator<Item = JsonRecord<'a>>,
-    ) -> Vec<u8> {
-        let mut json = RECORDS_OPENING.to_vec();
-        for (index, record) in records.enumerate() {
-            if index > 0 {
-                json.push(b',');
-            }
-            self.write(&record, &mut json);
-        }
-        json
     }
 }
 

@@ -9,9 +9,11 @@
 
 use std::fmt;
 
+use cairnlog_replication::{Header, NewRecord};
 use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use super::headers::HeaderList;
 use crate::http::common::HttpError;
 use crate::http::common::body::RECORDS_MAX;
 use crate::http::s2::records::Format;
@@ -31,6 +33,7 @@ pub(super) struct Part {
     #[serde(default, deserialize_with = "deserialize_records::<_, RECORDS_MAX>")]
     pub(super) records: Vec<Record>,
     pub(super) match_seq_num: Option<u64>,
+    pub(super) fencing_token: Option<String>,
     /// The id of the claim that this part commits. The append fails if the claim refers to an
     /// earlier incarnation of the stream.
     pub(super) id: Option<String>,
@@ -45,43 +48,72 @@ pub(super) struct Part {
     pub(super) to: Option<u64>,
 }
 
-/// A record in a request. The log cannot store `headers` and `timestamp`, so a record with either
-/// field is rejected.
+/// A record of a part. Its body, key and headers are in the request's format until
+/// [`Record::decode`] is called.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object such as {\"body\": \"text\"}")]
 pub(super) struct Record {
     #[serde(default, deserialize_with = "deserialize_body")]
-    body: String,
+    body: Vec<u8>,
+    #[serde(default, deserialize_with = "deserialize_key")]
+    key: Option<Vec<u8>>,
     #[serde(default)]
-    headers: Vec<IgnoredAny>,
-    timestamp: Option<IgnoredAny>,
+    headers: HeaderList,
+    timestamp: Option<u64>,
+    #[serde(default)]
+    tombstone: bool,
 }
 
-/// Converts each record into the bytes that the log stores.
-pub(super) fn decode(records: Vec<Record>, format: Format) -> Result<Vec<Vec<u8>>, HttpError> {
-    let mut contents = Vec::with_capacity(records.len());
-    for (index, record) in records.into_iter().enumerate() {
-        if !record.headers.is_empty() {
-            return Err(unsupported_field_error(index, "headers"));
+impl Record {
+    /// Replaces the strings of the record with the bytes that they represent in `format`.
+    pub(super) fn decode(&mut self, format: Format) -> Result<(), HttpError> {
+        if format == Format::Base64 {
+            self.body = Format::decode_base64("body", &self.body)?;
+            if let Some(key) = &mut self.key {
+                *key = Format::decode_base64("key", key)?;
+            }
+            self.headers = self.headers.decode_base64()?;
         }
-        if record.timestamp.is_some() {
-            return Err(unsupported_field_error(index, "client timestamps"));
-        }
-        contents.push(format.decode(record.body)?);
+        Ok(())
     }
-    Ok(contents)
+
+    /// Returns the record for the log, or the reason why it is invalid.
+    pub(super) fn to_new_record(&self) -> Result<NewRecord<'_>, &'static str> {
+        if self.tombstone && !self.body.is_empty() {
+            return Err("it is a tombstone, but has a body");
+        }
+        let mut record =
+            if self.tombstone { NewRecord::tombstone() } else { NewRecord::new(&self.body) };
+        if let Some(key) = &self.key {
+            record = record.key(key);
+        }
+        if let Some(timestamp) = self.timestamp {
+            record = record.timestamp(timestamp);
+        }
+        for Header { name, value } in self.headers.iter() {
+            if name.is_empty() {
+                return Err("a header has an empty name. To append a command, use \
+                            /v1/streams/NAME/records");
+            }
+            record = match value {
+                Some(value) => record.header(name, value),
+                None => record.null_header(name),
+            };
+        }
+        Ok(record)
+    }
 }
 
-fn unsupported_field_error(index: usize, field: &str) -> HttpError {
-    HttpError::invalid(format!(
-        "record {index}: {field} are not supported: put the data into the record's body"
-    ))
+fn deserialize_key<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Vec<u8>>, D::Error> {
+    Ok(Option::deserialize(deserializer)?.map(String::into_bytes))
 }
 
 /// Parses a string, with advice for a client that has sent another type.
 pub(super) fn deserialize_body<'de, D: Deserializer<'de>>(
     deserializer: D,
-) -> Result<String, D::Error> {
+) -> Result<Vec<u8>, D::Error> {
     struct BodyVisitor;
 
     impl Visitor<'_> for BodyVisitor {
@@ -96,7 +128,7 @@ pub(super) fn deserialize_body<'de, D: Deserializer<'de>>(
         }
     }
 
-    deserializer.deserialize_str(BodyVisitor)
+    deserializer.deserialize_str(BodyVisitor).map(String::into_bytes)
 }
 
 fn deserialize_records<'de, D: Deserializer<'de>, const LIMIT: usize>(

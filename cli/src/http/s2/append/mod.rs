@@ -8,9 +8,8 @@
 
 mod acknowledgement;
 mod batch;
+mod headers;
 mod input;
-
-use std::mem;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -67,13 +66,12 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
         }
     };
 
-    let mut records_by_part = Vec::with_capacity(parts.len());
-    for part in &mut parts {
-        records_by_part.push(input::decode(mem::take(&mut part.records), format)?);
+    for record in parts.iter_mut().flat_map(|part| &mut part.records) {
+        record.decode(format)?;
     }
     let mut appends = Vec::with_capacity(parts.len());
-    for (part, records) in parts.iter().zip(&records_by_part) {
-        appends.push(build_append(context.permissions, part, records)?);
+    for part in &parts {
+        appends.push(build_append(context.permissions, part)?);
     }
 
     let appended = context.streams.append_with_receipt(&appends, Ack::default()).await;
@@ -81,22 +79,26 @@ pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<B
     Ok(response::json(StatusCode::OK, acknowledgement::for_several_streams(&receipt)))
 }
 
-/// Builds the append for one part from its decoded `records`, and checks the client's permissions.
+/// Builds the append for one part with decoded records, and checks the client's permissions.
 fn build_append<'a>(
     permissions: &Permissions,
     part: &'a Part,
-    records: &'a [Vec<u8>],
 ) -> Result<StreamAppend<'a>, HttpError> {
     let stream = &part.stream;
+    let fencing_token = part.fencing_token.as_deref();
+    let has_condition = part.match_seq_num.is_some() || fencing_token.is_some();
     let needs_append_permission =
-        !records.is_empty() || part.consumer.is_some() || part.match_seq_num.is_some();
+        !part.records.is_empty() || part.consumer.is_some() || has_condition;
     if needs_append_permission {
         permissions.check(Permission::Append, stream)?;
     }
 
-    let mut append = StreamAppend::to(stream).records(records);
-    if let Some(expected) = part.match_seq_num {
-        append = append.expecting(expected);
+    let mut append = whole::begin_append(stream, part.match_seq_num, fencing_token)?;
+    for (index, record) in part.records.iter().enumerate() {
+        let record = record.to_new_record().map_err(|reason| {
+            HttpError::invalid(format!("record {index} for stream {stream:?}: {reason}"))
+        })?;
+        append = append.whole(record);
     }
     if let Some(id) = &part.id {
         append = append.claimed(id);
@@ -122,7 +124,7 @@ fn build_append<'a>(
     if !needs_append_permission && !part.create {
         return Err(HttpError::invalid(format!(
             "the array element for stream {stream:?} has no effect: add `records`, `create`, \
-             `match_seq_num`, or a consumer offset (`consumer`, `from` and `to`)"
+             `match_seq_num`, `fencing_token`, or a consumer offset (`consumer`, `from` and `to`)"
         )));
     }
     Ok(append)
@@ -134,6 +136,7 @@ fn error_with_stream_name(error: ClientError) -> HttpError {
     let stream = match &error {
         ClientError::Stream(
             StreamError::Unexpected { name, .. }
+            | StreamError::FencingToken { name, .. }
             | StreamError::Position { name, .. }
             | StreamError::Claim { name, .. },
         ) => name.clone(),

@@ -1,0 +1,84 @@
+//! Records in the JSON responses of `/v1/log`. Unlike S2's records, they show the key as a field,
+//! null header values as null, and the client's timestamp beside the stream time.
+
+use std::io::Write;
+
+use cairnlog_replication::Envelope;
+use serde_json::Value;
+
+use super::records::{Format, RECORDS_OPENING};
+
+/// A record in a response. It is never a command, because claims and prefix reads skip those.
+pub(super) struct LogRecord<'a> {
+    /// The stream's name. Set only in a response that covers several streams.
+    pub(super) stream: Option<&'a str>,
+    pub(super) sequence: u64,
+    /// When the record was appended, in milliseconds since 1970.
+    pub(super) arrival_ms: u64,
+    pub(super) envelope: Envelope<'a>,
+    pub(super) body: &'a [u8],
+}
+
+impl LogRecord<'_> {
+    /// Appends the record to `json`, as an object. Parts that the record lacks get no field.
+    pub(super) fn write(&self, format: Format, json: &mut Vec<u8>) {
+        let LogRecord { stream, sequence, arrival_ms, envelope, body } = *self;
+
+        // Writing to a vector cannot fail.
+        json.push(b'{');
+        if let Some(stream) = stream {
+            let _ = write!(json, "\"stream\":{},", Value::from(stream));
+        }
+        let stream_time_ms = envelope.stream_time_ms(arrival_ms);
+        let _ = write!(json, "\"seq_num\":{sequence},\"timestamp\":{stream_time_ms}");
+        if let Some(timestamp) = envelope.timestamp() {
+            let _ = write!(json, ",\"client_timestamp\":{timestamp}");
+        }
+        if let Some(key) = envelope.key() {
+            json.extend_from_slice(b",\"key\":");
+            format.write_string(key, json);
+        }
+        write_headers(format, envelope, json);
+        if envelope.is_tombstone() {
+            json.extend_from_slice(b",\"tombstone\":true");
+        }
+        json.extend_from_slice(b",\"body\":");
+        format.write_string(body, json);
+        json.push(b'}');
+    }
+}
+
+/// Encodes the start of a response: [`RECORDS_OPENING`] and the records. The caller must close the
+/// JSON array and object.
+pub(super) fn begin_response<'a>(
+    format: Format,
+    records: impl Iterator<Item = LogRecord<'a>>,
+) -> Vec<u8> {
+    let mut json = RECORDS_OPENING.to_vec();
+    for (index, record) in records.enumerate() {
+        if index > 0 {
+            json.push(b',');
+        }
+        record.write(format, &mut json);
+    }
+    json
+}
+
+/// Appends the field `headers` with a comma before it, if the record has headers.
+fn write_headers(format: Format, envelope: Envelope<'_>, json: &mut Vec<u8>) {
+    let mut has_headers = false;
+    for header in envelope.headers() {
+        json.extend_from_slice(if has_headers { b",[" } else { b",\"headers\":[[" });
+        has_headers = true;
+        format.write_string(header.name, json);
+        json.push(b',');
+        match header.value {
+            Some(value) => format.write_string(value, json),
+            None => json.extend_from_slice(b"null"),
+        }
+        json.push(b']');
+    }
+    if has_headers {
+        json.push(b']');
+    }
+}
