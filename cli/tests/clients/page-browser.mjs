@@ -56,8 +56,9 @@ export function send(method, name, type, body) {
  * Sends a request to a JSON route.
  * @param {string} path
  * @param {unknown} body
+ * @param {Record<string, string>} [headers]
  */
-export const post = (path, body) => call(`v1/${path}`, { method: "POST", body: JSON.stringify(body) });
+export const post = (path, body, headers) => call(`v1/${path}`, { method: "POST", headers, body: JSON.stringify(body) });
 
 /** @param {string} fragment */
 export const open = (fragment) => page.goto(`${new URL(SERVER_URL)}#${fragment}`);

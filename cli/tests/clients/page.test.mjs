@@ -149,10 +149,39 @@ await step("a filter sees every record of a burst, or reports how many were skip
     await post("log/append", [{ stream: name, records: burst(2000) }]);
     await waitForTexts("#filter-count", ["0 of 100 loaded records · 1,800 records skipped while following"]);
 });
+await step("keys and headers are shown as text, and the filter finds them", async () => {
+    const name = `${run}/whole`;
+    const headers = [["trace", MARKUP], [MARKUP, "a\u202eb"], ["key", null]];
+    const many = Array.from({ length: 34 }, (_, number) => [`h${number}`, "v"]);
+    const records = [{ key: MARKUP, headers, body: "plum" }, { key: "é".repeat(200), headers: many, body: "pear" }, { body: "fig" }];
+    await post("log/append", [{ stream: name, create: true, records }]);
+    await openStream(name);
+    await waitForTexts('[data-offset="0"] .field', [`key: ${MARKUP}`]);
+    await waitForTexts('[data-offset="0"] .header', [`trace: ${MARKUP}`, String.raw`${MARKUP}: a\u202eb`, "key: "]);
+    await waitForTexts('[data-offset="1"] :is(.field, .faint)', [`key: ${"é".repeat(128)}… (400 B)`, "and 2 more headers"]);
+    assert.equal(await page.locator('[data-offset="2"] .envelope').count(), 0);
+    assert.equal(await page.evaluate(() => window.hit), undefined);
+
+    await page.getByLabel("Filter records").fill("TRACE: <img");
+    await waitForTexts("#records li:visible pre", ["plum"]);
+    await waitForTexts("#filter-count", ["1 of 3 loaded records · 1 searched only in the shown part of key and headers"]);
+});
+await step("tombstones and commands have labels, and binary keys are shown in hex", async () => {
+    const name = `${run}/labels`;
+    const path = `streams/${encodeURIComponent(name)}/records`;
+    await post("log/append", [{ stream: name, create: true, records: [{ body: "trimmed" }] }]);
+    await post("log/append", [{ stream: name, records: [{ key: btoa("\xff\x01"), tombstone: true }] }], { "s2-format": "base64" });
+    await post(path, { records: [{ headers: [["", "fence"]], body: "<b>ada</b>" }] });
+    await post(path, { records: [{ headers: [["", "trim"]], body: "\0\0\0\0\0\0\0\x01" }] });
+    await openStream(name);
+    await waitForTexts("#records .badge", ["trim command", "fence command", "tombstone"]);
+    await waitForTexts("#records .field", ["before offset: 1", "fencing token: <b>ada</b>", "key: 0xff01"]);
+    assert.deepEqual(await visible(), []);
+});
 await step("a missing stream is reported", async () => {
     await openStream(`${run}/missing`);
     await page.getByText("This stream does not exist").waitFor();
 });
 
 // 422 is the response for the record that is too long.
-await finish(["", "streams", `stream=${encodeURIComponent(text)}`], /status of 422/);
+await finish(["", "streams", ...[text, `${run}/whole`].map((name) => `stream=${encodeURIComponent(name)}`)], /status of 422/);

@@ -30,6 +30,7 @@ const FILES: &[File] = files![
     "consumers.js",
     "details.js",
     "dom.js",
+    "envelope.js",
     "format.js",
     "fragment.js",
     "icon.svg",

@@ -3,7 +3,7 @@
 const grouped = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const three = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 
-/** @param {number} value */
+/** @param {number | bigint} value */
 export const number = (value) => grouped.format(value);
 
 /**

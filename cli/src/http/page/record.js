@@ -3,6 +3,7 @@
 /** @import { StreamRecord } from "./responses.d.ts" */
 
 import { element, render, setText, timeElement } from "./dom.js";
+import { envelopeElement, envelopeOf, envelopeTexts } from "./envelope.js";
 import { bytes, dateTime, number } from "./format.js";
 import { hexDump, indentJson, markedText } from "./text.js";
 
@@ -15,32 +16,40 @@ const START_LENGTH = 2 * FOLDED_LENGTH;
 
 const JSON_ESCAPES = /(?:\\u[\da-fA-F]{4}|\\["\\/bfnrt])+/g;
 
-/** @type {WeakMap<HTMLElement, string[]>} The text of each row as it is stored, and with its JSON escapes decoded. */
+/** @type {WeakMap<HTMLElement, string[]>} The text of each row as it is stored and with its JSON escapes decoded, and its key and headers. */
 const searchedTexts = new WeakMap();
 /** @type {WeakSet<HTMLElement>} The rows that have only the start of their record. */
 const cutRows = new WeakSet();
+/** @type {WeakSet<HTMLElement>} The rows that have only a part of their key and headers. */
+const cutEnvelopeRows = new WeakSet();
 
 /**
  * @param {StreamRecord} record
  * @param {string} link The link to this record.
  * @param {boolean} isJson Whether the content type of the stream is JSON.
  */
-export function recordRow({ seq_num, timestamp, body }, link, isJson) {
+export function recordRow(record, link, isJson) {
+    const { seq_num, timestamp, body = "" } = record;
     const row = element("li", { "data-offset": String(seq_num) }, element("a", { class: "offset", href: link }, number(seq_num)));
-    if (body === undefined || timestamp === undefined) {
+    if (timestamp === undefined) {
         const note = "This record exceeds the web UI's limit of 1 MiB. Use `cairnlog read`.";
         row.append(element("span"), element("span"), element("div", { class: "content faint" }, note));
         return row;
     }
-    const binary = atob(body);
+    const envelope = envelopeOf(record);
+    const hasBody = envelope.label === null;
+    const binary = hasBody ? atob(body) : "";
     const kept = textOrBytes(binary);
     const text = typeof kept === "string" ? kept : new TextDecoder().decode(kept);
     if (binary.length > KEPT_BYTES_MAX) cutRows.add(row);
-    searchedTexts.set(row, text.includes("\\") ? [text, decodeJsonEscapes(text)] : [text]);
+    if (envelope.isCut) cutEnvelopeRows.add(row);
+    const bodyTexts = text.includes("\\") ? [text, decodeJsonEscapes(text)] : [text];
+    searchedTexts.set(row, [...bodyTexts, ...envelopeTexts(envelope)]);
+    const shownBody = hasBody ? bodyElements(kept, binary.length, isJson || (typeof kept === "string" && containsJson(kept))) : [];
     row.append(
         timeElement(timestamp, `${dateTime(timestamp)}.${String(timestamp % 1000).padStart(3, "0")}`),
-        element("span", { class: "size" }, bytes(binary.length)),
-        content(kept, binary.length, isJson || (typeof kept === "string" && containsJson(kept))),
+        element("span", { class: "size" }, hasBody && bytes(binary.length)),
+        element("div", { class: "content" }, envelopeElement(envelope), ...shownBody),
     );
     return row;
 }
@@ -65,9 +74,11 @@ export function applyFilter(rows, text) {
  */
 export function filterLimits(rows) {
     const cut = rows.filter((row) => cutRows.has(row)).length;
+    const cutEnvelopes = rows.filter((row) => cutEnvelopeRows.has(row)).length;
     const unsearched = rows.filter((row) => !searchedTexts.has(row)).length;
     const notes = [];
     if (cut > 0) notes.push(`${number(cut)} searched only in the first ${bytes(KEPT_BYTES_MAX)}`);
+    if (cutEnvelopes > 0) notes.push(`${number(cutEnvelopes)} searched only in the shown part of key and headers`);
     if (unsearched > 0) notes.push(`${number(unsearched)} too long to search`);
     return notes;
 }
@@ -108,18 +119,18 @@ function containsJson(text) {
 }
 
 /**
- * The content with a button if it is long. Only the shown part is formatted.
+ * The body, with a button if it is long. Only the shown part is formatted.
  * @param {string | Uint8Array} kept
  * @param {number} size
  * @param {boolean} isJson
  */
-function content(kept, size, isJson) {
+function bodyElements(kept, size, isJson) {
     const body = element("pre", { class: typeof kept !== "string" && "binary" });
     const start = readable(kept, isJson, START_LENGTH);
     const folded = start.slice(0, FOLDED_LENGTH).split("\n", FOLDED_LINES).join("\n");
     render(body, markedText(folded));
     const isLong = folded.length < start.length || kept.length > START_LENGTH;
-    if (!isLong) return element("div", { class: "content" }, body);
+    if (!isLong) return [body];
 
     const more = size > KEPT_BYTES_MAX ? `Show the first ${bytes(KEPT_BYTES_MAX)}` : "Show all";
     const button = element("button", { type: "button", class: "fold", "aria-expanded": "false" }, more);
@@ -129,7 +140,7 @@ function content(kept, size, isJson) {
         button.setAttribute("aria-expanded", String(unfolds));
         setText(button, unfolds ? "Show less" : more);
     });
-    return element("div", { class: "content" }, body, button);
+    return [body, button];
 }
 
 /**

@@ -164,8 +164,10 @@ export interface RecordBatch {
 export interface StreamRecord {
     seq_num: number;
     timestamp?: number;
-    /** In base64. */
+    /** In base64, as are the names and values of headers. */
     body?: string;
+    headers?: [name: string, value: string][];
+    tombstone?: boolean;
 }
 
 export interface ErrorBody {
