@@ -15,8 +15,8 @@ use crate::http::common::body::RECORDS_MAX;
 /// Some editors begin a file with these bytes.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Whether readers get this record. Tombstones and commands have a null body, for which the protocol
-/// has no form, so offsets advance past them.
+/// Whether readers get this record. Tombstones and commands have a null body, for which the
+/// protocol has no form, so offsets advance past them.
 pub(super) fn is_message(record: RecordView<'_>) -> bool {
     !record.envelope.has_null_body()
 }

@@ -131,8 +131,8 @@ impl ChunkRequest {
 pub struct Chunk {
     /// The header, followed by the encoded records.
     pub bytes: Vec<u8>,
-    /// The number of records, except [skipped](Encoder::skips) ones. A part of a split record counts
-    /// as one.
+    /// The number of records, except [skipped](Encoder::skips) ones. A part of a split record
+    /// counts as one.
     pub records: usize,
     /// The sum of [`Encoder::metered_bytes`] over the records that end in this chunk.
     pub metered_bytes: u64,
