@@ -10,6 +10,7 @@ mod client;
 mod common;
 mod compat;
 mod deleting;
+mod envelopes;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod failover;

@@ -262,6 +262,12 @@ pub(crate) fn level_of(batch: &[u8]) -> u8 {
     batch.get(VERSION_AT).copied().filter(|version| *version > LEVEL_STREAMS).unwrap_or(LEVEL_MIN)
 }
 
+/// Whether an intact batch has a level at which its records may have envelopes.
+#[must_use]
+pub fn may_have_envelopes(batch: &[u8]) -> bool {
+    level_of(batch) >= LEVEL_ENVELOPES
+}
+
 /// Completes a batch in place, for a log of the lowest level; see [`finish_at_level`].
 pub(crate) fn finish(batch: &mut [u8], payload_bytes: usize, header: &mut BatchHeader) -> u32 {
     finish_at_level(LEVEL_MIN, batch, payload_bytes, header)

@@ -20,6 +20,9 @@
 //!          Test: `a_store_that_forbids_deletion_gets_no_endless_list`.
 //!  COPY-3. A backup keeps records that the log has lost since.
 //!          Test: `a_backup_keeps_what_the_log_has_lost`.
+//!  COPY-4. Both manifests have [`FORMAT_ENVELOPES`] before an object of that level is written.
+//!          Otherwise an older program would salvage the records before it, and report success.
+//!          Test: `both_manifests_are_raised_before_the_first_envelope` in tests/envelopes.rs.
 
 mod batches;
 mod checkpoints;
@@ -31,10 +34,13 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::format::packed::pack_object;
 
 use super::BackupError;
-use super::manifest::{FORMAT, FORMAT_UNCOMPRESSED, MANIFEST, MANIFEST_COPY, Manifest, Span};
+use super::manifest::{
+    FORMAT_COMPRESSED, FORMAT_ENVELOPES, FORMAT_UNCOMPRESSED, MANIFEST, MANIFEST_COPY, Manifest,
+    Span,
+};
 use super::pieces::disk_order;
 use super::source::{Source, SourceError, SourceStart, SourceState};
-use super::store::{Store, Version};
+use super::store::{Store, StoreError, Version};
 use crate::events::now_ms;
 
 /// The target size of an object.
@@ -101,6 +107,8 @@ pub struct Copier {
     compression: Compression,
     /// The format version in which the manifest is saved. It never decreases.
     format: u32,
+    /// Whether this copier has stored both manifests in [`FORMAT_ENVELOPES`].
+    has_raised_manifests: bool,
     /// `None` until the manifest is loaded, and after an attempt has failed.
     cached: Option<CachedManifest>,
     /// When this copier last saved the manifest, and how long that took.
@@ -158,6 +166,7 @@ impl Copier {
             writes_max: 1,
             compression: Compression::Off,
             format: FORMAT_UNCOMPRESSED,
+            has_raised_manifests: false,
             cached: None,
             saved_at: None,
             save_time: Duration::ZERO,
@@ -197,7 +206,8 @@ impl Copier {
     #[must_use]
     pub fn with_packing(self, packs: bool) -> Copier {
         if packs {
-            Copier { compression: Compression::On, format: FORMAT, ..self }
+            let format = self.format.max(FORMAT_COMPRESSED);
+            Copier { compression: Compression::On, format, ..self }
         } else {
             Copier { compression: Compression::Off, ..self }
         }
@@ -297,7 +307,8 @@ impl Copier {
             if extras == ExtrasPolicy::Always
                 || !is_within(self.manifest_copy_saved_at, MANIFEST_COPY_INTERVAL)
             {
-                self.save_manifest_copy();
+                // An error is ignored: the spare copy is needed only if the manifest is corrupt.
+                let _ = self.save_manifest_copy();
             }
         }
         Ok(Copied { bytes: copied_bytes, ..Copied::of(self.manifest()) })
@@ -312,12 +323,24 @@ impl Copier {
         with_previous_time != *previous || !was_saved_recently
     }
 
-    fn save_manifest_copy(&mut self) {
+    fn save_manifest_copy(&mut self) -> Result<(), StoreError> {
         let format = self.format;
         let bytes = self.manifest().encode_as(format);
-        // Errors are ignored: the spare copy is needed only if the manifest is ever damaged.
-        let _ = self.store.put(MANIFEST_COPY, bytes);
+        let result = self.store.put(MANIFEST_COPY, bytes);
         self.manifest_copy_saved_at = Some(Instant::now());
+        result
+    }
+
+    /// Stores both manifests in [`FORMAT_ENVELOPES`] (COPY-4). Each copier does so once, even if
+    /// the manifest has that format, because another one may have stopped between the two writes.
+    fn lock_out_programs_without_envelopes(&mut self) -> Result<(), BackupError> {
+        if !self.has_raised_manifests {
+            self.format = self.format.max(FORMAT_ENVELOPES);
+            self.save()?;
+            self.save_manifest_copy()?;
+            self.has_raised_manifests = true;
+        }
+        Ok(())
     }
 
     fn manifest(&mut self) -> &mut Manifest {

@@ -26,8 +26,12 @@ pub(super) use encoding::StoredStart;
 pub(super) const MANIFEST: &str = "manifest.json";
 /// The name of an older spare copy, which is used if the manifest is damaged.
 pub(super) const MANIFEST_COPY: &str = "manifest-copy.json";
-/// The newest format version that this build reads. This version allows compressed objects.
-pub(super) const FORMAT: u32 = 2;
+/// The newest format version that this build reads.
+pub(super) const FORMAT: u32 = FORMAT_ENVELOPES;
+/// The format of a backup whose records may have envelopes, and whose objects may be compressed.
+pub(super) const FORMAT_ENVELOPES: u32 = 3;
+/// The format of a backup whose objects may be compressed.
+pub(super) const FORMAT_COMPRESSED: u32 = 2;
 /// The format of a backup without compressed objects.
 pub(super) const FORMAT_UNCOMPRESSED: u32 = 1;
 /// Length of a digest in the manifest, in hexadecimal digits.
@@ -275,7 +279,9 @@ pub(super) mod tests {
         manifest.spans[0].checkpoints.push(checkpoint);
         let at = position(5, 4096, 40);
         manifest.spans.push(Span::new(Some(LogStart { at, time_ms: 3, started })));
-        let formats = [manifest.encode(), manifest.encode_as(FORMAT)];
+        let formats = [manifest.encode(), manifest.encode_as(FORMAT_COMPRESSED)];
+        let newest = manifest.encode_as(FORMAT_ENVELOPES);
+        assert_eq!(Manifest::decode_with_format(&newest), Ok((manifest.clone(), 3)));
         for (bytes, format) in formats.iter().zip(1..) {
             assert_eq!(Manifest::decode_with_format(bytes), Ok((manifest.clone(), format)));
         }
@@ -306,8 +312,8 @@ pub(super) mod tests {
             other.removed = vec![(name.to_owned(), 0)];
             assert!(Manifest::decode(&other.encode()).is_err(), "{name}");
         }
-        let newer = br#"{"format":3}"#;
+        let newer = br#"{"format":4}"#;
         let newer = [&newer[..], b"\n", digest(newer).as_bytes()].concat();
-        assert_eq!(Manifest::decode(&newer), Err(ManifestError::Newer(3)));
+        assert_eq!(Manifest::decode(&newer), Err(ManifestError::Newer(4)));
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
-use cairnlog_engine::format::batch::{BatchHeader, EpochStart};
+use cairnlog_engine::format::batch::{BatchHeader, EpochStart, may_have_envelopes};
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::replica::LogPosition;
@@ -131,6 +131,8 @@ pub(super) struct CommittedPrefix {
     pub(super) epochs: Vec<EpochEntry>,
     /// Whether a repair has marked records in the prefix as lost.
     pub(super) has_lost: bool,
+    /// Whether a batch in the prefix has the format level of envelopes.
+    pub(super) has_envelopes: bool,
 }
 
 /// Returns the longest prefix of the pieces that a leader change cannot truncate, given that the
@@ -155,11 +157,13 @@ pub(super) fn committed_prefix(
             last_ms: 0,
             epochs: Vec::new(),
             has_lost: false,
+            has_envelopes: false,
         });
         prefix.bytes = piece.range.end;
         prefix.end = piece.end;
         if let Some(batch) = &piece.batch {
             prefix.has_lost |= batch.lost.is_some();
+            prefix.has_envelopes |= may_have_envelopes(&bytes[piece.range.clone()]);
             prefix.last_ms = batch.time_ms;
         }
         prefix.epochs.extend(piece.epoch_start);

@@ -5,12 +5,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairnlog_engine::streams::ReplicaStreams;
 
 use super::memory::Client;
 use super::session::send_last_response;
 use crate::backup::serve_copy_request;
 use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
+use crate::wire::envelopes::RecordForm;
 use crate::wire::request::{CopyPart, Outcome, Reason, Response};
 
 /// Memory reserved for a response. A response is usually about 1 MiB, and longer only if it
@@ -22,8 +24,16 @@ pub(super) async fn serve(
     log: &Arc<Log>,
     client: &Arc<Client>,
     part: CopyPart,
+    form: RecordForm,
     sender: &mut LaneSender,
 ) -> Result<(), TransportError> {
+    if form == RecordForm::Body && ReplicaStreams::have_envelopes(log.replica()) {
+        let text = "this log has records with keys, headers or timestamps (format level 5), which \
+                    this version of `backup` cannot copy: upgrade the program";
+        let refusal = Response::Failed(failure(Outcome::Final, Reason::Invalid, text));
+        return send_last_response(sender, &refusal).await;
+    }
+
     let budget = client.long_response_budget(RESPONSE_BYTES).await;
     let now_ms = log.site.peers.clocks.now_ms();
     let response =

@@ -231,7 +231,7 @@ async fn serve_lane(
             drop(budget);
             serve_json_request(process, log, client, &request, form, &mut sender).await?
         }
-        Request::Copy(part) => return copying::serve(log, client, part, &mut sender).await,
+        Request::Copy(part) => return copying::serve(log, client, part, form, &mut sender).await,
         Request::WatchLeader => return watch_leader(log, &mut sender).await,
         Request::NextSequence { producer_id, ack } => {
             let next = until_disconnect(&sender, log.next_sequence(producer_id, ack)).await?;

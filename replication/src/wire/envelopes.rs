@@ -7,6 +7,8 @@
 //!   servers refuse that field.
 //! - A read gets whole records if its frame has the kind [`WHOLE_READ_KIND`] or
 //!   [`WHOLE_STREAM_READ_KIND`] in place of the usual one. So older clients get bodies.
+//! - A backup copies batches, which cannot be reduced to bodies. So from a log with envelopes it
+//!   gets them only with [`WHOLE_COPY_KIND`].
 
 use bytes::Bytes;
 use cairnlog_engine::Lsn;
@@ -17,11 +19,13 @@ use super::frame::{LENGTH_BYTES, replace_kind};
 
 /// The first protocol version that supports envelopes, commands and the options of streams.
 pub(crate) const ENVELOPES_VERSION: u8 = 11;
-/// The kinds of `Request::Read` and `Request::Streams`.
+/// The kinds of `Request::Read`, `Request::Copy` and `Request::Streams`.
 const READ_KIND: u32 = 34;
+const COPY_KIND: u32 = 41;
 const STREAMS_KIND: u32 = 43;
 const WHOLE_READ_KIND: u32 = 45;
 const WHOLE_STREAM_READ_KIND: u32 = 46;
+const WHOLE_COPY_KIND: u32 = 47;
 /// Takes the place of the envelope of a plain record: a length of 0.
 const NO_ENVELOPE: &[u8] = &[0];
 
@@ -74,12 +78,13 @@ impl RecordForm {
         Ok(Bytes::new())
     }
 
-    /// Makes the request of a read ask for this form. `frame` includes the length prefix.
+    /// Makes the request of a read or a backup ask for this form. `frame` includes the length prefix.
     pub(crate) fn request_in(self, frame: &mut [u8]) {
         if self == RecordForm::Whole {
             let frame = &mut frame[LENGTH_BYTES..];
             replace_kind(frame, READ_KIND, WHOLE_READ_KIND);
             replace_kind(frame, STREAMS_KIND, WHOLE_STREAM_READ_KIND);
+            replace_kind(frame, COPY_KIND, WHOLE_COPY_KIND);
         }
     }
 
@@ -87,7 +92,8 @@ impl RecordForm {
     /// request. `frame` excludes the length prefix.
     pub(crate) fn take_from(frame: &mut [u8]) -> RecordForm {
         let is_whole = replace_kind(frame, WHOLE_READ_KIND, READ_KIND)
-            || replace_kind(frame, WHOLE_STREAM_READ_KIND, STREAMS_KIND);
+            || replace_kind(frame, WHOLE_STREAM_READ_KIND, STREAMS_KIND)
+            || replace_kind(frame, WHOLE_COPY_KIND, COPY_KIND);
         if is_whole { RecordForm::Whole } else { RecordForm::Body }
     }
 }
@@ -108,10 +114,10 @@ mod tests {
 
     use super::*;
     use crate::golden_tests::assert_kept;
-    use crate::wire::request::{Request, Visibility};
+    use crate::wire::request::{CopyPart, Request, Visibility};
     use crate::wire::request_codec::{decode_request, encode_request};
 
-    fn reads() -> [Request; 2] {
+    fn reads() -> [Request; 3] {
         let visibility = Visibility::Committed;
         let read = Request::Read {
             from: None,
@@ -121,12 +127,12 @@ mod tests {
             visibility,
             follows: true,
         };
-        [read, Request::Streams("{}".to_owned())]
+        [read, Request::Streams("{}".to_owned()), Request::Copy(CopyPart::State)]
     }
 
     #[test]
     fn envelope_bytes_stay() {
-        let [read, stream_read] = reads().map(|request| {
+        let [read, stream_read, copy] = reads().map(|request| {
             let mut frame = encode_request(&request);
             RecordForm::Whole.request_in(&mut frame);
             frame
@@ -142,6 +148,7 @@ mod tests {
             [
                 ("WholeRead", read),
                 ("WholeStreamRead", stream_read),
+                ("WholeCopy", copy),
                 ("SequenceAtTimestamp", search),
             ],
         );

@@ -41,6 +41,8 @@ struct ObjectMetadata {
     replaced_count: usize,
     /// Whether a repair has marked records in the object as lost.
     has_lost: bool,
+    /// Whether the object has the format level of envelopes, which older programs cannot read.
+    has_envelopes: bool,
 }
 
 /// Committed batches of one segment that were read from the log.
@@ -75,6 +77,9 @@ impl Copier {
             while let Some(ObjectToUpload { new, content }) = next {
                 // Leave one slot for the upload that starts below.
                 self.finish_uploads(&mut uploads, self.writes_max - 1)?;
+                if new.has_envelopes {
+                    self.lock_out_programs_without_envelopes()?;
+                }
                 let end = new.object.end;
                 copied_bytes += new.object.bytes;
                 progress(estimate_progress(copied_bytes, start.lsn, end.lsn, state.commit_lsn));
@@ -188,6 +193,7 @@ fn read_object(
         epochs: committed.epochs,
         replaced_count: 0,
         has_lost: committed.has_lost,
+        has_envelopes: committed.has_envelopes,
     };
     Ok(Some(ObjectToUpload { new, content }))
 }

@@ -13,6 +13,7 @@ use crate::client::net::Lane;
 use crate::client::options::Ack;
 use crate::client::retry::{Idempotence, Route};
 use crate::transport::STREAMS_VERSION;
+use crate::wire::envelopes::RecordForm;
 use crate::wire::frame::LENGTH_BYTES;
 use crate::wire::request::{Outcome, Request, Response, UPGRADE_ADVICE};
 use crate::wire::request_codec::{decode_response, encode_request, required_feature};
@@ -32,7 +33,11 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<Response, ClientError> {
         let lane = self.open_lane(address, deadline).await?;
-        self.request_on_lane(lane, address, encode_request(request), deadline).await
+        let mut frame = encode_request(request);
+        if matches!(request, Request::Copy(_)) {
+            RecordForm::for_server(lane.version()).request_in(&mut frame);
+        }
+        self.request_on_lane(lane, address, frame, deadline).await
     }
 
     /// Sends a request to one server, within the deadline of a new call. The request must be
