@@ -9,16 +9,12 @@ pub(super) const START: &str = "Get started:
   echo hello | cairnlog append --server 127.0.0.1:7400 --stream greetings --create
   cairnlog read --server 127.0.0.1:7400 --stream greetings";
 
-pub(super) const APPEND: &str = r#"Examples:
+pub(super) const APPEND: &str = r"Examples:
   # Append two records to a stream, and create the stream if it is missing
   printf 'apple\npear\n' | cairnlog append --server 127.0.0.1:7400 --stream orders/eu --create
 
-  # Append a record with a key
-  echo '{"key":"customer-7","data":"plum"}' |
-    cairnlog append --server 127.0.0.1:7400 --stream orders/keyed --create --input-format json
-
   # Append to a log in a directory, without a server. A second run adds no duplicates
-  seq 100000 | cairnlog append --dir numbers --producer import-1"#;
+  seq 100000 | cairnlog append --dir numbers --producer import-1";
 
 pub(super) const READ: &str = "Examples:
   # Print all records of a stream
