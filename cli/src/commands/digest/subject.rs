@@ -113,7 +113,13 @@ impl<'a> Subject<'a> {
                 open::stream_reader(directory).ok().map(|reader| u64::from(reader.level()))
             }
             Streams::Servers { runtime, client } => {
-                let status = connecting::parse_json(&runtime.block_on(client.status())?)?;
+                let mut status = connecting::parse_json(&runtime.block_on(client.status())?)?;
+                // A witness has no log, and so no level.
+                if status["role"] == "witness"
+                    && let Some(leader) = status["leader_address"].as_str()
+                {
+                    status = connecting::parse_json(&runtime.block_on(client.status_of(leader))?)?;
+                }
                 let log_id = format!("{:032x}", self.log_id);
                 let replicas = replicas_of(&status);
                 let replica = replicas.iter().find(|replica| replica.status["log_id"] == log_id);
