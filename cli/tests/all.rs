@@ -41,4 +41,5 @@ mod server;
 mod streams;
 mod terminal;
 mod versions;
+mod whole_records;
 mod work;

@@ -2,6 +2,10 @@
 # The examples of cli/STREAMS.md.
 
 run create-append-read
+run keys-headers-and-timestamps.1
+run keys-headers-and-timestamps.2
+fields() { cairnlog read --stream "$1" --format json | jq -c '[.key, .headers, .timestamp, .tombstone, .data]'; }
+equal "$(fields visits-copy)" "$(fields visits)"
 run conditional-appends
 run atomic-appends
 equal "$(cairnlog read --stream outbox)" "order 17 was placed"
