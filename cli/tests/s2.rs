@@ -1,6 +1,7 @@
 //! The S2 API, and appends to several streams, over HTTP.
 
 mod responses;
+mod whole;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -161,13 +162,13 @@ fn what_cannot_be_stored_is_refused() {
         let (status, json) = ask(&node, "POST", "streams/a/records", body);
         assert!(status == 422 && json["message"].as_str().unwrap().contains(named), "{json}");
     };
-    refused(json!({"records": [{"body": "a", "headers": [["k", "v"]]}]}), "headers");
+    refused(json!({"records": [{"body": "a", "headers": [["k", null]]}]}), "expected a string");
     refused(
         json!({"records": [{"body": {"fruit": "plum"}}]}),
         "encode other JSON values as a string",
     );
-    refused(json!({"records": [{"body": "a", "timestamp": 7}]}), "timestamp");
-    refused(json!({"records": [{"body": "a"}], "fencing_token": "t"}), "fencing_token");
+    refused(json!({"records": [{"body": "a", "time": 7}]}), "`time`");
+    refused(json!({"records": [{"body": "a"}], "fencing_token": "t".repeat(37)}), "fencing_token");
     refused(json!({"records": [{"body": "a"}], "match_seqnum": 0}), "match_seqnum");
     refused(json!({"records": []}), "the array is empty");
     refused(json!({"records": records(&["a"; 1001])}), "limit of 1000");
@@ -179,8 +180,8 @@ fn what_cannot_be_stored_is_refused() {
     assert_eq!(with("Content-Type: application/protobuf\r\n"), 415);
     let settings = |config: Value| ask(&node, "PATCH", "streams/a", config).0;
     assert_eq!(settings(json!({"retention_policy": {"age": 0}})), 422);
-    assert_eq!(settings(json!({"delete_on_empty": {"min_age_secs": 5}})), 422);
-    assert_eq!(settings(json!({"timestamping": {"mode": "client-require"}})), 422);
+    assert_eq!(settings(json!({"delete_on_empty": {"min_age": 5}})), 422);
+    assert_eq!(settings(json!({"timestamping": {"mode": "client"}})), 422);
     assert_eq!(get(&node, "streams/a/records/tail").1["tail"]["seq_num"], 0, "nothing was stored");
     assert_eq!(get(&node, "basins").0, 501);
 }
@@ -270,6 +271,7 @@ fn refused_appends_take_little_memory() {
         (one, "{\"records\":[", "{}", "]}", "limit of 1000 records"),
         (one, "{\"records\":[{\"body\":[", "[]", "]}]}", "encode other JSON values as a string"),
         (one, "{\"records\":[{\"headers\":[", "[]", "]}]}", "headers"),
+        (one, "{\"records\":[{\"headers\":[", "[\"h\",\"\"]", "]}]}", "headers exceed"),
         (several, "[{\"stream\":\"a\",\"records\":[", "{}", "]}]", "limit of 65536 records"),
         (several, "[", "{\"stream\":\"a\"}", "]", "limit of 65536 parts"),
         (several, "[", "{\"stream\":\"a\",\"records\":[{},{},{},{}]}", "]", "parts or records"),
@@ -566,7 +568,7 @@ fn events_belong_to_one_stream() {
     };
     let (status, refusal) = again(field(&old, "id"));
     assert_eq!((status, &refusal["code"]), (410, &json!("stream_not_found")), "{refusal}");
-    assert_eq!(again("0,1,11").0, 422, "it names no stream");
+    assert_eq!(again("0,1").0, 422, "it is too short");
     let new = event(&mut follow(&node, "streams/talk/records?seq_num=0&count=1", ""));
     let mut events = follow(&node, "streams/talk/records?seq_num=0", field(&new, "id"));
     assert_eq!(bodies_of(&event(&mut events)), ["newer"]);

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::StreamInfo;
+use cairnlog_engine::streams::{ReplicaStreams, StreamInfo};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -114,6 +114,15 @@ impl NodeStreams {
         let own_lineage = handle.lineage_digest();
         let Ok(node) = handle.node_even_if_stopping() else { return true };
         node.log().is_none_or(|log| log.has_kept(own_lineage, lineage, lsn))
+    }
+
+    /// Whether the log that has or would get this stream already has the format level for
+    /// envelopes and options, according to this node's copy. False if this node has no copy.
+    #[must_use]
+    pub fn log_has_envelopes(&self, stream: &str) -> bool {
+        let Ok(process) = self.process() else { return false };
+        let node = process.node_of(search_log_of(stream, &process).log);
+        node.log().is_some_and(|log| ReplicaStreams::have_envelopes(log.replica()))
     }
 
     /// Fetches the status of the leader, as JSON. `None` if this node leads, or knows no leader.

@@ -15,7 +15,7 @@ use axum::http::header::CONTENT_LENGTH;
 use axum::http::{HeaderValue, Request, Response, StatusCode, Uri};
 use cairnlog_replication::frontend::{NodeStreams, Permission, StreamUse, now_ms};
 use cairnlog_replication::{
-    Ack, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
+    Ack, ClientError, StreamAppend, StreamError, StreamInfo, StreamOptions, StreamSettings,
 };
 use chrono::{DateTime, SecondsFormat};
 use serde::Deserialize;
@@ -132,7 +132,7 @@ pub(super) async fn create(context: &Context<'_>, basin: &Basin, request: Reques
     let Object(config) = config.unwrap_or_default();
     let settings = config.apply(StreamSettings::default())?;
 
-    let created = create_new(context.streams, &name, settings).await?;
+    let created = create_new(context.streams, &name, settings, &config).await?;
     Ok(ProvisionResult::Created.to_response(&created, basin))
 }
 
@@ -144,26 +144,26 @@ pub(super) async fn create_or_update(
     name: &str,
     request: Request<Body>,
 ) -> Reply {
-    use StreamError::{Deleted, Exists, Expired, Unknown};
-
     let config: Option<Object<Config>> = json_body(context, request).await?.value;
     check_may_create(context, basin, name)?;
-    let requested =
-        config.map(|Object(config)| config.apply(StreamSettings::default())).transpose()?;
+    let config = config.map(|Object(config)| config.with_defaults()).unwrap_or_default();
+    let settings = config.apply(StreamSettings::default())?;
 
     for _ in 0..ATTEMPTS_MAX {
-        match create_new(context.streams, name, requested.clone().unwrap_or_default()).await {
+        match create_new(context.streams, name, settings.clone(), &config).await {
             Ok(created) => return Ok(ProvisionResult::Created.to_response(&created, basin)),
             // The existing stream is updated below.
-            Err(ClientError::Stream(Exists(_))) => {}
+            Err(ClientError::Stream(StreamError::Exists(_))) => {}
             Err(error) => return Err(error.into()),
         }
-        match update_existing(context.streams, name, requested.as_ref()).await {
-            Ok((provision, stream)) => return Ok(provision.to_response(&stream, basin)),
+        match update_existing(context.streams, name, &config).await {
+            Ok((provision, info)) => {
+                return Ok(provision.to_response(&Description::of(info), basin));
+            }
             // The stream was deleted or expired after the creation failed, so try to create it
             // again.
-            Err(ClientError::Stream(Unknown(_) | Deleted(_) | Expired(_))) => {}
-            Err(error) => return Err(error.into()),
+            Err(http_error) if http_error.status() == StatusCode::NOT_FOUND => {}
+            Err(http_error) => return Err(http_error),
         }
     }
     Err(HttpError::deleted_concurrently(name))
@@ -172,7 +172,7 @@ pub(super) async fn create_or_update(
 pub(super) async fn get_config(context: &Context<'_>, name: &str) -> Reply {
     context.permissions.check(Permission::Read, name)?;
     let info = context.streams.look(name, StreamUse::Look).await?;
-    Ok(response::json(StatusCode::OK, config::to_json(&info.settings).to_string()))
+    Ok(response::json(StatusCode::OK, config::to_json(&info.settings, &info.options).to_string()))
 }
 
 /// Changes the parts of the configuration that the body mentions.
@@ -185,10 +185,8 @@ pub(super) async fn reconfigure(
         json_body(context, request).await?.value.unwrap_or_default();
     context.permissions.check(Permission::Manage, name)?;
 
-    let info = context.streams.look(name, StreamUse::Look).await?;
-    let settings = config.apply(info.settings.clone())?;
-    replace_settings(context.streams, &info, &settings).await?;
-    Ok(response::json(StatusCode::OK, config::to_json(&settings).to_string()))
+    let (_, info) = update_existing(context.streams, name, &config).await?;
+    Ok(response::json(StatusCode::OK, config::to_json(&info.settings, &info.options).to_string()))
 }
 
 pub(super) async fn delete(context: &Context<'_>, name: &str) -> Reply {
@@ -213,45 +211,47 @@ fn check_may_create(context: &Context<'_>, basin: &Basin, name: &str) -> Result<
     Ok(())
 }
 
-/// Creates a stream, and returns its metadata as of its creation.
+/// Creates a stream with these settings and the options in `config`, and returns its metadata as of
+/// its creation.
 async fn create_new(
     streams: &NodeStreams,
     name: &str,
     settings: StreamSettings,
+    config: &Config,
 ) -> Result<Description, ClientError> {
-    let create = StreamAppend::to(name).creating_new(settings);
+    let mut create = StreamAppend::to(name).creating_new(settings);
+    let log_has_options = streams.log_has_envelopes(name);
+    if let Some(change) = config.options_change(&StreamOptions::default(), log_has_options) {
+        create = create.configuring(change);
+    }
     let receipt = streams.append_with_receipt(&[create], Ack::default()).await?;
     let created_ms = receipt.created_ms.unwrap_or_else(now_ms);
     Ok(Description { name: name.to_owned(), created_ms, ..Description::default() })
 }
 
-/// Applies the `requested` settings, if any, to an existing stream, and returns its metadata.
+/// Applies `config` to an existing stream, and returns its new description. Fails if its name
+/// passes to a newer stream meanwhile.
 async fn update_existing(
     streams: &NodeStreams,
     name: &str,
-    requested: Option<&StreamSettings>,
-) -> Result<(ProvisionResult, Description), ClientError> {
-    let info = streams.look(name, StreamUse::Look).await?;
-    let mut settings = info.settings.clone();
-    if let Some(requested) = requested {
-        // Retention is the only setting that both S2 and the log support.
-        settings.retain_seconds = requested.retain_seconds;
+    config: &Config,
+) -> Result<(ProvisionResult, StreamInfo), HttpError> {
+    let mut info = streams.look(name, StreamUse::Look).await?;
+    let settings = config.apply(info.settings.clone())?;
+    let options_change = config.options_change(&info.options, streams.log_has_envelopes(name));
+    if settings == info.settings && options_change.is_none() {
+        return Ok((ProvisionResult::Unchanged, info));
     }
-    let provision = replace_settings(streams, &info, &settings).await?;
-    Ok((provision, Description::of(info)))
-}
 
-/// Replaces the settings of the stream that `info` describes. Fails if its name now belongs to a
-/// newer stream.
-async fn replace_settings(
-    streams: &NodeStreams,
-    info: &StreamInfo,
-    settings: &StreamSettings,
-) -> Result<ProvisionResult, ClientError> {
-    if *settings == info.settings {
-        return Ok(ProvisionResult::Unchanged);
+    let mut update = StreamAppend::to(name).identified(info.id);
+    if settings != info.settings {
+        update = update.setting(settings.clone());
+        info.settings = settings;
     }
-    let change = StreamAppend::to(&info.name).identified(info.id).setting(settings.clone());
-    streams.append(&[change], Ack::default()).await?;
-    Ok(ProvisionResult::Updated)
+    if let Some(change) = options_change {
+        info.options = info.options.with(&change);
+        update = update.configuring(change);
+    }
+    streams.append(&[update], Ack::default()).await?;
+    Ok((ProvisionResult::Updated, info))
 }
