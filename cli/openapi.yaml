@@ -8,7 +8,8 @@ info:
     the JSON API of S2, version 1. The routes below `/v1/log` are extensions.
 
     - An *offset* (`seq_num`) is the number of a record in its stream. Offsets begin at 0 and have no gaps. The *tail* is the end of a stream.
-    - Timestamps are assigned by the server, in milliseconds since 1970.
+    - Timestamps are in milliseconds since 1970. Responses and queries use *stream time*, which never decreases within a stream: the client's
+      timestamp, capped at the leader's clock and raised to that of the previous record, or else the time of arrival.
     - A request body is parsed as JSON whatever its `Content-Type`, may be compressed with `gzip` or `deflate`, and has at most 16 MiB.
       Unknown fields are rejected with 422.
     - A request that changes something is also rejected with 422 if it has a query string, or one of the headers `If-Match`, `If-None-Match`,
@@ -110,7 +111,7 @@ paths:
       tags: [streams]
       summary: Create a stream, or replace its settings
       description: |
-        Creates the stream if it does not exist. Otherwise a body replaces the stream's retention, so `{}` resets it to infinite, and a request
+        Creates the stream if it does not exist. Otherwise a body replaces the stream's settings, so `{}` resets them, and a request
         without a body changes nothing. The request is idempotent. Requires the permission `manage`.
       requestBody:
         content:
@@ -216,7 +217,7 @@ paths:
       summary: Append records
       description: |
         Appends a batch of records atomically, at the ack level `quorum`. A retry can store the records twice, unless the request has
-        `match_seq_num`. Requires the permission `append`.
+        `match_seq_num`. Requires the permission `append`, and for a `trim` command also `manage`.
       requestBody:
         required: true
         content:
@@ -230,14 +231,16 @@ paths:
               schema: {$ref: "#/components/schemas/Appended"}
         "409": {$ref: "#/components/responses/Closed"}
         "412":
-          description: The tail is not at `match_seq_num`. Nothing was stored.
+          description: The tail is not at `match_seq_num`, or the stream has another fencing token. Nothing was stored.
           content:
             application/json:
               schema:
+                description: Has exactly one of its fields.
                 type: object
-                required: [seq_num_mismatch]
+                minProperties: 1
                 properties:
                   seq_num_mismatch: {$ref: "#/components/schemas/Offset", description: The offset that the next record gets.}
+                  fencing_token_mismatch: {type: string, description: The fencing token of the stream. It is empty if there is none.}
               example: {seq_num_mismatch: 3}
         "400": {$ref: "#/components/responses/BadRequest"}
         "401": {$ref: "#/components/responses/Unauthorized"}
@@ -287,7 +290,7 @@ paths:
           schema: {$ref: "#/components/schemas/Count"}
         - name: bytes
           in: query
-          description: The maximum size of the records. Each record counts as its length plus 8 bytes.
+          description: The maximum size of the records. Each counts 8 bytes, its body, and for each header 2 bytes, the name and the value.
           schema: {$ref: "#/components/schemas/Count"}
         - name: until
           in: query
@@ -296,7 +299,7 @@ paths:
         - name: wait
           in: query
           description: |
-            Long polling: the seconds to wait at the tail for a record. A value above 30 means 30. For events, it is the idle timeout, and a
+            Long polling: the seconds to wait at the tail for a record. A value above 60 means 60. For events, it is the idle timeout, and a
             value above 86,400 means 86,400. Without `wait`, events end at the tail if the read has `count`, `bytes` or `until`.
           schema: {$ref: "#/components/schemas/Count"}
         - $ref: "#/components/parameters/LastEventId"
@@ -622,7 +625,7 @@ components:
     Format:
       name: s2-format
       in: header
-      description: The encoding of record bodies, in the request and the response. With `raw`, a read replaces invalid UTF-8 with U+FFFD.
+      description: The encoding of bodies and headers, in both directions. With `raw`, a read replaces invalid UTF-8 with U+FFFD.
       schema: {type: string, enum: [raw, base64], default: raw}
     LastEventId:
       name: Last-Event-ID
@@ -841,17 +844,25 @@ components:
       required: [retention_policy, storage_class, timestamping]
       properties:
         retention_policy: {$ref: "#/components/schemas/RetentionPolicy"}
-        storage_class: {type: string, x-extensible-enum: [standard]}
+        storage_class: {type: string, x-extensible-enum: [standard, express]}
         timestamping:
           type: object
           required: [mode, uncapped]
           properties:
-            mode: {type: string, x-extensible-enum: [arrival]}
-            uncapped: {type: boolean, x-extensible-enum: [false]}
+            mode: {type: string, x-extensible-enum: [client-prefer, client-require, arrival]}
+            uncapped: {type: boolean}
+        delete_on_empty:
+          description: Absent if the stream is kept while it is empty.
+          type: object
+          required: [min_age_secs]
+          properties:
+            min_age_secs: {$ref: "#/components/schemas/Count"}
       examples:
-        - {retention_policy: {age: 86400}, storage_class: standard, timestamping: {mode: arrival, uncapped: false}}
+        - {retention_policy: {age: 86400}, storage_class: standard, timestamping: {mode: client-prefer, uncapped: false}}
     ConfigChange:
-      description: Only `retention_policy` has an effect. The other fields are accepted for S2 clients. `[]` means `{}`, as PHP writes it.
+      description: |
+        Null resets a field to its default. `[]` means `{}`, as PHP writes it. `client-require`, `uncapped` and `delete_on_empty` raise the log
+        to format level 5. Below that level, `arrival` and `express` alone are accepted and not stored.
       type: object
       additionalProperties: false
       properties:
@@ -860,21 +871,36 @@ components:
           oneOf:
             - $ref: "#/components/schemas/RetentionPolicy"
             - type: "null"
-        storage_class: {type: [string, "null"], enum: [standard, express, null]}
+        storage_class: {type: [string, "null"], enum: [standard, express, null], description: "Stored for S2 clients, without effect."}
         timestamping:
           type: [object, "null"]
           additionalProperties: false
           properties:
-            mode: {type: [string, "null"], enum: [arrival, null]}
-            uncapped: {type: [boolean, "null"], enum: [false, null]}
+            mode:
+              description: "`client-prefer` is the default. `client-require` refuses records without a timestamp, and `arrival` drops timestamps."
+              type: [string, "null"]
+              enum: [client-prefer, client-require, arrival, null]
+            uncapped: {type: [boolean, "null"], description: Whether stream time may follow a timestamp into the future.}
         delete_on_empty:
           type: [object, "null"]
           additionalProperties: false
           properties:
-            min_age_secs: {type: [integer, "null"], enum: [0, null]}
+            min_age_secs:
+              description: Deletes the stream when it has no records, and nothing was appended for this many seconds. 0 means never.
+              type: [integer, "null"]
+              format: uint64
+              minimum: 0
+              maximum: 18446744073709551615
       examples:
         - retention_policy: {age: 86400}
 
+    StreamHeaders:
+      description: |
+        Pairs of a name and a value, as text or base64. A first header `cairnlog-key` is the record's key. A single header with an empty name
+        marks a command: `fence` sets the fencing token to the body, and `trim` deletes the records before the offset in the body, which has
+        8 big-endian bytes. No other name may be empty.
+      type: array
+      items: {type: array, minItems: 2, maxItems: 2, items: {type: string}}
     NewRecord:
       type: object
       additionalProperties: false
@@ -882,21 +908,29 @@ components:
         body:
           description: Text, or base64 if `s2-format` says so. In a stream of the type `application/json`, it must contain one JSON value.
           type: string
-        headers: {type: array, maxItems: 0, items: {}, description: Record headers are not supported.}
-        timestamp: {type: "null", description: Client timestamps are not supported.}
+        headers: {$ref: "#/components/schemas/StreamHeaders"}
+        timestamp:
+          description: The client's time of the record, from which its stream time is derived.
+          oneOf:
+            - $ref: "#/components/schemas/Timestamp"
+            - type: "null"
+        tombstone: {type: boolean, description: "If true, the body is null, and `body` must be empty or absent."}
     Append:
       type: object
       additionalProperties: false
       required: [records]
       properties:
         records:
-          description: At most 1 MiB in total. Each record counts as its length plus 8 bytes.
+          description: At most 1 MiB in total. Each record counts 8 bytes, its body, and for each header 2 bytes, the name and the value.
           type: array
           minItems: 1
           maxItems: 1000
           items: {$ref: "#/components/schemas/NewRecord"}
         match_seq_num: {$ref: "#/components/schemas/OptionalOffset", description: The append succeeds only if the tail is at this offset.}
-        fencing_token: {type: "null", description: Fencing tokens are not supported. Use `match_seq_num`.}
+        fencing_token:
+          description: The append succeeds only if the last `fence` command has set this token, of up to 36 bytes. An empty token stands for none.
+          type: [string, "null"]
+          maxLength: 36
       examples:
         - records: [{body: a plum}, {body: a pear}]
     Appended:
@@ -915,7 +949,9 @@ components:
       required: [seq_num, timestamp, body]
       properties:
         seq_num: {$ref: "#/components/schemas/Offset"}
-        timestamp: {$ref: "#/components/schemas/Timestamp"}
+        timestamp: {$ref: "#/components/schemas/Timestamp", description: The stream time.}
+        headers: {$ref: "#/components/schemas/StreamHeaders"}
+        tombstone: {type: boolean, description: "Present and true if the body is null, which is shown as empty."}
         body: {type: string, description: "Text, or base64 if `s2-format` says so."}
     Batch:
       type: object

@@ -14,6 +14,8 @@ VARIES='^id: [0-9,]+' run follow-a-stream
 run get-the-tail
 run list-streams
 run stream-settings
+run headers-and-timestamps
+run fence-and-trim
 run delete-a-stream
 run append-to-several-streams
 run records-of-the-log-routes

@@ -13,7 +13,7 @@ def before_load_schema(context: schemathesis.HookContext, raw_schema: Json) -> N
 
 @schemathesis.hook
 def before_call(context: schemathesis.HookContext, case: schemathesis.Case, **options: Any) -> None:
-    """Replaces each valid `wait` with 0. Otherwise a request could take 30 s."""
+    """Replaces each valid `wait` with 0. Otherwise a request could take 60 s."""
     if isinstance(case.query, dict) and "wait" in case.query:
         values = case.query["wait"] if isinstance(case.query["wait"], list) else [case.query["wait"]]
         if any(str(value).lstrip("+").isdecimal() for value in values):

@@ -114,6 +114,17 @@ def append_and_read() -> None:
         call(operation, 410, "source")
 
 
+def use_whole_records() -> None:
+    config = {"storage_class": "express", "timestamping": {"mode": "client-require"}, "delete_on_empty": {"min_age_secs": 3600}}
+    call("ensureStream", 201, "whole", body=config)
+    assert call("getStreamConfig", 200, "whole")["delete_on_empty"] == {"min_age_secs": 3600}
+    fence = {"headers": [["", "fence"]], "timestamp": 1, "body": "writer"}
+    tombstone = {"headers": [["cairnlog-key", "k"]], "timestamp": 2, "tombstone": True}
+    call("append", 200, "whole", body={"records": [fence, tombstone]})
+    assert call("append", 412, "whole", body={"records": [tombstone], "fencing_token": ""}) == {"fencing_token_mismatch": "writer"}
+    assert call("read", 200, "whole", query={"timestamp": 2})["records"] == [{**tombstone, "seq_num": 1, "body": ""}]
+
+
 def use_other_spellings() -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
     for clamp, status in {"clamp=1": 200, "clamp=0": 416, "clamp=": 416, "clamp": 416, "clamp=2": 400}.items():
@@ -169,6 +180,7 @@ validate(SERVED)
 check_that_only_the_tests_close_responses()
 manage_streams()
 append_and_read()
+use_whole_records()
 use_other_spellings()
 share_work()
 claim_after_retention()
