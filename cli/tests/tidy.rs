@@ -37,8 +37,8 @@ const HTTP: &[&[&str]] = &[
 /// that this API accepts and returns, and the types of its fields. None of it gives access to a
 /// node.
 const FRONT_END_DATA: &str = "Ack AppendedToStreams BranchInfo Claim ClaimOptions ClientError
-    Command Envelope ErrorKind EventKind Level LogStatus Lsn NewRecord OptionsChange Role Status
-    StreamAppend StreamError StreamInfo StreamOptions StreamSettings TimestampMode";
+    Command Envelope ErrorKind EventKind Header Level LogStatus Lsn NewRecord OptionsChange Role
+    Status StreamAppend StreamError StreamInfo StreamOptions StreamSettings TimestampMode";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
