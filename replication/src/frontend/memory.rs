@@ -51,7 +51,15 @@ impl MemoryBudget {
         if bytes <= Self::UNCOUNTED_BYTES_MAX {
             return Ok(Reservation::default());
         }
+        self.reserve_counted(bytes).await
+    }
 
+    /// Like [`reserve`](Self::reserve), but also counts a small reservation. Use it if one
+    /// connection can hold many of them.
+    ///
+    /// # Errors
+    /// The memory did not become free within 10 s.
+    pub async fn reserve_counted(&self, bytes: usize) -> Result<Reservation, MemoryExhausted> {
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
         match timeout(WAIT_MAX, Arc::clone(&self.free).acquire_many_owned(permits)).await {
             Ok(Ok(permit)) => Ok(Reservation(Some(permit))),
@@ -93,6 +101,13 @@ impl Reservation {
     #[must_use]
     pub fn attach_to(self, buffer: Vec<u8>) -> Bytes {
         Bytes::from_owner(ReservedBuffer { buffer, _reservation: self })
+    }
+
+    /// Returns all but `bytes` to the budget.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        if let Some(permit) = &mut self.0 {
+            drop(permit.split(permit.num_permits().saturating_sub(bytes)));
+        }
     }
 
     /// Adds `other` to this reservation.

@@ -49,6 +49,7 @@
 //! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`Tokens`] |
 //! | limit the memory of all connections | [`Resources`], [`MemoryBudget`] |
 //! | read within that limit, once for many live readers | [`ChunkReader`], [`Encoder`] |
+//! | store pipelined appends in order | [`OrderedWriter`], [`Piece`] |
 //! | serve a long poll | [`ChunkReader::long_poll`], [`PollOutcome`] |
 //! | serve a streaming read with limits and heartbeats | [`ReadSession`], [`SessionStep`] |
 //!
@@ -115,6 +116,7 @@ mod log_handle;
 mod memory;
 mod monitor;
 mod node_streams;
+mod ordered;
 mod permissions;
 mod prefix;
 mod read;
@@ -145,6 +147,7 @@ pub use live::PollOutcome;
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
 pub use monitor::NodeMonitor;
 pub use node_streams::NodeStreams;
+pub use ordered::{OrderedWriter, Piece, PieceReceipt};
 pub use permissions::{Permission, PermissionDenied, Permissions};
 pub use prefix::{PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord};
 pub use read::{ReadCursor, ReadProgress, RecordView};
