@@ -10,7 +10,8 @@ info:
     - An *offset* (`seq_num`) is the number of a record in its stream. Offsets begin at 0 and have no gaps. The *tail* is the end of a stream.
     - Timestamps are in milliseconds since 1970. Responses and queries use *stream time*, which never decreases within a stream: the client's
       timestamp, capped at the leader's clock and raised to that of the previous record, or else the time of arrival.
-    - A request body is parsed as JSON whatever its `Content-Type`, may be compressed with `gzip` or `deflate`, and has at most 16 MiB.
+    - A request body is parsed as JSON, may be compressed with `gzip`, `deflate` or `zstd`, and has at most 16 MiB.
+    - `/v1/streams/{stream}/records` also has S2's protobuf messages and sessions, which this description leaves out.
       Unknown fields are rejected with 422.
     - A request that changes something is also rejected with 422 if it has a query string, or one of the headers `If-Match`, `If-None-Match`,
       `If-Unmodified-Since`, `Idempotency-Key`, `Producer-*`, `Stream-*`, `Cairnlog-Ack` and `S2-Encryption-Key`.
@@ -670,7 +671,7 @@ components:
         application/json:
           schema: {$ref: "#/components/schemas/Error"}
     NotAcceptable:
-      description: "`Accept` allows only protobuf. The code is `bad_header`."
+      description: "`Accept` allows only a protobuf format that the route lacks. The code is `bad_header`."
       content:
         application/json:
           schema: {$ref: "#/components/schemas/Error"}
@@ -701,7 +702,7 @@ components:
         application/json:
           schema: {$ref: "#/components/schemas/Error"}
     UnsupportedMediaType:
-      description: The request uses protobuf, an S2 session, or a `Content-Encoding` other than `gzip` and `deflate`. The code is `bad_header`.
+      description: The route lacks the format of `Content-Type`, or `Content-Encoding` is not `gzip`, `deflate` or `zstd`. The code is `bad_header`.
       content:
         application/json:
           schema: {$ref: "#/components/schemas/Error"}
@@ -1163,8 +1164,10 @@ components:
           x-extensible-enum:
             - authn
             - bad_header
+            - bad_frame
             - bad_json
             - bad_path
+            - bad_proto
             - bad_query
             - invalid
             - not_implemented

@@ -422,7 +422,7 @@ fn requests_may_be_compressed() {
     assert_eq!(send("POST", "gzip", &pear[..pear.len() - 3]).0, 400);
     assert_eq!(send("POST", "gzip", b"a pear").0, 400);
     let refused = send("POST", "br", &pear);
-    assert_eq!((refused.0, refused.header("accept-encoding")), (415, Some("gzip, deflate")));
+    assert_eq!((refused.0, refused.header("accept-encoding")), (415, Some("gzip, deflate, zstd")));
     assert!(refused.text().contains("content-encoding: \"br\""), "{refused:?}");
     let before = memory_kb(&node);
     let bomb = pack(&vec![0; 64 << 20]);

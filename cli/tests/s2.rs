@@ -1,6 +1,7 @@
 //! The S2 API, and appends to several streams, over HTTP.
 
 mod responses;
+mod sessions;
 mod whole;
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -177,7 +178,7 @@ fn what_cannot_be_stored_is_refused() {
     assert_eq!(ask_with(&node, "POST", "streams/a/records", "", "{").0, 400);
     let one = json!({"records": records(&["a"])}).to_string();
     let with = |header: &str| ask_with(&node, "POST", "streams/a/records", header, &one).0;
-    assert_eq!(with("Content-Type: application/protobuf\r\n"), 415);
+    assert_eq!(with("Content-Type: application/grpc+proto\r\n"), 415);
     let settings = |config: Value| ask(&node, "PATCH", "streams/a", config).0;
     assert_eq!(settings(json!({"retention_policy": {"age": 0}})), 422);
     assert_eq!(settings(json!({"delete_on_empty": {"min_age": 5}})), 422);

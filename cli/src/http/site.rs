@@ -35,6 +35,7 @@ use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate, SizeAbove};
 
 use super::access::authorize;
+use super::common::codec::COMPRESSED_BYTES_MIN;
 use super::common::{Context, HttpError, Reply};
 use super::connections::{Connections, Handler, Limits};
 use super::durable::{self, ProducerRequest};
@@ -44,8 +45,6 @@ use super::{cors, page, s2};
 
 /// When the server stops, it waits this long for the responses in flight.
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
-/// Shorter responses are not compressed.
-const COMPRESSED_BYTES_MIN: u16 = 1024;
 
 /// The settings of a [`Site`].
 pub(crate) struct SiteConfig {
@@ -289,6 +288,7 @@ fn router() -> Router {
     let is_compressible = SizeAbove::new(COMPRESSED_BYTES_MIN)
         .and(NotForContentType::IMAGES)
         .and(NotForContentType::SSE)
+        .and(NotForContentType::const_new(s2::SESSION))
         .and(NotForContentType::const_new("application/octet-stream"));
     let compression =
         CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(is_compressible);

@@ -129,11 +129,14 @@ fn formats_that_the_server_lacks_are_refused() {
     let read = |header: &str| {
         ask_with(&node, "GET", "streams/tea/records?seq_num=0", &format!("{header}\r\n"), "").0
     };
-    assert_eq!(read("Content-Type: S2S/Proto"), 415);
-    assert_eq!(read("Accept: application/x-protobuf, application/protobuf"), 406);
+    assert_eq!(read("Content-Type: S2S/Json"), 415);
+    assert_eq!(read("Accept: application/grpc+proto"), 406);
+    let tail = "streams/tea/records/tail";
+    assert_eq!(ask_with(&node, "GET", tail, "Accept: application/protobuf\r\n", "").0, 406);
+    assert_eq!(ask_with(&node, "GET", tail, "Content-Type: S2S/Proto\r\n", "").0, 415);
     assert_eq!(read("Accept: application/protobuf, application/json;q=0.5"), 200);
     let body = json!({"records": records(&["black"])}).to_string();
-    let wanted = "Accept: application/protobuf\r\n";
+    let wanted = "Accept: application/grpc+proto\r\n";
     assert_eq!(ask_with(&node, "POST", "streams/tea/records", wanted, &body).0, 406);
     assert_eq!(get(&node, "streams/tea/records/tail").1["tail"]["seq_num"], 1);
 }

@@ -15,6 +15,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
 use tokio::time::{Instant, timeout_at};
 
+use super::codec::Codec;
 use super::{HttpError, compression};
 
 /// The maximum number of records in one request.
@@ -48,7 +49,17 @@ pub(in crate::http) async fn receive(
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(too_long_error());
     }
-    let mut body = compression::decompress(headers, body)?;
+    if !compression::is_zstd(headers)? {
+        return collect(memory, compression::decompress(headers, body)?).await;
+    }
+    let compressed = collect(memory, body).await?;
+    let bytes =
+        Codec::Zstd.decompress(&compressed.bytes, BODY_BYTES_MAX, memory, "the request body");
+    // The decompressed bytes hold their own reservation.
+    Ok(ReceivedBody { bytes: bytes.await?, _reservation: Reservation::default() })
+}
+
+async fn collect(memory: &MemoryBudget, mut body: Body) -> Result<ReceivedBody, HttpError> {
     let known_length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
 
     let mut buffer = Buffer::Empty;

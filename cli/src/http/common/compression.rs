@@ -30,6 +30,13 @@ const EMPTY_MEMBERS_MAX: usize = 1024;
 /// The maximum number of bytes that one step of the gzip decoder produces.
 const OUTPUT_BUFFER_BYTES: usize = 4096;
 
+/// Whether the body is compressed with zstd. Such a body is decompressed only when it is complete,
+/// because a streaming decoder would allocate the window that the client asks for.
+pub(super) fn is_zstd(headers: &HeaderMap) -> Result<bool, HttpError> {
+    let encoding = header(headers, "content-encoding")?.unwrap_or_default();
+    Ok(encoding.trim().eq_ignore_ascii_case("zstd"))
+}
+
 /// Returns a body that yields the decompressed bytes of `body`, according to its
 /// `Content-Encoding`.
 pub(super) fn decompress(headers: &HeaderMap, body: Body) -> Result<Body, HttpError> {
@@ -45,10 +52,10 @@ pub(super) fn decompress(headers: &HeaderMap, body: Body) -> Result<Body, HttpEr
         "deflate" => Ok(Body::from_stream(ReaderStream::new(ZlibDecoder::new(compressed)))),
         _ => {
             let message = format!(
-                "content-encoding: {encoding:?} is not supported: use gzip, deflate or identity"
+                "content-encoding: {encoding:?} is not supported: use gzip, deflate, zstd or identity"
             );
             let http_error = HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message);
-            Err(http_error.with_header("accept-encoding", "gzip, deflate"))
+            Err(http_error.with_header("accept-encoding", "gzip, deflate, zstd"))
         }
     }
 }

@@ -2,6 +2,7 @@
 //! request, parsing of headers and bodies, responses and errors.
 
 pub(super) mod body;
+pub(super) mod codec;
 mod compression;
 mod http_error;
 pub(super) mod request;

@@ -1,9 +1,32 @@
-//! Reads the headers, the query and the path of a request.
+//! Reads the headers, the query and the path of a request, and observes its connection.
 
-use axum::http::{HeaderMap, Uri};
+use axum::http::{Extensions, HeaderMap, Uri};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared, pending};
 use percent_encoding::percent_decode_str;
 
 use super::HttpError;
+
+/// A request extension that tells a long response when its connection has to close, so that it can
+/// end with a message to the client.
+#[derive(Clone)]
+pub(in crate::http) struct Closing(Shared<BoxFuture<'static, ()>>);
+
+impl Closing {
+    pub(in crate::http) fn new(closing: impl Future<Output = ()> + Send + 'static) -> Closing {
+        Closing(closing.boxed().shared())
+    }
+
+    /// Without the extension, the result never resolves.
+    pub(in crate::http) fn of(extensions: &Extensions) -> Closing {
+        extensions.get().cloned().unwrap_or_else(|| Closing::new(pending()))
+    }
+
+    /// Resolves when the connection has to close. Do not call it again after that.
+    pub(in crate::http) async fn wait(&mut self) {
+        (&mut self.0).await;
+    }
+}
 
 /// Returns the value of a header, or `None` if it is absent. Fails if the header is repeated or is
 /// not ASCII text.

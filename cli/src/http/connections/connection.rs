@@ -38,8 +38,10 @@ const HTTP2_PREFACE: &[u8] = b"PRI";
 /// The delay before peeking again at a socket that has received only part of [`HTTP2_PREFACE`].
 const PEEK_RETRY_DELAY: Duration = Duration::from_millis(1);
 const HTTP2_REQUESTS_MAX: u32 = 256;
-/// The flow-control window, both for the connection and for each request.
-const HTTP2_WINDOW_BYTES: u32 = 1 << 20;
+const HTTP2_CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
+/// A request whose body is not being read, such as a stalled append session, must leave most of the
+/// connection's flow-control window to the other requests.
+const HTTP2_REQUEST_WINDOW_BYTES: u32 = HTTP2_CONNECTION_WINDOW_BYTES / 4;
 const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(75);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,8 +177,8 @@ fn http2_settings() -> http2::Builder<TokioExecutor> {
     builder
         .timer(TokioTimer::new())
         .max_concurrent_streams(HTTP2_REQUESTS_MAX)
-        .initial_connection_window_size(HTTP2_WINDOW_BYTES)
-        .initial_stream_window_size(HTTP2_WINDOW_BYTES)
+        .initial_connection_window_size(HTTP2_CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(HTTP2_REQUEST_WINDOW_BYTES)
         .keep_alive_interval(HTTP2_PING_INTERVAL)
         .max_header_list_size(HEAD_BYTES_MAX.into());
     builder

@@ -14,6 +14,7 @@ use super::Handler;
 use super::activity::{Activity, InFlight};
 use super::drain::drain_on_drop;
 use crate::http::access::needs_content_length;
+use crate::http::common::request::Closing;
 use crate::http::common::response::{EVENT_STREAM, Resumable};
 use crate::http::s2;
 
@@ -32,6 +33,9 @@ pub(super) async fn exchange<H: Handler>(
     if needs_content_length(request.version(), request.headers()) {
         // Disable compression, because a compressed response has no `Content-Length`.
         request.headers_mut().remove(ACCEPT_ENCODING);
+    }
+    if s2::is_session(request.headers()) {
+        request.extensions_mut().insert(Closing::new(in_flight.activity().closing()));
     }
 
     let mut response = handler.respond(caller, request.map(drain_on_drop)).await;

@@ -18,14 +18,22 @@ pub(super) fn unknown_path(message: &str) -> HttpError {
 /// Renders an error as a JSON response.
 pub(in crate::http) fn error_response(http_error: HttpError) -> Response<Body> {
     let json = error_json(&http_error);
+    let status = error_status(&http_error);
     let mut response = http_error.into_response();
-    // S2 always sends the error code `invalid` with status 422.
-    if response.status() == StatusCode::BAD_REQUEST && json["code"] == "invalid" {
-        *response.status_mut() = StatusCode::UNPROCESSABLE_ENTITY;
-    }
+    *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     *response.body_mut() = Body::from(json.to_string());
     response
+}
+
+/// S2 always sends the error code `invalid` with status 422.
+pub(super) fn error_status(http_error: &HttpError) -> StatusCode {
+    match http_error.status() {
+        StatusCode::BAD_REQUEST if error_json(http_error)["code"] == "invalid" => {
+            StatusCode::UNPROCESSABLE_ENTITY
+        }
+        status => status,
+    }
 }
 
 /// Returns the error's JSON body. If none was set, builds a body from the message and an error code

@@ -12,6 +12,8 @@
 //! | `/v1/log/records`, for a prefix | `prefix` |
 //! | `/openapi.yaml`, which describes these routes | `openapi` |
 //!
+//! The records of one stream can also be sent as `protobuf`, and in sessions of `frames`.
+//!
 //! S2 groups streams into *basins*, which map to prefixes of stream names here.
 //!
 //! A request that uses an unsupported S2 feature, such as an encryption key, is rejected, so that
@@ -26,10 +28,12 @@
 mod append;
 mod claim;
 mod errors;
+mod frames;
 mod json_object;
 mod log_records;
 pub(super) mod openapi;
 mod prefix;
+mod protobuf;
 mod read;
 mod records;
 mod request;
@@ -44,6 +48,8 @@ use axum::http::{Method, Request, StatusCode};
 
 use self::errors::unknown_path;
 pub(super) use self::errors::{error_response, response_to_event};
+pub(super) use self::frames::SESSION;
+pub(super) use self::request::is_session;
 use self::request::{Basin, check_media_types, check_no_unsupported_options};
 use super::common::request::percent_decode;
 use super::common::{Context, HttpError, Reply};
@@ -61,7 +67,7 @@ const BATCH_RECORDS_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The longest time for which a response waits for records. Many proxies give up after 50 or 60 s.
 const WAIT_SECONDS_MAX: u64 = 30;
-/// An event stream sends a ping after this long without records. Some clients give up after 20 s.
+/// Events and sessions report the tail after this long without records. Clients give up after 20 s.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether `path` belongs to the S2 API.
@@ -81,13 +87,17 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
     if request.method() == Method::HEAD {
         *request.method_mut() = Method::GET;
     }
-    check_media_types(request.headers())?;
 
     // A clone shares the text of the path, and outlives the request.
     let uri = request.uri().clone();
     let path = uri.path();
+    let records_of = path.strip_prefix(STREAMS_PATH).and_then(name_in_records_path);
+    check_media_types(request.headers(), records_of.is_some())?;
+
     if let Some(rest) = path.strip_prefix(STREAMS_PATH) {
-        if let Some(name) = stream_to_append_to(request.method(), rest) {
+        if let Some(name) = records_of
+            && request.method() == Method::POST
+        {
             let name = full_name(&Basin::of(request.headers())?, name)?;
             return append::to_one_stream(context, &name, request).await;
         }
@@ -109,10 +119,10 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
     }
 }
 
-/// The encoded name in the `rest` of a path after [`STREAMS_PATH`], if the request is an append.
-fn stream_to_append_to<'a>(method: &Method, rest: &'a str) -> Option<&'a str> {
+/// The encoded name in the `rest` of a path after [`STREAMS_PATH`], if it is `/NAME/records`.
+fn name_in_records_path(rest: &str) -> Option<&str> {
     let name = rest.strip_prefix('/')?.strip_suffix("/records")?;
-    (method == Method::POST && !name.is_empty() && !name.contains('/')).then_some(name)
+    (!name.is_empty() && !name.contains('/')).then_some(name)
 }
 
 /// The name under which the log stores the stream that a path names.

@@ -22,8 +22,8 @@ pub(super) const RECORDS_OPENING: &[u8] = b"{\"records\":[";
 /// the next record, and `timestamp` is the stream time of the last record.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Position {
-    seq_num: u64,
-    timestamp: u64,
+    pub(super) seq_num: u64,
+    pub(super) timestamp: u64,
 }
 
 pub(super) fn position(seq_num: u64, timestamp: u64) -> Position {

@@ -11,7 +11,8 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, Request, StatusCode, Uri};
 use serde::de::DeserializeOwned;
 
-use super::text_lengths;
+use super::frames::SESSION;
+use super::{protobuf, text_lengths};
 use crate::http::common::body::{self, ReceivedBody};
 use crate::http::common::request::{check_query_encoding, header, query_pairs};
 use crate::http::common::response::EVENT_STREAM;
@@ -58,26 +59,69 @@ fn unsupported_header(name: &str) -> HttpError {
     ))
 }
 
-/// Rejects a client that requires protobuf, or S2's framed session protocol (`s2s/`). Such a client
-/// would misread a JSON response as the end of the stream.
-pub(super) fn check_media_types(headers: &HeaderMap) -> Result<(), HttpError> {
+/// Rejects a client that requires a format which the route lacks. Such a client would misread a
+/// JSON response as the end of the stream. Only `/v1/streams/NAME/records` has protobuf and
+/// sessions.
+pub(super) fn check_media_types(
+    headers: &HeaderMap,
+    is_records_route: bool,
+) -> Result<(), HttpError> {
     if let Some(session) =
         media_types(headers, CONTENT_TYPE).find(|media_type| media_type.starts_with("s2s/"))
+        && !(is_records_route && is_session(headers))
     {
         let message = format!(
-            "content-type: {session} (S2's streaming session protocol) is not supported: use \
-             application/json"
+            "content-type: {session} is not supported here: use application/json, or {SESSION} at \
+             /v1/streams/NAME/records"
         );
         return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
 
-    let mut accepted = media_types(headers, ACCEPT).peekable();
-    if accepted.peek().is_some() && accepted.all(|media_type| media_type.contains("proto")) {
-        let message = "the Accept header requests protobuf, which is not supported: set it to \
-             application/json or text/event-stream";
+    if accepts_only_protobuf(headers)
+        && !(is_records_route && (is_session(headers) || wants_protobuf(headers)))
+    {
+        let message = "the Accept header requests a protobuf format that is not supported here: \
+             use application/json, or application/protobuf at /v1/streams/NAME/records";
         return Err(HttpError::new(StatusCode::NOT_ACCEPTABLE, message));
     }
     Ok(())
+}
+
+fn accepts_only_protobuf(headers: &HeaderMap) -> bool {
+    let mut accepted = media_types(headers, ACCEPT).peekable();
+    accepted.peek().is_some() && accepted.all(|media_type| media_type.contains("proto"))
+}
+
+/// Whether the response is to be protobuf. A client that also accepts another format gets JSON.
+pub(super) fn wants_protobuf(headers: &HeaderMap) -> bool {
+    accepts_only_protobuf(headers) && has_media_type(headers, ACCEPT, &protobuf::MEDIA_TYPES)
+}
+
+pub(super) fn has_protobuf_body(headers: &HeaderMap) -> bool {
+    has_media_type(headers, CONTENT_TYPE, &protobuf::MEDIA_TYPES)
+}
+
+/// Whether the request opens a session. A read session has this content type too.
+pub(in crate::http) fn is_session(headers: &HeaderMap) -> bool {
+    has_media_type(headers, CONTENT_TYPE, &[SESSION])
+}
+
+/// Rejects an append session that is compressed as a whole.
+pub(super) fn check_no_content_encoding(headers: &HeaderMap) -> Result<(), HttpError> {
+    match header(headers, "content-encoding")? {
+        None | Some("" | "identity") => Ok(()),
+        Some(_) => Err(HttpError::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "content-encoding: a session cannot be compressed as a whole: compress its frames",
+        )),
+    }
+}
+
+/// Whether a header lists one of the `wanted` types, with any parameters.
+fn has_media_type(headers: &HeaderMap, name: HeaderName, wanted: &[&str]) -> bool {
+    media_types(headers, name).any(|media_type| {
+        wanted.contains(&media_type.split(';').next().unwrap_or_default().trim_end())
+    })
 }
 
 /// The media types in all headers with this name, in lowercase.

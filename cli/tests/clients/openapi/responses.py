@@ -170,8 +170,8 @@ def call_every_operation() -> None:
     for operation, (path, _, _) in OPERATIONS.items():
         if path.startswith("/v1/"):
             call(operation, 401, "another", {"Authorization": "Bearer unknown"})
-            call(operation, 406, "another", {"Accept": "application/protobuf"})
-            call(operation, 415, "another", {"Content-Type": "s2s/proto"})
+            call(operation, 406, "another", {"Accept": "application/grpc+proto"})
+            call(operation, 415, "another", {"Content-Type": "s2s/json"})
         else:
             call(operation, 200, headers={"Authorization": ""})
 

@@ -1,4 +1,4 @@
-//! The JSON response to a successful append in the S2 API. It has one acknowledgement for each
+//! The response to a successful append in the S2 API. It has one acknowledgement for each
 //! *part*, which is the portion of an append that goes to one stream.
 //!
 //! Nothing here may fail: the append is already stored, and an error would make the client send it
@@ -10,6 +10,7 @@
 use cairnlog_replication::frontend::{PartReceipt, Receipt, now_ms};
 use serde::Serialize;
 
+use crate::http::s2::protobuf;
 use crate::http::s2::records::{Position, position};
 
 /// Enough for an acknowledgement whose sequence numbers have up to 16 digits, and a separator.
@@ -43,6 +44,12 @@ impl Acknowledgement {
 /// Returns the acknowledgement of the only part of an append.
 pub(super) fn for_one_stream(receipt: &Receipt) -> Vec<u8> {
     to_json(&acknowledgements(receipt).next(), ACKNOWLEDGEMENT_BYTES)
+}
+
+/// Like [`for_one_stream`], as protobuf.
+pub(super) fn as_protobuf(receipt: &Receipt) -> Vec<u8> {
+    let encode = |Acknowledgement { start, end, tail }| protobuf::append_ack(start, end, tail);
+    acknowledgements(receipt).next().map(encode).unwrap_or_default()
 }
 
 /// Returns a list with the acknowledgement of each part.

@@ -10,19 +10,24 @@ mod acknowledgement;
 mod batch;
 mod headers;
 mod input;
+mod session;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use cairnlog_replication::frontend::{Permission, Permissions};
+use cairnlog_replication::frontend::{Permission, Permissions, Receipt};
 use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError, StreamSettings};
 
 use self::batch::Batch;
 use self::input::{Part, Parts};
 use super::errors::error_json;
+use super::protobuf::{self, AppendInput};
 use super::records::Format;
-use super::request::{JsonBody, check_log_route, json_body};
+use super::request::{
+    JsonBody, check_log_route, check_no_unsupported_options, has_protobuf_body, is_session,
+    json_body, wants_protobuf,
+};
 use super::whole;
-use crate::http::common::{Context, HttpError, Reply, response};
+use crate::http::common::{Context, HttpError, Reply, body, response};
 
 pub(super) async fn to_one_stream(
     context: &Context<'_>,
@@ -30,6 +35,40 @@ pub(super) async fn to_one_stream(
     request: Request<Body>,
 ) -> Reply {
     context.permissions.check(Permission::Append, name)?;
+    if is_session(request.headers()) {
+        return Box::pin(session::respond(context, name, request)).await;
+    }
+
+    let wants_protobuf = wants_protobuf(request.headers());
+    let receipt = if has_protobuf_body(request.headers()) {
+        append_protobuf(context, name, request).await?
+    } else {
+        append_json(context, name, request).await?
+    };
+    if wants_protobuf {
+        Ok(protobuf::respond(acknowledgement::as_protobuf(&receipt)))
+    } else {
+        Ok(response::json(StatusCode::OK, acknowledgement::for_one_stream(&receipt)))
+    }
+}
+
+async fn append_protobuf(
+    context: &Context<'_>,
+    name: &str,
+    request: Request<Body>,
+) -> Result<Receipt, HttpError> {
+    check_no_unsupported_options(&request)?;
+    let (head, body) = request.into_parts();
+    let received = body::receive(context.resources.request_memory(), &head.headers, body).await?;
+    let append = AppendInput::parse(received.bytes())?.to_append(context.permissions, name)?;
+    Ok(context.streams.append_with_receipt(&[append], Ack::default()).await?)
+}
+
+async fn append_json(
+    context: &Context<'_>,
+    name: &str,
+    request: Request<Body>,
+) -> Result<Receipt, HttpError> {
     let format = Format::of(request.headers())?;
     // `_received` keeps the memory of the body reserved until this function returns.
     let JsonBody { value, received: _received } = json_body(context, request).await?;
@@ -47,9 +86,7 @@ pub(super) async fn to_one_stream(
     for (index, record) in records.iter().enumerate() {
         append = record.as_input().add_to(append, index)?;
     }
-    let receipt = context.streams.append_with_receipt(&[append], Ack::default()).await?;
-
-    Ok(response::json(StatusCode::OK, acknowledgement::for_one_stream(&receipt)))
+    Ok(context.streams.append_with_receipt(&[append], Ack::default()).await?)
 }
 
 pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<Body>) -> Reply {

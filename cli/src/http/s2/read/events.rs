@@ -13,30 +13,21 @@
 //!      and `events_belong_to_one_stream` in tests/s2.rs.
 
 use std::fmt;
-use std::sync::Arc;
-use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{
-    Chunk, ChunkRequest, Delivered, Encoder, ReadSession, RecordView, SessionLimits, SessionStep,
-    now_ms,
-};
+use cairnlog_replication::frontend::{Chunk, Delivered, Encoder, RecordView, now_ms};
 use futures_util::stream;
 use serde_json::json;
 
+use super::live::{self, LiveRead, Step};
 use super::query::{Query, Start};
-use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long, tail};
 use crate::http::common::request::header;
 use crate::http::common::{Context, HttpError, Reply, response};
 use crate::http::s2::errors::{error_event, error_json};
-use crate::http::s2::records::{Format, position};
-use crate::http::s2::{BATCH_RECORDS_MAX, PING_INTERVAL};
+use crate::http::s2::records::Format;
 
-/// A larger `wait` is reduced to this value. A read with neither `wait` nor a limit never times
-/// out.
-const IDLE_SECONDS_MAX: u64 = 24 * 3600;
 const BATCH_OPENING: &[u8] = b"event: batch\ndata: {\"records\":[";
 const DONE: &[u8] = b"data: [DONE]\n\n";
 
@@ -51,45 +42,22 @@ pub(super) async fn respond(
     if let Some(last_event) = last_event {
         query.start = Start::Sequence(last_event.last_sequence.saturating_add(1));
     }
-    let from = query.first_sequence(context.streams, info).await?;
-
-    let mut reader = context.reader(info, from, BatchEncoder(format));
-    reader.limits_mut().until_stream_time_ms = query.until_ms;
-    reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
     let delivered = last_event.map(|id| id.delivered).unwrap_or_default();
-    let session =
-        ReadSession::new(reader, context.permissions.clone(), session_limits(&query), delivered);
+    let read = LiveRead::open(context, info, &query, BatchEncoder(format), delivered).await?;
 
+    let from = read.session.reader().next_sequence();
     let is_at_closed_end = info.is_closed && from == info.sequences.end;
-    if last_event.is_some() && (session.has_reached_limits() || is_at_closed_end) {
+    if last_event.is_some() && (read.session.has_reached_limits() || is_at_closed_end) {
         // The read is already complete. Respond with 204, because a browser reconnects whenever a
         // 200 response ends.
         return Ok(response::empty(StatusCode::NO_CONTENT));
     }
 
-    let events = EventStream { session, last_time_ms: None, has_ended: false };
+    let events = EventStream { read, has_ended: false };
     Ok(response::events(stream::unfold(events, |mut events| async {
         let event = events.next_event().await?;
         Some((event, events))
     })))
-}
-
-fn session_limits(query: &Query) -> SessionLimits {
-    let mut limits = SessionLimits::default();
-    limits.records = query.records_max;
-    limits.metered_bytes = query.metered_bytes_max;
-    limits.idle_timeout = idle_timeout(query);
-    limits
-}
-
-/// How long the response stays open while no record arrives. `None` means forever.
-fn idle_timeout(query: &Query) -> Option<Duration> {
-    match query.wait_seconds {
-        Some(seconds) => Some(Duration::from_secs(seconds.min(IDLE_SECONDS_MAX))),
-        // As in S2, a read with a limit also ends at the tail.
-        None if query.is_bounded() => Some(Duration::ZERO),
-        None => None,
-    }
 }
 
 /// The id of an event. It contains everything that the server needs to resume after that event.
@@ -176,10 +144,7 @@ impl Encoder for BatchEncoder {
     /// Closes the list of records, and adds the tail if the batch has reached it.
     fn finish(&self, chunk: &mut Chunk) {
         chunk.bytes.push(b']');
-        if chunk.is_at_end
-            && let Some(last) = chunk.last_record
-        {
-            let tail = position(chunk.next_sequence, last.stream_time_ms);
+        if let Some(tail) = live::tail_behind(chunk) {
             chunk.bytes.extend_from_slice(format!(",\"tail\":{tail}").as_bytes());
         }
         chunk.bytes.extend_from_slice(b"}\n");
@@ -188,9 +153,7 @@ impl Encoder for BatchEncoder {
 
 /// Produces the events of one response.
 struct EventStream {
-    session: ReadSession<BatchEncoder>,
-    /// The timestamp of the record just before the reader's position, if known.
-    last_time_ms: Option<u64>,
+    read: LiveRead<BatchEncoder>,
     has_ended: bool,
 }
 
@@ -207,46 +170,17 @@ impl EventStream {
     }
 
     async fn try_next_event(&mut self) -> Result<Bytes, HttpError> {
-        let request = self.batch_request();
-        match self.session.next_step(request, PING_INTERVAL).await? {
-            SessionStep::Records(chunk) => self.batch_event(chunk).await,
-            SessionStep::Heartbeat(info) => self.ping(&info).await,
-            SessionStep::RecordTooLong { sequence, bytes } => {
-                Err(record_too_long(&self.session.reader().info().name, sequence, bytes))
+        match self.read.next_step(BATCH_OPENING).await? {
+            Step::Batch(chunk) => {
+                let trailer = format!("id: {}\n\n", self.resume_id(chunk.next_sequence));
+                Ok(self.read.session.reader().with_trailer(chunk, trailer.as_bytes()).await?)
             }
-            SessionStep::Complete => Ok(self.end_with_done()),
+            Step::Tail(tail) => {
+                let ping = json!({"timestamp": now_ms(), "tail": tail});
+                Ok(format!("event: ping\ndata: {ping}\n\n").into())
+            }
+            Step::Complete => Ok(self.end_with_done()),
         }
-    }
-
-    fn batch_request(&self) -> ChunkRequest {
-        let reader = self.session.reader();
-        let prefers_small_batch = reader.is_caught_up() || reader.memory().is_scarce();
-        let bytes = if prefers_small_batch { SMALL_BATCH_BYTES } else { FULL_BATCH_BYTES };
-        ChunkRequest::new(bytes)
-            .with_header(BATCH_OPENING)
-            .with_end_sequence(reader.next_sequence().saturating_add(BATCH_RECORDS_MAX as u64))
-    }
-
-    /// Builds the event for a non-empty chunk.
-    async fn batch_event(&mut self, chunk: Arc<Chunk>) -> Result<Bytes, HttpError> {
-        self.last_time_ms = chunk.last_record.map(|last| last.stream_time_ms);
-        let trailer = format!("id: {}\n\n", self.resume_id(chunk.next_sequence));
-        Ok(self.session.reader().with_trailer(chunk, trailer.as_bytes()).await?)
-    }
-
-    /// Builds a ping event. `info` is the current description of the stream.
-    async fn ping(&mut self, info: &StreamInfo) -> Result<Bytes, HttpError> {
-        let reader = self.session.reader();
-        // A client may resume from the tail that a ping reports. The ping therefore reports the
-        // reader's position, even if the stream has grown since the last read, so that no record is
-        // skipped.
-        let next_sequence = reader.next_sequence();
-        if self.last_time_ms.is_none() && info.sequences.end == next_sequence {
-            self.last_time_ms = tail::last_time_ms(reader.streams(), info).await?;
-        }
-        let tail = position(next_sequence, self.last_time_ms.unwrap_or(0));
-        let ping = json!({"timestamp": now_ms(), "tail": tail});
-        Ok(format!("event: ping\ndata: {ping}\n\n").into())
     }
 
     fn end_with_done(&mut self) -> Bytes {
@@ -269,8 +203,8 @@ impl EventStream {
     fn resume_id(&self, next_sequence: u64) -> EventId {
         EventId {
             last_sequence: next_sequence.saturating_sub(1),
-            delivered: self.session.delivered(),
-            stream_id: Some(self.session.reader().info().id.get()),
+            delivered: self.read.session.delivered(),
+            stream_id: Some(self.read.session.reader().info().id.get()),
         }
     }
 }

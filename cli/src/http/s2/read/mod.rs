@@ -1,5 +1,5 @@
 //! Handles reads in the S2 API: returns the records of one stream with their sequence numbers and
-//! timestamps, as one response (`once`) or as server-sent events (`events`).
+//! timestamps, as one response (`once`), as server-sent events (`events`), or in a `session`.
 //!
 //! Invariants
 //!  S2READ-1. A read that finds records returns at least one, or is refused.
@@ -9,8 +9,10 @@
 //! [`SMALL_BATCH_BYTES`], or to a single record if that record is longer.
 
 mod events;
+mod live;
 mod once;
 mod query;
+mod session;
 mod tail;
 
 use axum::http::StatusCode;
@@ -20,17 +22,19 @@ use serde_json::json;
 
 use self::query::Query;
 use super::BATCH_BYTES_MAX;
+use super::protobuf::RecordEncoder;
 use super::records::Format;
-use super::request::wants_events;
+use super::request::{is_session, wants_events, wants_protobuf};
 use super::whole::RECORD_OVERHEAD_BYTES;
+use crate::http::common::codec::Codec;
 use crate::http::common::{Context, HttpError, Reply, response};
 
 /// The longest record that fits into a batch, with the metered size of its headers.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - RECORD_OVERHEAD_BYTES;
-/// The size of the JSON at which a batch is considered full. It leaves a margin because the reader
+/// The encoded size at which a batch is considered full. It leaves a margin because the reader
 /// always adds one last record if that record is small enough to be exempt from the memory budget.
 const FULL_BATCH_BYTES: usize = BATCH_BYTES_MAX - 2 * MemoryBudget::UNCOUNTED_BYTES_MAX;
-/// The JSON size limit for a batch while memory is scarce. The kernel buffers this much even for a
+/// The size limit for a batch while memory is scarce. The kernel buffers this much even for a
 /// client that reads nothing.
 const SMALL_BATCH_BYTES: usize = 64 << 10;
 
@@ -41,10 +45,14 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
     context.permissions.check(Permission::Read, name)?;
 
     let info = context.streams.look(name, StreamUse::Read).await?;
-    if wants_events {
+    if is_session(&head.headers) {
+        session::respond(context, &info, &query, head).await
+    } else if wants_events {
         events::respond(context, &info, query, format, &head.headers).await
+    } else if wants_protobuf(&head.headers) {
+        once::respond(context, info, &query, RecordEncoder, Codec::preferred(&head.headers)).await
     } else {
-        once::respond(context, info, &query, format).await
+        once::respond(context, info, &query, format, Codec::preferred(&head.headers)).await
     }
 }
 

@@ -7,26 +7,65 @@
 
 use std::time::Duration;
 
-use axum::http::StatusCode;
+use axum::body::Body;
+use axum::http::header::{CONTENT_ENCODING, VARY};
+use axum::http::{HeaderValue, Response, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{Chunk, ChunkRequest, Cutoff, Permission, StreamUse};
+use cairnlog_replication::frontend::{Chunk, ChunkRequest, Cutoff, Encoder, Permission, StreamUse};
 use tokio::time::Instant;
 
 use super::query::{Query, Start};
 use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long, tail};
+use crate::http::common::codec::Codec;
 use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
 use crate::http::s2::BATCH_RECORDS_MAX;
-use crate::http::s2::records::{Format, RECORDS_OPENING, position};
+use crate::http::s2::protobuf::{self, RecordEncoder};
+use crate::http::s2::records::{Format, Position, RECORDS_OPENING, position};
 
 /// A larger `wait` is reduced to this value, as in S2.
 const WAIT_SECONDS_MAX: u64 = 60;
 
-pub(super) async fn respond(
+/// What surrounds the records of a response.
+pub(super) trait BatchFormat: Encoder + Copy {
+    const OPENING: &'static [u8];
+
+    /// Completes a batch after its records.
+    fn close(tail: Position, batch: &mut Vec<u8>);
+
+    fn response(batch: Bytes) -> Response<Body>;
+}
+
+impl BatchFormat for Format {
+    const OPENING: &'static [u8] = RECORDS_OPENING;
+
+    fn close(tail: Position, batch: &mut Vec<u8>) {
+        batch.extend_from_slice(format!("],\"tail\":{tail}}}").as_bytes());
+    }
+
+    fn response(batch: Bytes) -> Response<Body> {
+        response::json(StatusCode::OK, batch)
+    }
+}
+
+impl BatchFormat for RecordEncoder {
+    const OPENING: &'static [u8] = b"";
+
+    fn close(tail: Position, batch: &mut Vec<u8>) {
+        protobuf::put_tail(tail, batch);
+    }
+
+    fn response(batch: Bytes) -> Response<Body> {
+        protobuf::respond(batch)
+    }
+}
+
+pub(super) async fn respond<F: BatchFormat>(
     context: &Context<'_>,
     mut info: StreamInfo,
     query: &Query,
-    format: Format,
+    format: F,
+    codec: Option<Codec>,
 ) -> Reply {
     let streams = context.streams;
     let from = query.first_sequence(streams, &info).await?;
@@ -46,8 +85,8 @@ pub(super) async fn respond(
     let read = BatchRead { context, query, format, from };
     let mut attempts = 1;
     loop {
-        match read.read_as_json(&info).await {
-            Ok(json) => return Ok(response::json(StatusCode::OK, json)),
+        match read.read_batch(&info).await {
+            Ok(batch) => return compressed_response::<F>(context, batch, codec).await,
             // The first records were trimmed after the lookup, so look up the stream again and
             // retry.
             Err(http_error)
@@ -61,17 +100,35 @@ pub(super) async fn respond(
     }
 }
 
+/// Compresses with zstd if the client prefers that. The router applies gzip, as for all routes.
+async fn compressed_response<F: BatchFormat>(
+    context: &Context<'_>,
+    batch: Bytes,
+    codec: Option<Codec>,
+) -> Reply {
+    let zstd = codec.filter(|codec| *codec == Codec::Zstd);
+    let Some(compressed) = zstd.and_then(|codec| codec.compress(&batch)) else {
+        return Ok(F::response(batch));
+    };
+    drop(batch);
+
+    let mut response = F::response(context.resources.response_memory().charge(compressed).await?);
+    response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("zstd"));
+    response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
+    Ok(response)
+}
+
 /// A read of one batch, starting at the sequence number `from`.
-struct BatchRead<'a> {
+struct BatchRead<'a, F> {
     context: &'a Context<'a>,
     query: &'a Query,
-    format: Format,
+    format: F,
     from: u64,
 }
 
-impl BatchRead<'_> {
-    /// Reads the records and the tail as JSON. Both reflect the snapshot in `info` (S2ONCE-1).
-    async fn read_as_json(&self, info: &StreamInfo) -> Result<Bytes, HttpError> {
+impl<F: BatchFormat> BatchRead<'_, F> {
+    /// Reads the records and the tail. Both reflect the snapshot in `info` (S2ONCE-1).
+    async fn read_batch(&self, info: &StreamInfo) -> Result<Bytes, HttpError> {
         let chunk = self.read_records(info).await?;
         // The token may have been revoked while the request was waiting.
         self.context.permissions.check(Permission::Read, &info.name)?;
@@ -86,12 +143,13 @@ impl BatchRead<'_> {
             }
             _ => tail::to_json(self.context.streams, info).await?,
         };
-        let closing = format!("],\"tail\":{tail}}}");
 
         let Some(mut chunk) = chunk else {
-            return Ok([RECORDS_OPENING, closing.as_bytes()].concat().into());
+            let mut batch = F::OPENING.to_vec();
+            F::close(tail, &mut batch);
+            return Ok(batch.into());
         };
-        chunk.bytes.extend_from_slice(closing.as_bytes());
+        F::close(tail, &mut chunk.bytes);
         Ok(chunk.into_bytes())
     }
 
@@ -114,7 +172,7 @@ impl BatchRead<'_> {
 
         let bytes = if reader.memory().is_scarce() { SMALL_BATCH_BYTES } else { FULL_BATCH_BYTES };
         let request =
-            ChunkRequest::new(bytes).with_header(RECORDS_OPENING).with_end_sequence(from + count);
+            ChunkRequest::new(bytes).with_header(F::OPENING).with_end_sequence(from + count);
         let chunk = reader.read(request).await?;
         if let Some(Cutoff::RecordTooLong { bytes }) = chunk.cutoff {
             return Err(record_too_long(&info.name, chunk.next_sequence, bytes));

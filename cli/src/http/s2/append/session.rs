@@ -1,0 +1,132 @@
+//! An append session of the S2 API: each frame of the request is an append, and each frame of the
+//! response acknowledges one, in the same order. The client need not wait between its appends.
+//!
+//! Invariants
+//!  S2APPENDS-1. A terminal frame follows the acknowledgements of all earlier appends. Unless its
+//!      status is 504, no append without an acknowledgement was stored. Tests:
+//!      `nothing_is_stored_behind_a_refused_frame` and `a_stopping_node_ends_its_sessions` in
+//!      tests/s2/sessions.rs.
+//!
+//! Bounds: those of the frames, and of the [`OrderedWriter`].
+
+use axum::body::Body;
+use axum::http::Request;
+use bytes::Bytes;
+use cairnlog_replication::Ack;
+use cairnlog_replication::frontend::{
+    MemoryBudget, OrderedWriter, Permission, Permissions, Piece, PieceReceipt, StreamUse, now_ms,
+};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+
+use crate::http::common::request::Closing;
+use crate::http::common::{Context, HttpError, Reply};
+use crate::http::s2::frames::{self, FrameReader};
+use crate::http::s2::protobuf::{self, AppendInput};
+use crate::http::s2::records::position;
+use crate::http::s2::request::{check_no_content_encoding, check_no_unsupported_options};
+
+pub(super) async fn respond(context: &Context<'_>, name: &str, request: Request<Body>) -> Reply {
+    check_no_unsupported_options(&request)?;
+    check_no_content_encoding(request.headers())?;
+    let info = context.streams.look(name, StreamUse::Look).await?;
+
+    let closing = Closing::of(request.extensions());
+    let memory = context.resources.request_memory();
+    let input = Input {
+        frames: FrameReader::new(request.into_body(), memory),
+        stream: name.to_owned(),
+        permissions: context.permissions.clone(),
+        memory: memory.clone(),
+    };
+    let session = Session {
+        // As a stream, a half-read frame survives when `select!` takes another branch.
+        pieces: Some(stream::try_unfold(input, Input::next_piece).boxed()),
+        writer: OrderedWriter::new(context.streams, &info, Ack::default()),
+        closing,
+        error: None,
+    };
+    Ok(frames::respond(stream::unfold(session, |mut session| async {
+        let frames = session.next_frames().await?;
+        Some((frames, session))
+    })))
+}
+
+/// Turns the frames of the request into pieces for the writer.
+struct Input {
+    frames: FrameReader,
+    stream: String,
+    permissions: Permissions,
+    memory: MemoryBudget,
+}
+
+impl Input {
+    /// The next append, with the state for the next call. `None` after the last one.
+    async fn next_piece(mut self) -> Result<Option<(Piece, Input)>, HttpError> {
+        let Some(message) = self.frames.next_message().await? else { return Ok(None) };
+        // The token may have been revoked since the session began.
+        self.permissions.check(Permission::Append, &self.stream)?;
+
+        let input = AppendInput::parse(&message)?;
+        let append = input.to_append(&self.permissions, &self.stream)?;
+        let piece = Piece::with_records_of(&append, &self.memory)
+            .await?
+            .expecting(input.match_seq_num)
+            .with_fencing_token(input.fencing_token.map(str::to_owned));
+        Ok(Some((piece, self)))
+    }
+}
+
+struct Session {
+    /// `None` once the session accepts no more appends.
+    pieces: Option<BoxStream<'static, Result<Piece, HttpError>>>,
+    writer: OrderedWriter,
+    closing: Closing,
+    /// Ends the session when the writer has finished the appends before it.
+    error: Option<HttpError>,
+}
+
+impl Session {
+    /// The next acknowledgements, or the terminal frame. `None` at the end of the session.
+    async fn next_frames(&mut self) -> Option<Bytes> {
+        let stored = loop {
+            let Some(pieces) = &mut self.pieces else { break self.writer.next_receipts().await };
+            let (has_room, is_idle) = (self.writer.has_room(), self.writer.is_idle());
+            // Frames that have arrived come before the writer, so that it can join them.
+            tokio::select! {
+                biased;
+                () = self.closing.wait() => self.stop_reading(Some(frames::draining_error())),
+                piece = pieces.try_next(), if has_room => match piece {
+                    Ok(Some(piece)) => self.writer.push(piece),
+                    Ok(None) => self.stop_reading(None),
+                    Err(http_error) => self.stop_reading(Some(http_error)),
+                },
+                stored = self.writer.next_receipts(), if !is_idle => break stored,
+            }
+        };
+
+        match stored {
+            Ok(receipts) if !receipts.is_empty() => {
+                return Some(receipts.iter().flat_map(acknowledgement_frame).collect());
+            }
+            Ok(_) => {}
+            // This error belongs to an earlier append than any that is already set.
+            Err(error) => self.stop_reading(Some(error.into())),
+        }
+        self.error.take().map(|http_error| frames::terminal(&http_error))
+    }
+
+    fn stop_reading(&mut self, error: Option<HttpError>) {
+        self.pieces = None;
+        self.error = error;
+    }
+}
+
+/// As for a single append, this node's clock stands in for a time that is not known.
+fn acknowledgement_frame(receipt: &PieceReceipt) -> Vec<u8> {
+    let at = |sequence, time_ms: Option<u64>| position(sequence, time_ms.unwrap_or_else(now_ms));
+    let start = at(receipt.sequences.start, receipt.first_stream_time_ms);
+    let end = at(receipt.sequences.end, receipt.last_stream_time_ms);
+    let tail = at(receipt.tail.next_sequence, receipt.tail.stream_time_ms);
+    frames::encode(&protobuf::append_ack(Some(start), Some(end), tail), None)
+}
