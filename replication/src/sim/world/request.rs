@@ -1,7 +1,7 @@
 //! The request of a simulated client for one append.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{StreamAppend, StreamSettings};
+use cairnlog_engine::streams::{NewRecord, StreamAppend, StreamSettings};
 
 use crate::admission::{Append, Content};
 use crate::sim::record::{Condition, RecordHeader};
@@ -15,6 +15,10 @@ pub(super) const RESULTS: &str = "results";
 const WORKERS: &str = "workers";
 /// The streams that get records without conditions, and are deleted at times.
 pub(super) const SCRATCH_STREAMS: [&str; 5] = ["s0", "s1", "s2", "s3", "s4"];
+/// The scratch streams whose records have a key and a timestamp.
+pub(super) const STREAMS_WITH_ENVELOPES: [&str; 2] = ["s3", "s4"];
+/// The key of every record in [`STREAMS_WITH_ENVELOPES`].
+pub(super) const KEY: &[u8] = b"key";
 
 /// One attempt of an append.
 #[derive(Clone, Debug)]
@@ -88,6 +92,10 @@ impl Request {
         };
         match self.change {
             Change::Log { .. } => Vec::new(),
+            Change::Stream(stream) if STREAMS_WITH_ENVELOPES.contains(&stream) => {
+                let part = StreamAppend::to(stream).creating(StreamSettings::default());
+                vec![self.records.iter().fold(part, |part, body| part.whole(whole_record(body)))]
+            }
             Change::Stream(stream) => vec![with_records(stream)],
             Change::DeleteStream(stream) => vec![StreamAppend::to(stream).deleting()],
             Change::Job(job) => vec![with_records(JOBS).expecting(job)],
@@ -113,5 +121,17 @@ impl Request {
     /// The unique numbers of the records.
     pub(super) fn record_numbers(&self) -> impl Iterator<Item = u64> {
         self.records.iter().filter_map(|record| Some(RecordHeader::decode(record)?.number))
+    }
+}
+
+/// A record with a key, and with a timestamp that is unrelated to those of its neighbors: none, in
+/// the past, or in the future.
+fn whole_record(body: &[u8]) -> NewRecord<'_> {
+    let record = NewRecord::new(body).key(KEY);
+    let arbitrary = u64::from(crc32fast::hash(body));
+    match arbitrary % 3 {
+        0 => record,
+        1 => record.timestamp(arbitrary % 100_000),
+        _ => record.timestamp(u64::MAX - arbitrary),
     }
 }

@@ -5,13 +5,14 @@
 //!      is read again, and all nodes have the same streams.
 //!  SIM-STREAMS-2. Every stream has all of its records, without a gap.
 //!  SIM-STREAMS-3. The streams of jobs and of results have as many records as the history.
+//!  SIM-STREAMS-4. Records keep their envelopes, and the stream time of a stream never decreases.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::ReplicaStreams;
-use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::{StreamError, StreamRecord};
 
 use super::World;
-use super::request::{JOBS, RESULTS};
+use super::request::{JOBS, KEY, RESULTS, STREAMS_WITH_ENVELOPES};
 use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 
@@ -88,8 +89,17 @@ fn states_of(streams: &ReplicaStreams) -> Result<Vec<StreamState>, StreamError> 
 
 fn check_records(streams: &ReplicaStreams, state: &StreamState) -> Result<(), String> {
     let mut count = 0;
-    for record in streams.read(&state.name, 0).map_err(|error| error.to_string())? {
-        let sequence = record.map_err(|error| error.to_string())?.sequence;
+    let mut stream_time_ms = 0;
+    let key = STREAMS_WITH_ENVELOPES.contains(&&*state.name).then_some(KEY);
+    for next in streams.read(&state.name, 0).map_err(|error| error.to_string())? {
+        let StreamRecord { sequence, record, .. } = next.map_err(|error| error.to_string())?;
+        if record.envelope().key() != key {
+            return Err(format!("record {sequence} has the envelope {:?}", record.envelope()));
+        }
+        if record.stream_time_ms() < stream_time_ms {
+            return Err(format!("the stream time of record {sequence} is below {stream_time_ms}"));
+        }
+        stream_time_ms = record.stream_time_ms();
         if sequence != count {
             return Err(format!("record {sequence} follows {count} records"));
         }
