@@ -4,6 +4,8 @@
 //! `FORMAT_3_CAIRNLOG` names the release before it, which `.ci/deep upgrade` builds. A test whose
 //! program is missing is skipped, and says so.
 
+mod envelopes;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::PathBuf;

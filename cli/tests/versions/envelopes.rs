@@ -1,0 +1,92 @@
+//! The last release beside records with keys and headers (format level 5).
+
+use std::process::{Command, Output};
+
+use super::{lead, released};
+use crate::common::serving::{Node, eventually, text};
+use crate::common::{
+    Scratch, answer, assert_code, bare, cairnlog, complaint, contents, feed, of_program,
+};
+use crate::replicas::{Cluster, Loopback};
+
+const STREAM: [&str; 3] = ["--stream", "orders", "--create"];
+
+fn append_plain(mut append: Command) -> Output {
+    feed(append.args(STREAM), b"plain\n")
+}
+
+fn append_with_header(mut append: Command) -> Output {
+    let line = b"{\"key\":\"k\",\"headers\":[[\"trace\",\"7\"]],\"data\":\"whole\"}\n";
+    feed(append.args(STREAM).args(["--input-format", "json"]), line)
+}
+
+#[test]
+fn a_header_is_refused_until_the_last_old_node_is_upgraded() {
+    let Some(released) = released() else { return };
+    let mut cluster = Cluster::prepared(Loopback, &[]);
+    cluster.programs.insert(3, released.clone());
+    cluster.start_all();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    let all = [1, 2, 3];
+
+    for leader in [1, 3] {
+        lead(&cluster, leader);
+        eventually("a plain append", || {
+            let output = append_plain(cluster.client("append", &all));
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        });
+        let refused = append_with_header(cluster.client("append", &all));
+        assert!(!refused.status.success(), "{refused:?}");
+        let said = String::from_utf8_lossy(&refused.stderr);
+        assert!(said.contains("upgrade"), "leader {leader}: {said}");
+    }
+
+    cluster.nodes.remove(&3).unwrap().stop();
+    cluster.programs.clear();
+    cluster.start(3);
+    eventually("an append with a header", || {
+        let output = append_with_header(cluster.client("append", &all));
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
+
+    // The old client goes on, and gets bodies.
+    let old = |command: &str| of_program(&released, &cluster.client(command, &all));
+    assert_code(&append_plain(old("append")), 0);
+    let read = text(old("read").args(["--stream", "orders"]).output().unwrap());
+    assert_eq!(read, "plain\nplain\nwhole\nplain\n");
+    answer(old("stream").arg("list"));
+
+    let scratch = Scratch::new();
+    let refused = old("backup").arg("--to").arg(scratch.log()).output().unwrap();
+    assert!(complaint(&refused).contains("upgrade the program"), "{refused:?}");
+}
+
+#[test]
+fn the_last_release_refuses_a_log_and_a_backup_with_envelopes() {
+    let Some(released) = released() else { return };
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    let backup = scratch.path().join("backup");
+    assert_code(&append_plain(cairnlog("append", &log)), 0);
+    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+    answer(&mut of_program(&released, &cairnlog("verify", &log)));
+
+    assert_code(&append_with_header(cairnlog("append", &log)), 0);
+    answer(cairnlog("backup", &log).arg("--to").arg(&backup));
+    let before = contents(&log);
+    for command in ["read", "append", "repair"] {
+        let refused = of_program(&released, &cairnlog(command, &log)).output().unwrap();
+        assert!(!refused.status.success(), "{command}: {refused:?}");
+    }
+    assert!(contents(&log) == before, "the released program has changed the log");
+
+    let restored = scratch.path().join("restored");
+    let mut restore = bare("restore");
+    restore.arg("--from").arg(&backup).arg("--dir").arg(&restored);
+    let refused = of_program(&released, &restore).arg("--salvage").output().unwrap();
+    assert!(!refused.status.success(), "{refused:?}");
+    answer(&mut restore);
+    let mut read = cairnlog("read", &restored);
+    let lines = text(read.args(["--stream", "orders", "--format", "json"]).output().unwrap());
+    assert!(lines.contains(r#""headers":[["trace","7"]]"#), "{lines}");
+}
