@@ -73,8 +73,8 @@ pub struct Receipt {
 pub struct PartReceipt {
     /// The sequence numbers of the records of the part. Empty if it has none.
     pub sequences: Range<u64>,
-    /// The [stream time](Envelope::stream_time_ms) of the first record of the part. `None` if it has
-    /// no record, or if the time is not known.
+    /// The [stream time](Envelope::stream_time_ms) of the first record of the part. `None` if it
+    /// has no record, or if the time is not known.
     pub first_stream_time_ms: Option<u64>,
     /// The end of the stream at the commit of the append.
     pub tail: Tail,

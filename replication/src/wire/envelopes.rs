@@ -78,7 +78,8 @@ impl RecordForm {
         Ok(Bytes::new())
     }
 
-    /// Makes the request of a read or a backup ask for this form. `frame` includes the length prefix.
+    /// Makes the request of a read or a backup ask for this form. `frame` includes the length
+    /// prefix.
     pub(crate) fn request_in(self, frame: &mut [u8]) {
         if self == RecordForm::Whole {
             let frame = &mut frame[LENGTH_BYTES..];

@@ -467,8 +467,8 @@ fn next_records(
     Ok(NextRecords::Work { claim, records })
 }
 
-/// The sequence number after the commands with which `reader` continues at `next_sequence`. An error
-/// ends them too, and the next claim reports it.
+/// The sequence number after the commands with which `reader` continues at `next_sequence`. An
+/// error ends them too, and the next claim reports it.
 fn end_of_commands(next_sequence: u64, reader: &mut StreamRecords) -> u64 {
     let mut end = next_sequence;
     while end - next_sequence < SKIPPED_COMMANDS_MAX
