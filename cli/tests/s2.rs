@@ -163,7 +163,7 @@ fn what_cannot_be_stored_is_refused() {
         let (status, json) = ask(&node, "POST", "streams/a/records", body);
         assert!(status == 422 && json["message"].as_str().unwrap().contains(named), "{json}");
     };
-    refused(json!({"records": [{"body": "a", "headers": [["k", null]]}]}), "expected a string");
+    refused(json!({"records": [{"body": "a", "headers": [["k", null]]}]}), "a value is null");
     refused(
         json!({"records": [{"body": {"fruit": "plum"}}]}),
         "encode other JSON values as a string",
