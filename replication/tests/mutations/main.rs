@@ -9,6 +9,7 @@
 mod admission;
 mod durability;
 mod election;
+mod envelopes;
 mod event_loop;
 mod failover;
 mod follower;
@@ -31,6 +32,7 @@ static REPLICATION: Subject = Subject {
         durability::DURABILITY,
         peer_repair::PEER_REPAIR,
         election::ELECTION,
+        envelopes::ENVELOPES,
         event_loop::EVENT_LOOP,
         failover::FAILOVER,
         quorums::QUORUMS,

@@ -1,0 +1,38 @@
+//! Mutations of the rules that keep envelopes away from programs and workers that do not know them.
+
+use super::Mutation;
+
+pub(super) const ENVELOPES: &[Mutation] = &[
+    Mutation {
+        what: "envelopes: the level rises although a node is missing",
+        edits: &[(
+            "node/streams.rs",
+            "self.require_version(ENVELOPES_VERSION, None, feature)?;",
+            "let _ = self.require_version(ENVELOPES_VERSION, None, feature);",
+        )],
+        test: "all::the_level_waits_for_every_node",
+    },
+    Mutation {
+        what: "envelopes: an older backup program gets batches that it cannot read",
+        edits: &[(
+            "server/copying.rs",
+            "if form == RecordForm::Body &&",
+            "if false && form == RecordForm::Body &&",
+        )],
+        test: "all::older_requests_get_bodies_or_a_reason",
+    },
+    Mutation {
+        what: "envelopes: the spare manifest keeps its format",
+        edits: &[("backup/copy.rs", "self.save_manifest_copy()?;", "")],
+        test: "all::both_manifests_are_raised_before_the_first_envelope",
+    },
+    Mutation {
+        what: "envelopes: a claim contains a command",
+        edits: &[(
+            "node/work/mod.rs",
+            "if envelope.command().is_some() {",
+            "if false && envelope.command().is_some() {",
+        )],
+        test: "all::workers_step_over_commands",
+    },
+];
