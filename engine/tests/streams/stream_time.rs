@@ -12,7 +12,8 @@ use crate::common::Random;
 
 const NOW_MS: u64 = 1_800_000_000_000;
 
-/// A log with the stream `a`, on a disk whose clock shows [`NOW_MS`].
+/// A log with the stream `a`, on a disk whose clock starts at [`NOW_MS`]. Each operation of the
+/// disk advances the clock.
 fn start() -> (SimDisk, StreamLog) {
     let disk = SimDisk::new(1);
     disk.set_now_ms(NOW_MS);
@@ -29,6 +30,11 @@ fn times(log: &StreamLog, stream: &str) -> Vec<u64> {
     records_of(log, stream).iter().map(Record::stream_time_ms).collect()
 }
 
+/// The time of the batch of a record of the stream `a`.
+fn arrival_ms(log: &StreamLog, index: usize) -> u64 {
+    records_of(log, "a")[index].time_ms
+}
+
 fn timestamps(log: &StreamLog) -> Vec<Option<u64>> {
     records_of(log, "a").iter().map(|record| record.envelope().timestamp()).collect()
 }
@@ -40,9 +46,12 @@ fn a_timestamp_is_stored_as_sent_and_its_stream_time_is_corrected() {
     append_whole(&log, "a", [at(5), at(12)]).unwrap();
     log.close().unwrap();
     let log = open(&disk);
+    let before_ms = disk.now_ms();
     append_whole(&log, "a", [at(10), at(u64::MAX)]).unwrap();
     assert_eq!(timestamps(&log), [9, 3, 5, 12, 10, u64::MAX].map(Some));
-    assert_eq!(times(&log, "a"), [9, 9, 9, 12, 12, NOW_MS]);
+    let times = times(&log, "a");
+    assert_eq!(times[..5], [9, 9, 9, 12, 12]);
+    assert!((before_ms..=arrival_ms(&log, 5)).contains(&times[5]), "it is capped: {times:?}");
 }
 
 #[test]
@@ -51,7 +60,8 @@ fn a_timestamp_follows_the_arrival_of_a_plain_record() {
     log.append("a", &["plain"]).unwrap();
     disk.pass_ms(5000);
     append_whole(&log, "a", [at(1), at(NOW_MS + 1000)]).unwrap();
-    assert_eq!(times(&log, "a"), [NOW_MS, NOW_MS, NOW_MS + 1000]);
+    let plain_ms = arrival_ms(&log, 0);
+    assert_eq!(times(&log, "a"), [plain_ms, plain_ms, NOW_MS + 1000]);
 }
 
 #[test]
@@ -73,7 +83,7 @@ fn a_stream_that_was_uncapped_stays_in_the_future() {
     }
     disk.pass_ms(100_000);
     log.append("a", &["plain"]).unwrap();
-    assert_eq!(times(&log, "a")[3], NOW_MS + 100_000);
+    assert_eq!(times(&log, "a")[3], arrival_ms(&log, 3));
 }
 
 #[test]
@@ -89,7 +99,7 @@ fn a_stream_may_drop_or_require_timestamps() {
     mode(TimestampMode::Arrival);
     append_whole(&log, "a", [at(6), at(7).key("k")]).unwrap();
     assert_eq!(timestamps(&log), [Some(5), None, None]);
-    assert_eq!(times(&log, "a"), [5, NOW_MS, NOW_MS]);
+    assert_eq!(times(&log, "a"), [5, arrival_ms(&log, 1), arrival_ms(&log, 2)]);
     assert_eq!(records_of(&log, "a")[2].envelope().key(), Some(&b"k"[..]));
 }
 
