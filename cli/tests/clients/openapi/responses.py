@@ -125,6 +125,16 @@ def use_whole_records() -> None:
     assert call("read", 200, "whole", query={"timestamp": 2})["records"] == [{**tombstone, "seq_num": 1, "body": ""}]
 
 
+def use_whole_records_at_the_log_routes() -> None:
+    record = {"key": "k", "headers": [["h", "v"], ["h", None]], "timestamp": 2, "tombstone": True}
+    part = {"stream": "keyed", "create": True, "records": [record]}
+    call("appendAtomically", 200, body=[{**part, "fencing_token": ""}])
+    assert call("appendAtomically", 412, body=[{**part, "fencing_token": "writer"}]) == {"stream": "keyed", "fencing_token_mismatch": ""}
+    stored = {**record, "seq_num": 0, "client_timestamp": 2, "body": ""}
+    assert call("claim", 200, body={"consumer": "mailer", "stream": "keyed"})["records"] == [stored]
+    assert call("readPrefix", 200, query={"prefix": "keyed"})["records"] == [{**stored, "stream": "keyed"}]
+
+
 def use_other_spellings() -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
     for clamp, status in {"clamp=1": 200, "clamp=0": 416, "clamp=": 416, "clamp": 416, "clamp=2": 400}.items():
@@ -181,6 +191,7 @@ check_that_only_the_tests_close_responses()
 manage_streams()
 append_and_read()
 use_whole_records()
+use_whole_records_at_the_log_routes()
 use_other_spellings()
 share_work()
 claim_after_retention()
