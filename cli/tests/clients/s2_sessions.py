@@ -26,7 +26,7 @@ from s2_sdk import (
     TimestampingMode,
 )
 
-URL = os.environ["SERVER_URL"] + "/v1"
+URL = os.environ["SERVER_URL"]
 RECORDS = 3000
 
 
