@@ -11,8 +11,11 @@ const RECORDS = BATCHES * RECORDS_IN_BATCH;
 
 /** @typedef {import("@s2-dev/streamstore").S2Stream} Stream */
 
-/** @param {number} number @returns {string} */
-const bodyOf = (number) => `${number} ${"green tea ".repeat(number % 700)}`;
+/**
+ * Every batch has more than 1 KiB. With compression, the SDK sends a shorter batch ahead of earlier ones that it has yet to compress.
+ * @param {number} number @returns {string}
+ */
+const bodyOf = (number) => `${number} ${"green tea ".repeat(25 + (number % 700))}`;
 
 /** @param {string} body @param {{matchSeqNum?: number, fencingToken?: string}} [conditions] */
 const one = (body, conditions) => AppendInput.create([AppendRecord.string({ body })], conditions);
