@@ -27,6 +27,7 @@ clocked_tests!(
     an_appender_mixes_plain_and_whole_records,
     an_invalid_record_is_refused_and_takes_no_offset,
     workers_step_over_commands,
+    a_trim_command_takes_no_claim_from_its_worker,
     older_requests_get_bodies_or_a_reason,
     a_restore_has_envelopes_and_options,
 );
@@ -281,6 +282,30 @@ async fn workers_step_over_commands() {
     }
     assert!(client.claim(&options).await.unwrap().is_none());
     assert_eq!(client.stream_info("jobs").await.unwrap().next_of("mailer"), 6);
+    client.close().await;
+    stop_all(servers).await;
+}
+
+async fn a_trim_command_takes_no_claim_from_its_worker() {
+    let folder = tempfile::tempdir().unwrap();
+    let configs = electing(folder.path(), 1);
+    let servers = start_all(&configs).await;
+    let client = client_of(folder.path(), &configs).await;
+    let jobs = StreamAppend::to("jobs/a").creating(StreamSettings::default());
+    append(&client, jobs.records(&["one", "two"])).await.unwrap();
+    let claim = async |mut options: ClaimOptions| {
+        options.limit = 100;
+        options.wait = Duration::ZERO;
+        client.claim(&options).await.unwrap()
+    };
+
+    let (held, _) = claim(ClaimOptions::of_stream("mailer", "jobs/a")).await.unwrap();
+    append(&client, StreamAppend::to("jobs/a").command(Command::Trim(2), None)).await.unwrap();
+    assert!(claim(ClaimOptions::of_folder("mailer", "jobs/")).await.is_none());
+    append(&client, held.commit()).await.unwrap();
+
+    assert!(claim(ClaimOptions::of_folder("mailer", "jobs/")).await.is_none());
+    assert_eq!(client.stream_info("jobs/a").await.unwrap().next_of("mailer"), 3);
     client.close().await;
     stop_all(servers).await;
 }

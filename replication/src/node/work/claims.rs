@@ -202,6 +202,14 @@ impl ConsumerWork {
     }
 }
 
+/// What a consumer gets next from a stream.
+pub(super) enum Found {
+    Nothing,
+    Records(Claim),
+    /// Only commands, which no worker gets.
+    Commands(Claim),
+}
+
 impl Claims {
     /// The maximum number of claims that a leader accepts from the previous one.
     pub(super) const PASSED_MAX: usize = ENTRIES_MAX;
@@ -214,14 +222,15 @@ impl Claims {
 
     /// Grants the next records to a worker. `search` returns the next page of streams with work,
     /// starting after the given stream name.
-    /// `read` returns a claim for at most the given number of records of a stream, if the stream
-    /// has work.
+    /// `read` returns at most the given number of the next records of a stream. Commands that no
+    /// worker holds are added to `commands`, for the caller to commit.
     pub(super) fn grant_next<E>(
         &mut self,
         wanted: &ClaimOptions,
         now_ms: u64,
         search: impl Fn(Option<&str>) -> SearchPage,
-        mut read: impl FnMut(&str, u64) -> Result<Option<Claim>, E>,
+        mut read: impl FnMut(&str, u64) -> Result<Found, E>,
+        commands: &mut Vec<Claim>,
     ) -> Result<Option<Claim>, E> {
         if self.consumers.values().map(ConsumerWork::entries).sum::<usize>() > ENTRIES_MAX {
             self.keep_only_held_claims();
@@ -241,8 +250,16 @@ impl Claims {
             // After a claim has expired, deliver its records one at a time (CLAIMS-3).
             let limit = if last.failed_to > 0 { 1 } else { wanted.limit };
             let mut claim = match read(&stream, limit) {
-                Ok(Some(claim)) => claim,
-                Ok(None) => {
+                Ok(Found::Records(claim)) => claim,
+                Ok(Found::Commands(claim)) => {
+                    // A trim may have removed the records of a claim. Its worker can still commit.
+                    if last.claim.id != claim.id || !last.holds(claim.from) {
+                        consumer.last_claims.remove(&stream);
+                        commands.push(claim);
+                    }
+                    continue;
+                }
+                Ok(Found::Nothing) => {
                     consumer.last_claims.remove(&stream);
                     continue;
                 }

@@ -37,7 +37,7 @@ use crate::transport::LOGS_VERSION;
 use crate::wire::claims::CLAIMS_VERSION;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, Response, UPGRADE_ADVICE};
 use crate::wire::streams::{Claim, ClaimOptions};
-use claims::{Claims, SearchPage};
+use claims::{Claims, Found, SearchPage};
 
 /// The maximum size of the records of a claim. A single larger record is still granted, alone.
 const CLAIM_BYTES_MAX: usize = 1 << 20;
@@ -111,15 +111,16 @@ impl CopiedRecords {
 }
 
 /// What comes next for a consumer in a stream.
-enum NextRecords {
-    None,
-    /// Records for a worker. `records` is empty with [`RecordCopies::Omit`].
-    Work {
-        claim: Claim,
-        records: Vec<OwnedRecord>,
-    },
-    /// Only commands, which the leader commits itself (WORK-2).
-    Commands(Claim),
+struct NextRecords {
+    found: Found,
+    /// Empty with [`RecordCopies::Omit`].
+    records: Vec<OwnedRecord>,
+}
+
+impl NextRecords {
+    fn without_copies(found: Found) -> NextRecords {
+        NextRecords { found, records: Vec::new() }
+    }
 }
 
 /// The result of one search for work.
@@ -358,23 +359,15 @@ fn grant(
     // Each call of `read` overwrites `records`. The granted claim comes from the last call, so
     // `records` ends up holding the records of that claim.
     let mut records = Vec::new();
-    let mut commands = Vec::new();
-    let read = |stream: &str, limit| -> Result<Option<Claim>, StreamError> {
+    let read = |stream: &str, limit| -> Result<Found, StreamError> {
         // Frees the copies of a stream that was skipped because a worker holds its records.
         records.clear();
-        match next_records(streams, consumer, stream, limit, copies)? {
-            NextRecords::None => Ok(None),
-            NextRecords::Commands(claim) => {
-                commands.push(claim);
-                Ok(None)
-            }
-            NextRecords::Work { claim, records: copied } => {
-                records = copied;
-                Ok(Some(claim))
-            }
-        }
+        let next = next_records(streams, consumer, stream, limit, copies)?;
+        records = next.records;
+        Ok(next.found)
     };
-    let claim = claims.grant_next(wanted, now_ms, search, read);
+    let mut commands = Vec::new();
+    let claim = claims.grant_next(wanted, now_ms, search, read, &mut commands);
     if claim.is_err() && !commands.is_empty() {
         // The streams with commands have left the queue, and nobody commits them now.
         claims.search_again();
@@ -403,7 +396,9 @@ fn next_records(
     limit: u64,
     copies: RecordCopies,
 ) -> Result<NextRecords, StreamError> {
-    let (Ok(info), _) = streams.info(stream) else { return Ok(NextRecords::None) };
+    let (Ok(info), _) = streams.info(stream) else {
+        return Ok(NextRecords::without_copies(Found::Nothing));
+    };
     let position = info.consumers.iter().find(|known| known.name == consumer);
     let first = info.next_of(consumer);
     let mut claim = Claim {
@@ -441,7 +436,7 @@ fn next_records(
                 break;
             }
             claim.to = end_of_commands(next.sequence + 1, &mut reader);
-            return Ok(NextRecords::Commands(claim));
+            return Ok(NextRecords::without_copies(Found::Commands(claim)));
         }
         bytes += next.record.stored_bytes() + RECORD_OVERHEAD_BYTES;
         if has_records && bytes > CLAIM_BYTES_MAX {
@@ -462,9 +457,9 @@ fn next_records(
     }
 
     if claim.to == claim.first {
-        return Ok(NextRecords::None);
+        return Ok(NextRecords::without_copies(Found::Nothing));
     }
-    Ok(NextRecords::Work { claim, records })
+    Ok(NextRecords { found: Found::Records(claim), records })
 }
 
 /// The sequence number after the commands with which `reader` continues at `next_sequence`. An

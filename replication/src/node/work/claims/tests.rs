@@ -31,12 +31,12 @@ impl Workplace {
             let stream = stream.to_owned();
             let id = "1".to_owned();
             let claim = Claim { stream, id, from, first: from, to, ..Claim::default() };
-            Ok::<_, ()>(Some(claim).filter(|claim| claim.to > from))
+            Ok::<_, ()>(if to > from { Found::Records(claim) } else { Found::Nothing })
         };
         let wanted = ClaimOptions::of_folder("c", "");
         let mut claims = self.claims.borrow_mut();
         claims.expire(now_ms);
-        claims.grant_next(&wanted, now_ms, find, look).unwrap()
+        claims.grant_next(&wanted, now_ms, find, look, &mut Vec::new()).unwrap()
     }
 
     fn commit(&self, claim: &Claim, to: u64, now_ms: u64) {
@@ -196,7 +196,8 @@ fn many_consumers_take_little_memory() {
             &wanted,
             now_ms,
             |_| SearchPage { streams: Vec::new(), last_name: None },
-            |_, _| Ok::<_, ()>(None),
+            |_, _| Ok::<_, ()>(Found::Nothing),
+            &mut Vec::new(),
         );
         assert_eq!(none, Ok(None));
     }
