@@ -6,18 +6,24 @@
 //!      status is 504, no append without an acknowledgement was stored. Tests:
 //!      `nothing_is_stored_behind_a_refused_frame` and `a_stopping_node_ends_its_sessions` in
 //!      tests/s2/sessions.rs.
+//!  S2APPENDS-2. A session whose client reads no acknowledgement ends after [`UNREAD_TIME_MAX`],
+//!      and frees its memory. Test: `a_session_that_nobody_reads_is_dropped`.
 //!
 //! Bounds: those of the frames, and of the [`OrderedWriter`].
 
+use std::time::Duration;
+
 use axum::body::Body;
-use axum::http::Request;
+use axum::http::{Request, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::Ack;
 use cairnlog_replication::frontend::{
     MemoryBudget, OrderedWriter, Permission, Permissions, Piece, PieceReceipt, StreamUse, now_ms,
 };
 use futures_util::stream::{self, BoxStream};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use crate::http::common::request::Closing;
 use crate::http::common::{Context, HttpError, Reply};
@@ -25,6 +31,8 @@ use crate::http::s2::frames::{self, FrameReader};
 use crate::http::s2::protobuf::{self, AppendInput};
 use crate::http::s2::records::position;
 use crate::http::s2::request::{check_no_content_encoding, check_no_unsupported_options};
+
+const UNREAD_TIME_MAX: Duration = Duration::from_secs(10);
 
 pub(super) async fn respond(context: &Context<'_>, name: &str, request: Request<Body>) -> Reply {
     check_no_unsupported_options(&request)?;
@@ -46,10 +54,44 @@ pub(super) async fn respond(context: &Context<'_>, name: &str, request: Request<
         closing,
         error: None,
     };
-    Ok(frames::respond(stream::unfold(session, |mut session| async {
+    let acknowledgements = stream::unfold(session, |mut session| async {
         let frames = session.next_frames().await?;
         Some((frames, session))
-    })))
+    });
+    Ok(frames::respond(in_own_task(acknowledgements.boxed(), UNREAD_TIME_MAX)))
+}
+
+/// Runs a session in a task of its own, and returns its frames. A connection polls a response only
+/// while its client reads, so the session could otherwise hold its memory for ever (S2APPENDS-2).
+fn in_own_task(
+    mut session: BoxStream<'static, Bytes>,
+    unread_time_max: Duration,
+) -> impl Stream<Item = Bytes> + Send + 'static {
+    let (sender, mut receiver) = mpsc::channel(1);
+    // The task returns the frames that it could not send.
+    let task = tokio::spawn(async move {
+        loop {
+            let next = tokio::select! {
+                next = session.next() => next,
+                () = sender.closed() => None,
+            };
+            let Some(next) = next else { return Vec::new() };
+            match timeout(unread_time_max, sender.reserve()).await {
+                Ok(Ok(permit)) => permit.send(next),
+                Ok(Err(_)) => return Vec::new(),
+                // No append is in flight now, so these acknowledgements are the last.
+                Err(_) => return vec![next, frames::terminal(&unread_error(unread_time_max))],
+            }
+        }
+    });
+    let unsent = stream::once(task).flat_map(|unsent| stream::iter(unsent.unwrap_or_default()));
+    stream::poll_fn(move |context| receiver.poll_recv(context)).chain(unsent)
+}
+
+fn unread_error(unread_time_max: Duration) -> HttpError {
+    let seconds = unread_time_max.as_secs();
+    let message = format!("the client has read no acknowledgement for {seconds} s: reconnect");
+    HttpError::new(StatusCode::REQUEST_TIMEOUT, message)
 }
 
 /// Turns the frames of the request into pieces for the writer.
@@ -129,4 +171,22 @@ fn acknowledgement_frame(receipt: &PieceReceipt) -> Vec<u8> {
     let end = at(receipt.sequences.end, receipt.last_stream_time_ms);
     let tail = at(receipt.tail.next_sequence, receipt.tail.stream_time_ms);
     frames::encode(&protobuf::append_ack(Some(start), Some(end), tail), None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_session_that_nobody_reads_is_dropped() {
+        // The endless session owns `alive`, as a real one owns its reservations.
+        let (alive, mut dropped) = mpsc::channel::<()>(1);
+        let session = stream::unfold(alive, |alive| async { Some((Bytes::from("ack"), alive)) });
+        let limit = Duration::from_millis(10);
+        let response = in_own_task(session.boxed(), limit);
+        assert_eq!(timeout(Duration::from_secs(60), dropped.recv()).await, Ok(None));
+
+        let terminal = frames::terminal(&unread_error(limit));
+        assert_eq!(response.collect::<Vec<_>>().await, ["ack".into(), "ack".into(), terminal]);
+    }
 }
