@@ -12,7 +12,15 @@ use cairnlog_replication::{AppendOptions, Client, ClientConfig, ClientError, Rea
 use cairnlog_replication::{Epoch, Lsn};
 use tokio::time::timeout;
 
+const READ_KIND: u8 = 34;
+const WHOLE_READ_KIND: u8 = 45;
+
 type Log = Arc<Mutex<Vec<WireRecord>>>;
+
+/// A record as a read returns it: with an envelope of the length 0 before its body.
+fn whole(record: WireRecord) -> WireRecord {
+    WireRecord { data: [&[0], &record.data[..]].concat().into(), ..record }
+}
 
 fn append(log: &Log, records: Vec<Vec<u8>>) -> (Lsn, Lsn) {
     let mut log = log.lock().unwrap();
@@ -27,7 +35,11 @@ fn append(log: &Log, records: Vec<Vec<u8>>) -> (Lsn, Lsn) {
 
 async fn serve(lane: Lane, log: Log) {
     let (mut sender, mut receiver) = lane.split();
-    while let Ok(Some(frame)) = receiver.receive().await {
+    while let Ok(Some(mut frame)) = receiver.receive().await {
+        // The client reads whole records: see "Envelopes" in PROTOCOL.md.
+        if frame[0] == WHOLE_READ_KIND {
+            frame[0] = READ_KIND;
+        }
         let responses = match decode_request(&frame).unwrap() {
             Request::Append { ack, records, .. } => {
                 let (first, end) = append(&log, records);
@@ -39,7 +51,7 @@ async fn serve(lane: Lane, log: Log) {
                 let log = log.lock().unwrap().clone();
                 let from = from.unwrap_or(Lsn::FIRST);
                 let kept = log.into_iter().filter(|record| record.lsn >= from);
-                kept.map(|record| Response::Records(vec![record])).collect()
+                kept.map(|record| Response::Records(vec![whole(record)])).collect()
             }
             Request::NextSequence { .. } => vec![Response::NextSequence(0)],
             Request::Status | Request::Promote { .. } | Request::ChangeMember(_) => {

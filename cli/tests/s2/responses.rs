@@ -264,6 +264,21 @@ fn a_witness_answers_for_several_logs() {
     a_witness_answers(&mut cluster);
     let (status, read) = get(&cluster.nodes[&3], "log/records?prefix=us/");
     assert_eq!((status, read["records"].as_array().map(Vec::len)), (200, Some(6)), "{read}");
+
+    // Nor does it know the format level, on which it depends whether `arrival` is stored.
+    let witness = &cluster.nodes[&3];
+    let with_header = json!({"records": [{"headers": [["h", "v"]]}]}).to_string();
+    eventually("the first header", || {
+        match exchange(witness, "POST", "streams/us%2Fafter/records", "", &with_header) {
+            response if status_of(&response) == 200 => Ok(()),
+            response => Err(response),
+        }
+    });
+    for (name, mode) in [("us%2Fnew", "arrival"), ("eu", "client-prefer")] {
+        let path = format!("streams/{name}");
+        assert_eq!(ask(witness, "PUT", &path, json!({"timestamping": {"mode": "arrival"}})).0, 201);
+        assert_eq!(get(witness, &path).1["timestamping"]["mode"], mode, "{name}");
+    }
 }
 
 #[test]

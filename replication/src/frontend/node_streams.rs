@@ -25,6 +25,7 @@ use std::sync::{Arc, Weak};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{ReplicaStreams, StreamInfo};
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -33,9 +34,13 @@ use super::log_handle::{LogHandle, shutting_down};
 use super::route::{Need, Route, local_log, route};
 use crate::client::error::ClientError;
 use crate::client::logs::{LogSearch, log_numbers_for_prefix};
+use crate::node::LocalNode;
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::server::node_client::DEADLINE;
+
+/// The `format_level` in the status of a log that may have envelopes.
+const LEVEL_ENVELOPES: u64 = 5;
 
 /// The streams of a cluster, for a front end in the process of a node. [`Server::streams`] returns
 /// it, and the [module](super) describes what it guarantees.
@@ -117,12 +122,27 @@ impl NodeStreams {
     }
 
     /// Whether the log that has or would get this stream already has the format level for
-    /// envelopes and options, according to this node's copy. False if this node has no copy.
-    #[must_use]
-    pub fn log_has_envelopes(&self, stream: &str) -> bool {
-        let Ok(process) = self.process() else { return false };
-        let node = process.node_of(search_log_of(stream, &process).log);
-        node.log().is_some_and(|log| ReplicaStreams::have_envelopes(log.replica()))
+    /// envelopes and options.
+    ///
+    /// # Errors
+    /// The leader of that log does not respond.
+    pub async fn log_has_envelopes(&self, stream: &str) -> Result<bool, ClientError> {
+        let number = search_log_of(stream, &*self.process()?).log;
+        let node = self.log(number)?.node()?;
+        // The level never decreases, so only a copy without it can be out of date.
+        if node.log().is_some_and(|log| ReplicaStreams::have_envelopes(log.replica())) {
+            return Ok(true);
+        }
+
+        let Some(status) = status_of_leader(&node).await? else { return Ok(false) };
+        let status: Value = serde_json::from_str(&status).unwrap_or_default();
+        let mut further_logs = status["logs"].as_array().into_iter().flatten();
+        let log = match number {
+            1 => Some(&status),
+            _ => further_logs.find(|log| log["log"] == number),
+        };
+        // Older leaders report no level.
+        Ok(log.and_then(|log| log["format_level"].as_u64()) >= Some(LEVEL_ENVELOPES))
     }
 
     /// Fetches the status of the leader, as JSON. `None` if this node leads, or knows no leader.
@@ -130,10 +150,7 @@ impl NodeStreams {
     /// # Errors
     /// The leader does not respond.
     pub async fn leader_status(&self) -> Result<Option<String>, ClientError> {
-        let node = self.first_log().node()?;
-        let Route::Remote(client) = route(&node, Need::Leadership) else { return Ok(None) };
-        let Some(address) = node.status().leader_address else { return Ok(None) };
-        client.status_of(&address).await.map(Some)
+        status_of_leader(&self.first_log().node()?).await
     }
 
     pub(super) fn server_id(&self) -> ServerId {
@@ -202,4 +219,11 @@ pub(super) fn search_log_of<'a>(stream: &'a str, process: &Process) -> LogSearch
         }
     }
     LogSearch::new(stream, first, Instant::now() + DEADLINE)
+}
+
+/// The status of the node that leads the log of `node`. `None` if `node` leads, or knows no leader.
+async fn status_of_leader(node: &Arc<LocalNode>) -> Result<Option<String>, ClientError> {
+    let Route::Remote(client) = route(node, Need::Leadership) else { return Ok(None) };
+    let Some(address) = node.status().leader_address else { return Ok(None) };
+    client.status_of(&address).await.map(Some)
 }

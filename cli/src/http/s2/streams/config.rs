@@ -6,7 +6,10 @@
 //!      log, because versions without options accept them too. Below that level they are not
 //!      stored. Test: `old_requests_keep_the_format_level` in tests/s2/whole.rs.
 
-use cairnlog_replication::{OptionsChange, StreamOptions, StreamSettings, TimestampMode};
+use cairnlog_replication::frontend::NodeStreams;
+use cairnlog_replication::{
+    ClientError, OptionsChange, StreamOptions, StreamSettings, TimestampMode,
+};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -128,21 +131,26 @@ impl Config {
         }
     }
 
-    /// The change that the request makes to the `current` options. `None` if it has no effect, so
-    /// that nothing is sent that an older leader would refuse. `log_has_options` tells whether the
-    /// log is known to have the format level for options (S2CONFIG-1).
-    pub(super) fn options_change(
+    /// The change that the request makes to the `current` options of the stream `name`. `None` if
+    /// it has no effect, so that nothing is sent that an older leader would refuse, or if it must
+    /// not raise the format level (S2CONFIG-1).
+    pub(super) async fn options_change(
         &self,
         current: &StreamOptions,
-        log_has_options: bool,
-    ) -> Option<OptionsChange> {
+        streams: &NodeStreams,
+        name: &str,
+    ) -> Result<Option<OptionsChange>, ClientError> {
         let change = self.requested_change();
         let changed = current.with(&change);
+        if changed == *current {
+            return Ok(None);
+        }
         let needs_options = changed.timestamps == TimestampMode::ClientRequire
             || changed.uncapped
             || changed.delete_empty_seconds.is_some();
-        let may_store = log_has_options || needs_options || !current.is_default();
-        (may_store && changed != *current).then_some(change)
+        let may_store =
+            needs_options || !current.is_default() || streams.log_has_envelopes(name).await?;
+        Ok(may_store.then_some(change))
     }
 
     fn requested_change(&self) -> OptionsChange {

@@ -220,8 +220,7 @@ async fn create_new(
     config: &Config,
 ) -> Result<Description, ClientError> {
     let mut create = StreamAppend::to(name).creating_new(settings);
-    let log_has_options = streams.log_has_envelopes(name);
-    if let Some(change) = config.options_change(&StreamOptions::default(), log_has_options) {
+    if let Some(change) = config.options_change(&StreamOptions::default(), streams, name).await? {
         create = create.configuring(change);
     }
     let receipt = streams.append_with_receipt(&[create], Ack::default()).await?;
@@ -238,7 +237,7 @@ async fn update_existing(
 ) -> Result<(ProvisionResult, StreamInfo), HttpError> {
     let mut info = streams.look(name, StreamUse::Look).await?;
     let settings = config.apply(info.settings.clone())?;
-    let options_change = config.options_change(&info.options, streams.log_has_envelopes(name));
+    let options_change = config.options_change(&info.options, streams, name).await?;
     if settings == info.settings && options_change.is_none() {
         return Ok((ProvisionResult::Unchanged, info));
     }
