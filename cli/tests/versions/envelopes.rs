@@ -54,7 +54,7 @@ fn a_header_is_refused_until_the_last_old_node_is_upgraded() {
     assert_code(&append_plain(old("append")), 0);
     let read = text(old("read").args(["--stream", "orders"]).output().unwrap());
     assert_eq!(read, "plain\nplain\nwhole\nplain\n");
-    answer(old("stream").arg("list"));
+    answer(&mut old("stream list"));
 
     let scratch = Scratch::new();
     let refused = old("backup").arg("--to").arg(scratch.log()).output().unwrap();
