@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{ReplicaStreams, StreamInfo};
+use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamInfo, StreamUse};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::runtime::Handle;
@@ -127,7 +127,11 @@ impl NodeStreams {
     /// # Errors
     /// The leader of that log does not respond.
     pub async fn log_has_envelopes(&self, stream: &str) -> Result<bool, ClientError> {
-        let number = search_log_of(stream, &*self.process()?).log;
+        let number = match self.look(stream, StreamUse::Look).await {
+            Ok(info) => info.log,
+            Err(ClientError::Stream(_)) => self.list_of_logs().await?.log_of(stream),
+            Err(error) => return Err(error),
+        };
         let node = self.log(number)?.node()?;
         // The level never decreases, so only a copy without it can be out of date.
         if node.log().is_some_and(|log| ReplicaStreams::have_envelopes(log.replica())) {
@@ -190,9 +194,14 @@ impl NodeStreams {
 
     /// The logs that may have streams whose names begin with `prefix`. Log 1 is the first.
     pub(super) async fn logs_of_prefix(&self, prefix: &str) -> Result<Vec<u32>, ClientError> {
+        Ok(log_numbers_for_prefix(&*self.list_of_logs().await?, prefix))
+    }
+
+    /// The list of logs from this node's copy of log 1, or else from its leader.
+    async fn list_of_logs(&self) -> Result<Arc<LogList>, ClientError> {
         let node = Arc::clone(&self.process()?.node);
         if let Some(list) = local_log(&node, Need::Copy).and_then(|copy| copy.logs()) {
-            return Ok(log_numbers_for_prefix(&list, prefix));
+            return Ok(list);
         }
         // The copy of this node has no streams yet, but the leader may have some.
         node.check_open().map_err(|_| node.not_leading())?;
@@ -200,8 +209,7 @@ impl NodeStreams {
             Route::Local(log) => log.newest_logs().await.ok(),
             Route::Remote(client) => node.request_logs(client).await,
         };
-        let newest = newest.ok_or_else(|| node.not_leading())?;
-        Ok(log_numbers_for_prefix(&newest.list, prefix))
+        Ok(newest.ok_or_else(|| node.not_leading())?.list)
     }
 }
 
