@@ -84,8 +84,11 @@ async function fenceAndTrim(stream) {
   assert.equal(records[0].seqNum, 10);
 }
 
+// On a busy machine, the SDK would otherwise resend appends that were stored, and fail at their condition.
+const patience = { requestTimeoutMillis: 120_000, connectionTimeoutMillis: 120_000 };
+
 for (const [name, options] of Object.entries({ defaults: {}, gzip: { compression: "gzip" } })) {
-  const basin = new S2({ accessToken: "none", endpoints: { account: url, basin: url }, ...options }).basin("sessions");
+  const basin = new S2({ accessToken: "none", endpoints: { account: url, basin: url }, ...patience, ...options }).basin("sessions");
   await basin.streams.create({ stream: name });
   const stream = basin.stream(name);
   await pipelineAndFollow(stream);

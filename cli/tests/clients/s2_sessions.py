@@ -3,6 +3,7 @@
 import asyncio
 import os
 from collections.abc import Awaitable
+from datetime import timedelta
 
 from s2_sdk import (
     S2,
@@ -21,6 +22,7 @@ from s2_sdk import (
     SeqNumMismatchError,
     StreamConfig,
     TailOffset,
+    Timeout,
     Timestamp,
     Timestamping,
     TimestampingMode,
@@ -103,8 +105,10 @@ async def configure_and_delete(basin: S2Basin, name: str) -> None:
 async def main() -> None:
     # Without both endpoints, the SDK would call S2's cloud.
     endpoints = Endpoints(account=URL, basin=URL)
+    # On a busy machine, the SDK would otherwise resend appends that were stored, and fail at their condition.
+    timeout = Timeout(request=timedelta(minutes=2), connection=timedelta(minutes=2))
     for compression in Compression:
-        async with S2("none", endpoints=endpoints, compression=compression) as s2:
+        async with S2("none", endpoints=endpoints, timeout=timeout, compression=compression) as s2:
             basin = s2.basin(f"python-{compression.value}")
             for test in (append_and_read, fence_and_trim, produce_and_follow):
                 await basin.create_stream(test.__name__)
