@@ -140,13 +140,8 @@ impl NodeStreams {
 
         let Some(status) = status_of_leader(&node).await? else { return Ok(false) };
         let status: Value = serde_json::from_str(&status).unwrap_or_default();
-        let mut further_logs = status["logs"].as_array().into_iter().flatten();
-        let log = match number {
-            1 => Some(&status),
-            _ => further_logs.find(|log| log["log"] == number),
-        };
         // Older leaders report no level.
-        Ok(log.and_then(|log| log["format_level"].as_u64()) >= Some(LEVEL_ENVELOPES))
+        Ok(status["format_level"].as_u64() >= Some(LEVEL_ENVELOPES))
     }
 
     /// Fetches the status of the leader, as JSON. `None` if this node leads, or knows no leader.
@@ -229,7 +224,7 @@ pub(super) fn search_log_of<'a>(stream: &'a str, process: &Process) -> LogSearch
     LogSearch::new(stream, first, Instant::now() + DEADLINE)
 }
 
-/// The status of the node that leads the log of `node`. `None` if `node` leads, or knows no leader.
+/// The status that the log of `node` has at its leader. `None` if `node` leads, or knows no leader.
 async fn status_of_leader(node: &Arc<LocalNode>) -> Result<Option<String>, ClientError> {
     let Route::Remote(client) = route(node, Need::Leadership) else { return Ok(None) };
     let Some(address) = node.status().leader_address else { return Ok(None) };
