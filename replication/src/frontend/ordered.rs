@@ -281,7 +281,10 @@ impl OrderedWriter {
             self.waiting.shrink_to_fit();
         }
 
-        let (streams, name, id, ack) = (self.streams.clone(), self.name.clone(), self.id, self.ack);
+        let streams = self.streams.clone();
+        let name = self.name.clone();
+        let id = self.id;
+        let ack = self.ack;
         Box::pin(async move {
             let append = join(StreamAppend::to(&name).identified(id), &group);
             let result = streams.append_with_receipt(&[append], ack).await.map(|receipt| {

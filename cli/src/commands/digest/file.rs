@@ -205,7 +205,8 @@ impl LineHasher {
             Version::Bodies => &[],
             Version::WholeRecords => record.envelope.encoded(),
         };
-        let (envelope_bytes, body_bytes) = (envelope.len() as u64, record.data.len() as u64);
+        let envelope_bytes = envelope.len() as u64;
+        let body_bytes = record.data.len() as u64;
         for field in [number, record.lsn.get(), record.time_ms, envelope_bytes, body_bytes] {
             self.context.update(&field.to_le_bytes());
         }

@@ -235,7 +235,8 @@ pub(super) fn append_ack(
     end: Option<Position>,
     tail: Position,
 ) -> Vec<u8> {
-    let (start, end) = (start.map(Into::into), end.map(Into::into));
+    let start = start.map(Into::into);
+    let end = end.map(Into::into);
     AppendAck { start, end, tail: Some(tail.into()) }.encode_to_vec()
 }
 

@@ -133,7 +133,8 @@ impl Session {
     async fn next_frames(&mut self) -> Option<Bytes> {
         let stored = loop {
             let Some(pieces) = &mut self.pieces else { break self.writer.next_receipts().await };
-            let (has_room, is_idle) = (self.writer.has_room(), self.writer.is_idle());
+            let has_room = self.writer.has_room();
+            let is_idle = self.writer.is_idle();
             // Frames that have arrived come before the writer, so that it can join them.
             tokio::select! {
                 biased;
