@@ -608,7 +608,7 @@ components:
       scheme: bearer
       description: |
         A token from `cairnlog token`, with the permissions `read`, `append` and `manage` for prefixes of stream names. A server without
-        `--token-file` needs no token, and accepts only clients on its own machine.
+        `--token-file` needs no token, and accepts only clients on its own machine or in a network of `--trust-network`.
 
   parameters:
     Stream:

@@ -338,6 +338,34 @@ fn trim_drops_what_is_before_an_lsn() {
     answer(&mut cairnlog("verify", &scratch.log()));
 }
 
+#[test]
+fn trusted_networks_come_from_flags_variables_and_files() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("serve.toml");
+    std::fs::write(&file, "trust_network = [\"10.0.0.0/8\", \"fd00::/8\"]").unwrap();
+    let config = || cairnlog("config", &scratch.log());
+    for command in [
+        config().args(["--trust-network", "10.0.0.0/8", "--trust-network", "fd00::/8"]),
+        config().env("CAIRNLOG_TRUST_NETWORK", "10.0.0.0/8,fd00::/8"),
+        config().arg("--config").arg(&file),
+    ] {
+        let shown = String::from_utf8(answer(command)).unwrap();
+        assert!(shown.contains("\ntrust_network = [\"10.0.0.0/8\", \"fd00::/8\"]"), "{shown}");
+    }
+
+    std::fs::write(&file, "trust_network = \"0.0.0.0/0\"").unwrap();
+    for command in [
+        config().args(["--trust-network", "0.0.0.0/0"]),
+        config().env("CAIRNLOG_TRUST_NETWORK", "10.0.0.0/8,::/0"),
+        config().arg("--config").arg(&file),
+    ] {
+        let output = command.output().unwrap();
+        assert_code(&output, 2);
+        let message = String::from_utf8(output.stderr).unwrap();
+        assert!(message.contains("contains every address"), "{message}");
+    }
+}
+
 /// CONFIG-1.
 #[test]
 fn config_is_what_serve_reads() {

@@ -9,6 +9,7 @@ use cairnlog_engine::disk::CONTROL_DIRECTORY;
 use cairnlog_replication::NodeId;
 use cairnlog_replication::backup::BackupUrl;
 use cairnlog_replication::events::Level;
+use cairnlog_replication::frontend::TrustedNetwork;
 use cairnlog_replication::internals::MEMBERS_MAX;
 use cairnlog_replication::lineage::others_of;
 use clap::{Arg, Args as ClapArgs, ValueEnum};
@@ -59,8 +60,9 @@ pub(crate) struct ServeArgs {
     /// --peer, or 127.0.0.1:7400]
     #[arg(long, value_name = "ADDR", value_parser = parse_address)]
     listen: Option<String>,
-    /// Address for the HTTP API, the web UI, health checks and metrics. Other machines can use the
-    /// API and the web UI only over HTTPS, which requires --tls-dir and --token-file.
+    /// Address for the HTTP API, the web UI, health checks and metrics. Outside of --trust-network,
+    /// other machines can use the API and the web UI only over HTTPS, which requires --tls-dir and
+    /// --token-file.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7480", value_parser = parse_address)]
     pub(crate) http: String,
     /// Directory with the TLS certificate of this node. `cairnlog cert dev` creates it as `node-N`.
@@ -69,9 +71,15 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) tls_dir: Option<PathBuf>,
     /// File with the access tokens for the HTTP API and the web UI, created by `cairnlog token`.
-    /// Changes take effect within 5 s. Without it, only programs on this machine have access.
+    /// Changes take effect within 5 s. Without it, only programs on this machine and in
+    /// --trust-network have access.
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
+    /// Treat HTTP clients in this network like programs on this machine, for example the containers
+    /// in 172.16.0.0/12. They need no TLS, and without --token-file no token. Repeat the flag for
+    /// several networks, or separate them by commas.
+    #[arg(long = "trust-network", value_name = "CIDR", value_delimiter = ',')]
+    pub(crate) trusted_networks: Vec<TrustedNetwork>,
     /// ID and addresses of a node. Repeat the flag for each node, including this one, or list
     /// several nodes, separated by spaces or commas.
     #[arg(long = "peer", value_name = "ID=ADDR[,ADDR]", value_parser = parse_peers)]

@@ -119,10 +119,36 @@ fn site_config(args: &ServeArgs) -> Result<SiteConfig, Failure> {
         None => AccessPolicy::local_only(),
     };
     Ok(SiteConfig {
-        access: Arc::new(access),
+        access: Arc::new(access.trusting(&args.trusted_networks)),
         resources: Resources::default(),
         tls_dir: args.tls_dir.clone(),
     })
+}
+
+/// Returns `None` without `--trust-network`.
+fn trusted_networks_warning(args: &ServeArgs, http_address: SocketAddr) -> Option<String> {
+    if args.trusted_networks.is_empty() {
+        return None;
+    }
+    if http_address.ip().to_canonical().is_loopback() {
+        return Some(format!(
+            "other machines in --trust-network cannot connect, because HTTP listens only on \
+             {http_address}: set --http 0.0.0.0:{}",
+            http_address.port()
+        ));
+    }
+
+    let networks: Vec<String> = args.trusted_networks.iter().map(ToString::to_string).collect();
+    let access = match args.token_file {
+        Some(_) => "send its token without TLS",
+        None => "read, change and delete all streams without a token",
+    };
+    Some(format!(
+        "every client in {} may {access} (--trust-network). A published port of a container, NAT \
+         or a proxy can make outside clients appear to come from there: publish the port only on \
+         127.0.0.1",
+        networks.join(", ")
+    ))
 }
 
 async fn serve(
@@ -139,6 +165,9 @@ async fn serve(
     // an address conflict immediately.
     let listener = bind_http(&args.http).await?;
     let http_address = listener.local_addr().context("--http")?;
+    if let Some(text) = trusted_networks_warning(args, http_address) {
+        event_log.announce(warning(text));
+    }
     // Filled once the server has started. Until then, HTTP reports that the log is opening.
     let server_slot = Arc::default();
     let recent_events = event_log.recent_events();

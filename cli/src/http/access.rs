@@ -1,9 +1,9 @@
 //! Authorizes an HTTP request: determines which streams its client may use.
 //!
 //! [`AccessPolicy`] implements the rules that apply to every protocol. A server without a token
-//! file trusts the programs on its own machine, and nobody else. This module adds what is specific
-//! to HTTP: it reads the bearer token, and it detects browsers and proxies, through which a remote
-//! party could appear to be local.
+//! file trusts the programs on its own machine and in its trusted networks, and nobody else. This
+//! module adds what is specific to HTTP: it reads the bearer token, and it detects browsers and
+//! proxies, through which a remote party could appear to be local.
 //!
 //! Invariants
 //!  ORIGIN-1. Without tokens, a web page of another site cannot use the streams of this machine.
@@ -36,7 +36,7 @@ pub(super) fn authorize(
 
     let permissions = policy.authorize(caller, None).map_err(to_http_error)?;
     check_origin(headers)?;
-    check_host(uri, headers)?;
+    check_host(policy, caller, uri, headers)?;
     check_not_forwarded(headers)?;
     Ok(permissions)
 }
@@ -85,7 +85,12 @@ fn check_origin(headers: &HeaderMap) -> Result<(), HttpError> {
 
 /// Rejects a request for a public host name. A site can make its own name resolve to this machine
 /// (DNS rebinding), and the browser then sends no foreign origin.
-fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), HttpError> {
+fn check_host(
+    policy: &AccessPolicy,
+    caller: Caller,
+    uri: &Uri,
+    headers: &HeaderMap,
+) -> Result<(), HttpError> {
     let host = match (uri.authority(), headers.get(HOST)) {
         (Some(authority), _) => authority.as_str(),
         // A host that is not ASCII text is replaced by "?", which is rejected below.
@@ -95,8 +100,19 @@ fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), HttpError> {
     // A name without a dot cannot belong to a public site, so it is allowed. The placeholder "?"
     // and IPv6 addresses, which begin with a bracket, contain no dot either, but are not names.
     let is_bare_name = !host.contains(['.', '?', '[']);
-    if is_local_host(host) || is_bare_name {
+    // The address in the URL differs from the server's own if a port is forwarded.
+    let is_trusted_address = host_name(host).parse().is_ok_and(|address: IpAddr| {
+        address.to_canonical() == caller.server_address() || policy.is_in_trusted_network(address)
+    });
+    if is_local_host(host) || is_bare_name || is_trusted_address {
         return Ok(());
+    }
+    if !caller.is_local() {
+        return Err(forbidden(format!(
+            "the request for `Host: {host}` was rejected, because a server without tokens accepts \
+             only its IP address or a host name without dots: use one of them in the URL, or \
+             {TOKEN_ADVICE}"
+        )));
     }
     Err(forbidden(format!(
         "the request for `Host: {host}` was rejected, because a server without tokens accepts only \
@@ -148,13 +164,18 @@ fn is_local_url(url: &HeaderValue) -> bool {
 
 /// Whether `host` is a loopback address or `localhost`. A trailing port or path is ignored.
 fn is_local_host(host: &str) -> bool {
-    let name = match host.strip_prefix('[') {
-        Some(ipv6) => ipv6.split(']').next().unwrap_or_default(),
-        None => host.split([':', '/']).next().unwrap_or_default(),
-    };
+    let name = host_name(host);
     name.parse().is_ok_and(|address: IpAddr| address.to_canonical().is_loopback())
         || name.eq_ignore_ascii_case("localhost")
         || name.to_ascii_lowercase().ends_with(".localhost")
+}
+
+/// Removes a trailing port or path, and the brackets around an IPv6 address.
+fn host_name(host: &str) -> &str {
+    match host.strip_prefix('[') {
+        Some(ipv6) => ipv6.split(']').next().unwrap_or_default(),
+        None => host.split([':', '/']).next().unwrap_or_default(),
+    }
 }
 
 #[cfg(test)]
@@ -221,6 +242,18 @@ mod tests {
             assert_eq!(permissions(local(), &headers).unwrap_err(), 403, "{name}");
         }
         permissions(local(), &[("x-request-id", "1"), ("traceparent", "00-1-2-01")]).unwrap();
+    }
+
+    #[test]
+    fn a_trusted_client_may_use_the_ipv6_address_of_the_server() {
+        let policy = AccessPolicy::local_only().trusting(&["fd00:1::/32".parse().unwrap()]);
+        let caller = Caller::plain("fd00:1::2".parse().unwrap(), "fd00:2::1".parse().unwrap());
+        let is_accepted = |url: &str| {
+            authorize(&policy, caller, &url.parse().unwrap(), &HeaderMap::new()).is_ok()
+        };
+        assert!(is_accepted("http://[fd00:2::1]:7480/v1/streams"));
+        assert!(is_accepted("http://[fd00:1::9]/v1/streams"));
+        assert!(!is_accepted("http://[fd00:2::9]:7480/v1/streams"));
     }
 
     #[test]

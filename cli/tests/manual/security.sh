@@ -4,6 +4,16 @@
 run access-tokens
 kill %1 && wait %1
 
+ip address add 172.17.0.2/32 dev lo
+run trusted-networks
+grep -q 'warning: .*every client in 172.16.0.0/12' server.log
+kill $! && wait $!
+
+cairnlog serve --dir dev-log --trust-network 172.16.0.0/12 2>server.log &
+eventually cairnlog ready
+grep -q 'warning: .*set --http 0.0.0.0:7480' server.log
+kill $! && wait $!
+
 # A node serves HTTPS with the certificate of another CA.
 mkdir own && cd own || exit
 run certificates

@@ -18,3 +18,4 @@ mod cases_storms;
 mod network;
 mod producer;
 mod streams;
+mod trusted;

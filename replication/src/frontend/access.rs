@@ -4,10 +4,12 @@
 //! and which additional checks it needs.
 //!
 //! Invariants
-//!  ACCESS-1. Without a token file, no client on another machine is accepted.
-//!      Test: `without_tokens_only_local_clients_are_accepted`.
-//!  ACCESS-2. A token from another machine is accepted over an encrypted connection only.
-//!      Test: `tokens_travel_encrypted_or_locally`.
+//!  ACCESS-1. Without a token file, only clients on this machine or in a trusted network are
+//!      accepted. Tests: `without_tokens_only_local_clients_are_accepted`, and
+//!      `a_trusted_network_needs_no_token` in cli/tests/netns.
+//!  ACCESS-2. A token from any other client is accepted over an encrypted connection only.
+//!      Tests: `tokens_travel_encrypted_or_locally`, and
+//!      `a_trusted_network_sends_tokens_without_tls` in cli/tests/netns.
 //!  ACCESS-3. No error contains a secret: `AccessError` carries no data.
 
 use std::net::IpAddr;
@@ -16,13 +18,15 @@ use std::time::Duration;
 
 use thiserror::Error;
 
+use super::network::TrustedNetwork;
 use super::permissions::Permissions;
 use super::tokens::{TokenFile, TokenFileError};
 
 /// How a client is connected.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    is_local: bool,
+    peer: IpAddr,
+    own: IpAddr,
     is_encrypted: bool,
 }
 
@@ -30,8 +34,7 @@ impl Caller {
     /// A client that has connected from `peer` to this machine's address `own`, without TLS.
     #[must_use]
     pub fn plain(peer: IpAddr, own: IpAddr) -> Caller {
-        let is_local = peer.to_canonical().is_loopback() && own.to_canonical().is_loopback();
-        Caller { is_local, is_encrypted: false }
+        Caller { peer: peer.to_canonical(), own: own.to_canonical(), is_encrypted: false }
     }
 
     /// A client that has connected from `peer` to this machine's address `own`, with TLS.
@@ -43,7 +46,13 @@ impl Caller {
     /// Whether both ends of the connection are loopback addresses.
     #[must_use]
     pub fn is_local(self) -> bool {
-        self.is_local
+        self.peer.is_loopback() && self.own.is_loopback()
+    }
+
+    /// The address of this machine to which the client has connected.
+    #[must_use]
+    pub fn server_address(self) -> IpAddr {
+        self.own
     }
 
     /// Whether the connection uses TLS.
@@ -57,8 +66,8 @@ impl Caller {
 ///
 /// | client | without a token file | with a token file |
 /// | --- | --- | --- |
-/// | on this machine | may do everything | needs a token |
-/// | on another machine | is refused | needs a token and TLS |
+/// | on this machine, or [trusted](Self::trusting) | may do everything | needs a token |
+/// | on any other machine | is refused | needs a token and TLS |
 ///
 /// ```
 /// use std::net::Ipv4Addr;
@@ -74,6 +83,7 @@ impl Caller {
 #[derive(Debug)]
 pub struct AccessPolicy {
     tokens: Option<TokenFile>,
+    trusted_networks: Vec<TrustedNetwork>,
 }
 
 impl AccessPolicy {
@@ -83,7 +93,7 @@ impl AccessPolicy {
     /// A policy without tokens: clients on this machine may do everything, and others nothing.
     #[must_use]
     pub fn local_only() -> AccessPolicy {
-        AccessPolicy { tokens: None }
+        AccessPolicy { tokens: None, trusted_networks: Vec::new() }
     }
 
     /// A policy under which every client needs a token from the file at `path`, which has the
@@ -92,7 +102,25 @@ impl AccessPolicy {
     /// # Errors
     /// The file cannot be read, or is not valid.
     pub fn with_token_file(path: &Path) -> Result<AccessPolicy, TokenFileError> {
-        Ok(AccessPolicy { tokens: Some(TokenFile::open(path)?) })
+        Ok(AccessPolicy { tokens: Some(TokenFile::open(path)?), ..AccessPolicy::local_only() })
+    }
+
+    /// Also treats the clients in `networks` like clients on this machine.
+    #[must_use]
+    pub fn trusting(mut self, networks: &[TrustedNetwork]) -> AccessPolicy {
+        self.trusted_networks.extend(networks);
+        self
+    }
+
+    /// Whether `address` is in one of the trusted networks.
+    #[must_use]
+    pub fn is_in_trusted_network(&self, address: IpAddr) -> bool {
+        self.trusted_networks.iter().any(|network| network.contains(address))
+    }
+
+    /// Whether the client needs no TLS, and without a token file no token.
+    fn trusts(&self, caller: Caller) -> bool {
+        caller.is_local() || self.is_in_trusted_network(caller.peer)
     }
 
     /// Whether the policy has a token file.
@@ -124,12 +152,12 @@ impl AccessPolicy {
         secret: Option<&str>,
     ) -> Result<Permissions, AccessError> {
         let Some(tokens) = &self.tokens else {
-            if !caller.is_local {
+            if !self.trusts(caller) {
                 return Err(AccessError::NotLocal);
             }
             return Ok(Permissions::all());
         };
-        if !caller.is_encrypted && !caller.is_local {
+        if !caller.is_encrypted && !self.trusts(caller) {
             return Err(AccessError::NotEncrypted);
         }
 
@@ -146,13 +174,14 @@ impl AccessPolicy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum AccessError {
-    /// The client is on another machine, and the server has no token file.
+    /// The client is on another machine outside the trusted networks, and the server has
+    /// no token file.
     #[error(
         "cannot access streams from another machine: the server has no token file (--token-file), \
-         so it accepts only local clients"
+         so it accepts only local clients and those in a trusted network (--trust-network)"
     )]
     NotLocal,
-    /// The client is on another machine, and has connected without TLS.
+    /// The client is on another machine outside the trusted networks, and has not used TLS.
     #[error(
         "cannot access streams from another machine over an unencrypted connection, which exposes \
          the access token: connect with TLS"

@@ -46,7 +46,7 @@
 //!
 //! | task | types |
 //! | --- | --- |
-//! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`Tokens`] |
+//! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`Tokens`], [`TrustedNetwork`] |
 //! | limit the memory of all connections | [`Resources`], [`MemoryBudget`] |
 //! | read within that limit, once for many live readers | [`ChunkReader`], [`Encoder`] |
 //! | store pipelined appends in order | [`OrderedWriter`], [`Piece`] |
@@ -115,6 +115,7 @@ mod live;
 mod log_handle;
 mod memory;
 mod monitor;
+mod network;
 mod node_streams;
 mod ordered;
 mod permissions;
@@ -146,6 +147,7 @@ pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
 pub use live::PollOutcome;
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
 pub use monitor::NodeMonitor;
+pub use network::{InvalidNetwork, TrustedNetwork};
 pub use node_streams::NodeStreams;
 pub use ordered::{OrderedWriter, Piece, PieceReceipt};
 pub use permissions::{Permission, PermissionDenied, Permissions};
