@@ -344,7 +344,7 @@ fn a_server_has_its_records_again() {
     assert_eq!(done["node_id"], 1, "{done}");
     text(undo(&done));
     assert_eq!(records_of(log), before);
-    // It leads meanwhile, and no record can be older than that.
+    // The node leads meanwhile, and so writes a batch that is newer than the records.
     let done = roll_back(log, &["--to-lsn", "50"]);
     serve().stop();
     text(undo(&done));

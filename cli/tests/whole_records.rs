@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::common::serving::{Node, text};
+use crate::common::serving::{Node, eventually, text};
 use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed};
+use crate::replicas::{Cluster, Loopback};
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{
     Command as StreamCommand, NewRecord, OptionsChange, StreamAppend, StreamLog, StreamSettings,
@@ -362,4 +363,36 @@ fn a_worker_gets_envelopes_and_a_dead_letter_keeps_them() {
     answer(work.args(["--failed", "dead", "--attempts", "1", "--", "false"]));
     assert_eq!(place.contents("dead"), orders());
     node.stop();
+}
+
+#[test]
+fn a_digest_at_a_witness_covers_envelopes() {
+    let cluster = Cluster::automatic(Loopback, &["--witness", "3"]);
+    let leader = cluster.leader();
+    let append = |key: &str| {
+        let mut append = cluster.client("append", &[leader]);
+        append.args(["--create", "--input-format", "json", "--stream", "pay"]);
+        feed(&mut append, json!({"key": key, "data": "50"}).to_string().as_bytes())
+    };
+    // The first key is refused until all nodes have connected to the leader.
+    eventually("an append with a key", || match append("Ada") {
+        output if output.status.success() => Ok(()),
+        output => Err(format!("{output:?}")),
+    });
+    assert_code(&append("Bob"), 0);
+    cluster.nodes[&3].wait_until_ready();
+
+    let files = Scratch::new();
+    let [at_witness, at_leader] = [3, leader].map(|node| {
+        let file = files.path().join(format!("digests-{node}"));
+        let mut digest = cluster.client("digest", &[node]);
+        answer(digest.args(["--stream", "pay", "--file"]).arg(&file));
+        assert!(fs::read_to_string(&file).unwrap().starts_with("cairnlog-digests 2 "), "{node}");
+        file
+    });
+    for (file, node) in [(at_witness, leader), (at_leader, 3)] {
+        let mut verify = cluster.client("verify", &[node]);
+        let printed = text(verify.arg("--against").arg(file).output().unwrap());
+        assert!(printed.contains("1 of 1 digests match\n"), "node {node}: {printed}");
+    }
 }

@@ -4,6 +4,7 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::replicas::{Cluster, Loopback};
 
 const BASE64: (&str, &str) = ("s2-format", "base64");
 const CLOSE: (&str, &str) = ("stream-closed", "true");
@@ -118,6 +119,62 @@ fn claims_and_prefix_reads_return_what_was_appended() {
     let events: Value = event_data(&node, "/v1/log/records?prefix=c").take(4).collect();
     assert_eq!(events, expected);
     node.stop();
+}
+
+/// Node 2 forwards appends and claims to the leader of each log, and reads its own copies.
+#[test]
+fn a_follower_appends_claims_and_reads_envelopes() {
+    let cluster = Cluster::automatic(Loopback, &[]);
+    cluster.leader();
+    cluster.add_log(2, "eu/");
+    cluster.lead(1, 1);
+    cluster.lead(2, 3);
+    let follower = &cluster.nodes[&2];
+    let headers = json!([["a", null], ["b", "v"]]);
+    let records = json!([
+        {"key": "ada", "headers": headers, "timestamp": 9, "body": "plum"},
+        {"key": "ada", "timestamp": 3, "tombstone": true},
+    ]);
+
+    for stream in ["cart", "eu/cart"] {
+        let parts = json!([{"stream": stream, "create": true, "records": records}]);
+        // The first key of a log is refused until all nodes have connected to its leader.
+        let acknowledged = eventually("an append with keys", || {
+            let answer = post(follower, "/v1/log/append", &parts);
+            if answer.0 == 200 { Ok(answer.json()) } else { Err(answer.text().to_owned()) }
+        });
+        assert_eq!(acknowledged[0]["start"], json!({"seq_num": 0, "timestamp": 9}));
+        assert_eq!(acknowledged[0]["end"], json!({"seq_num": 2, "timestamp": 9}));
+
+        fence(follower, &stream.replace('/', "%2F"), "ada");
+        let fenced = |token: &str| {
+            let part = json!({"stream": stream, "fencing_token": token, "records": [keyed("fig")]});
+            post(follower, "/v1/log/append", &json!([part]))
+        };
+        assert_eq!(fenced("bob").0, 412);
+        let arrival = succeeded(fenced("ada")).json()[0]["start"]["timestamp"].take();
+
+        // The command at offset 2 is not shown, and ends the first claim.
+        let mut expected = [
+            json!({"seq_num": 0, "timestamp": 9, "client_timestamp": 9, "key": "ada",
+                   "headers": headers, "body": "plum"}),
+            json!({"seq_num": 1, "timestamp": 9, "client_timestamp": 3, "key": "ada",
+                   "tombstone": true, "body": ""}),
+            json!({"seq_num": 3, "timestamp": arrival, "key": "k", "headers": [["h", "v"]],
+                   "body": "fig"}),
+        ];
+        for claimed in [&expected[..2], &expected[2..]] {
+            let work = claim(follower, stream);
+            assert_eq!(work["records"], json!(claimed));
+            succeeded(post(follower, "/v1/log/append", &json!([work["commit"]])));
+        }
+        for record in &mut expected {
+            record["stream"] = stream.into();
+        }
+        let path = format!("/v1/log/records?prefix={stream}");
+        assert_eq!(get(follower, &path).json()["records"], json!(expected));
+        assert_eq!(event_data(follower, &path).take(3).collect::<Vec<_>>(), expected);
+    }
 }
 
 #[test]

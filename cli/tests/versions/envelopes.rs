@@ -61,6 +61,25 @@ fn a_header_is_refused_until_the_last_old_node_is_upgraded() {
     assert!(complaint(&refused).contains("upgrade the program"), "{refused:?}");
 }
 
+/// Node 2 has not raised the level itself: it got the level with the batches of node 1.
+#[test]
+fn a_promoted_follower_refuses_an_old_node() {
+    let Some(released) = released() else { return };
+    let mut cluster = Cluster::new(Loopback, &[]);
+    eventually("an append with a header", || {
+        let output = append_with_header(cluster.client("append", &[1]));
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
+    cluster.wait_until_equal(1);
+    cluster.promote(2);
+
+    cluster.nodes.remove(&3).unwrap().stop();
+    std::fs::remove_dir_all(cluster.directory(3)).unwrap();
+    cluster.programs.insert(3, released);
+    cluster.start(3);
+    cluster.nodes[&2].wait_for_log(&["peer_too_old"]);
+}
+
 #[test]
 fn the_last_release_refuses_a_log_and_a_backup_with_envelopes() {
     let Some(released) = released() else { return };
