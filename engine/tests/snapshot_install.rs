@@ -28,7 +28,7 @@ fn take_checkpoint(node: &Node) -> Lsn {
 
 /// A leader in epoch 3 that has trimmed all but the newest segments and has a checkpoint after its
 /// first record. The follower has the records of epoch 1.
-fn trimmed_leader(random: &mut Random, follower: &Node) -> (Node, Lsn) {
+pub(crate) fn trimmed_leader(random: &mut Random, follower: &Node) -> (Node, Lsn) {
     let leader = Node::new(1, LOG);
     leader.lead(1);
     leader.append_some(random);

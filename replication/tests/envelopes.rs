@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Config;
 use cairnlog_engine::streams::StreamLog;
+use cairnlog_engine::{Config, Log};
 use cairnlog_replication::backup::{
     BackupError, BackupUrl, Copier, DirectorySource, RestoreOptions, Store, StoreError, Version,
     open_store, restore,
@@ -429,4 +429,29 @@ fn both_manifests_are_raised_before_the_first_envelope() {
     assert_eq!(formats(), [3, 3]);
     copy(Arc::clone(&store)).unwrap();
     assert_eq!(formats(), [3, 3]);
+}
+
+/// No batch in the backup has a record of a stream, so only the checkpoint needs the level.
+#[test]
+#[ignore = "fails until its fault is fixed"]
+fn a_restore_has_the_level_of_its_checkpoint() {
+    let folder = tempfile::tempdir().unwrap();
+    let [directory, restored] = ["log", "restored"].map(|name| folder.path().join(name));
+    let config = Config::with_segment_bytes(256 << 10);
+    let log = StreamLog::open(&directory, config.clone()).unwrap();
+    log.create("empty", StreamSettings::default()).unwrap();
+    let created_lsn = log.log().end_lsn();
+    while log.log().first_lsn() < created_lsn {
+        assert!(log.log().stats().segments < 20, "the first segment is not dropped");
+        log.log().append(&[7; 10_000]).unwrap();
+        log.checkpoint().unwrap();
+        log.log().trim(log.log().durable_lsn()).unwrap();
+    }
+    log.close().unwrap();
+
+    let store = store_in(folder.path());
+    let mut source = DirectorySource::open(&directory).unwrap();
+    Copier::new(Arc::clone(&store)).copy(&mut source, true, &mut |_| ()).unwrap();
+    restore(&*store, &restored, RestoreOptions::default(), &mut |_| ()).unwrap();
+    assert!(Log::open(&restored, config).unwrap().0.has_streams());
 }

@@ -1,17 +1,21 @@
 //! The format level rises only when a log first needs it, and then never falls.
 
+use std::io::{Read, Write};
+
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::internals::{Prerequisite, ReplicaStreams, StreamSubmission};
 use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::streams::{
-    Command, NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings,
-    TimestampMode,
+    Command, LogList, NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog,
+    StreamSettings, TimestampMode,
 };
 
+use super::logs::entry;
 use super::{append_whole, create, level_of, open, read_all};
 use crate::common::replicas::{LOG, Node};
 use crate::common::{Random, config, sim};
+use crate::snapshot_install::trimmed_leader;
 
 /// One append for each feature of level 5.
 fn appends_of_level_5() -> Vec<StreamAppend<'static>> {
@@ -148,4 +152,70 @@ fn a_leader_raises_the_level_on_demand_and_a_follower_with_the_first_batch() {
     let first = followed.read("a", 0).unwrap().next().unwrap().unwrap();
     assert_eq!(super::model::describe(&first.record), "key=k x");
     assert_eq!(followed.info("a").0.unwrap().fencing_token, "t");
+}
+
+/// The content of the checkpoint of a log with the stream `a`, after these appends.
+fn checkpoint_after(appends: &[StreamAppend<'_>]) -> Vec<u8> {
+    let log = open(&SimDisk::new(1));
+    create(&log, &["a"]);
+    for append in appends {
+        log.append_all(std::slice::from_ref(append)).unwrap();
+    }
+    log.checkpoint().unwrap();
+    let mut content = Vec::new();
+    log.log().newest_checkpoint().unwrap().unwrap().read_to_end(&mut content).unwrap();
+    content
+}
+
+/// Checkpoints, each with the level that it needs.
+fn checkpoints_of_all_levels() -> Vec<(Vec<u8>, u8)> {
+    let part = || StreamAppend::to("a");
+    let uncapped = |uncapped| part().configuring(OptionsChange::default().uncapped(uncapped));
+    let noted = part().configuring(OptionsChange::default().note("n", "text"));
+    let reserved = StreamAppend::to("__cairnlog/a").creating(StreamSettings::default()).reserved();
+    let list = LogList { version: 1, logs: vec![entry(2, "debug/", 2, 1)] };
+    vec![
+        (b"the state of another application".to_vec(), 1),
+        (checkpoint_after(&[]), 3),
+        (checkpoint_after(&[StreamAppend::set_logs(1, &list)]), 4),
+        (checkpoint_after(&[noted]), 5),
+        (checkpoint_after(&[part().command(Command::Fence("t"), None)]), 5),
+        (checkpoint_after(&[uncapped(true), uncapped(false)]), 5),
+        (checkpoint_after(&[reserved]), 5),
+    ]
+}
+
+/// Otherwise an older version would open the log before its next batch arrives.
+#[test]
+#[ignore = "fails until its fault is fixed"]
+fn a_snapshot_raises_the_level_before_it_is_installed() {
+    let prepared = Node::new(2, LOG);
+    let (leader, state_lsn) = trimmed_leader(&mut Random(1), &prepared);
+    prepared.promise_to(&leader);
+    let beginning = leader.replica.beginning().unwrap();
+    let kept_lsn = prepared.place().lsn;
+
+    for (content, level) in checkpoints_of_all_levels() {
+        for cut in 1.. {
+            let disk = prepared.disk.after(PowerCut::KeepingAll);
+            let follower = Node::open(2, disk.clone());
+            let mut transfer = follower.replica.take_transfer(state_lsn).unwrap();
+            transfer.write_all(&content).unwrap();
+            transfer.finish().unwrap();
+
+            disk.cut_at(disk.operations() + cut);
+            let installed = follower.replica.install_snapshot(&beginning, kept_lsn, state_lsn);
+            let level_in_memory = ReplicaStreams::format_level(&follower.replica);
+            drop(follower);
+            disk.restart(cut);
+            let follower = Node::open(2, disk);
+            if follower.replica.state_lsn() == state_lsn {
+                assert_eq!(ReplicaStreams::format_level(&follower.replica), level, "cut {cut}");
+            }
+            if installed.is_ok() {
+                assert_eq!((level_in_memory, level_of(&follower.disk)), (level, level));
+                break;
+            }
+        }
+    }
 }

@@ -5,7 +5,7 @@ use cairnlog_engine::streams::{LogEntry, LogList, StreamAppend, StreamError, Str
 
 use super::{create, open, read_all};
 
-fn entry(number: u32, folder: &str, first: u32, count: u32) -> LogEntry {
+pub(super) fn entry(number: u32, folder: &str, first: u32, count: u32) -> LogEntry {
     let log_id = u128::from(number);
     let folder = Some(folder.to_owned());
     LogEntry { number, log_id, folder, first, count, retain_seconds: None, retain_bytes: None }

@@ -1,14 +1,15 @@
 //! Stream time follows the timestamps of clients, and never goes back.
 
-use cairnlog_engine::Record;
 use cairnlog_engine::disk::Disk as _;
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::streams::{
     NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings, TimestampMode,
 };
+use cairnlog_engine::{Log, Lsn, Record};
 
 use super::{append_whole, configure, create, open, records_of};
-use crate::common::Random;
+use crate::common::{Random, config, sim};
 
 const NOW_MS: u64 = 1_800_000_000_000;
 
@@ -183,5 +184,36 @@ fn stream_time_never_goes_back() {
                 assert_eq!(found, Ok(expected), "seed {seed}, {}", info.name);
             }
         }
+    }
+}
+
+/// The append after the first truncation starts an epoch, whose batch outlives the second one.
+#[test]
+#[ignore = "fails until its fault is fixed"]
+fn an_undo_keeps_stream_time_after_a_later_epoch() {
+    let (disk, log) = start();
+    let after_creation = log.log().end_lsn();
+    log.append("a", &["plain"]).unwrap();
+    let after_plain = log.log().end_lsn();
+    disk.pass_ms(5000);
+    log.append("a", &["plain"]).unwrap();
+    disk.pass_ms(5000);
+    append_whole(&log, "a", [at(NOW_MS + 7000)]).unwrap();
+    let before = times(&log, "a");
+    log.close().unwrap();
+
+    for lsn in [after_plain, after_creation, Lsn::FIRST] {
+        disk.pass_ms(60_000);
+        let (plain, _) = Log::open_on(sim(&disk), config()).unwrap();
+        plain.truncate(lsn).unwrap();
+        let (_, epoch) = ForkReader::list_on(&disk).unwrap()[0];
+        plain.append(b"newer").unwrap();
+        plain.truncate(lsn).unwrap();
+
+        let forks = ForkReader::list_on(&disk).unwrap();
+        ForkReader::open_on(&disk, lsn, epoch).unwrap().append_to(&plain).unwrap();
+        plain.close().unwrap();
+        assert_eq!(ForkReader::list_on(&disk).unwrap(), forks);
+        assert_eq!(times(&open(&disk), "a"), before, "LSN {lsn}");
     }
 }

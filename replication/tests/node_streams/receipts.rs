@@ -5,10 +5,12 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use cairnlog_replication::frontend::{NodeStreams, ReadCursor, Receipt, StreamUse};
-use cairnlog_replication::{Ack, ClaimOptions, Lsn, Server, StreamAppend, StreamSettings};
+use cairnlog_replication::{
+    Ack, ClaimOptions, Lsn, NewRecord, OptionsChange, Role, Server, StreamAppend, StreamSettings,
+};
 
 use crate::common::clocked::clocked_tests;
-use crate::common::{electing, some_leader, start_all};
+use crate::common::{electing, some_leader, start_again, start_all, until};
 
 #[expect(dead_code, reason = "the test calls `run` instead of `main`")]
 #[path = "../../examples/frontend.rs"]
@@ -134,6 +136,83 @@ async fn a_retry_gets_the_time_of_the_first_attempt() {
     }
 }
 
+/// A stream time that no clock has reached.
+const FUTURE_MS: u64 = 1 << 50;
+
+/// Creates an uncapped stream, in which all further records get the stream time [`FUTURE_MS`].
+async fn create_in_the_future(streams: &NodeStreams, name: &str) -> Receipt {
+    let part = [StreamAppend::to(name)
+        .creating(StreamSettings::default())
+        .configuring(OptionsChange::default().uncapped(true))
+        .whole(NewRecord::new("plan").timestamp(FUTURE_MS))];
+    // The first option of a log is refused until all nodes have connected to the leader.
+    for _ in 0..200 {
+        match streams.append_with_receipt(&part, Ack::All).await {
+            Ok(receipt) => return receipt,
+            Err(error) => assert!(error.to_string().contains("not connected"), "{error}"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    panic!("the nodes did not connect");
+}
+
+/// The stream times of the first and the last record of an append with one part.
+fn stream_times(receipt: &Receipt) -> [Option<u64>; 2] {
+    [receipt.parts[0].first_stream_time_ms, receipt.parts[0].tail.stream_time_ms]
+}
+
+#[test]
+#[ignore = "fails until its fault is fixed"]
+fn retries_one() {
+    crate::common::clocked::run(a_retry_of_a_producer_gets_stream_times);
+}
+#[test]
+#[ignore = "fails until its fault is fixed"]
+fn retries_two() {
+    crate::common::clocked::run(a_retry_after_a_failover_gets_stream_times);
+}
+
+async fn a_retry_of_a_producer_gets_stream_times() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = start_all(&electing(folder.path(), 3)).await;
+    let leader = servers[some_leader(&servers).await].streams();
+    create_in_the_future(&leader, "plans").await;
+
+    let plain = [StreamAppend::to("plans").by_producer("desk", 1, 0).records(&["a", "b"])];
+    let first = leader.append_with_receipt(&plain, Ack::Quorum).await.unwrap();
+    assert_eq!(stream_times(&first), [Some(FUTURE_MS); 2]);
+    for server in &servers {
+        let retry = server.streams().append_with_receipt(&plain, Ack::Quorum).await.unwrap();
+        assert_eq!((retry.time_ms, &retry.parts), (first.time_ms, &first.parts));
+    }
+}
+
+/// The leader stores the records, and loses its quorum. The node then sends the append again over
+/// the network, as a follower does, and gets the response to a duplicate.
+async fn a_retry_after_a_failover_gets_stream_times() {
+    let folder = tempfile::tempdir().unwrap();
+    let configs = electing(folder.path(), 3);
+    let mut servers = start_all(&configs).await;
+    let created = create_in_the_future(&servers[0].streams(), "plans").await;
+    let index = some_leader(&servers).await;
+    let leader = servers.remove(index);
+    for follower in servers {
+        follower.shutdown().await.unwrap();
+    }
+
+    let streams = leader.streams();
+    let plain = [StreamAppend::to("plans").records(&["a", "b"])];
+    let (receipt, _follower) =
+        tokio::join!(streams.append_with_receipt(&plain, Ack::Quorum), async {
+            until("the leader steps down", || leader.status().role != Role::Leader).await;
+            start_again(&configs[(index + 1) % 3]).await
+        });
+    let receipt = receipt.unwrap();
+    assert!(receipt.epoch > created.epoch);
+    assert_eq!(stream_times(&receipt), [Some(FUTURE_MS); 2]);
+    assert_eq!(times(&streams, "plans").await[1..], [receipt.time_ms; 2]);
+}
+
 async fn a_cursor_continues_after_its_last_record() {
     let folder = tempfile::tempdir().unwrap();
     let servers = start_all(&electing(folder.path(), 1)).await;
@@ -245,7 +324,7 @@ async fn a_claim_on_the_leader_opens_no_connection() {
 
     // The counter does notice a connection.
     let _connection = crate::common::connect(folder.path(), server).await;
-    crate::common::until("the client is counted", || client_connections(server) == 1).await;
+    until("the client is counted", || client_connections(server) == 1).await;
 }
 
 async fn the_example_serves_its_protocol() {
