@@ -179,7 +179,7 @@ pub mod internals {
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
         DueOperation, FolderRecord, Prerequisite, ReplicaStreams, SavedStreams, StreamChange,
-        StreamSubmission, StreamTime, StreamUse, has_deletion, skip_streams,
+        StreamPage, StreamSubmission, StreamTime, StreamUse, has_deletion, skip_streams,
     };
 }
 

@@ -2,6 +2,9 @@
 
 use std::process::{Command, Output};
 
+use cairnlog_engine::Config;
+use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamLog, StreamSettings};
+
 use super::{lead, released};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{
@@ -108,4 +111,44 @@ fn the_last_release_refuses_a_log_and_a_backup_with_envelopes() {
     let mut read = cairnlog("read", &restored);
     let lines = text(read.args(["--stream", "orders", "--format", "json"]).output().unwrap());
     assert!(lines.contains(r#""headers":[["trace","7"]]"#), "{lines}");
+}
+
+#[test]
+fn streams_are_listed_across_versions() {
+    let Some(released) = released() else { return };
+    let scratch = Scratch::new();
+    let start = |serve: &mut Command| {
+        let node = Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));
+        node.wait_until_ready();
+        node
+    };
+    let list = |node: &Node| {
+        let mut list = bare("stream");
+        list.args(["list", "--server", &node.quic]);
+        list
+    };
+
+    assert_code(&append_plain(cairnlog("append", &scratch.log())), 0);
+    let old_node = start(&mut of_program(&released, &cairnlog("serve", &scratch.log())));
+    assert_eq!(answer(&mut list(&old_node)), b"orders 0..1 5\n");
+    old_node.stop();
+
+    // In JSON, the notes of these streams take 39 MB, which exceeds a frame.
+    let log = StreamLog::open(scratch.log(), Config::default()).unwrap();
+    let mut notes = OptionsChange::default();
+    for number in 0..8 {
+        notes = notes.note(number.to_string(), "\u{1}".repeat(4096));
+    }
+    for number in 0..200 {
+        let name = format!("notes/{number}");
+        let create = StreamAppend::to(&name).creating(StreamSettings::default());
+        log.append_all(&[create.configuring(notes.clone())]).unwrap();
+    }
+    log.close().unwrap();
+
+    let node = start(&mut cairnlog("serve", &scratch.log()));
+    let listed = text(list(&node).output().unwrap());
+    assert_eq!(listed.lines().count(), 201);
+    assert_eq!(text(of_program(&released, &list(&node)).output().unwrap()), listed);
+    node.stop();
 }

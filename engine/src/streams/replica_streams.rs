@@ -40,7 +40,7 @@ use super::reclaim::ReclaimState;
 use super::replay::{Finality, StoredTable, replay};
 use super::shared::{LiveTable, Streams};
 use super::summary::SummaryState;
-use super::table::{ConsumerInfo, Expiry, StreamInfo};
+use super::table::{ConsumerInfo, Expiry, StreamInfo, StreamPage};
 use super::timestamp_search::sequence_at_timestamp;
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, IoFailure};
@@ -309,6 +309,22 @@ impl ReplicaStreams {
     ) -> Result<(Vec<StreamInfo>, Lsn), StreamError> {
         let (streams, lsn) = self.streams.list(prefix, after, max);
         Ok((streams?, lsn))
+    }
+
+    /// Like [`ReplicaStreams::list`], but stops after about 2 MiB of descriptions. The last one may
+    /// add 1.1 MiB, so the JSON of a page is shorter than 20 MiB.
+    ///
+    /// # Errors
+    /// The index of streams cannot be read.
+    pub fn list_page(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<(StreamPage, Lsn), StreamError> {
+        const PAGE_BYTES: usize = 2 << 20;
+        let (page, lsn) = self.streams.list_page(prefix, after, max, PAGE_BYTES);
+        Ok((page?, lsn))
     }
 
     /// The consumers of the whole log. Also returns an LSN, as [`ReplicaStreams::info`] does.

@@ -22,7 +22,7 @@ use super::error::StreamError;
 use super::index::Index;
 use super::last_times::LastTimes;
 use super::replay::{Finality, StoredTable, replay};
-use super::table::{ConsumerInfo, Stream, StreamInfo, StreamTable};
+use super::table::{ConsumerInfo, Stream, StreamInfo, StreamPage, StreamTable};
 use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::error::IoFailure;
@@ -190,10 +190,32 @@ impl Streams {
         after: Option<&str>,
         max: usize,
     ) -> (Result<Vec<StreamInfo>, StreamError>, Lsn) {
-        let (streams, lsn) = self.with_table_and_lsn(|table| {
-            table.list(prefix, after, max).cloned().collect::<Vec<_>>()
+        let (page, lsn) = self.list_page(prefix, after, max, usize::MAX);
+        (page.map(|page| page.streams), lsn)
+    }
+
+    /// Like [`Streams::list`], but stops at the stream that reaches `bytes_max`.
+    pub(super) fn list_page(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+        bytes_max: usize,
+    ) -> (Result<StreamPage, StreamError>, Lsn) {
+        let mut copies = Vec::new();
+        let (is_partial, lsn) = self.with_table_and_lsn(|table| {
+            let mut bytes = 0;
+            for stream in table.list(prefix, after, max) {
+                if bytes >= bytes_max {
+                    return true;
+                }
+                bytes += stream.listing_bytes();
+                copies.push(stream.clone());
+            }
+            false
         });
-        (streams.iter().map(|stream| self.describe(stream)).collect(), lsn)
+        let streams: Result<_, _> = copies.iter().map(|stream| self.describe(stream)).collect();
+        (streams.map(|streams| StreamPage { streams, is_partial }), lsn)
     }
 
     /// Describes the consumers of the whole log. Also returns the table's end LSN.

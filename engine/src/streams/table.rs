@@ -49,7 +49,7 @@ pub(super) use self::branches::Extent;
 pub(super) use self::consumers::Positions;
 use self::consumers::{CONSUMERS_MAX, NameCache};
 use self::encoding::SaveProgress;
-pub use self::info::{BranchInfo, ConsumerInfo, StreamInfo};
+pub use self::info::{BranchInfo, ConsumerInfo, StreamInfo, StreamPage};
 use self::metadata::Metadata;
 use self::producers::Producers;
 pub(super) use self::producers::{Request, RequestStatus, StoredRequest};

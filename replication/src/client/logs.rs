@@ -187,12 +187,18 @@ impl Client {
             // A client embedded in a node serves a single log.
             None => self.clone(),
         };
-        let request = StreamRequest::List {
-            prefix: prefix.to_owned(),
-            after: after.map(str::to_owned),
-            max: max.min(LISTED_MAX),
-        };
-        let mut streams: Vec<StreamInfo> = client.request_about_streams(&request).await?;
+        let max = max.min(LISTED_MAX);
+        let mut streams = Vec::new();
+        let mut after = after.map(str::to_owned);
+        loop {
+            let missing = max.saturating_sub(streams.len());
+            let page = client.list_page(prefix.to_owned(), after, missing).await?;
+            after = page.continue_after().map(str::to_owned);
+            streams.extend(page.streams);
+            if after.is_none() {
+                break;
+            }
+        }
         for info in &mut streams {
             info.log = log;
         }

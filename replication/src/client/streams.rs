@@ -10,6 +10,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use cairnlog_engine::internals::StreamPage;
 use cairnlog_engine::streams::{
     ConsumerInfo, StreamAppend, StreamInfo, StreamPlace, StreamSettings, StreamUse,
 };
@@ -28,6 +29,7 @@ use super::retry::Idempotence;
 pub use super::stream_reader::{StreamReadOptions, StreamReader, StreamRecord};
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{FRAME_BYTES_MAX, LENGTH_BYTES};
+use crate::wire::listing::{LIST_PAGES_VERSION, ListRequest};
 use crate::wire::prefix::{Located, PrefixRequest, Scan, Scanned};
 use crate::wire::request::{RECORDS_MAX, Request, Response, Sequence};
 use crate::wire::request_codec::encode_request;
@@ -324,7 +326,8 @@ impl Client {
     }
 
     /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
-    /// ones, pass the last name as `after`. The server sends at most 10,000.
+    /// ones, pass the last name as `after`. A call returns at most 10,000. A list of more than
+    /// 2 MiB takes several requests, so it is not a snapshot of one moment.
     ///
     /// # Errors
     /// No leader was found before the deadline.
@@ -354,6 +357,30 @@ impl Client {
         streams.dedup_by(|next, first| next.name == first.name);
         streams.truncate(max);
         Ok(streams)
+    }
+
+    /// Requests the beginning of a list from the leader of this client's log.
+    pub(crate) async fn list_page(
+        &self,
+        prefix: String,
+        after: Option<String>,
+        max: usize,
+    ) -> Result<StreamPage, ClientError> {
+        if self.cluster.version_of_leader().is_none_or(|version| version >= LIST_PAGES_VERSION) {
+            let page = ListRequest::ListPage { prefix: prefix.clone(), after: after.clone(), max };
+            let request = json_request(&page);
+            let response =
+                self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json);
+            match response.await {
+                // A redirect may lead to an older server. If the request was refused for another
+                // reason, the fallback request fails in the same way.
+                Err(ClientError::Final(_)) => {}
+                result => return result,
+            }
+        }
+        let streams =
+            self.request_about_streams(&StreamRequest::List { prefix, after, max }).await?;
+        Ok(StreamPage { streams, is_partial: false })
     }
 
     /// The consumers that read the log as a whole. A stream's consumers are in

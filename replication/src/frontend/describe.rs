@@ -15,9 +15,11 @@
 //!      with the same name. Test: `a_description_stays_with_its_stream` in
 //!      tests/node_streams/responses.rs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::StreamPage;
 use cairnlog_engine::streams::{StreamError, StreamInfo, StreamUse};
 
 use super::log_handle::{LogHandle, request_permit};
@@ -30,7 +32,6 @@ use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
 use crate::node::error::RequestError;
 use crate::node::{LocalNode, Log};
-use crate::wire::streams::StreamRequest;
 
 impl NodeStreams {
     /// Describes a stream, with all records that were acknowledged before the call. `kind` reports
@@ -73,7 +74,8 @@ impl NodeStreams {
 
     /// Describes up to `max` streams whose names begin with `prefix`, ordered by name. To get the
     /// next page, pass the last name as `after`. The list includes everything that was acknowledged
-    /// before the call, and nothing that is not committed.
+    /// before the call, and nothing that is not committed. A list of more than 2 MiB is read in
+    /// several steps, so it is not a snapshot of one moment.
     ///
     /// # Errors
     /// A log that may have such a stream is closed, or has no leader before the deadline.
@@ -83,53 +85,74 @@ impl NodeStreams {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<StreamInfo>, ClientError> {
-        let horizon = self.horizon(prefix).await?;
-        let numbers = log_numbers_for_prefix(horizon.logs(), prefix);
-        let has_several_logs = numbers.len() > 1;
-
-        let mut streams = Vec::new();
-        for number in numbers {
-            let log = self.log(number)?;
-            let listed = with_time_limit(log.list(horizon.lsn_of(number), prefix, after, max));
-            for mut info in listed.await? {
-                // For log 1, the field keeps the value with which the stream was listed.
-                if number > 1 {
-                    info.log = number;
-                }
-                streams.push(info);
-            }
-        }
-
-        if has_several_logs {
-            // If two logs have a stream with the same name, keep the stream of the newer log: it
-            // sorts first, and `dedup_by` keeps the first entry.
-            streams.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
-            streams.dedup_by(|next, first| next.name == first.name);
-            streams.truncate(max);
-        }
-        Ok(streams)
+        self.list_summaries(prefix, after, max, |info| info).await
     }
 
-    /// Like [`list`](Self::list), but omits the streams that `permissions` do not allow to read.
+    /// Like [`list`](Self::list), but omits the streams that `permissions` do not allow to read,
+    /// and returns what `summarize` makes of each description. With its notes and consumers, a
+    /// description can exceed 1 MiB, so `summarize` should keep only what the caller needs.
     ///
     /// # Errors
     /// A log that may have such a stream is closed, or has no leader before the deadline.
-    pub async fn list_readable(
+    pub async fn list_readable<T>(
         &self,
         permissions: &Permissions,
         prefix: &str,
         after: Option<&str>,
         max: usize,
-    ) -> Result<Vec<StreamInfo>, ClientError> {
-        let mut streams = Vec::new();
+        summarize: impl Fn(StreamInfo) -> T,
+    ) -> Result<Vec<T>, ClientError> {
+        let mut summaries = Vec::new();
         for readable_prefix in permissions.readable_prefixes() {
             let Some(prefix) = intersect_prefixes(prefix, &readable_prefix) else { continue };
-            streams.extend(self.list(prefix, after, max - streams.len()).await?);
-            if streams.len() >= max {
+            let missing = max - summaries.len();
+            summaries.extend(self.list_summaries(prefix, after, missing, &summarize).await?);
+            if summaries.len() >= max {
                 break;
             }
         }
-        Ok(streams)
+        Ok(summaries)
+    }
+
+    /// Merges the lists of all logs. Memory holds `max` summaries, and one page of descriptions.
+    async fn list_summaries<T>(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+        summarize: impl Fn(StreamInfo) -> T,
+    ) -> Result<Vec<T>, ClientError> {
+        let horizon = self.horizon(prefix).await?;
+        let mut numbers = log_numbers_for_prefix(horizon.logs(), prefix);
+        // If two logs have a stream with the same name, the newer log's replaces the other.
+        numbers.sort_unstable();
+
+        let mut summaries = BTreeMap::new();
+        for number in numbers {
+            let log = self.log(number)?;
+            let mut after = after.map(str::to_owned);
+            let mut missing = max;
+            loop {
+                let page = log.list_page(horizon.lsn_of(number), prefix, after, missing);
+                let page = with_time_limit(page).await?;
+                after = page.continue_after().map(str::to_owned);
+                missing = missing.saturating_sub(page.streams.len());
+                for mut info in page.streams {
+                    // For log 1, the field keeps the value with which the stream was listed.
+                    if number > 1 {
+                        info.log = number;
+                    }
+                    summaries.insert(info.name.clone(), summarize(info));
+                    if summaries.len() > max {
+                        summaries.pop_last();
+                    }
+                }
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(summaries.into_values().collect())
     }
 }
 
@@ -192,27 +215,26 @@ impl LogHandle {
         }
     }
 
-    /// Lists the streams of this log, with all records before `horizon`.
-    pub(super) async fn list(
+    /// Begins to list the streams of this log, with all records before `horizon`.
+    pub(super) async fn list_page(
         &self,
         horizon: Lsn,
         prefix: &str,
-        after: Option<&str>,
+        after: Option<String>,
         max: usize,
-    ) -> Result<Vec<StreamInfo>, ClientError> {
+    ) -> Result<StreamPage, ClientError> {
         let node = self.node()?;
         let prefix = prefix.to_owned();
-        let after = after.map(str::to_owned);
 
         if let Some(copy) = local_log(&node, Need::RecordsBefore(horizon)) {
             let prefix = prefix.clone();
             let after = after.clone();
             let listed = copy.committed_view(move |streams| {
-                let (listed, _) = streams.list(&prefix, after.as_deref(), max)?;
-                Ok(listed)
+                let (page, _) = streams.list_page(&prefix, after.as_deref(), max)?;
+                Ok(page)
             });
-            if let Some(streams) = listed.await? {
-                return Ok(streams);
+            if let Some(page) = listed.await? {
+                return Ok(page);
             }
         }
 
@@ -222,12 +244,12 @@ impl LogHandle {
                 Route::Local(log) => log,
                 Route::Remote(client) => break client,
             };
-            let attempt = log.list_streams(prefix.clone(), after.clone(), max).await;
+            let attempt = log.list_page(prefix.clone(), after.clone(), max).await;
             if let Some(result) = retry.finish_or_back_off(log, attempt).await {
                 return result;
             }
         };
-        client.request_about_streams(&StreamRequest::List { prefix, after, max }).await
+        client.list_page(prefix, after, max).await
     }
 }
 

@@ -155,8 +155,8 @@ impl LogHandle {
         // Without a current copy, each entry takes one request, which leaders of all versions
         // support.
         loop {
-            let mut listed = self.list(horizon, &walk.prefix, walk.after.as_deref(), 1).await?;
-            if !walk.advance(listed.pop()) {
+            let mut page = self.list_page(horizon, &walk.prefix, walk.after.clone(), 1).await?;
+            if !walk.advance(page.streams.pop()) {
                 return Ok(walk.entries);
             }
         }

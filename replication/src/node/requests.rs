@@ -39,7 +39,7 @@ impl Log {
                 json(&self.describe_stream(&stream, kind).await?)
             }
             StreamRequest::List { prefix, after, max } => {
-                json(&self.list_streams(prefix, after, max).await?)
+                self.list_in_one_response(prefix, after, max).await?
             }
             StreamRequest::CommitLsn { uses } => json(&self.confirmed_commit(&uses).await?),
             StreamRequest::LogConsumers => {

@@ -27,6 +27,7 @@ use crate::transport::{
 };
 use crate::wire::claims::ClaimRequest;
 use crate::wire::envelopes::{RecordForm, TimestampRequest};
+use crate::wire::listing::ListRequest;
 use crate::wire::prefix::PrefixRequest;
 use crate::wire::request::{Failure, Outcome, Reason, Request, Response};
 use crate::wire::request_codec::{decode_request, encode_response};
@@ -271,7 +272,7 @@ fn status(process: &Process) -> Response {
     Response::Json(process.status().to_json().to_string())
 }
 
-/// Serves a [`Request::Streams`], whose JSON is one of four types. Returns the last response,
+/// Serves a [`Request::Streams`], whose JSON is one of five types. Returns the last response,
 /// which the caller sends.
 async fn serve_json_request(
     process: &Arc<Process>,
@@ -303,6 +304,11 @@ async fn serve_json_request(
     if let Ok(request) = serde_json::from_str::<TimestampRequest>(request) {
         let result = until_disconnect(sender, log.respond_about_timestamps(request)).await?;
         return Ok(result.unwrap_or_else(Response::from));
+    }
+
+    if let Ok(ListRequest::ListPage { prefix, after, max }) = serde_json::from_str(request) {
+        let page = until_disconnect(sender, log.list_page(prefix, after, max)).await?;
+        return Ok(page.map_or_else(Response::Failed, |page| Response::Json(json(&page))));
     }
 
     let text = format!("this version does not know the request: {error}");

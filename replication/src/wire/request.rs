@@ -51,7 +51,7 @@ pub const APPENDS_IN_FLIGHT_MAX: usize = 1024;
 pub const TEXT_BYTES_MAX: usize = 4096;
 /// The longest JSON string: a frame, less 4 bytes each for the message kind and the string's
 /// length.
-pub(super) const JSON_BYTES_MAX: usize = FRAME_BYTES_MAX - 8;
+pub(crate) const JSON_BYTES_MAX: usize = FRAME_BYTES_MAX - 8;
 
 layout! {
     /// How durable a record must be before its append is acknowledged. Each level includes the

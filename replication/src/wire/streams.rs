@@ -89,7 +89,8 @@ pub enum StreamRequest {
     },
     /// Send a [`Committed`] at once, and another one whenever the leader has committed more.
     WatchCommits,
-    /// List streams by name: `StreamInfo`s.
+    /// List streams by name: `StreamInfo`s without their options. A list that exceeds a frame is
+    /// refused.
     List {
         /// List only streams whose names start with this prefix.
         #[serde(default)]

@@ -57,6 +57,24 @@ pub struct StreamInfo {
     pub log: u32,
 }
 
+/// The beginning of a list of streams, whose size in memory is limited.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StreamPage {
+    /// The streams, sorted by name. There is at least one if the page is partial.
+    pub streams: Vec<StreamInfo>,
+    /// Whether the size limit has left out streams that were requested.
+    pub is_partial: bool,
+}
+
+impl StreamPage {
+    /// The name after which the next page begins. `None` if this page completes the list.
+    #[must_use]
+    pub fn continue_after(&self) -> Option<&str> {
+        let last = self.streams.last()?;
+        self.is_partial.then_some(last.name.as_str())
+    }
+}
+
 /// Where a stream branches off another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -105,6 +123,24 @@ impl StreamInfo {
     fn position_of(&self, name: &str) -> Option<u64> {
         let consumer = self.consumers.iter().find(|consumer| consumer.name == name)?;
         Some(consumer.next)
+    }
+}
+
+impl Stream {
+    /// The approximate memory for listing this stream: for a copy of it, or for its description.
+    /// The JSON of the description is at most 6 times as long, which is the length of an escape.
+    pub(in crate::streams) fn listing_bytes(&self) -> usize {
+        const STREAM_BYTES: usize = 128;
+        /// For each note, consumer and producer, in addition to its text.
+        const ENTRY_BYTES: usize = 32;
+
+        let content_type = self.settings().and_then(|settings| settings.content_type.as_ref());
+        let notes = self.options().notes.iter().map(|(name, text)| name.len() + text.len());
+        let consumers = self.consumers.iter().map(|consumer| consumer.name.len());
+        let producers = self.extras.iter().flat_map(|extras| extras.producers.names());
+        let entries = notes.chain(consumers).chain(producers.map(str::len));
+        let entry_bytes: usize = entries.map(|text_bytes| ENTRY_BYTES + text_bytes).sum();
+        STREAM_BYTES + self.name.len() + content_type.map_or(0, String::len) + entry_bytes
     }
 }
 

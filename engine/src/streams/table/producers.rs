@@ -61,6 +61,10 @@ impl Producers {
         self.0.is_empty()
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
     /// Decides whether a request is new or a duplicate.
     ///
     /// # Errors

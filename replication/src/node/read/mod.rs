@@ -5,10 +5,12 @@
 //! | `cursor` | reads the records of the log or of one stream |
 //! | `visibility` | decides which records a reader may see, and how long it may wait here |
 //! | `view` | describes streams, from committed records only |
+//! | `listing` | lists streams in responses of limited size |
 //! | `prefix` | searches the log for the records of all streams of a prefix |
 //! | `watch` | wakes the readers of a stream |
 
 pub(crate) mod cursor;
+mod listing;
 mod prefix;
 mod view;
 pub(crate) mod visibility;

@@ -24,7 +24,7 @@ use crate::admission::AckTarget;
 use crate::node::error::RequestError;
 use crate::node::{Log, failure};
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
-use crate::wire::streams::{Committed, LISTED_MAX};
+use crate::wire::streams::Committed;
 
 /// A new leader commits a record of its own within this time.
 const FIRST_COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,26 +46,6 @@ impl Log {
             None => StreamError::Unknown(stream.to_owned()),
         };
         Err(self.request_error(self.refusal_or_redirect(error).await?))
-    }
-
-    /// On the leader: describes up to `max` streams whose names begin with `prefix`, and come after
-    /// `after`. At most [`LISTED_MAX`].
-    pub(crate) async fn list_streams(
-        self: &Arc<Self>,
-        prefix: String,
-        after: Option<String>,
-        max: usize,
-    ) -> Result<Vec<StreamInfo>, Failure> {
-        let listed = self.leader_view(move |streams| {
-            match streams.list(&prefix, after.as_deref(), max.min(LISTED_MAX)) {
-                Ok((listed, lsn)) => (Ok(listed), lsn),
-                Err(error) => (Err(error), Lsn::NONE),
-            }
-        });
-        match listed.await? {
-            Some(result) => result.map_err(|error| self.stream_failure(&error)),
-            None => Ok(Vec::new()),
-        }
     }
 
     /// On the leader: records uses of streams. Returns whether doing so appended records to the

@@ -44,11 +44,19 @@ struct PrefixUsage {
 impl PrefixUsage {
     fn of(streams: &ReplicaStreams, prefix: &str) -> Result<PrefixUsage, StreamError> {
         let mut usage = PrefixUsage::default();
-        for stream in streams.list(prefix, None, STREAMS_COUNTED_MAX)?.0 {
-            let consumers = stream.consumers.into_iter().map(|consumer| consumer.name).collect();
-            usage.add(PrefixUsage { streams: 1, consumers });
+        let mut after = None;
+        loop {
+            let missing = STREAMS_COUNTED_MAX - usage.streams;
+            let (page, _) = streams.list_page(prefix, after.as_deref(), missing)?;
+            after = page.continue_after().map(str::to_owned);
+            for stream in page.streams {
+                let names = stream.consumers.into_iter().map(|consumer| consumer.name);
+                usage.add(PrefixUsage { streams: 1, consumers: names.collect() });
+            }
+            if after.is_none() {
+                return Ok(usage);
+            }
         }
-        Ok(usage)
     }
 
     fn add(&mut self, other: PrefixUsage) {

@@ -111,13 +111,13 @@ pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Rep
 
     // Fetch one stream more than the limit, to find out whether there are more.
     let after = start_after.as_deref();
+    let Context { streams, permissions, .. } = context;
     let mut streams =
-        context.streams.list_readable(context.permissions, &prefix, after, limit + 1).await?;
+        streams.list_readable(permissions, &prefix, after, limit + 1, Description::of).await?;
     let has_more = streams.len() > limit;
     streams.truncate(limit);
 
-    let listed: Value =
-        streams.into_iter().map(|info| Description::of(info).to_json(basin)).collect();
+    let listed: Value = streams.iter().map(|stream| stream.to_json(basin)).collect();
     let json = json!({"streams": listed, "has_more": has_more});
     Ok(response::json(StatusCode::OK, json.to_string()))
 }

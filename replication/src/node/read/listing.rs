@@ -1,0 +1,81 @@
+//! Lists of streams on the leader, for clients and other nodes.
+//!
+//! Invariants
+//!  LISTING-1. A list is complete or refused, never silently shortened, and no response exceeds a
+//!      frame. Tests: `large_notes_do_not_shorten_a_list` and
+//!      `a_list_beyond_one_frame_needs_pages` in tests/listing.rs.
+//!
+//! Bounds: memory holds one page of streams, and one response.
+
+use std::sync::Arc;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::StreamPage;
+use cairnlog_engine::streams::StreamOptions;
+
+use crate::node::requests::json;
+use crate::node::{Log, failure};
+use crate::wire::request::{Failure, JSON_BYTES_MAX, Outcome, Reason};
+use crate::wire::streams::LISTED_MAX;
+
+impl Log {
+    /// Describes up to `max` streams whose names begin with `prefix`, and come after `after`. At
+    /// most [`LISTED_MAX`].
+    pub(crate) async fn list_page(
+        self: &Arc<Self>,
+        prefix: String,
+        after: Option<String>,
+        max: usize,
+    ) -> Result<StreamPage, Failure> {
+        let listed = self.leader_view(move |streams| {
+            match streams.list_page(&prefix, after.as_deref(), max.min(LISTED_MAX)) {
+                Ok((page, lsn)) => (Ok(page), lsn),
+                Err(error) => (Err(error), Lsn::NONE),
+            }
+        });
+        match listed.await? {
+            Some(result) => result.map_err(|error| self.stream_failure(&error)),
+            None => Ok(StreamPage::default()),
+        }
+    }
+
+    /// Returns the JSON array for a client that does not support pages. Such a client may take a
+    /// short list for the end, so all pages go into one response. It does not support options
+    /// either, so they are left out with their notes.
+    pub(crate) async fn list_in_one_response(
+        self: &Arc<Self>,
+        prefix: String,
+        mut after: Option<String>,
+        max: usize,
+    ) -> Result<String, Failure> {
+        let max = max.min(LISTED_MAX);
+        let mut text = String::from("[");
+        let mut count = 0;
+        loop {
+            let page = self.list_page(prefix.clone(), after, max - count).await?;
+            after = page.continue_after().map(str::to_owned);
+            for mut info in page.streams {
+                info.options = StreamOptions::default();
+                let separator = if count == 0 { "" } else { "," };
+                let entry = json(&info);
+                if text.len() + separator.len() + entry.len() + "]".len() > JSON_BYTES_MAX {
+                    return Err(too_long(count));
+                }
+                text.extend([separator, &entry]);
+                count += 1;
+            }
+            if after.is_none() {
+                text.push(']');
+                return Ok(text);
+            }
+        }
+    }
+}
+
+fn too_long(fitting_streams: usize) -> Failure {
+    let text = format!(
+        "the list of streams exceeds the limit of {JSON_BYTES_MAX} bytes for a response: request \
+         at most {fitting_streams} streams, use a longer prefix, or upgrade the client"
+    );
+    failure(Outcome::Final, Reason::Invalid, text)
+}
