@@ -396,3 +396,46 @@ fn a_digest_at_a_witness_covers_envelopes() {
         assert!(printed.contains("1 of 1 digests match\n"), "node {node}: {printed}");
     }
 }
+
+#[test]
+fn commands_leave_out_reserved_streams() {
+    const RESERVED: &str = "__cairnlog/basins/shop";
+    let scratch = Scratch::new();
+    let directory = scratch.log();
+    let state = creating(RESERVED).reserved().configuring(OptionsChange::default().note("a", "b"));
+    append_embedded(&directory, &[creating("_/orders").record("plum"), state]);
+    let digests = scratch.path().join("digests.txt");
+    let check = |place: Place<'_>| {
+        for list in ["stream list", "stream list --prefix _"] {
+            assert_eq!(place.print(list), "_/orders 0..1 4\n");
+        }
+        assert_eq!(place.print("stream list --prefix __cairnlog"), "");
+        assert_eq!(place.print("stream list --prefix __cairnlog/"), format!("{RESERVED} 0..0 0\n"));
+        let digest = text(place.command("digest").arg("--file").arg(&digests).output().unwrap());
+        let verdict =
+            text(place.command("verify").arg("--against").arg(&digests).output().unwrap());
+        assert!(!digest.contains(RESERVED) && !verdict.contains(RESERVED), "{digest}{verdict}");
+    };
+    check(Place::directory(&directory));
+
+    let node = serve(&directory, &[]);
+    let place = Place::server(&node);
+    check(place);
+    let streams = eventually("a count of the streams", || {
+        let status: Value = serde_json::from_str(&node.status()).unwrap();
+        status["streams"]["streams"].as_u64().filter(|count| *count > 0).ok_or(status.to_string())
+    });
+    assert_eq!(streams, 1);
+
+    let plan = &place.objects("log add --prefix _/")[0]["effects"];
+    assert_eq!(plan["stay"], "1 existing streams under _/ stay in their current log");
+    place.print("log add --prefix _/ --confirm 2");
+    for prefix in ["__cairnlog/", "__cairnlog/basins/"] {
+        for confirm in ["", " --confirm 2", " --confirm 3"] {
+            let words = format!("log add --prefix {prefix}{confirm}");
+            let output = place.command(&words).output().unwrap();
+            assert!(complaint(&output).contains("is reserved"), "{words}: {output:?}");
+        }
+    }
+    node.stop();
+}

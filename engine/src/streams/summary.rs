@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use super::replica_streams::ReplicaStreams;
-use super::table::{Positions, Stream};
+use super::table::{Positions, RESERVED_PREFIX, Stream};
 use crate::segment_lengths::SegmentLengths;
 use crate::{Config, Lsn};
 
@@ -48,7 +48,7 @@ struct ConsumerKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StreamsSummary {
-    /// Number of streams.
+    /// Number of streams, without those below [`RESERVED_PREFIX`].
     pub streams: u64,
     /// The approximate size of their records in bytes.
     pub bytes: u64,
@@ -222,7 +222,6 @@ impl ReplicaStreams {
         let first_lsn = self.log.first_lsn();
         let mut summary = StreamsSummary::default();
         self.streams.with_table(|table| {
-            summary.streams = table.len() as u64;
             let retained = first_lsn.get()..table.end_lsn().get();
             summary.add_consumers(None, table.log_positions(), &retained);
         });
@@ -255,7 +254,7 @@ impl ReplicaStreams {
         state.summary = summary;
     }
 
-    /// Adds the bytes and consumers of all streams to a summary, and names the oldest stream.
+    /// Adds all streams with their bytes and consumers to a summary, and names the oldest stream.
     /// Returns the first LSN that this stream needs, or [`Lsn::MAX`] if no stream has records.
     fn add_streams(&self, summary: &mut StreamsSummary, first_lsn: Lsn) -> Lsn {
         // Streams whose oldest records were dropped with their segments. Their first retained
@@ -263,6 +262,9 @@ impl ReplicaStreams {
         let mut partly_dropped = Vec::new();
         let mut oldest_lsn = Lsn::MAX;
         self.streams.scan(|stream| {
+            if !stream.name.starts_with(RESERVED_PREFIX) {
+                summary.streams += 1;
+            }
             summary.bytes += stream.own_bytes_from(first_lsn);
 
             let needs_search = stream.first_lsn < first_lsn && !stream.consumers.is_empty();

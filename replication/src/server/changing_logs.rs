@@ -17,7 +17,7 @@ mod dry_run;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::streams::{LogEntry, LogList, StreamError};
+use cairnlog_engine::streams::{LogEntry, LogList, RESERVED_PREFIX, StreamError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -47,6 +47,8 @@ impl Process {
     pub(super) async fn add_logs(&self, request: &NewLogs) -> Result<LogChange, Failure> {
         let _changing = self.logs.changing.lock().await;
         let (log, mut list) = self.current_list().await?;
+        // A retry is checked too: it can give another prefix to a log that has none yet.
+        check_prefix(&request.folder)?;
 
         let next = list.logs.last().map_or(2, |last| last.number + 1);
         // `confirm` is `None` in a dry run, and otherwise the number of the first new log. On a
@@ -274,7 +276,6 @@ impl Process {
         list: &LogList,
         next: u32,
     ) -> Result<(), Failure> {
-        check_prefix(&request.folder)?;
         if request.confirm.is_some_and(|first| first != next) {
             return Err(refused(format!(
                 "the value of --confirm is not the number of the new log, which would be log \
@@ -375,8 +376,11 @@ fn check_prefix(prefix: &str) -> Result<(), Failure> {
             "invalid prefix {prefix:?}: expected a name followed by a slash, such as orders/"
         )));
     }
-    if prefix.starts_with("__cairnlog/") {
-        return Err(refused("the prefix __cairnlog/ is reserved: choose another prefix"));
+    if prefix.starts_with(RESERVED_PREFIX) {
+        return Err(refused(format!(
+            "cannot add a log for {prefix:?}: the prefix {RESERVED_PREFIX} is reserved for the \
+             server's own streams, which stay in log 1"
+        )));
     }
     Ok(())
 }
