@@ -439,3 +439,40 @@ fn commands_leave_out_reserved_streams() {
     }
     node.stop();
 }
+
+#[test]
+fn json_lines_keep_their_order_with_many_batches_in_flight() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch.log(), &SEGMENT);
+    let place = Place::server(&node);
+    place.print("stream create events --content-type application/json");
+
+    // Only the server refuses the line at 9,000. The command has then already seen the next ones.
+    let mut input = Vec::new();
+    let mut skipped = Vec::new();
+    for number in 0..20_000 {
+        let invalid = match number {
+            100 | 9001 | 12_000 => vec![format!("[{number}]")],
+            9000 => vec![json!({"data": "plum"}).to_string()],
+            // More than a batch without any record.
+            15_000 => vec![format!("[{}]", "1".repeat(1000)); 200],
+            _ => Vec::new(),
+        };
+        input.extend(invalid.iter().cloned());
+        skipped.extend(invalid);
+        input.push(json!({"key": "k", "data": number.to_string()}).to_string());
+    }
+    let rejected = scratch.path().join("rejected");
+    let mut append = place.command("append --stream events --input-format json");
+    let output = feed(append.arg("--rejected").arg(&rejected), input.join("\n").as_bytes());
+    assert_code(&output, 1);
+
+    let messages = String::from_utf8(output.stderr).unwrap();
+    assert!(messages.contains("line 9002 is skipped: its data is not valid JSON"), "{messages}");
+    assert!(messages.ends_with("204 lines were skipped; lines stored: 20000\n"), "{messages}");
+    assert!(fs::read_to_string(rejected).unwrap() == skipped.join("\n") + "\n");
+    let expected: Vec<Value> =
+        (0..20_000).map(|number| json!({"key": "k", "data": number.to_string()})).collect();
+    assert!(place.contents("events") == expected);
+    node.stop();
+}

@@ -18,9 +18,8 @@
 //!               Test: `a_named_input_gets_its_lsns_again` in tests/server.rs.
 //!
 //! Bounds: memory holds the longest line and the appends in flight, whose number `local` or the
-//! client limits. A stream in a directory, with `--buffer` or with JSON input has one batch in
-//! flight. At the limit the command stops reading, so the pipe fills up and applies backpressure to
-//! its writer.
+//! client limits. A stream in a directory, or with `--buffer`, has one batch in flight. At the
+//! limit the command stops reading, so the pipe fills up and applies backpressure to its writer.
 
 mod buffer;
 mod input;

@@ -18,12 +18,14 @@ use serde::de::{Error, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::input::{BYTE_ORDER_MARK, describe_json_error};
+use super::source::Source;
+use crate::exit::Failure;
 
 /// A record that a line describes.
 pub(super) struct ParsedRecord {
     /// Valid, and empty for a plain record.
-    pub(super) envelope: Vec<u8>,
-    pub(super) body: Vec<u8>,
+    envelope: Vec<u8>,
+    body: Vec<u8>,
 }
 
 /// What the destination stream accepts.
@@ -40,9 +42,45 @@ pub(super) fn line_bytes_max(record_bytes_max: usize) -> usize {
     8 * record_bytes_max + OTHER_FIELDS_BYTES
 }
 
+/// The records that a batch of lines describes.
+#[derive(Default)]
+pub(super) struct ParsedBatch {
+    pub(super) records: Vec<ParsedRecord>,
+    /// Whether [`reject_invalid`] has something to report.
+    pub(super) has_invalid_lines: bool,
+}
+
+pub(super) fn parse_batch(lines: &[&[u8]], stream: Requirements) -> ParsedBatch {
+    let mut batch = ParsedBatch::default();
+    for line in lines {
+        match parse(line, stream) {
+            Ok(record) => batch.records.extend(record),
+            Err(_) => batch.has_invalid_lines = true,
+        }
+    }
+    batch
+}
+
+/// Reports and saves the invalid lines of a batch that begins with `first_line`, counted from 0.
+/// Call this when the batch is stored: until then, the stream may turn out to require JSON.
+pub(super) fn reject_invalid(
+    source: &Source,
+    first_line: u64,
+    lines: &[&[u8]],
+    stream: Requirements,
+) {
+    let mut rejected = source.rejected();
+    for (number, line) in (first_line + 1..).zip(lines) {
+        if let Err(reason) = parse(line, stream) {
+            rejected.report(number, line, Failure::no(reason));
+            rejected.save(&[line, &b"\n"[..]].concat());
+        }
+    }
+}
+
 /// Returns `None` for a line that is not copied: a blank line, a command, or an operation such as
 /// the creation of a stream. The error completes the sentence "line N is skipped: ".
-pub(super) fn parse(line: &[u8], stream: Requirements) -> Result<Option<ParsedRecord>, String> {
+fn parse(line: &[u8], stream: Requirements) -> Result<Option<ParsedRecord>, String> {
     let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii();
     if line.is_empty() {
         return Ok(None);
@@ -59,6 +97,11 @@ pub(super) fn parse(line: &[u8], stream: Requirements) -> Result<Option<ParsedRe
 }
 
 impl ParsedRecord {
+    pub(super) fn to_new_record(&self) -> NewRecord<'_> {
+        NewRecord::copy_of(Envelope::of_valid(&self.envelope), &self.body)
+            .expect("`parse` returns no commands")
+    }
+
     fn check(&self, stream: Requirements) -> Result<(), String> {
         let bytes = self.envelope.len() + self.body.len();
         if bytes > stream.record_bytes_max {

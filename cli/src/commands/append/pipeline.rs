@@ -5,11 +5,17 @@
 //! and nothing after the refused batch is stored. If the refusal can be resolved, for example by
 //! skipping lines that are not valid JSON, a new appender continues with the refused batch.
 //!
+//! With `--input-format json`, a batch is parsed each time it is submitted.
+//!
 //! Invariants
 //!  PIPELINE-1. Batches are submitted again only after a refusal that proves that none of them is
 //!              stored. Test: `a_late_bad_line_keeps_the_order` in tests/streams.rs.
+//!  PIPELINE-2. Skipped lines are reported once, and in the order of the input.
+//!              Test: `json_lines_keep_their_order_with_many_batches_in_flight` in
+//!              tests/whole_records.rs.
 //!
-//! Bounds: the batches that the client allows in flight, and [`QUEUED_BATCHES_MAX`] more.
+//! Bounds: the batches that the client allows in flight, up to [`IN_FLIGHT_BYTES_MAX`] of lines,
+//! and [`QUEUED_BATCHES_MAX`] more.
 
 use std::collections::VecDeque;
 
@@ -20,15 +26,20 @@ use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 
 use super::input::{Submitted, reject_invalid_json};
+use super::json::{self, ParsedRecord, Requirements};
 use super::lines::Lines;
 use super::outage::Outage;
 use super::source::Source;
 use super::tally::{Failed, Response, Stored};
 use super::transfer::Transfer;
+use crate::args::InputFormat;
 use crate::exit::Failure;
 
 /// Capacity of the queue from the input thread to the main thread.
 const QUEUED_BATCHES_MAX: usize = 2;
+/// The client limits only the records in flight, and a line of JSON can be much longer than its
+/// record.
+const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 
 /// Appends the lines to the stream `name`, which exists. `close` is called if no append has failed.
 pub(super) fn append(
@@ -36,10 +47,16 @@ pub(super) fn append(
     runtime: &Runtime,
     client: Client,
     name: &str,
-    lines: Lines,
+    mut lines: Lines,
     close: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let options = AppendOptions::default().with_ack(transfer.args.ack.unwrap_or_default());
+    let input_format = transfer.args.input_format;
+    let record_bytes_max = lines.line_bytes_max();
+    if input_format == InputFormat::Json {
+        lines = lines.with_line_bytes_max(json::line_bytes_max(record_bytes_max));
+    }
+
     let (sender, messages) = mpsc::channel(QUEUED_BATCHES_MAX);
     let mut pipeline = Pipeline {
         appender: runtime.block_on(client.stream_appender(name, options))?,
@@ -52,7 +69,8 @@ pub(super) fn append(
         unsent: VecDeque::new(),
         in_flight: VecDeque::new(),
         drain_waiter: None,
-        requires_json: false,
+        input_format,
+        requirements: Requirements { record_bytes_max, requires_json: false },
         has_appender_stored: false,
         has_failed: false,
     };
@@ -93,9 +111,12 @@ struct Batch {
     /// The lines, without newlines.
     bytes: Vec<u8>,
     line_lengths: Vec<usize>,
-    /// The number of the first line in the input, counted from 0. `None` after the lines that are
-    /// not valid JSON were removed.
-    first_unchecked_line: Option<u64>,
+    /// The number of the first line in the input, counted from 0.
+    first_line: u64,
+    /// For raw input: whether the lines that are not valid JSON were removed.
+    is_checked: bool,
+    /// For JSON input: whether the last submission has left out lines, which are not reported yet.
+    has_invalid_lines: bool,
 }
 
 impl Batch {
@@ -103,7 +124,9 @@ impl Batch {
         Batch {
             bytes: lines.concat(),
             line_lengths: lines.iter().map(|line| line.len()).collect(),
-            first_unchecked_line: Some(first_line),
+            first_line,
+            is_checked: false,
+            has_invalid_lines: false,
         }
     }
 
@@ -119,10 +142,12 @@ impl Batch {
 
     /// Removes and reports the lines that are not valid JSON, unless that was already done.
     fn keep_valid_json(&mut self, source: &Source) {
-        let Some(first_line) = self.first_unchecked_line else { return };
+        if self.is_checked {
+            return;
+        }
         let mut lines = self.lines();
-        reject_invalid_json(source, first_line, &mut lines);
-        *self = Batch { first_unchecked_line: None, ..Batch::new(&lines, first_line) };
+        reject_invalid_json(source, self.first_line, &mut lines);
+        *self = Batch { is_checked: true, ..Batch::new(&lines, self.first_line) };
     }
 }
 
@@ -140,8 +165,9 @@ struct Pipeline<'a> {
     /// The batches that `appender` has accepted and not responded to, oldest first.
     in_flight: VecDeque<Batch>,
     drain_waiter: Option<oneshot::Sender<()>>,
-    /// Set once the stream has rejected a line as invalid JSON. Later lines are validated locally.
-    requires_json: bool,
+    input_format: InputFormat,
+    /// Once the stream has rejected a record as invalid JSON, later ones are validated locally.
+    requirements: Requirements,
     /// Whether the current appender has stored a batch.
     has_appender_stored: bool,
     has_failed: bool,
@@ -163,7 +189,9 @@ impl Pipeline<'_> {
                 self.drain_waiter = None;
             }
 
-            let accepts_input = self.unsent.is_empty() && !self.has_failed;
+            let bytes: usize = self.in_flight.iter().map(|batch| batch.bytes.len()).sum();
+            let accepts_input =
+                self.unsent.is_empty() && bytes < IN_FLIGHT_BYTES_MAX && !self.has_failed;
             tokio::select! {
                 biased;
                 result = self.appender.next(), if !self.in_flight.is_empty() => {
@@ -183,20 +211,53 @@ impl Pipeline<'_> {
 
     async fn submit_unsent(&mut self) -> Result<(), ClientError> {
         while let Some(mut batch) = self.unsent.pop_front() {
-            if self.requires_json {
-                batch.keep_valid_json(&self.source);
+            match self.submit(&mut batch).await {
+                Ok(true) => self.in_flight.push_back(batch),
+                // PIPELINE-2: the batches in flight report their lines first.
+                Ok(false) if batch.has_invalid_lines && !self.in_flight.is_empty() => {
+                    self.unsent.push_front(batch);
+                    break;
+                }
+                Ok(false) => self.reject_invalid_lines(&batch),
+                Err(error) => {
+                    self.unsent.push_front(batch);
+                    return Err(error);
+                }
             }
-            if batch.line_lengths.is_empty() {
-                continue;
-            }
-            let result = self.appender.submit(&batch.lines()).await;
-            if result.is_err() {
-                self.unsent.push_front(batch);
-                return result;
-            }
-            self.in_flight.push_back(batch);
         }
         Ok(())
+    }
+
+    /// Submits the records of a batch. Returns `false` if it has none.
+    async fn submit(&mut self, batch: &mut Batch) -> Result<bool, ClientError> {
+        match self.input_format {
+            InputFormat::Raw => {
+                if self.requirements.requires_json {
+                    batch.keep_valid_json(&self.source);
+                }
+                if batch.line_lengths.is_empty() {
+                    return Ok(false);
+                }
+                self.appender.submit(&batch.lines()).await?;
+            }
+            InputFormat::Json => {
+                let parsed = json::parse_batch(&batch.lines(), self.requirements);
+                batch.has_invalid_lines = parsed.has_invalid_lines;
+                if parsed.records.is_empty() {
+                    return Ok(false);
+                }
+                let records: Vec<_> =
+                    parsed.records.iter().map(ParsedRecord::to_new_record).collect();
+                self.appender.submit_whole(&records).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    fn reject_invalid_lines(&self, batch: &Batch) {
+        if batch.has_invalid_lines {
+            json::reject_invalid(&self.source, batch.first_line, &batch.lines(), self.requirements);
+        }
     }
 
     /// Handles the result of the oldest batch in flight. Returns `None` if that batch will be
@@ -204,13 +265,15 @@ impl Pipeline<'_> {
     async fn handle_result(&mut self, result: Result<Appended, ClientError>) -> Option<Response> {
         match result {
             Ok(Appended { lsns, ack, .. }) => {
-                self.in_flight.pop_front();
+                if let Some(batch) = self.in_flight.pop_front() {
+                    self.reject_invalid_lines(&batch);
+                }
                 self.has_appender_stored = true;
                 self.outage.end();
                 Some(Ok(Stored { records: lsns.end.since(lsns.start), lsns: None, ack }))
             }
             Err(error) if self.can_resolve(&error) => {
-                self.requires_json |= is_not_json(&error);
+                self.requirements.requires_json |= is_not_json(&error);
                 let error = self.replace_appender().await.err()?;
                 Some(Err(self.fail(error)))
             }
@@ -228,7 +291,7 @@ impl Pipeline<'_> {
             return false;
         }
         if is_not_json(error) {
-            return !self.requires_json;
+            return !self.requirements.requires_json;
         }
         // The stream was deleted, and another log now has a stream of that name.
         let is_in_other_log = matches!(error, ClientError::Stream(StreamError::InLog { .. }));

@@ -16,7 +16,7 @@ use super::producer::{Producer, StoredLines};
 use super::tally::{Failed, Stored};
 use super::transfer::Transfer;
 use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, pipeline, stream};
-use crate::args::{Cluster, InputFormat};
+use crate::args::Cluster;
 use crate::commands::connecting;
 use crate::exit::Failure;
 
@@ -57,7 +57,7 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
 
 /// Whether an append to a stream has many batches in flight, instead of one.
 fn uses_pipeline(transfer: &Transfer<'_>) -> bool {
-    transfer.buffer.is_none() && transfer.args.input_format == InputFormat::Raw
+    transfer.buffer.is_none()
 }
 
 fn client_config(transfer: &Transfer<'_>, cluster: &Cluster) -> ClientConfig {

@@ -1,10 +1,9 @@
-//! Appends lines to a stream, one batch at a time: in a directory, from a buffer to servers, or
-//! from JSON input. Other appends to a stream on servers use `pipeline`.
+//! Appends lines to a stream, one batch at a time: in a directory, or from a buffer to servers.
+//! Other appends to a stream on servers use `pipeline`.
 //!
 //! With `--buffer`, the lines come from a local log that spools them. Its *mark* records the
 //! idempotent producer and how many lines were stored; a *pass* is one attempt to send the rest.
 
-use std::borrow::Cow;
 use std::sync::mpsc::channel;
 
 use cairnlog_replication::{
@@ -13,7 +12,7 @@ use cairnlog_replication::{
 
 use super::buffer::Mark;
 use super::input::Submitted;
-use super::json::{self, ParsedRecord, Requirements};
+use super::json::{self, Requirements};
 use super::lines::Lines;
 use super::tally::Stored;
 use super::transfer::Transfer;
@@ -95,14 +94,14 @@ fn append_json(
     let submit = move |lines: &[&[u8]], next_line: u64| {
         // The loop runs a second time only when the stream turns out to require JSON.
         let parsed = loop {
-            let parsed: Vec<_> = lines.iter().map(|line| json::parse(line, requirements)).collect();
-            let records: Vec<&ParsedRecord> = parsed.iter().flatten().flatten().collect();
+            let parsed = json::parse_batch(lines, requirements);
+            let records = &parsed.records;
             if records.is_empty() {
                 break parsed;
             }
             let mut batch = StreamAppend::to(&name);
-            for record in &records {
-                batch = batch.with_envelope(Cow::Borrowed(&record.envelope), &record.body);
+            for record in records {
+                batch = batch.whole(record.to_new_record());
             }
             match append(batch) {
                 Ok(ack) => {
@@ -121,13 +120,8 @@ fn append_json(
             }
         };
 
-        let first_number = next_line - lines.len() as u64 + 1;
-        let mut rejected = source.rejected();
-        for ((number, line), result) in (first_number..).zip(lines).zip(parsed) {
-            if let Err(reason) = result {
-                rejected.report(number, line, Failure::no(reason));
-                rejected.save(&[line, &b"\n"[..]].concat());
-            }
+        if parsed.has_invalid_lines {
+            json::reject_invalid(&source, next_line - lines.len() as u64, lines, requirements);
         }
         Ok(Submitted::Accepted)
     };
