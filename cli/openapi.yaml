@@ -952,6 +952,10 @@ components:
         seq_num: {$ref: "#/components/schemas/Offset"}
         timestamp: {$ref: "#/components/schemas/Timestamp", description: The stream time.}
         headers: {$ref: "#/components/schemas/StreamHeaders"}
+        null_headers:
+          type: array
+          items: {type: integer, minimum: 0}
+          description: The indexes in `headers` whose values are null, which is shown as empty. Absent if there are none.
         tombstone: {type: boolean, description: "Present and true if the body is null, which is shown as empty."}
         body: {type: string, description: "Text, or base64 if `s2-format` says so."}
     Batch:

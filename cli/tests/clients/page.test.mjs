@@ -151,13 +151,14 @@ await step("a filter sees every record of a burst, or reports how many were skip
 });
 await step("keys and headers are shown as text, and the filter finds them", async () => {
     const name = `${run}/whole`;
-    const headers = [["trace", MARKUP], [MARKUP, "a\u202eb"], ["key", null]];
+    const headers = [["trace", MARKUP], [MARKUP, "a\u202eb"], ["key", null], ["empty", ""], ["text", "null"]];
     const many = Array.from({ length: 34 }, (_, number) => [`h${number}`, "v"]);
     const records = [{ key: MARKUP, headers, body: "plum" }, { key: "é".repeat(200), headers: many, body: "pear" }, { body: "fig" }];
     await post("log/append", [{ stream: name, create: true, records }]);
     await openStream(name);
     await waitForTexts('[data-offset="0"] .field', [`key: ${MARKUP}`]);
-    await waitForTexts('[data-offset="0"] .header', [`trace: ${MARKUP}`, String.raw`${MARKUP}: a\u202eb`, "key: "]);
+    await waitForTexts('[data-offset="0"] .header', [`trace: ${MARKUP}`, String.raw`${MARKUP}: a\u202eb`, "key: null", "empty: ", "text: null"]);
+    await waitForTexts('[data-offset="0"] .header:has(.badge)', ["key: null"]);
     await waitForTexts('[data-offset="1"] :is(.field, .faint)', [`key: ${"é".repeat(128)}… (400 B)`, "and 2 more headers"]);
     assert.equal(await page.locator('[data-offset="2"] .envelope').count(), 0);
     assert.equal(await page.evaluate(() => window.hit), undefined);

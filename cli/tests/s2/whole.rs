@@ -83,6 +83,21 @@ fn headers_keys_and_tombstones_are_kept() {
 }
 
 #[test]
+fn a_null_header_value_is_empty_and_marked() {
+    let scratch = Scratch::new();
+    let node = serve_stream(&scratch, Value::Null);
+    let headers = json!([["a", null], ["b", ""], ["c", null]]);
+    let records = json!([{"headers": headers}, {"key": "k", "headers": headers}]);
+    let parts = json!([{"stream": "a", "records": records}]);
+    assert_eq!(ask(&node, "POST", "log/append", parts).0, 200);
+
+    let records = &read(&node, "seq_num=0").1["records"];
+    assert_eq!(records[0]["headers"], json!([["a", ""], ["b", ""], ["c", ""]]));
+    assert_eq!(records[0]["null_headers"], json!([0, 2]));
+    assert_eq!(records[1]["null_headers"], json!([1, 3]), "the key is the first header");
+}
+
+#[test]
 fn invalid_records_are_refused() {
     let scratch = Scratch::new();
     let node = serve_stream(&scratch, Value::Null);

@@ -5,7 +5,7 @@
  * @typedef {object} Envelope
  * @property {string | null} label Set if the record has no body to show.
  * @property {[name: string, value: string][]} fields The key, or the argument of a command.
- * @property {[name: string, value: string][]} headers The first headers.
+ * @property {[name: string, value: string | null][]} headers The first headers.
  * @property {number} moreHeaders The number of the other headers.
  * @property {boolean} isCut Whether anything was left out.
  */
@@ -24,18 +24,19 @@ const TEXT_BYTES_MAX = 256;
  * @param {StreamRecord} record
  * @returns {Envelope}
  */
-export function envelopeOf({ headers = [], body = "", tombstone }) {
+export function envelopeOf({ headers = [], null_headers = [], body = "", tombstone }) {
     // The S2 API sends a command as one header without a name, and its argument as the body.
     if (headers.length === 1 && headers[0][0] === "") return commandEnvelope(atob(headers[0][1]), body);
 
     const key = headers[0]?.[0] === KEY_HEADER ? headers[0][1] : null;
-    const others = headers.slice(key === null ? 0 : 1);
+    const firstOther = key === null ? 0 : 1;
+    const others = headers.slice(firstOther);
     const shown = others.slice(0, HEADERS_MAX);
     const moreHeaders = others.length - shown.length;
     return {
         label: tombstone ? "tombstone" : null,
         fields: key === null ? [] : [["key", readable(key)]],
-        headers: shown.map(([name, value]) => [readable(name), readable(value)]),
+        headers: shown.map(([name, value], index) => [readable(name), null_headers.includes(firstOther + index) ? null : readable(value)]),
         moreHeaders,
         isCut: moreHeaders > 0 || [key ?? "", ...shown.flat()].some((text) => atob(text).length > TEXT_BYTES_MAX),
     };
@@ -76,7 +77,9 @@ function readable(base64) {
  * The texts of an envelope that the filter searches.
  * @param {Envelope} envelope
  */
-export const envelopeTexts = ({ label, fields, headers }) => [label ?? "", ...[...fields, ...headers].map((pair) => pair.join(": "))];
+export function envelopeTexts({ label, fields, headers }) {
+    return [label ?? "", ...[...fields, ...headers].map(([name, value]) => `${name}: ${value ?? "null"}`)];
+}
 
 /**
  * Returns `null` for a record that is only a body.
@@ -91,8 +94,9 @@ export function envelopeElement({ label, fields, headers, moreHeaders }) {
 
 /**
  * @param {"field" | "header"} kind Their styles differ, so that a header with the name `key` does not look like the key.
- * @param {[name: string, value: string]} pair
+ * @param {[name: string, value: string | null]} pair
  */
 function pairElement(kind, [name, value]) {
-    return element("span", { class: kind }, element("bdi", {}, ...markedText(name)), ": ", element("bdi", {}, ...markedText(value)));
+    const shown = value === null ? element("span", { class: "badge" }, "null") : element("bdi", {}, ...markedText(value));
+    return element("span", { class: kind }, element("bdi", {}, ...markedText(name)), ": ", shown);
 }

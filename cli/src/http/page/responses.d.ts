@@ -167,6 +167,8 @@ export interface StreamRecord {
     /** In base64, as are the names and values of headers. */
     body?: string;
     headers?: [name: string, value: string][];
+    /** The indexes in `headers` whose values are null. */
+    null_headers?: number[];
     tombstone?: boolean;
 }
 

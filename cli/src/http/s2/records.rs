@@ -96,6 +96,12 @@ impl Encoder for Format {
             json.extend_from_slice(b"],");
         }
 
+        let null_headers: Vec<usize> = record.null_headers().collect();
+        if !null_headers.is_empty() {
+            json.extend_from_slice(b"\"null_headers\":");
+            let _ = serde_json::to_writer(&mut *json, &null_headers);
+            json.push(b',');
+        }
         if record.is_tombstone() {
             json.extend_from_slice(b"\"tombstone\":true,");
         }

@@ -2,7 +2,7 @@
 //!
 //! A record of S2 has headers, a body and a timestamp. It has no key and no null values, so:
 //! - A key is a first header with the name `cairnlog-key`, in both directions.
-//! - A null header value and the body of a tombstone are shown as empty.
+//! - A null header value and the body of a tombstone are shown as empty. JSON marks both.
 //! - A *command* has a single header with an empty name and the value `fence` or `trim`. Its
 //!   argument is the body.
 //!
@@ -199,6 +199,13 @@ impl<'a> OutputRecord<'a> {
         let stored = self.envelope.headers();
         let pairs = stored.map(|header| (header.name, header.value.unwrap_or_default()));
         self.first_header.into_iter().chain(pairs)
+    }
+
+    /// The positions in [`OutputRecord::headers`] whose values are null.
+    pub(super) fn null_headers(&self) -> impl Iterator<Item = usize> + use<'a> {
+        let positions = usize::from(self.first_header.is_some())..;
+        let stored = positions.zip(self.envelope.headers());
+        stored.filter(|(_, header)| header.value.is_none()).map(|(position, _)| position)
     }
 
     pub(super) fn is_tombstone(&self) -> bool {
