@@ -23,6 +23,7 @@ const REPLICATION: &str =
 
 /// Layers of `cli/src/http`, lowest first. Modules of one layer do not import from each other.
 const HTTP: &[&[&str]] = &[
+    &["wire"],
     &["common"],
     &["access"],
     &["cors"],

@@ -9,11 +9,16 @@ pub mod frame;
 pub mod image;
 pub mod operations;
 pub mod producers;
+pub mod protobuf;
 pub mod protocol;
 pub mod request;
 pub mod root;
+pub mod session;
 pub mod states;
 pub mod streams;
 
 mod forge;
 mod model;
+// The program is not a library, so its parsers are compiled here from their source.
+#[path = "../../cli/src/http/wire/mod.rs"]
+mod wire;

@@ -6,7 +6,8 @@ use std::path::Path;
 
 use arbitrary::{Arbitrary, Unstructured};
 use cairnlog_fuzz::{
-    batch, envelope, frame, image, operations, producers, protocol, request, root, states, streams,
+    batch, envelope, frame, image, operations, producers, protobuf, protocol, request, root,
+    session, states, streams,
 };
 
 fn replay(target: &str, run: impl Fn(&[u8])) {
@@ -52,6 +53,16 @@ fn request_decode() {
 #[test]
 fn producers_decode() {
     replay("producers_decode", producers::check);
+}
+
+#[test]
+fn protobuf_decode() {
+    replay("protobuf_decode", protobuf::check);
+}
+
+#[test]
+fn session_decode() {
+    replay("session_decode", session::check);
 }
 
 #[test]

@@ -14,6 +14,7 @@
 //! | `cors` | decides which web pages may see a response |
 //! | `access` | authorizes a request |
 //! | `common` | parses requests, and builds responses and errors |
+//! | `wire` | binary formats without I/O: protobuf, frames and compression |
 
 mod access;
 mod common;
@@ -24,6 +25,7 @@ mod monitoring;
 mod page;
 mod s2;
 mod site;
+mod wire;
 
 pub(crate) use connections::raise_open_files;
 pub(crate) use monitoring::NodeSnapshot;

@@ -35,12 +35,12 @@ use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate, SizeAbove};
 
 use super::access::authorize;
-use super::common::codec::COMPRESSED_BYTES_MIN;
 use super::common::{Context, HttpError, Reply};
 use super::connections::{Connections, Handler, Limits};
 use super::durable::{self, ProducerRequest};
 use super::monitoring::probes::{self, Report};
 use super::monitoring::{Monitor, NodeSnapshot};
+use super::wire::codec::COMPRESSED_BYTES_MIN;
 use super::{cors, page, s2};
 
 /// When the server stops, it waits this long for the responses in flight.

@@ -388,7 +388,7 @@ fn joined_frames_get_their_own_times() {
     assert_eq!(stored[..7], [10, 30, 30, 40, 50, 50, 60]);
 }
 
-/// S2FRAMES-1. Together these frames declare more than the memory for all requests.
+/// FRAMING-1. Together these frames declare more than the memory for all requests.
 #[test]
 fn declared_lengths_take_no_memory() {
     let scratch = Scratch::new();

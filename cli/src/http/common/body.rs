@@ -15,8 +15,8 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
 use tokio::time::{Instant, timeout_at};
 
-use super::codec::Codec;
-use super::{HttpError, compression};
+use super::{HttpError, codec, compression};
+use crate::http::wire::codec::Codec;
 
 /// The maximum number of records in one request.
 pub(in crate::http) const RECORDS_MAX: usize = 65_536;
@@ -53,8 +53,13 @@ pub(in crate::http) async fn receive(
         return collect(memory, compression::decompress(headers, body)?).await;
     }
     let compressed = collect(memory, body).await?;
-    let bytes =
-        Codec::Zstd.decompress(&compressed.bytes, BODY_BYTES_MAX, memory, "the request body");
+    let bytes = codec::decompress(
+        Codec::Zstd,
+        &compressed.bytes,
+        BODY_BYTES_MAX,
+        memory,
+        "the request body",
+    );
     // The decompressed bytes hold their own reservation.
     Ok(ReceivedBody { bytes: bytes.await?, _reservation: Reservation::default() })
 }

@@ -1,18 +1,11 @@
-//! The frames of S2's sessions. A *session* is one request whose body, or whose response, is a
-//! sequence of frames.
-//!
-//! | bytes | content |
-//! | --- | --- |
-//! | 3 | the length of the rest, big-endian |
-//! | 1 | flags: 0x80 for a terminal frame, 0x20 for zstd, 0x40 for gzip |
-//! | the rest | a protobuf message; in a terminal frame, a status of 2 bytes and an error as JSON |
+//! The frames of S2's sessions over HTTP. A *session* is one request whose body, or whose response,
+//! is a sequence of frames. [`frame`] defines their bytes.
 //!
 //! Invariants
-//!  S2FRAMES-1. Memory is reserved for the bytes that have arrived, and not for the length that a
-//!      frame declares. Test: `declared_lengths_take_no_memory` in tests/s2/sessions.rs.
+//!  S2FRAMES-1. A frame counts against the memory budget while it arrives, and until its message is
+//!      dropped. Test: `only_frames_hold_memory`.
 //!
 //! Bounds: [`PAYLOAD_BYTES_MAX`], also after decompression, and [`FRAME_TIME_MAX`].
-#![expect(clippy::big_endian_bytes, reason = "S2 defines the byte order of its frames")]
 
 use std::time::Duration;
 
@@ -24,21 +17,16 @@ use futures_util::{Stream, StreamExt};
 use tokio::time::timeout;
 
 use super::errors::{error_json, error_status};
-use crate::http::common::codec::Codec;
-use crate::http::common::{HttpError, response};
+use crate::http::common::{HttpError, codec, response};
+use crate::http::wire::codec::Codec;
+use crate::http::wire::frame::{
+    self, FRAME_BYTES_MAX, Frame, FrameDecoder, FrameError, PAYLOAD_BYTES_MAX, Progress,
+};
 
 /// The content type of a session.
 pub(in crate::http) const SESSION: &str = "s2s/proto";
-const LENGTH_BYTES: usize = 3;
-/// The most that the length of a frame may say.
-const FRAME_BYTES_MAX: usize = 2 << 20;
-pub(super) const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - 1;
 /// A frame must be complete this long after its first byte.
 const FRAME_TIME_MAX: Duration = Duration::from_secs(60);
-
-const TERMINAL_FLAG: u8 = 0x80;
-const ZSTD_FLAG: u8 = 0x20;
-const GZIP_FLAG: u8 = 0x40;
 
 /// The response of a session.
 pub(super) fn respond(frames: impl Stream<Item = Bytes> + Send + 'static) -> Response<Body> {
@@ -47,20 +35,10 @@ pub(super) fn respond(frames: impl Stream<Item = Bytes> + Send + 'static) -> Res
     response
 }
 
-/// The frame for a message of at most [`PAYLOAD_BYTES_MAX`]. It is compressed if that pays.
-pub(super) fn encode(message: &[u8], codec: Option<Codec>) -> Vec<u8> {
-    match codec.and_then(|codec| Some((codec, codec.compress(message)?))) {
-        Some((Codec::Zstd, compressed)) => with_head(ZSTD_FLAG, &compressed),
-        Some((Codec::Gzip, compressed)) => with_head(GZIP_FLAG, &compressed),
-        None => with_head(0, message),
-    }
-}
-
 /// The frame that ends a session with an error.
 pub(super) fn terminal(http_error: &HttpError) -> Bytes {
-    let mut payload = error_status(http_error).as_u16().to_be_bytes().to_vec();
-    payload.extend_from_slice(error_json(http_error).to_string().as_bytes());
-    with_head(TERMINAL_FLAG, &payload).into()
+    let json = error_json(http_error).to_string();
+    frame::encode_terminal(error_status(http_error).as_u16(), &json).into()
 }
 
 /// Ends a session whose connection has to close. S2's SDKs then resend every append that has no
@@ -70,13 +48,26 @@ pub(super) fn draining_error() -> HttpError {
         .with_code("server_draining")
 }
 
-fn with_head(flags: u8, payload: &[u8]) -> Vec<u8> {
-    let [.., high, middle, low] = (payload.len() + 1).to_be_bytes();
-    [&[high, middle, low, flags], payload].concat()
-}
-
 fn bad_frame(message: impl Into<String>) -> HttpError {
     HttpError::bad_request(message).with_code("bad_frame")
+}
+
+fn head_error(error: FrameError) -> HttpError {
+    match error {
+        FrameError::NoFlags => {
+            bad_frame("the frame has the length 0, so it lacks its byte of flags")
+        }
+        FrameError::TooLong { length } => {
+            let message = format!(
+                "the frame has {length} bytes, and exceeds the limit of {FRAME_BYTES_MAX}: split it"
+            );
+            HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message)
+        }
+        FrameError::Terminal => bad_frame("only the server may send a terminal frame"),
+        FrameError::UnknownCompression => {
+            bad_frame("the frame has an unknown compression: use zstd or gzip")
+        }
+    }
 }
 
 /// Splits the body of a request into messages.
@@ -105,64 +96,33 @@ impl FrameReader {
                 HttpError::new(StatusCode::REQUEST_TIMEOUT, message)
             })??;
         let Some(codec) = codec else { return Ok(Some(payload)) };
-        codec.decompress(&payload, PAYLOAD_BYTES_MAX, &self.memory, "the frame").await.map(Some)
+        codec::decompress(codec, &payload, PAYLOAD_BYTES_MAX, &self.memory, "the frame")
+            .await
+            .map(Some)
     }
 
     async fn read_frame(&mut self) -> Result<(Option<Codec>, Bytes), HttpError> {
-        let mut length = 0;
-        for _ in 0..LENGTH_BYTES {
-            length = (length << 8) | usize::from(self.take(1).await?[0]);
-        }
-        if length == 0 {
-            return Err(bad_frame("the frame has the length 0, so it lacks its byte of flags"));
-        }
-        if length > FRAME_BYTES_MAX {
-            let message = format!(
-                "the frame has {length} bytes, and exceeds the limit of {FRAME_BYTES_MAX}: split it"
-            );
-            return Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
-        }
-
-        // The other bits are reserved, and are ignored.
-        let codec = match self.take(1).await?[0] & (TERMINAL_FLAG | ZSTD_FLAG | GZIP_FLAG) {
-            0 => None,
-            ZSTD_FLAG => Some(Codec::Zstd),
-            GZIP_FLAG => Some(Codec::Gzip),
-            TERMINAL_FLAG.. => return Err(bad_frame("only the server may send a terminal frame")),
-            _ => return Err(bad_frame("the frame has an unknown compression: use zstd or gzip")),
-        };
-        Ok((codec, self.read_payload(length - 1).await?))
-    }
-
-    /// Collects `length` bytes in a buffer that doubles as they arrive (S2FRAMES-1).
-    async fn read_payload(&mut self, length: usize) -> Result<Bytes, HttpError> {
-        let mut payload = Vec::new();
+        let mut decoder = FrameDecoder::default();
         let mut reservation = Reservation::default();
-        let mut reserved_bytes = 0;
-        while payload.len() < length {
-            let data = self.take(length - payload.len()).await?;
-            let needed_bytes = payload.len() + data.len();
-            if needed_bytes > reserved_bytes {
-                let capacity = length.min(2 * needed_bytes);
-                reservation.merge(self.memory.reserve_counted(capacity - reserved_bytes).await?);
-                reserved_bytes = capacity;
-                payload.reserve_exact(capacity - payload.len());
+        loop {
+            let mut rest = &self.unread[..];
+            let progress = decoder.decode(&mut rest).map_err(head_error)?;
+            // An empty rest does not keep the buffer of the connection.
+            self.unread = self.unread.slice_ref(rest);
+            match progress {
+                Progress::NeedsInput => {
+                    if !self.wait_for_bytes().await? {
+                        return Err(bad_frame("the request body ends inside a frame"));
+                    }
+                }
+                Progress::NeedsMemory(bytes) => {
+                    reservation.merge(self.memory.reserve_counted(bytes).await?);
+                }
+                Progress::Complete(Frame { codec, payload }) => {
+                    return Ok((codec, reservation.attach_to(payload)));
+                }
             }
-            payload.extend_from_slice(&data);
         }
-        Ok(reservation.attach_to(payload))
-    }
-
-    /// At least one byte of the current frame, and at most `bytes_max`.
-    async fn take(&mut self, bytes_max: usize) -> Result<Bytes, HttpError> {
-        if !self.wait_for_bytes().await? {
-            return Err(bad_frame("the request body ends inside a frame"));
-        }
-        if bytes_max >= self.unread.len() {
-            // This also releases the buffer of the connection.
-            return Ok(std::mem::take(&mut self.unread));
-        }
-        Ok(self.unread.split_to(bytes_max))
     }
 
     /// Returns false at the end of the body.
@@ -174,5 +134,60 @@ impl FrameReader {
             })?;
         }
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures_util::stream;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    /// A reader of a body whose pieces each arrive after a pause in seconds. The body never ends.
+    fn reader(pieces: Vec<(u64, Vec<u8>)>, memory: &MemoryBudget) -> FrameReader {
+        let pieces = stream::iter(pieces).then(|(seconds, bytes)| async move {
+            sleep(Duration::from_secs(seconds)).await;
+            Ok::<_, Infallible>(bytes)
+        });
+        FrameReader::new(Body::from_stream(pieces.chain(stream::pending())), memory)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frame_has_a_minute_from_its_first_byte() {
+        let frame = frame::encode(b"green", None);
+        let (first, rest) = frame.split_at(1);
+        let mut pieces = vec![(3600, first.to_vec()), (59, rest.to_vec())];
+        // The bytes of the second frame keep arriving, but too slowly.
+        pieces.extend(frame.iter().map(|byte| (25, vec![*byte])));
+        let mut reader = reader(pieces, &MemoryBudget::default());
+        assert_eq!(reader.next_message().await.unwrap().unwrap(), "green");
+
+        let started = Instant::now();
+        let error = reader.next_message().await.unwrap_err();
+        assert_eq!(started.elapsed(), Duration::from_secs(25 + 60));
+        assert_eq!(error.status(), StatusCode::REQUEST_TIMEOUT);
+        assert!(error.message().contains("within 60 s"), "{}", error.message());
+    }
+
+    /// S2FRAMES-1.
+    #[tokio::test(start_paused = true)]
+    async fn only_frames_hold_memory() {
+        let memory = MemoryBudget::new(1000);
+        let frame = frame::encode(&[7; 600], None);
+        let mut first = reader(vec![(0, frame.clone())], &memory);
+        let message = first.next_message().await.unwrap();
+
+        let started = Instant::now();
+        let error = reader(vec![(0, frame.clone())], &memory).next_message().await.unwrap_err();
+        assert_eq!(started.elapsed(), Duration::from_secs(10));
+        assert_eq!(error.status(), StatusCode::SERVICE_UNAVAILABLE);
+
+        // The first session is still open, but idle.
+        drop(message);
+        let message = reader(vec![(0, frame)], &memory).next_message().await.unwrap();
+        assert_eq!(message.unwrap(), [7; 600][..]);
     }
 }

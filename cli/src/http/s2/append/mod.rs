@@ -20,7 +20,7 @@ use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError, StreamSe
 use self::batch::Batch;
 use self::input::{Part, Parts};
 use super::errors::error_json;
-use super::protobuf::{self, AppendInput};
+use super::protobuf;
 use super::records::Format;
 use super::request::{
     JsonBody, check_log_route, check_no_unsupported_options, has_protobuf_body, is_session,
@@ -60,7 +60,8 @@ async fn append_protobuf(
     check_no_unsupported_options(&request)?;
     let (head, body) = request.into_parts();
     let received = body::receive(context.resources.request_memory(), &head.headers, body).await?;
-    let append = AppendInput::parse(received.bytes())?.to_append(context.permissions, name)?;
+    let input = protobuf::parse_append(received.bytes())?;
+    let append = protobuf::to_append(&input, context.permissions, name)?;
     Ok(context.streams.append_with_receipt(&[append], Ack::default()).await?)
 }
 

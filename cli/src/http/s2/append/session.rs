@@ -28,9 +28,10 @@ use tokio::time::timeout;
 use crate::http::common::request::Closing;
 use crate::http::common::{Context, HttpError, Reply};
 use crate::http::s2::frames::{self, FrameReader};
-use crate::http::s2::protobuf::{self, AppendInput};
+use crate::http::s2::protobuf;
 use crate::http::s2::records::position;
 use crate::http::s2::request::{check_no_content_encoding, check_no_unsupported_options};
+use crate::http::wire::frame;
 
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -109,8 +110,8 @@ impl Input {
         // The token may have been revoked since the session began.
         self.permissions.check(Permission::Append, &self.stream)?;
 
-        let input = AppendInput::parse(&message)?;
-        let append = input.to_append(&self.permissions, &self.stream)?;
+        let input = protobuf::parse_append(&message)?;
+        let append = protobuf::to_append(&input, &self.permissions, &self.stream)?;
         let piece = Piece::with_records_of(&append, &self.memory)
             .await?
             .expecting(input.match_seq_num)
@@ -171,7 +172,7 @@ fn acknowledgement_frame(receipt: &PieceReceipt) -> Vec<u8> {
     let start = at(receipt.sequences.start, receipt.first_stream_time_ms);
     let end = at(receipt.sequences.end, receipt.last_stream_time_ms);
     let tail = at(receipt.tail.next_sequence, receipt.tail.stream_time_ms);
-    frames::encode(&protobuf::append_ack(Some(start), Some(end), tail), None)
+    frame::encode(&protobuf::append_ack(Some(start), Some(end), tail), None)
 }
 
 #[cfg(test)]

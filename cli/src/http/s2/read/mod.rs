@@ -26,7 +26,7 @@ use super::protobuf::RecordEncoder;
 use super::records::Format;
 use super::request::{is_session, wants_events, wants_protobuf};
 use super::whole::RECORD_OVERHEAD_BYTES;
-use crate::http::common::codec::Codec;
+use crate::http::common::codec;
 use crate::http::common::{Context, HttpError, Reply, response};
 
 /// The longest record that fits into a batch, with the metered size of its headers.
@@ -50,9 +50,9 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
     } else if wants_events {
         events::respond(context, &info, query, format, &head.headers).await
     } else if wants_protobuf(&head.headers) {
-        once::respond(context, info, &query, RecordEncoder, Codec::preferred(&head.headers)).await
+        once::respond(context, info, &query, RecordEncoder, codec::preferred(&head.headers)).await
     } else {
-        once::respond(context, info, &query, format, Codec::preferred(&head.headers)).await
+        once::respond(context, info, &query, format, codec::preferred(&head.headers)).await
     }
 }
 

@@ -14,11 +14,12 @@ use futures_util::stream;
 
 use super::live::{self, LiveRead, Step};
 use super::query::Query;
-use crate::http::common::codec::Codec;
 use crate::http::common::request::Closing;
-use crate::http::common::{Context, HttpError, Reply};
-use crate::http::s2::frames::{self, PAYLOAD_BYTES_MAX};
+use crate::http::common::{Context, HttpError, Reply, codec};
+use crate::http::s2::frames;
 use crate::http::s2::protobuf::{self, RecordEncoder};
+use crate::http::wire::codec::Codec;
+use crate::http::wire::frame::{self, PAYLOAD_BYTES_MAX};
 
 pub(super) async fn respond(
     context: &Context<'_>,
@@ -26,7 +27,7 @@ pub(super) async fn respond(
     query: &Query,
     head: &Parts,
 ) -> Reply {
-    let encoder = FrameEncoder(Codec::preferred(&head.headers));
+    let encoder = FrameEncoder(codec::preferred(&head.headers));
     let read = LiveRead::open(context, info, query, encoder, Delivered::default()).await?;
     let closing = Closing::of(&head.extensions);
 
@@ -59,7 +60,7 @@ async fn next_frame(read: &mut LiveRead<FrameEncoder>) -> Result<Option<Bytes>, 
         Step::Tail(tail) => {
             let mut batch = Vec::new();
             protobuf::put_tail(tail, &mut batch);
-            Ok(Some(frames::encode(&batch, None).into()))
+            Ok(Some(frame::encode(&batch, None).into()))
         }
         Step::Complete => Ok(None),
     }
@@ -89,7 +90,7 @@ impl Encoder for FrameEncoder {
         if chunk.bytes.len() > PAYLOAD_BYTES_MAX {
             chunk.cutoff = Some(Cutoff::Unencodable);
         } else {
-            chunk.bytes = frames::encode(&chunk.bytes, self.0);
+            chunk.bytes = frame::encode(&chunk.bytes, self.0);
         }
     }
 }
