@@ -290,26 +290,37 @@ fn a_digest_file_keeps_its_version() {
 
 /// Computes the hash as FORMAT.md specifies it.
 #[test]
-fn a_digest_of_version_2_covers_the_envelope() {
+fn only_a_digest_of_version_2_covers_the_envelope() {
     let scratch = Scratch::new();
     let directory = scratch.log();
     let place = Place::directory(&directory);
     assert_code(&place.append_json("pay", r#"{"key":"k","data":"50"}"#), 0);
-    let file = scratch.path().join("digests");
-    let printed =
-        text(place.command("digest --stream pay").arg("--file").arg(file).output().unwrap());
-    let (before, digest) = printed.trim_end().split_at(printed.trim_end().len() - 64);
-
     let record = &place.objects("read --stream pay")[0];
-    let mut hashed = before.as_bytes().to_vec();
-    for field in [0, record["lsn"].as_u64().unwrap(), record["time_ms"].as_u64().unwrap(), 4, 2] {
-        hashed.extend(field.to_le_bytes());
+    let lsn = record["lsn"].as_u64().unwrap();
+    let time_ms = record["time_ms"].as_u64().unwrap();
+    let file = scratch.path().join("digests");
+
+    let versions: [(&str, &[u8]); 2] = [("2", b"\x03\x08\x01k"), ("1", b"")];
+    for (version, envelope) in versions {
+        let printed =
+            text(place.command("digest --stream pay").arg("--file").arg(&file).output().unwrap());
+        assert!(printed.starts_with(&format!("cairnlog-digests {version} ")), "{printed}");
+        let (before, digest) = printed.trim_end().split_at(printed.trim_end().len() - 64);
+
+        let mut hashed = before.as_bytes().to_vec();
+        for field in [0, lsn, time_ms, envelope.len() as u64, 2] {
+            hashed.extend(field.to_le_bytes());
+        }
+        hashed.extend([envelope, b"50"].concat());
+        let expected = ring::digest::digest(&ring::digest::SHA256, &hashed);
+        let expected: Vec<String> =
+            expected.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(digest, expected.concat());
+
+        // The next run finds a file of version 1 that has no digest yet.
+        let header = printed.lines().next().unwrap().replace("digests 2", "digests 1");
+        fs::write(&file, header + "\n").unwrap();
     }
-    hashed.extend(b"\x03\x08\x01k50");
-    let expected = ring::digest::digest(&ring::digest::SHA256, &hashed);
-    let expected: Vec<String> =
-        expected.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(digest, expected.concat());
 }
 
 #[test]

@@ -1,9 +1,13 @@
 //! Protobuf, sessions and compression in the S2 API.
 #![expect(clippy::big_endian_bytes, reason = "S2 defines the byte order of its frames")]
 
+mod outcomes;
+mod stalled;
+
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
@@ -281,6 +285,9 @@ fn bad_messages_are_refused() {
     refused(&[&one[..], b"\x48\x01"].concat(), 422, "field 9 of AppendInput");
     refused(b"\x10\x00", 422, "at least one record");
     refused(&b"\x0a\x00".repeat(1 << 20), 422, "limit of 1000 records");
+    // The parser stops at the limit, and does not reach the malformed end.
+    refused(&[&b"\x0a\x00".repeat(1001)[..], b"\xff"].concat(), 422, "limit of 1000 records");
+    refused(&vec![0; (2 << 20) + 1], 413, "limit of 2097152");
     refused(&input([record(vec![0; 1 << 20])]).encode_to_vec(), 422, "limit of 1048576");
     refused(&input([command("other", "")]).encode_to_vec(), 422, "neither `fence` nor `trim`");
     assert_eq!(get(&node, "streams/tea/records/tail").1["tail"]["seq_num"], 0);
@@ -319,6 +326,18 @@ fn bodies_and_frames_are_compressed() {
         }
         assert_eq!(found, [text.as_bytes(); 2]);
     }
+}
+
+/// A streaming decoder would allocate the window that the data declares, or refuse it.
+#[test]
+fn zstd_needs_no_window() {
+    let scratch = Scratch::new();
+    let node = serve_tea(&scratch);
+    let message = input([record("green")]).encode_to_vec();
+    // RFC 8878: the magic number, no flags, a window of 1 GiB, and a last block that is raw.
+    let block_head = u32::try_from((message.len() << 3) | 1).unwrap().to_le_bytes();
+    let compressed = [b"\x28\xb5\x2f\xfd\x00\xa0", &block_head[..3], &message].concat();
+    assert_eq!(Exchange::appending(&node).send(&frame(ZSTD, &compressed)).acknowledged(), 0..1);
 }
 
 /// ORDERED-1 and S2APPENDS-1. The frames arrive together, so the server tries to join them.
@@ -365,6 +384,29 @@ fn a_frame_is_not_refused_for_a_later_one() {
     assert_eq!(bodies(&get(&node, "streams/tea/records?seq_num=0")), (0, vec!["1", "2"]));
 }
 
+/// ORDERED-2. A joined append would check only the token of its first frame, and only once.
+#[test]
+fn each_frame_is_checked_against_the_fence() {
+    let scratch = Scratch::new();
+    let node = serve_tea(&scratch);
+    let with_token = |token: &str, record| AppendInput {
+        fencing_token: Some(token.to_owned()),
+        ..input([record])
+    };
+    let mut session = Exchange::appending(&node);
+    session.send(&frames(&[
+        input([command("fence", "one")]),
+        with_token("one", command("fence", "two")),
+        with_token("one", command("fence", "three")),
+    ]));
+    assert_eq!([session.acknowledged(), session.acknowledged()], [0..1, 1..2]);
+    assert_eq!(session.error(), (412, json!({"fencing_token_mismatch": "two"})));
+
+    let mut session = Exchange::appending(&node);
+    session.send(&frames(&[with_token("two", record("a")), with_token("one", record("b"))]));
+    assert_eq!((session.acknowledged(), session.error().0), (2..3, 412));
+}
+
 /// ORDERED-2.
 #[test]
 fn joined_frames_get_their_own_times() {
@@ -399,6 +441,20 @@ fn declared_lengths_take_no_memory() {
     }
     let long = frames(&[input([record(vec![7; 1_000_000])])]);
     assert_eq!(Exchange::appending(&node).send(&long).acknowledged(), 0..1);
+}
+
+#[test]
+fn a_waiting_reader_gets_the_tail_at_once_and_again() {
+    let scratch = Scratch::new();
+    let node = serve_tea(&scratch);
+    let empty = ReadBatch { records: Vec::new(), tail: Some(Position::default()) };
+    let mut reader = Exchange::open(&node, "GET", "?seq_num=0", SESSION);
+    // The server's interval is 10 s, and S2's SDKs give up after 20 s of silence.
+    for seconds_max in [9, 20] {
+        let started = Instant::now();
+        assert_eq!(reader.message::<ReadBatch>(), empty);
+        assert!(started.elapsed() < Duration::from_secs(seconds_max), "{:?}", started.elapsed());
+    }
 }
 
 /// S2READS-1.
