@@ -20,10 +20,11 @@ mod streaming;
 mod truncating;
 mod writing;
 
-use mutation::{INTERLEAVINGS, Mutation, Subject};
+use mutation::{INTERLEAVINGS, Kind, Mutation, Subject};
 
 static ENGINE: Subject = Subject {
     package: "cairnlog-engine",
+    kind: Kind::Library,
     folder: "engine",
     made_of: &[],
     without: &[],
@@ -50,5 +51,5 @@ fn every_mutation_has_its_texts() {
 #[test]
 #[ignore = "takes minutes; a part of .ci/deep"]
 fn every_mutation_is_noticed() {
-    ENGINE.check_all();
+    mutation::check_all(&[&ENGINE]);
 }

@@ -1,5 +1,5 @@
 //! Tests the tests: breaks a copy of the protocol in one way after the other. Each time a simulated
-//! cluster or a unit test must fail.
+//! cluster or a unit test must fail. The bugs that only tests of the program notice are here too.
 //!
 //! Owns the list of mutations, one module for each subject. The engine's `mutation` module runs
 //! them.
@@ -7,6 +7,7 @@
 //! Takes minutes. It is therefore ignored by default, and a part of `.ci/deep`.
 
 mod admission;
+mod digests;
 mod durability;
 mod election;
 mod envelopes;
@@ -18,11 +19,13 @@ mod mutation;
 mod peer_repair;
 mod producers;
 mod quorums;
+mod sessions;
 
-use mutation::{Mutation, Subject};
+use mutation::{Kind, Mutation, Subject};
 
 static REPLICATION: Subject = Subject {
     package: "cairnlog-replication",
+    kind: Kind::Library,
     folder: "replication",
     made_of: &["engine"],
     without: &[("replication/Cargo.toml", &["stateright"]), ("engine/Cargo.toml", &["proptest."])],
@@ -41,16 +44,28 @@ static REPLICATION: Subject = Subject {
     ],
 };
 
+/// Its mutations name tests of `cli`. They can also change the libraries: see [`mutation::Edit`].
+static PROGRAM: Subject = Subject {
+    package: "cairnlog",
+    kind: Kind::Program,
+    folder: "cli",
+    made_of: &["engine", "replication"],
+    without: &[],
+    env: &[],
+    mutations: &[digests::DIGESTS, sessions::SESSIONS],
+};
+
 /// The simulated clusters.
 const CLUSTERS: &str = "cluster::no_promise_is_broken";
 
 #[test]
 fn every_mutation_has_its_texts() {
     REPLICATION.check_texts();
+    PROGRAM.check_texts();
 }
 
 #[test]
 #[ignore = "takes minutes; a part of .ci/deep"]
 fn every_mutation_is_noticed() {
-    REPLICATION.check_all();
+    mutation::check_all(&[&REPLICATION, &PROGRAM]);
 }

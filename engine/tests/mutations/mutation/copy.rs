@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::source::ChangedFiles;
-use super::{INTERLEAVINGS, Subject, UNIT};
+use super::{INTERLEAVINGS, Kind, Subject, UNIT};
 
 /// A workspace with a package, and the packages that it depends on.
 pub(super) struct PackageCopy {
@@ -36,17 +36,7 @@ impl PackageCopy {
         let original = self.subject.workspace().join(package);
         // The folder is missing before the first run.
         let _ = fs::remove_dir_all(self.folder.join(package));
-        for part in ["src", "examples", "tests"] {
-            if original.join(part).is_dir() {
-                copy_folder(&original.join(part), &self.folder.join(package).join(part));
-            }
-        }
-        for entry in fs::read_dir(&original).expect("the package exists") {
-            let name = entry.expect("an entry of the package").file_name().display().to_string();
-            if name.ends_with(".md") || name.ends_with(".toml") {
-                self.write(&format!("{package}/{name}"), &read(&original.join(&name)));
-            }
-        }
+        copy_folder(&original, &self.folder.join(package));
     }
 
     /// Copies the manifest of the workspace, with only these members.
@@ -101,11 +91,17 @@ impl PackageCopy {
     fn build_binary(&self, binary: &str) -> PathBuf {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["test", "--no-run", "--offline", "-p", self.subject.package]);
-        cargo.args(["--no-default-features", "--features", "sim"]);
+        cargo.arg("--no-default-features");
+        if self.subject.kind == Kind::Library {
+            cargo.args(["--features", "sim"]);
+        }
         match binary {
             INTERLEAVINGS => cargo
                 .args(["--lib", "--target-dir", "target-shuttle"])
                 .env("RUSTFLAGS", "--cfg shuttle"),
+            UNIT if self.subject.kind == Kind::Program => {
+                cargo.args(["--bins", "--target-dir", "target"])
+            }
             UNIT => cargo.args(["--lib", "--target-dir", "target"]),
             _ => cargo.args(["--test", binary, "--target-dir", "target"]),
         };

@@ -29,7 +29,8 @@ use copy::PackageCopy;
 use run::{Outcome, TestRun};
 use source::Sources;
 
-/// A file below `src`, a text in it, and its replacement.
+/// A file, a text in it, and its replacement. The path starts at the subject's `src`, and can lead
+/// to a package that the subject is made of, as `../../engine/src/lib.rs` does.
 pub(super) type Edit = (&'static str, &'static str, &'static str);
 
 pub(super) struct Mutation {
@@ -40,9 +41,20 @@ pub(super) struct Mutation {
     pub(super) test: &'static str,
 }
 
-/// The package to mutate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[allow(dead_code, reason = "the engine's tests have no subject that is a program")]
+pub(super) enum Kind {
+    Library,
+    /// Its tests start the program from cargo's target directory, which holds only the last build.
+    /// So all its mutations must be inside the bodies of functions. Each must name a single test:
+    /// the first failure kills the test binary, and other tests would leave their servers running.
+    Program,
+}
+
+/// The package whose tests must notice the mutations.
 pub(super) struct Subject {
     pub(super) package: &'static str,
+    pub(super) kind: Kind,
     /// The folder of the package.
     pub(super) folder: &'static str,
     /// The folders of the packages in this workspace that it depends on.
@@ -67,6 +79,8 @@ const UNCHANGED_TIME_MAX: Duration = Duration::from_secs(1200);
 /// With a mutation, a test hangs if it takes this many times as long as without, plus the margin.
 const HANG_FACTOR: u32 = 3;
 const HANG_MARGIN: Duration = Duration::from_secs(20);
+/// A test of the program fails by itself after waiting for 60 s, and then stops its servers.
+const PROGRAM_HANG_MARGIN: Duration = Duration::from_secs(90);
 
 /// A mutation, and the binary that contains it.
 struct Mutant {
@@ -93,6 +107,18 @@ impl Mutation {
     }
 }
 
+/// Tests all selected mutations of these subjects.
+pub(super) fn check_all(subjects: &[&'static Subject]) {
+    let selections: Vec<_> = subjects.iter().map(|subject| (subject, subject.selected())).collect();
+    let has_any = selections.iter().any(|(_, selected)| !selected.is_empty());
+    assert!(has_any, "CAIRNLOG_MUTATION and CAIRNLOG_MUTATIONS select no mutation");
+    for (subject, selected) in selections {
+        if !selected.is_empty() {
+            subject.check(&selected);
+        }
+    }
+}
+
 impl Subject {
     fn workspace(&self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -106,7 +132,8 @@ impl Subject {
         self.mutations.iter().copied().flatten()
     }
 
-    /// Checks that every text occurs exactly once in the source.
+    /// Checks that every text occurs exactly once in the source, and that the subject's kind allows
+    /// its place.
     pub(super) fn check_texts(&self) {
         let sources = self.sources();
         let mut stale = Vec::new();
@@ -119,12 +146,16 @@ impl Subject {
             }
         }
         assert!(stale.is_empty(), "these mutations have to be written anew:\n{}", stale.join("\n"));
+
+        if self.kind == Kind::Program {
+            for mutation in self.all() {
+                assert!(sources.is_switchable(mutation), "{} needs its own build", mutation.what);
+            }
+        }
     }
 
-    /// Tests all selected mutations.
-    pub(super) fn check_all(&'static self) {
+    fn check(&'static self, selected: &[&'static Mutation]) {
         self.check_texts();
-        let selected = self.selected();
         let copy = PackageCopy::make(self);
         let sources = self.sources();
         let (switchable, others): (Vec<_>, Vec<_>) =
@@ -145,7 +176,7 @@ impl Subject {
             mutants.push(Mutant { mutation, binary: built[name].clone(), number: 0 });
         }
 
-        let time_limits = self.run_unchanged(&selected, &shared_binaries);
+        let time_limits = self.run_unchanged(selected, &shared_binaries);
         let missed = Mutex::new(Vec::new());
         in_parallel(mutants, |mutant| {
             if !self.is_noticed(&mutant, time_limits[mutant.mutation.test]) {
@@ -164,9 +195,7 @@ impl Subject {
                 || mutation.edits.iter().any(|(file, _, _)| file.contains(&text))
         };
         let (first, step) = selected_part();
-        let selected: Vec<_> = self.all().skip(first).step_by(step).filter(has_text).collect();
-        assert!(!selected.is_empty(), "no mutation has {text:?} in its name or paths");
-        selected
+        self.all().skip(first).step_by(step).filter(has_text).collect()
     }
 
     /// Runs each test without a mutation. Returns its time limit for the runs with one.
@@ -177,6 +206,10 @@ impl Subject {
     ) -> BTreeMap<&'static str, Duration> {
         let one_for_each_test: BTreeMap<_, _> =
             mutations.iter().map(|mutation| (mutation.test, *mutation)).collect();
+        let margin = match self.kind {
+            Kind::Library => HANG_MARGIN,
+            Kind::Program => PROGRAM_HANG_MARGIN,
+        };
         let time_limits = Mutex::new(BTreeMap::new());
         let failures = Mutex::new(Vec::new());
         in_parallel(one_for_each_test.into_values().collect(), |mutation| {
@@ -188,7 +221,7 @@ impl Subject {
             };
             match run.execute(UNCHANGED_TIME_MAX) {
                 Outcome::Passed(duration) => {
-                    let limit = duration * HANG_FACTOR + HANG_MARGIN;
+                    let limit = duration * HANG_FACTOR + margin;
                     let mut time_limits = time_limits.lock().expect("no panic under the lock");
                     time_limits.insert(mutation.test, limit);
                 }

@@ -12,8 +12,9 @@ use std::path::PathBuf;
 use super::Mutation;
 use super::copy::read;
 
-/// The variable that selects a mutation by its number, from 1 on.
-pub(super) const NUMBER_VARIABLE: &str = "CAIRNLOG_PLANTED_BUG";
+/// The variable that selects a mutation by its number, from 1 on. Its name does not begin with
+/// `CAIRNLOG_`, because tests do not pass such variables on to the program.
+pub(super) const NUMBER_VARIABLE: &str = "TEST_PLANTED_BUG";
 
 /// New contents of files, by their paths below `src`.
 pub(super) type ChangedFiles = BTreeMap<&'static str, String>;
@@ -93,8 +94,6 @@ impl Sources {
             let switches = functions.into_values().map(|function| function.into_switch(&source));
             files.insert(file, replace_all(&source, switches.collect()));
         }
-        let root = files.entry("lib.rs").or_insert_with(|| self.read("lib.rs"));
-        root.push_str(&selector());
         files
     }
 }
@@ -102,7 +101,7 @@ impl Sources {
 impl MutatedFunction {
     fn into_switch(self, source: &str) -> Replacement {
         let original = &source[self.body.clone()];
-        let mut text = "{ match crate::planted_bug() {\n".to_owned();
+        let mut text = format!("{{ match {} {{\n", selector());
         for (number, replacements) in self.replacements {
             let body = replace_all(original, replacements);
             writeln!(text, "{number} => {body}").expect("a string accepts text");
@@ -112,15 +111,13 @@ impl MutatedFunction {
     }
 }
 
-/// The function that the switches call.
+/// The expression for the number of the selected mutation. It needs nothing from its crate.
 fn selector() -> String {
     format!(
-        "
-fn planted_bug() -> usize {{
+        "{{
     static NUMBER: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
     *NUMBER.get_or_init(|| std::env::var({NUMBER_VARIABLE:?}).unwrap().parse().unwrap())
-}}
-"
+}}"
     )
 }
 
