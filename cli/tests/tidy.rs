@@ -28,6 +28,7 @@ const HTTP: &[&[&str]] = &[
     &["access"],
     &["cors"],
     &["durable", "s2"],
+    &["issued"],
     &["monitoring"],
     &["page"],
     &["connections"],

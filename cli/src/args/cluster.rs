@@ -169,6 +169,9 @@ pub(crate) struct TokenArgs {
     /// Allow creating and deleting the streams with this prefix.
     #[arg(long, value_name = "PREFIX")]
     pub(crate) manage: Vec<String>,
+    /// Allow issuing short-lived tokens over HTTP, with some or all of these permissions.
+    #[arg(long)]
+    pub(crate) issue: bool,
     /// Time at which the token expires, for example 2030-12-31. [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse_moment)]
     pub(crate) expires: Option<Moment>,

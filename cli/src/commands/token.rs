@@ -29,6 +29,7 @@ pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
     token.read.clone_from(&args.read);
     token.append.clone_from(&args.append);
     token.manage.clone_from(&args.manage);
+    token.issue = args.issue;
     let secret = token.generate_secret().map_err(|error| error.to_string())?;
 
     // The entry is appended as text, so that the rest of the file keeps its comments.

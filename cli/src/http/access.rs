@@ -10,14 +10,14 @@
 //!      Test: `other_sites_are_refused`.
 //!  ORIGIN-2. Without tokens, a request that a proxy marks as forwarded is refused.
 //!      Test: `requests_of_proxies_are_refused`.
-//!  ORIGIN-3. A token is accepted only from the `Authorization` header, never from a URL, and no
-//!      error response quotes it.
+//!  ORIGIN-3. A token of the file is accepted only from the `Authorization` header, never from a
+//!      URL, and no error response quotes it. The module `issued` has the rules for other tokens.
 
 use std::net::IpAddr;
 
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, REFERER};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, Version};
-use cairnlog_replication::frontend::{AccessError, AccessPolicy, Caller, Permissions};
+use cairnlog_replication::frontend::{AccessPolicy, Caller, Permissions};
 
 use super::common::HttpError;
 
@@ -31,41 +31,24 @@ pub(super) fn authorize(
     headers: &HeaderMap,
 ) -> Result<Permissions, HttpError> {
     if policy.requires_token() {
-        return policy.authorize(caller, bearer_token(headers)).map_err(to_http_error);
+        return Ok(policy.authorize(caller, bearer_token(headers))?);
     }
 
-    let permissions = policy.authorize(caller, None).map_err(to_http_error)?;
+    let permissions = policy.authorize(caller, None)?;
     check_origin(headers)?;
     check_host(policy, caller, uri, headers)?;
     check_not_forwarded(headers)?;
     Ok(permissions)
 }
 
-fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let authorization = headers.get(AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = authorization.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-fn to_http_error(error: AccessError) -> HttpError {
-    match error {
-        AccessError::NotLocal => forbidden(format!(
-            "{error}: to allow remote clients, start the server with --token-file and --tls-dir"
-        )),
-        AccessError::NotEncrypted => forbidden(format!("{error}: use HTTPS")),
-        AccessError::TokenMissing => {
-            unauthorized(format!("{error}: send the header `Authorization: Bearer TOKEN`"))
-        }
-        _ => unauthorized(error.to_string()),
-    }
-}
-
 fn forbidden(message: String) -> HttpError {
     HttpError::new(StatusCode::FORBIDDEN, message)
-}
-
-fn unauthorized(message: String) -> HttpError {
-    HttpError::new(StatusCode::UNAUTHORIZED, message).with_header("www-authenticate", "Bearer")
 }
 
 /// Rejects a request that a browser sends on behalf of a web page from another site.

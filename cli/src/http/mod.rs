@@ -21,6 +21,7 @@ mod common;
 mod connections;
 mod cors;
 mod durable;
+mod issued;
 mod monitoring;
 mod page;
 mod s2;

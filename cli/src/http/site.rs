@@ -14,9 +14,9 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Extension;
-use axum::http::header::HOST;
+use axum::http::header::{CACHE_CONTROL, HOST};
 use axum::http::request::Parts;
-use axum::http::{Method, Request, Response, StatusCode, Version};
+use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use cairnlog_replication::frontend::{
     AccessPolicy, Caller, NodeStreams, Permissions, Resources, TokenFileError, https_settings,
@@ -38,6 +38,7 @@ use super::access::authorize;
 use super::common::{Context, HttpError, Reply};
 use super::connections::{Connections, Handler, Limits};
 use super::durable::{self, ProducerRequest};
+use super::issued::IssuedSecret;
 use super::monitoring::probes::{self, Report};
 use super::monitoring::{Monitor, NodeSnapshot};
 use super::wire::codec::COMPRESSED_BYTES_MIN;
@@ -237,12 +238,20 @@ impl Site {
         response
     }
 
+    fn streams(&self) -> Result<&NodeStreams, HttpError> {
+        let not_open = || HttpError::retry_later("the node is still opening its log: retry");
+        self.streams.get().ok_or_else(not_open)
+    }
+
     /// Authorizes a request, and hands it to its API.
-    async fn call_api(&self, api: Api, caller: Caller, request: Request<Body>) -> Reply {
-        let permissions = authorize(&self.config.access, caller, request.uri(), request.headers())?;
-        let Some(streams) = self.streams.get() else {
-            return Err(HttpError::retry_later("the node is still opening its log: retry"));
+    async fn call_api(&self, api: Api, caller: Caller, mut request: Request<Body>) -> Reply {
+        let policy = &self.config.access;
+        let issued = if policy.requires_token() { IssuedSecret::take(&mut request)? } else { None };
+        let permissions = match &issued {
+            Some(issued) => Box::pin(issued.authorize(self.streams()?, policy, caller)).await?,
+            None => authorize(policy, caller, request.uri(), request.headers())?,
         };
+        let streams = self.streams()?;
         let resources = &self.config.resources;
         let context = Context { streams, resources, permissions: &permissions, caller };
 
@@ -250,7 +259,15 @@ impl Site {
         // which are the most frequent requests.
         match api {
             Api::DurableStreams => durable::respond(&context, request).await,
-            Api::S2 => s2::respond(&context, request).await,
+            Api::S2 => {
+                let mut response = s2::respond(&context, request).await?;
+                // Without an `Authorization` header, a shared cache could keep the records.
+                if issued.is_some_and(|issued| issued.is_from_url) {
+                    let never = HeaderValue::from_static("no-store, no-transform");
+                    response.headers_mut().insert(CACHE_CONTROL, never);
+                }
+                Ok(response)
+            }
             Api::WebUi => {
                 let (head, _) = request.into_parts();
                 Box::pin(page::respond(&context, &self.monitor, head)).await

@@ -78,7 +78,7 @@ pub struct StreamAppend<'a> {
     trim_hint: Option<TrimHint>,
     #[serde(skip_serializing_if = "Option::is_none")]
     fencing_token: Option<Cow<'a, str>>,
-    /// Whether the part may create a stream with a reserved name.
+    /// Whether the part may create or change a stream with a reserved name.
     #[serde(rename = "reserved", skip_serializing_if = "std::ops::Not::not")]
     is_reserved: bool,
     /// The id that the stream must have. Another stream may have taken over the name.

@@ -64,8 +64,12 @@ use crate::format::consumer::is_name;
 /// The maximum number of streams in a log.
 pub(super) const STREAMS_MAX: usize = 1_000_000;
 /// Servers keep their own state in streams whose names begin with this prefix. Programs cannot
-/// create such streams, and a list leaves them out unless its prefix begins with this one.
+/// create or change such streams, and a list leaves them out unless its prefix begins with this
+/// one.
 pub const RESERVED_PREFIX: &str = "__cairnlog/";
+/// The maximum number of streams in each folder below [`RESERVED_PREFIX`], so that the server's own
+/// state leaves room for the streams of its users.
+const RESERVED_FOLDER_STREAMS_MAX: usize = 100_000;
 /// A claim id starts with this many characters of the timeline, which identify the lineage.
 const LINEAGE_CHARS: usize = 8;
 
@@ -247,6 +251,18 @@ impl StreamTable {
             return Err(StreamError::Name(name.to_owned()));
         }
         self.check_new_even_if_reserved(name)
+    }
+
+    /// Checks that the folder of a new stream below [`RESERVED_PREFIX`] is not full.
+    pub(super) fn check_room_in_reserved_folder(&self, name: &str) -> Result<(), StreamError> {
+        let below = name.strip_prefix(RESERVED_PREFIX).unwrap_or_default();
+        let Some(slash) = below.find('/') else { return Ok(()) };
+        let folder = &name[..=RESERVED_PREFIX.len() + slash];
+        let limit = RESERVED_FOLDER_STREAMS_MAX;
+        if self.len() >= limit && self.has_more_names_than(folder, limit - 1) {
+            return Err(StreamError::TooMany(limit));
+        }
+        Ok(())
     }
 
     /// Like [`StreamTable::check_new`], for the server's own streams too.

@@ -14,13 +14,15 @@
 
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use thiserror::Error;
 
+use super::issued::token::IssuedToken;
 use super::network::TrustedNetwork;
 use super::permissions::Permissions;
-use super::tokens::{TokenFile, TokenFileError};
+use super::tokens::{Token, TokenFile, TokenFileError};
 
 /// How a client is connected.
 #[derive(Clone, Copy, Debug)]
@@ -162,11 +164,20 @@ impl AccessPolicy {
         }
 
         let secret = secret.ok_or(AccessError::TokenMissing)?;
+        if IssuedToken::is_secret(secret) {
+            return Err(AccessError::TokenIssued);
+        }
         let token = tokens.find(secret).ok_or(AccessError::TokenUnknown)?;
         if token.has_expired() {
             return Err(AccessError::TokenExpired);
         }
         Ok(Permissions::of_token(&token))
+    }
+
+    /// The token of the file with this hash, if it may issue tokens at present.
+    pub(super) fn issuer(&self, sha256: &str) -> Option<Arc<Token>> {
+        let token = self.tokens.as_ref()?.find_by_hash(sha256)?;
+        (token.issue && !token.has_expired()).then_some(token)
     }
 }
 
@@ -190,18 +201,22 @@ pub enum AccessError {
     /// The client has sent no token.
     #[error("the request has no access token")]
     TokenMissing,
-    /// The token file does not list the client's token.
+    /// The token file does not list the client's token, or an issued token was revoked.
     #[error("the access token is unknown")]
     TokenUnknown,
     /// The client's token is past its expiry.
     #[error("the access token has expired")]
     TokenExpired,
+    /// The client's token is an issued one, which only
+    /// [`NodeStreams::authorize`](super::NodeStreams::authorize) accepts.
+    #[error("an issued access token is not valid here: use a token of the token file")]
+    TokenIssued,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frontend::{Permission, Token, Tokens};
+    use crate::frontend::{Permission, Tokens};
 
     fn address(text: &str) -> IpAddr {
         text.parse().unwrap()

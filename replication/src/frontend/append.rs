@@ -126,7 +126,7 @@ impl NodeStreams {
 impl LogHandle {
     /// Appends to this log. This is the only place where an append of a front end gets its producer
     /// id and sequence number.
-    async fn append(
+    pub(super) async fn append(
         &self,
         appends: &[StreamAppend<'_>],
         ack: Ack,

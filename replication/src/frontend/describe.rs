@@ -20,14 +20,14 @@ use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::StreamPage;
-use cairnlog_engine::streams::{StreamError, StreamInfo, StreamUse};
+use cairnlog_engine::streams::{RESERVED_PREFIX, StreamError, StreamInfo, StreamUse};
 
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
 use super::route::{
     LocalRetry, Need, Route, local_log, missing_as_deleted, route, with_time_limit,
 };
-use super::{NodeStreams, Permissions};
+use super::{NameSet, NodeStreams, Permissions};
 use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
 use crate::node::error::RequestError;
@@ -41,6 +41,9 @@ impl NodeStreams {
     /// [`ClientError::Stream`] if there is no such stream. Retryable if no leader was found before
     /// the deadline.
     pub async fn look(&self, stream: &str, kind: StreamUse) -> Result<StreamInfo, ClientError> {
+        if stream.starts_with(RESERVED_PREFIX) {
+            return Err(ClientError::Stream(StreamError::Unknown(stream.to_owned())));
+        }
         let mut search = search_log_of(stream, &*self.process()?);
         loop {
             let number = search.log;
@@ -88,7 +91,7 @@ impl NodeStreams {
         self.list_summaries(prefix, after, max, |info| info).await
     }
 
-    /// Like [`list`](Self::list), but omits the streams that `permissions` do not allow to read,
+    /// Like [`list`](Self::list), but omits the streams that `permissions` do not allow to list,
     /// and returns what `summarize` makes of each description. With its notes and consumers, a
     /// description can exceed 1 MiB, so `summarize` should keep only what the caller needs.
     ///
@@ -103,10 +106,20 @@ impl NodeStreams {
         summarize: impl Fn(StreamInfo) -> T,
     ) -> Result<Vec<T>, ClientError> {
         let mut summaries = Vec::new();
-        for readable_prefix in permissions.readable_prefixes() {
-            let Some(prefix) = intersect_prefixes(prefix, &readable_prefix) else { continue };
+        for names in permissions.listable_names(prefix) {
             let missing = max - summaries.len();
-            summaries.extend(self.list_summaries(prefix, after, missing, &summarize).await?);
+            match names {
+                NameSet::Prefix(prefix) => {
+                    summaries
+                        .extend(self.list_summaries(&prefix, after, missing, &summarize).await?);
+                }
+                NameSet::Exact(name) => {
+                    // A name sorts before all other names that begin with it.
+                    let first = self.list(&name, after, missing.min(1)).await?;
+                    summaries
+                        .extend(first.into_iter().filter(|info| info.name == name).map(&summarize));
+                }
+            }
             if summaries.len() >= max {
                 break;
             }
@@ -122,6 +135,9 @@ impl NodeStreams {
         max: usize,
         summarize: impl Fn(StreamInfo) -> T,
     ) -> Result<Vec<T>, ClientError> {
+        if prefix.starts_with(RESERVED_PREFIX) {
+            return Ok(Vec::new());
+        }
         let horizon = self.horizon(prefix).await?;
         let mut numbers = log_numbers_for_prefix(horizon.logs(), prefix);
         // If two logs have a stream with the same name, the newer log's replaces the other.

@@ -68,7 +68,7 @@ impl NodeStreams {
 impl LogHandle {
     /// Returns an LSN after all acknowledged records of this log, and waits up to 1 s for the local
     /// copy to reach that LSN.
-    async fn horizon_lsn(&self) -> Result<Lsn, ClientError> {
+    pub(super) async fn horizon_lsn(&self) -> Result<Lsn, ClientError> {
         let node = self.node()?;
         let Some(copy) = local_log(&node, Need::Copy) else {
             // There is no local copy. If one opens in the meantime, it may lack any number of

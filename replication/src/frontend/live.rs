@@ -18,7 +18,7 @@ use cairnlog_engine::streams::{StreamInfo, StreamUse};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    Chunk, ChunkError, ChunkReader, ChunkRequest, Encoder, NodeStreams, Permission, Permissions,
+    Chunk, ChunkError, ChunkReader, ChunkRequest, Encoder, NodeStreams, Operation, Permissions,
 };
 use crate::client::error::ClientError;
 
@@ -56,7 +56,8 @@ impl<E: Encoder> ChunkReader<E> {
     ) -> Result<Option<Arc<Chunk>>, ChunkError> {
         let renew_at = Instant::now() + renewal_interval(self.info());
         let chunk = self.follow(request, deadline.min(renew_at)).await?;
-        permissions.check(Permission::Read, &self.info().name)?;
+        self.streams().confirm(permissions).await?;
+        permissions.check_operation(Operation::Read, &self.info().name)?;
         Ok(chunk)
     }
 

@@ -41,6 +41,8 @@ use crate::wire::streams::{Committed, StreamRequest};
 
 /// The maximum number of concurrent reads of one log.
 const READS_MAX: usize = 16;
+/// The maximum number of concurrent reads of notes. Clients without a valid token can cause them.
+const NOTE_READS_MAX: usize = 8;
 /// The pause before a follower subscribes to the commits of its leader again.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_millis(200);
 
@@ -57,6 +59,8 @@ pub(super) struct LogHandle {
     pub(super) read_permits: Arc<Semaphore>,
     /// The only permit for a scan of all streams, which competes with appends for their table.
     pub(super) scan_permit: Arc<Semaphore>,
+    /// One permit for each read of notes.
+    pub(super) note_permits: Semaphore,
     pub(super) workers: WaitingWorkers,
     pending_reads: Mutex<PendingReads>,
     /// Locked while a request for the commit LSN is in flight.
@@ -107,6 +111,7 @@ impl LogHandle {
             appends: AppendState::new(),
             read_permits: Arc::new(Semaphore::new(READS_MAX)),
             scan_permit: Arc::new(Semaphore::new(1)),
+            note_permits: Semaphore::new(NOTE_READS_MAX),
             workers: WaitingWorkers::new(),
             pending_reads: Mutex::default(),
             last_response: tokio::sync::Mutex::default(),

@@ -21,6 +21,8 @@
 //! - **A description identifies one stream.** An operation that is given a
 //!   [`StreamInfo`](crate::StreamInfo) never refers to a later stream of the same name. Only a
 //!   committed deletion or trim makes it fail.
+//! - **The server's own state is hidden.** No name, list, prefix, claim or branch reaches a stream
+//!   below `__cairnlog/`.
 //! - **A waiting reader is woken only by its own stream.**
 //! - **A node that shuts down finishes the operations in flight,** and refuses new ones as
 //!   retryable.
@@ -47,6 +49,7 @@
 //! | task | types |
 //! | --- | --- |
 //! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`Tokens`], [`TrustedNetwork`] |
+//! | let clients issue tokens | [`NodeStreams::issue_token`], [`Scope`], [`Operation`] |
 //! | limit the memory of all connections | [`Resources`], [`MemoryBudget`] |
 //! | read within that limit, once for many live readers | [`ChunkReader`], [`Encoder`] |
 //! | store pipelined appends in order | [`OrderedWriter`], [`Piece`] |
@@ -111,12 +114,14 @@ mod claims;
 mod consumers;
 mod describe;
 mod horizon;
+mod issued;
 mod live;
 mod log_handle;
 mod memory;
 mod monitor;
 mod network;
 mod node_streams;
+mod notes;
 mod ordered;
 mod permissions;
 mod prefix;
@@ -125,6 +130,7 @@ mod receipt;
 pub(crate) mod released;
 mod resources;
 mod route;
+mod scope;
 mod session;
 mod tokens;
 mod tree;
@@ -144,6 +150,8 @@ pub use chunks::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,
 };
 pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
+pub use issued::TokenError;
+pub use issued::token::{IssuedToken, TokenRequest};
 pub use live::PollOutcome;
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
 pub use monitor::NodeMonitor;
@@ -155,6 +163,7 @@ pub use prefix::{PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord};
 pub use read::{ReadCursor, ReadProgress, RecordView};
 pub use receipt::{PartReceipt, Receipt, Tail};
 pub use resources::Resources;
+pub use scope::{GroupAccess, NameSet, Operation, OperationGroups, ROOT_BASIN, Scope};
 pub use session::{Delivered, ReadSession, SessionLimits, SessionStep};
 pub use tokens::{InvalidTokens, RandomUnavailable, Token, TokenFileError, Tokens};
 pub use tree::TreeEntry;

@@ -23,21 +23,23 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamInfo, StreamUse};
+use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, ReplicaStreams, StreamInfo, StreamUse};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::StreamWatch;
+use super::issued::TokenCache;
 use super::log_handle::{LogHandle, shutting_down};
-use super::route::{Need, Route, local_log, route};
+use super::route::{Need, Route, local_log, route, with_time_limit};
 use crate::client::error::ClientError;
 use crate::client::logs::{LogSearch, log_numbers_for_prefix};
 use crate::node::LocalNode;
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::server::node_client::DEADLINE;
+use crate::wire::prefix::Scan;
 
 /// The `format_level` in the status of a log that may have envelopes.
 const LEVEL_ENVELOPES: u64 = 5;
@@ -58,6 +60,7 @@ struct LogHandles {
     first: Arc<LogHandle>,
     /// The other logs that operations have used, by number.
     others: Mutex<BTreeMap<u32, Arc<LogHandle>>>,
+    issued_tokens: TokenCache,
     /// Runs the tasks of the handles.
     runtime: Handle,
 }
@@ -86,6 +89,7 @@ impl Server {
             process: Arc::downgrade(&self.process),
             first: LogHandle::start(&self.process.node),
             others: Mutex::default(),
+            issued_tokens: TokenCache::default(),
             runtime: Handle::current(),
         }))
     }
@@ -158,6 +162,27 @@ impl NodeStreams {
 
     pub(super) fn process(&self) -> Result<Arc<Process>, ClientError> {
         self.0.process.upgrade().ok_or_else(shutting_down)
+    }
+
+    pub(super) fn token_cache(&self) -> &TokenCache {
+        &self.0.issued_tokens
+    }
+
+    /// Like [`lineage`](Self::lineage) for log 1, but a node without a copy asks the leader.
+    pub(super) async fn lineage_of_first_log(&self) -> Result<u32, ClientError> {
+        let log = self.first_log();
+        let own_lineage = log.lineage_digest();
+        if own_lineage != 0 {
+            return Ok(own_lineage);
+        }
+        // A scan reports the lineage, also if its limits allow no record.
+        let prefix = RESERVED_PREFIX.to_owned();
+        let scan = Scan { prefix, from: Lsn::NONE, lineage: 0, records_max: 0, bytes_max: 0 };
+        with_time_limit(async {
+            let _permit = log.note_permits.acquire().await;
+            Ok(log.client.scan_at_leader(scan).await?.lineage)
+        })
+        .await
     }
 
     pub(super) fn first_log(&self) -> &LogHandle {

@@ -3,11 +3,17 @@
 //! Invariants
 //!  PERMISSIONS-1. Permissions are revoked as soon as their token expires, changes or is removed
 //!      from the token file, even during a request. Test: `permissions_end_with_their_token`.
+//!  PERMISSIONS-2. An issued token passes only checks of an [`Operation`], and only if both its
+//!      scope and the present permissions of its issuer allow that. Test:
+//!      `a_token_has_no_more_than_its_issuer` in cli/tests/s2/tokens.rs.
 
+use std::fmt;
 use std::sync::{Arc, Weak};
 
 use thiserror::Error;
 
+use super::issued::token::IssuedToken;
+use super::scope::{NameSet, Operation};
 use super::tokens::Token;
 
 /// A kind of operation on a stream. No permission implies another one.
@@ -32,6 +38,21 @@ impl Permission {
     }
 }
 
+/// The permissions that a token of the file needs for an operation.
+fn required_for(operation: Operation) -> &'static [Permission] {
+    match operation {
+        Operation::ListBasins
+        | Operation::GetBasinConfig
+        | Operation::ListStreams
+        | Operation::GetStreamConfig
+        | Operation::CheckTail
+        | Operation::Read => &[Permission::Read],
+        Operation::Append | Operation::Fence => &[Permission::Append],
+        Operation::Trim => &[Permission::Append, Permission::Manage],
+        _ => &[Permission::Manage],
+    }
+}
+
 /// The permissions of one client, from [`AccessPolicy::authorize`](super::AccessPolicy::authorize).
 ///
 /// [`NodeStreams`](super::NodeStreams) does not know the client. A front end calls
@@ -50,6 +71,9 @@ impl Permission {
 /// | claim records | [`check_claim`](Self::check_claim) |
 /// | list streams | [`list_readable`](super::NodeStreams::list_readable) |
 /// | see stream names in a status | [`redact_status`](Self::redact_status) |
+///
+/// A front end that accepts issued tokens calls [`check_operation`](Self::check_operation) instead,
+/// because `check` denies them everything.
 #[derive(Clone, Debug)]
 pub struct Permissions(Grant);
 
@@ -58,6 +82,10 @@ enum Grant {
     Everything,
     /// Weak, so that the permissions are revoked when the token file drops the token.
     Token(Weak<Token>),
+    Issued {
+        token: Arc<IssuedToken>,
+        issuer: Weak<Token>,
+    },
 }
 
 impl Permissions {
@@ -77,19 +105,51 @@ impl Permissions {
         Permissions(Grant::Token(Arc::downgrade(token)))
     }
 
+    pub(super) fn of_issued(token: Arc<IssuedToken>, issuer: &Arc<Token>) -> Permissions {
+        Permissions(Grant::Issued { token, issuer: Arc::downgrade(issuer) })
+    }
+
+    /// The client's token, if it is an issued one.
+    #[must_use]
+    pub fn issued_token(&self) -> Option<&IssuedToken> {
+        match &self.0 {
+            Grant::Issued { token, .. } => Some(token),
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_unrestricted(&self) -> bool {
+        matches!(self.0, Grant::Everything)
+    }
+
+    /// The client's token, if it is a valid token of the file.
+    pub(super) fn file_token(&self) -> Option<Arc<Token>> {
+        self.token_or_issuer().filter(|_| self.issued_token().is_none())
+    }
+
+    /// The token of the file from which the permissions derive, if it is still valid.
+    fn token_or_issuer(&self) -> Option<Arc<Token>> {
+        match &self.0 {
+            Grant::Everything => None,
+            Grant::Token(token) | Grant::Issued { issuer: token, .. } => {
+                token.upgrade().filter(|token| !token.has_expired())
+            }
+        }
+    }
+
     /// Whether the client has `permission` for `stream`.
     ///
     /// Permissions are granted for prefixes, so the result also holds for every name that begins
     /// with `stream`. Pass `""` to check all streams.
     #[must_use]
     pub fn allows(&self, permission: Permission, stream: &str) -> bool {
-        match &self.0 {
-            Grant::Everything => true,
-            Grant::Token(token) => {
-                let Some(token) = token.upgrade() else { return false };
-                !token.has_expired() && grants(&token, permission, stream)
-            }
-        }
+        self.issued_token().is_none() && self.file_allows(permission, stream)
+    }
+
+    /// Like `allows`, but with the permissions of the issuer for an issued token.
+    fn file_allows(&self, permission: Permission, stream: &str) -> bool {
+        self.is_unrestricted()
+            || self.token_or_issuer().is_some_and(|token| grants(&token, permission, stream))
     }
 
     /// Requires `permission` for `stream`, or for all streams with that prefix.
@@ -100,7 +160,72 @@ impl Permissions {
         if self.allows(permission, stream) {
             return Ok(());
         }
-        Err(PermissionDenied { permission, stream: stream.to_owned() })
+        Err(PermissionDenied { permission, stream: stream.to_owned(), lack: Lack::Permission })
+    }
+
+    /// Requires the right to an operation on the stream with this full name.
+    ///
+    /// # Errors
+    /// The client lacks the right, or its token is no longer valid.
+    pub fn check_operation(
+        &self,
+        operation: Operation,
+        stream: &str,
+    ) -> Result<(), PermissionDenied> {
+        self.check_scope(operation, stream, |token| token.scope.has_stream(stream))?;
+        self.check_file(operation, stream)
+    }
+
+    /// Requires the right to an operation on a basin. A token of the file needs its permission for
+    /// all streams of the basin.
+    ///
+    /// # Errors
+    /// The client lacks the right, or its token is no longer valid.
+    pub fn check_basin(&self, operation: Operation, basin: &str) -> Result<(), PermissionDenied> {
+        let folder = format!("{basin}/");
+        self.check_scope(operation, &folder, |token| token.scope.has_basin(basin))?;
+        self.check_file(operation, &folder)
+    }
+
+    /// Requires the right to list basins, or the streams with a prefix. Only an issued token can
+    /// lack it: for other clients, a list merely leaves out what they may not read.
+    ///
+    /// # Errors
+    /// The scope lacks the operation, or the basin of the streams.
+    pub fn check_list(&self, operation: Operation, prefix: &str) -> Result<(), PermissionDenied> {
+        self.check_scope(operation, prefix, |token| {
+            operation != Operation::ListStreams || token.scope.has_basin_of(prefix)
+        })
+    }
+
+    /// Checks the scope of an issued token. `has_name` tells whether it includes `stream`.
+    fn check_scope(
+        &self,
+        operation: Operation,
+        stream: &str,
+        has_name: impl FnOnce(&IssuedToken) -> bool,
+    ) -> Result<(), PermissionDenied> {
+        let Some(token) = self.issued_token() else { return Ok(()) };
+        let lack = if !token.scope.has_operation(operation) {
+            Lack::Operation(operation)
+        } else if !has_name(token) {
+            Lack::Name
+        } else {
+            return Ok(());
+        };
+        let permission = required_for(operation)[0];
+        Err(PermissionDenied { permission, stream: stream.to_owned(), lack })
+    }
+
+    fn check_file(&self, operation: Operation, stream: &str) -> Result<(), PermissionDenied> {
+        for &permission in required_for(operation) {
+            if !self.file_allows(permission, stream) {
+                let is_issued = self.issued_token().is_some();
+                let lack = if is_issued { Lack::PermissionOfIssuer } else { Lack::Permission };
+                return Err(PermissionDenied { permission, stream: stream.to_owned(), lack });
+            }
+        }
+        Ok(())
     }
 
     /// Requires the permissions to obtain, renew or release a claim on a stream, or on all streams
@@ -117,13 +242,28 @@ impl Permissions {
     /// result begins with another one, so no stream is listed twice.
     #[must_use]
     pub fn readable_prefixes(&self) -> Vec<String> {
-        let mut prefixes = match &self.0 {
-            Grant::Everything => vec![String::new()],
-            Grant::Token(token) => match token.upgrade() {
-                Some(token) if !token.has_expired() => token.read.clone(),
-                _ => Vec::new(),
-            },
+        if self.issued_token().is_some() { Vec::new() } else { self.file_prefixes() }
+    }
+
+    /// The names that begin with `prefix` and that the client may list, sorted and without overlap.
+    pub(super) fn listable_names(&self, prefix: &str) -> Vec<NameSet> {
+        let wanted = match self.issued_token() {
+            None => Some(NameSet::Prefix(prefix.to_owned())),
+            Some(token) if token.scope.has_operation(Operation::ListStreams) => {
+                token.scope.streams_with_prefix(prefix)
+            }
+            Some(_) => None,
         };
+        let Some(wanted) = wanted else { return Vec::new() };
+        self.file_prefixes().iter().filter_map(|readable| wanted.with_prefix(readable)).collect()
+    }
+
+    /// Like `readable_prefixes`, but those of the issuer for an issued token.
+    fn file_prefixes(&self) -> Vec<String> {
+        if self.is_unrestricted() {
+            return vec![String::new()];
+        }
+        let mut prefixes = self.token_or_issuer().map_or_else(Vec::new, |token| token.read.clone());
         prefixes.sort_unstable();
         // After sorting, a prefix directly precedes the longer prefixes that it covers.
         prefixes.dedup_by(|next, kept| next.starts_with(kept.as_str()));
@@ -143,13 +283,47 @@ fn grants(token: &Token, permission: Permission, stream: &str) -> bool {
 
 /// A client lacks a permission. A retry with the same token fails too.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("the token has no permission to {} the stream {stream:?}", .permission.verb())]
 #[non_exhaustive]
 pub struct PermissionDenied {
     /// The permission that the operation requires.
     pub permission: Permission,
     /// The stream, or the prefix, that the operation is about.
     pub stream: String,
+    lack: Lack,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lack {
+    Permission,
+    PermissionOfIssuer,
+    /// The scope of an issued token lacks the operation.
+    Operation(Operation),
+    /// The scope of an issued token lacks the stream or its basin.
+    Name,
+}
+
+impl fmt::Display for PermissionDenied {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let verb = self.permission.verb();
+        let stream = &self.stream;
+        match self.lack {
+            Lack::Permission => {
+                write!(formatter, "the token has no permission to {verb} the stream {stream:?}")
+            }
+            Lack::PermissionOfIssuer => write!(
+                formatter,
+                "the token that issued this one has no permission to {verb} the stream {stream:?}"
+            ),
+            Lack::Operation(operation) => {
+                write!(formatter, "the scope of the token lacks the operation `{operation}`")
+            }
+            Lack::Name => write!(
+                formatter,
+                "{stream:?} is outside the scope of the token: its `basins` must match the name \
+                 before the first /, and its `streams` the rest"
+            ),
+        }
+    }
 }
 
 #[cfg(test)]

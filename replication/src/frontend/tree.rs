@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::StreamInfo;
+use cairnlog_engine::streams::{RESERVED_PREFIX, StreamInfo};
 
 use super::describe::intersect_prefixes;
 use super::log_handle::LogHandle;
@@ -104,6 +104,9 @@ impl NodeStreams {
                 break;
             }
             let Some(visible) = intersect_prefixes(prefix, &readable_prefix) else { continue };
+            if visible.starts_with(RESERVED_PREFIX) {
+                continue;
+            }
             let mut walk = Walk {
                 level_bytes: prefix.len(),
                 prefix: visible.to_owned(),

@@ -3,7 +3,9 @@
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode};
-use cairnlog_replication::frontend::{ChunkError, MemoryExhausted, NODE_LAGS, PermissionDenied};
+use cairnlog_replication::frontend::{
+    AccessError, ChunkError, MemoryExhausted, NODE_LAGS, PermissionDenied, TokenError,
+};
 use cairnlog_replication::{ClientError, ErrorKind, StreamError};
 use serde_json::{Value, json};
 
@@ -242,6 +244,53 @@ impl From<PermissionDenied> for HttpError {
     }
 }
 
+impl From<AccessError> for HttpError {
+    fn from(error: AccessError) -> HttpError {
+        let (status, advice) = match error {
+            AccessError::NotLocal => (
+                StatusCode::FORBIDDEN,
+                ": to allow remote clients, start the server with --token-file and --tls-dir",
+            ),
+            AccessError::NotEncrypted => (StatusCode::FORBIDDEN, ": use HTTPS"),
+            AccessError::TokenIssued => {
+                (StatusCode::FORBIDDEN, ". Issued tokens work only at /v1/streams and /v1/basins")
+            }
+            AccessError::TokenMissing => {
+                (StatusCode::UNAUTHORIZED, ": send the header `Authorization: Bearer TOKEN`")
+            }
+            _ => (StatusCode::UNAUTHORIZED, ""),
+        };
+        let http_error = HttpError::new(status, format!("{error}{advice}"));
+        if status == StatusCode::UNAUTHORIZED {
+            return http_error.with_header("www-authenticate", "Bearer");
+        }
+        http_error
+    }
+}
+
+impl From<TokenError> for HttpError {
+    fn from(error: TokenError) -> HttpError {
+        let message = error.to_string();
+        let with_status = |status| HttpError::new(status, message);
+        match error {
+            TokenError::Access(error) => error.into(),
+            TokenError::Cluster(error) => error.into(),
+            TokenError::NoTokenFile => with_status(StatusCode::NOT_IMPLEMENTED),
+            TokenError::NotIssuer => with_status(StatusCode::FORBIDDEN),
+            TokenError::Exists(_) => {
+                with_status(StatusCode::CONFLICT).with_code("resource_already_exists")
+            }
+            TokenError::Unknown => {
+                with_status(StatusCode::NOT_FOUND).with_code("access_token_not_found")
+            }
+            TokenError::TooMany(_) => {
+                with_status(StatusCode::FORBIDDEN).with_code("quota_exhausted")
+            }
+            _ => with_status(PERMANENT_FAILURE),
+        }
+    }
+}
+
 impl From<MemoryExhausted> for HttpError {
     fn from(error: MemoryExhausted) -> HttpError {
         HttpError::retry_later(error.to_string())
@@ -254,6 +303,7 @@ impl From<ChunkError> for HttpError {
             ChunkError::Read(error) => error.into(),
             ChunkError::Memory(error) => error.into(),
             ChunkError::Denied(error) => error.into(),
+            ChunkError::Token(error) => error.into(),
         }
     }
 }

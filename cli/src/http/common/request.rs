@@ -52,9 +52,10 @@ pub(in crate::http) fn header<'a>(
 pub(in crate::http) fn check_query_encoding(uri: &Uri) -> Result<(), HttpError> {
     let query = uri.query().unwrap_or_default();
     if percent_decode(query).is_none() {
-        return Err(HttpError::bad_request(format!(
-            "the query {query:?} is not valid percent-encoded UTF-8: encode each % as %25"
-        )));
+        // The query is not quoted, because it may contain a token.
+        return Err(HttpError::bad_request(
+            "the query is not valid percent-encoded UTF-8: encode each % as %25",
+        ));
     }
     Ok(())
 }

@@ -10,6 +10,7 @@
 //! | `/v1/log/append`, for several streams | `append` |
 //! | `/v1/log/claim` | `claim`, which leases records to workers |
 //! | `/v1/log/records`, for a prefix | `prefix` |
+//! | `/v1/access-tokens`, `/v1/access-tokens/ID` | `tokens` |
 //! | `/openapi.yaml`, which describes these routes | `openapi` |
 //!
 //! The records of one stream can also be sent as `protobuf`, and in sessions of `frames`.
@@ -39,6 +40,7 @@ mod records;
 mod request;
 mod streams;
 mod text_lengths;
+mod tokens;
 mod whole;
 
 use std::time::Duration;
@@ -57,8 +59,7 @@ use super::common::{Context, HttpError, Reply};
 const STREAMS_PATH: &str = "/v1/streams";
 const LOG_PATH: &str = "/v1/log";
 /// S2's account management routes, which this server does not implement.
-const ACCOUNT_PATHS: [&str; 4] =
-    ["/v1/basins", "/v1/access-tokens", "/v1/metrics", "/v1/locations"];
+const ACCOUNT_PATHS: [&str; 3] = ["/v1/basins", "/v1/metrics", "/v1/locations"];
 
 /// The maximum number of records in a batch. Each response, event or single-stream append carries
 /// one batch.
@@ -72,10 +73,20 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether `path` belongs to the S2 API.
 pub(super) fn handles_path(path: &str) -> bool {
-    let mut roots = [STREAMS_PATH, LOG_PATH].into_iter().chain(ACCOUNT_PATHS);
+    let mut roots = [STREAMS_PATH, LOG_PATH, tokens::PATH].into_iter().chain(ACCOUNT_PATHS);
     roots.any(|root| {
         path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     })
+}
+
+/// Whether `path` is one of S2's own. The scope of a token says nothing about Cairnlog's routes.
+pub(super) fn accepts_issued_tokens(path: &str) -> bool {
+    handles_path(path) && !path.starts_with(LOG_PATH)
+}
+
+/// Whether `path` is `/v1/streams/NAME/records`.
+pub(super) fn is_records_path(path: &str) -> bool {
+    path.strip_prefix(STREAMS_PATH).and_then(name_in_records_path).is_some()
 }
 
 /// Validates a request, and routes it to its handler.
@@ -98,10 +109,13 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
         if let Some(name) = records_of
             && request.method() == Method::POST
         {
-            let name = full_name(&Basin::of(request.headers())?, name)?;
+            let name = full_name(&Basin::of(context, request.headers())?, name)?;
             return append::to_one_stream(context, &name, request).await;
         }
         return Box::pin(route_streams(context, rest, request)).await;
+    }
+    if let Some(rest) = path.strip_prefix(tokens::PATH) {
+        return Box::pin(tokens::route(context, rest, request)).await;
     }
     match path {
         "/v1/log/append" => append::to_several_streams(context, request).await,
@@ -138,7 +152,7 @@ fn full_name(basin: &Basin, encoded_name: &str) -> Result<String, HttpError> {
 
 /// Routes a request other than an append by the `rest` of its path after [`STREAMS_PATH`].
 async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>) -> Reply {
-    let basin = Basin::of(request.headers())?;
+    let basin = Basin::of(context, request.headers())?;
     let method = request.method().clone();
     // `rest` is empty or begins with a slash, so the first item of the split is empty.
     let segments: Vec<&str> = rest.split('/').skip(1).collect();

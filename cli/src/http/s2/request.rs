@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use axum::body::Body;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, Request, StatusCode, Uri};
+use cairnlog_replication::frontend::ROOT_BASIN;
 use serde::de::DeserializeOwned;
 
 use super::frames::SESSION;
@@ -17,9 +18,6 @@ use crate::http::common::body::{self, ReceivedBody};
 use crate::http::common::request::{check_query_encoding, header, query_pairs};
 use crate::http::common::response::EVENT_STREAM;
 use crate::http::common::{Context, HttpError};
-
-/// The name of the basin that contains all streams.
-const ROOT_BASIN: &str = "cairnlog";
 
 /// Prefixes of headers that would alter the meaning of a mutating request, but that this API does
 /// not implement. The Durable Streams API (`/v1/stream/NAME`) supports some of these headers.
@@ -150,7 +148,7 @@ pub(super) fn check_log_route(
     request: &Request<Body>,
     method: &'static str,
 ) -> Result<(), HttpError> {
-    if !Basin::of(request.headers())?.prefix.is_empty() {
+    if !matches!(header(request.headers(), "s2-basin")?, None | Some(ROOT_BASIN)) {
         return Err(HttpError::invalid(
             "the s2-basin header is not supported on /v1/log routes: remove it, and write stream \
              names as BASIN/NAME",
@@ -164,17 +162,23 @@ pub(super) fn check_log_route(
 
 /// The basin of a request, to which its stream names are relative.
 pub(super) struct Basin {
-    /// Ends with `/`. Empty for the root basin, which contains all streams.
+    /// What precedes a name in its full name: the basin and `/`, unless it is the root basin, which
+    /// contains all streams. The prefix of a token with `auto_prefix_streams` follows.
     prefix: String,
 }
 
 impl Basin {
-    pub(super) fn of(headers: &HeaderMap) -> Result<Basin, HttpError> {
-        let prefix = match header(headers, "s2-basin")? {
+    pub(super) fn of(context: &Context<'_>, headers: &HeaderMap) -> Result<Basin, HttpError> {
+        let token = context.permissions.issued_token();
+        let name = header(headers, "s2-basin")?.or_else(|| token?.default_basin());
+        let mut prefix = match name {
             None | Some(ROOT_BASIN) => String::new(),
             Some("") => return Err(HttpError::invalid("s2-basin: the header is empty")),
             Some(name) => format!("{}/", name.trim_end_matches('/')),
         };
+        if let Some(token) = token {
+            prefix.push_str(token.stream_prefix());
+        }
         Ok(Basin { prefix })
     }
 

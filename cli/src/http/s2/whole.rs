@@ -15,7 +15,7 @@
 
 use std::borrow::Cow;
 
-use cairnlog_replication::frontend::{Permission, Permissions, RecordView};
+use cairnlog_replication::frontend::{Operation, Permissions, RecordView};
 use cairnlog_replication::{Command, Envelope, NewRecord, StreamAppend};
 
 use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
@@ -113,21 +113,37 @@ impl<'a, H: Iterator<Item = HeaderPair<'a>> + Clone> InputRecord<'a, H> {
     }
 }
 
+/// Refuses a client that may append no kind of record to `stream`, before its request is read.
+pub(super) fn check_may_write(permissions: &Permissions, stream: &str) -> Result<(), HttpError> {
+    let allows = |operation| permissions.check_operation(operation, stream).is_ok();
+    match permissions.check_operation(Operation::Append, stream) {
+        Err(denied) if !allows(Operation::Trim) && !allows(Operation::Fence) => Err(denied.into()),
+        _ => Ok(()),
+    }
+}
+
 /// Checks the records of one append to `stream`: their number, their size, their commands, and the
-/// permission that a trim needs (S2WHOLE-1).
+/// permission that each needs (S2WHOLE-1).
 pub(super) fn check_batch<'a, H: Iterator<Item = HeaderPair<'a>> + Clone>(
     permissions: &Permissions,
     stream: &str,
     records: impl Iterator<Item = InputRecord<'a, H>>,
 ) -> Result<(), HttpError> {
     let mut bytes = 0;
+    let mut checked = None;
     for (index, record) in records.enumerate() {
         if index == BATCH_RECORDS_MAX {
             let message = format!("the append exceeds the limit of {BATCH_RECORDS_MAX} records");
             return Err(HttpError::invalid(message));
         }
-        if let Some(Command::Trim(_)) = record.command(index)? {
-            permissions.check(Permission::Manage, stream)?;
+        let operation = match record.command(index)? {
+            Some(Command::Trim(_)) => Operation::Trim,
+            Some(_) => Operation::Fence,
+            None => Operation::Append,
+        };
+        if checked != Some(operation) {
+            permissions.check_operation(operation, stream)?;
+            checked = Some(operation);
         }
         bytes += metered_bytes(record.headers, record.body);
     }

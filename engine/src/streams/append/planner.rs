@@ -21,7 +21,8 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use super::conditions::{
-    Target, check_claim, check_conditions, check_names, resolve_branch, with_branch_name_hint,
+    Target, check_claim, check_conditions, check_names, check_reserved_names, resolve_branch,
+    with_branch_name_hint,
 };
 use super::duplicates::find_duplicate;
 use super::plan::{Plan, StreamRef};
@@ -141,6 +142,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
         name: &'a str,
         part: &'a StreamAppend<'a>,
     ) -> Result<(), StreamError> {
+        check_reserved_names(name, part)?;
         check_claim(self.table, name, part)?;
         let target = self.resolve_target(name, part)?;
         check_conditions(self.table, name, part, target)?;
@@ -303,6 +305,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
     ) -> Result<Target<'t>, StreamError> {
         if part.is_reserved {
             self.table.check_new_even_if_reserved(name)?;
+            self.table.check_room_in_reserved_folder(name)?;
         } else {
             self.table.check_new(name)?;
         }

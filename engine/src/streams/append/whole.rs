@@ -48,7 +48,8 @@ impl<'a> StreamAppend<'a> {
         self.with_change(Change::ConfigureNew(change))
     }
 
-    /// Permits the creation of a stream below `__cairnlog/`, where servers keep their own state.
+    /// Permits the creation or change of a stream below `__cairnlog/`, where servers keep their own
+    /// state.
     #[doc(hidden)]
     pub fn reserved(mut self) -> StreamAppend<'a> {
         self.is_reserved = true;

@@ -23,7 +23,7 @@ use thiserror::Error;
 pub use self::reader::ChunkReader;
 pub(super) use self::shared::SharedReads;
 use super::memory::{MemoryExhausted, Reservation};
-use super::{PermissionDenied, ReadProgress, RecordView};
+use super::{PermissionDenied, ReadProgress, RecordView, TokenError};
 use crate::client::error::ClientError;
 
 /// Writes records in the format of a protocol.
@@ -205,4 +205,7 @@ pub enum ChunkError {
     /// permissions fails in this way.
     #[error(transparent)]
     Denied(#[from] PermissionDenied),
+    /// The client's issued token is no longer valid, or cannot be confirmed.
+    #[error(transparent)]
+    Token(#[from] TokenError),
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{Token, TokenFileError, Tokens, hash_of};
+use super::{Token, TokenFileError, Tokens, hash_of, hashes_are_equal};
 
 /// A token file, loaded into memory.
 #[derive(Debug)]
@@ -46,13 +46,16 @@ impl TokenFile {
 
     /// The token with this secret, even if it has expired.
     pub(crate) fn find(&self, secret: &str) -> Option<Arc<Token>> {
+        self.find_by_hash(&hash_of(secret))
+    }
+
+    pub(crate) fn find_by_hash(&self, hash: &str) -> Option<Arc<Token>> {
         let tokens = Arc::clone(&self.tokens.lock());
-        let hash = hash_of(secret);
 
         // No early return: the duration must not reveal which token matches (TOKENS-1).
         let mut found = None;
         for token in tokens.iter() {
-            if token.has_hash(&hash) {
+            if hashes_are_equal(&token.sha256, hash) {
                 found = Some(Arc::clone(token));
             }
         }

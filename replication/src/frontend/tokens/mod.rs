@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //!  TOKENS-1. The duration of a lookup does not depend on how much of a secret is correct.
-//!      See `Token::has_hash` and `TokenFile::find`.
+//!      See `hashes_are_equal` and `TokenFile::find_by_hash`.
 //!  TOKENS-2. A changed file takes effect at the next reload. While the file cannot be read, the
 //!      previous tokens stay in use. Test: `a_changed_file_is_used` in cli/tests/http.rs.
 //!  TOKENS-3. A waiting reader gets no more records once its token is revoked.
@@ -64,6 +64,10 @@ pub struct Token {
     /// The prefixes with [`Permission::Manage`](super::Permission::Manage).
     #[serde(default, deserialize_with = "one_or_many", skip_serializing_if = "Vec::is_empty")]
     pub manage: Vec<String>,
+    /// Whether the token may [issue](super::NodeStreams::issue_token) tokens, within its own
+    /// permissions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub issue: bool,
 }
 
 /// The parsed form of [`Token::expires`].
@@ -88,10 +92,7 @@ impl Token {
     /// # Errors
     /// The operating system provides no random numbers.
     pub fn generate_secret(&mut self) -> Result<String, RandomUnavailable> {
-        let mut random = [0; SECRET_RANDOM_BYTES];
-        SystemRandom::new().fill(&mut random).map_err(|_| RandomUnavailable)?;
-
-        let secret = format!("{SECRET_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(random));
+        let secret = format!("{SECRET_PREFIX}{}", random_text()?);
         self.sha256 = hash_of(&secret);
         Ok(secret)
     }
@@ -122,15 +123,6 @@ impl Token {
         self.sha256.len() == HASH_DIGITS
             && self.sha256.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
     }
-
-    /// Compares in constant time (TOKENS-1). Both hashes must have [`HASH_DIGITS`] digits.
-    fn has_hash(&self, hash: &str) -> bool {
-        let mut differing_bits = 0;
-        for (own, other) in self.sha256.bytes().zip(hash.bytes()) {
-            differing_bits |= own ^ other;
-        }
-        std::hint::black_box(differing_bits) == 0
-    }
 }
 
 /// The operating system provides no random numbers, so no secret can be generated.
@@ -139,7 +131,23 @@ impl Token {
 #[non_exhaustive]
 pub struct RandomUnavailable;
 
-fn hash_of(secret: &str) -> String {
+/// The part of a secret that cannot be guessed.
+pub(super) fn random_text() -> Result<String, RandomUnavailable> {
+    let mut random = [0; SECRET_RANDOM_BYTES];
+    SystemRandom::new().fill(&mut random).map_err(|_| RandomUnavailable)?;
+    Ok(BASE64_URL_SAFE_NO_PAD.encode(random))
+}
+
+/// Compares in constant time (TOKENS-1).
+pub(super) fn hashes_are_equal(first: &str, second: &str) -> bool {
+    let mut differing_bits = 0;
+    for (first, second) in first.bytes().zip(second.bytes()) {
+        differing_bits |= first ^ second;
+    }
+    first.len() == second.len() && std::hint::black_box(differing_bits) == 0
+}
+
+pub(super) fn hash_of(secret: &str) -> String {
     let hash = digest(&SHA256, secret.as_bytes());
     hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }

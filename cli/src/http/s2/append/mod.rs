@@ -34,7 +34,7 @@ pub(super) async fn to_one_stream(
     name: &str,
     request: Request<Body>,
 ) -> Reply {
-    context.permissions.check(Permission::Append, name)?;
+    whole::check_may_write(context.permissions, name)?;
     if is_session(request.headers()) {
         return Box::pin(session::respond(context, name, request)).await;
     }

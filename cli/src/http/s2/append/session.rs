@@ -19,7 +19,7 @@ use axum::http::{Request, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::Ack;
 use cairnlog_replication::frontend::{
-    MemoryBudget, OrderedWriter, Permission, Permissions, Piece, PieceReceipt, StreamUse, now_ms,
+    MemoryBudget, NodeStreams, OrderedWriter, Permissions, Piece, PieceReceipt, StreamUse, now_ms,
 };
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -45,6 +45,7 @@ pub(super) async fn respond(context: &Context<'_>, name: &str, request: Request<
     let memory = context.resources.request_memory();
     let input = Input {
         frames: FrameReader::new(request.into_body(), memory),
+        streams: context.streams.clone(),
         stream: name.to_owned(),
         permissions: context.permissions.clone(),
         memory: memory.clone(),
@@ -99,6 +100,7 @@ fn unread_error(unread_time_max: Duration) -> HttpError {
 /// Turns the frames of the request into pieces for the writer.
 struct Input {
     frames: FrameReader,
+    streams: NodeStreams,
     stream: String,
     permissions: Permissions,
     memory: MemoryBudget,
@@ -109,7 +111,7 @@ impl Input {
     async fn next_piece(mut self) -> Result<Option<(Piece, Input)>, HttpError> {
         let Some(message) = self.frames.next_message().await? else { return Ok(None) };
         // The token may have been revoked since the session began.
-        self.permissions.check(Permission::Append, &self.stream)?;
+        self.streams.confirm(&self.permissions).await?;
 
         let input = protobuf::parse_append(&message)?;
         let append = protobuf::to_append(&input, &self.permissions, &self.stream)?;

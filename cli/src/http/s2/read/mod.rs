@@ -17,7 +17,7 @@ mod tail;
 
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use cairnlog_replication::frontend::{MemoryBudget, Permission, StreamUse};
+use cairnlog_replication::frontend::{MemoryBudget, Operation, StreamUse};
 use serde_json::json;
 
 use self::query::Query;
@@ -42,7 +42,7 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
     let query = Query::parse(&head.uri)?;
     let format = Format::of(&head.headers)?;
     let wants_events = wants_events(&head.headers)?;
-    context.permissions.check(Permission::Read, name)?;
+    context.permissions.check_operation(Operation::Read, name)?;
 
     let info = context.streams.look(name, StreamUse::Read).await?;
     if is_session(&head.headers) {
@@ -58,7 +58,7 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
 
 /// Responds with the tail of a stream: its next sequence number, and the time of its last record.
 pub(super) async fn get_tail(context: &Context<'_>, name: &str) -> Reply {
-    context.permissions.check(Permission::Read, name)?;
+    context.permissions.check_operation(Operation::CheckTail, name)?;
     let info = context.streams.look(name, StreamUse::Look).await?;
     let json = json!({"tail": tail::to_json(context.streams, &info).await?});
     Ok(response::json(StatusCode::OK, json.to_string()))

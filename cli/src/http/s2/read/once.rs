@@ -12,7 +12,7 @@ use axum::http::header::{CONTENT_ENCODING, VARY};
 use axum::http::{HeaderValue, Response, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
-use cairnlog_replication::frontend::{Chunk, ChunkRequest, Cutoff, Encoder, Permission, StreamUse};
+use cairnlog_replication::frontend::{Chunk, ChunkRequest, Cutoff, Encoder, Operation, StreamUse};
 use tokio::time::Instant;
 
 use super::query::{Query, Start};
@@ -131,7 +131,8 @@ impl<F: BatchFormat> BatchRead<'_, F> {
     async fn read_batch(&self, info: &StreamInfo) -> Result<Bytes, HttpError> {
         let chunk = self.read_records(info).await?;
         // The token may have been revoked while the request was waiting.
-        self.context.permissions.check(Permission::Read, &info.name)?;
+        self.context.streams.confirm(self.context.permissions).await?;
+        self.context.permissions.check_operation(Operation::Read, &info.name)?;
 
         // If the batch includes the stream's last record, that record supplies the tail's timestamp
         // without a lookup.

@@ -13,7 +13,7 @@ use std::ops::Range;
 use axum::body::Body;
 use axum::http::header::CONTENT_LENGTH;
 use axum::http::{HeaderValue, Request, Response, StatusCode, Uri};
-use cairnlog_replication::frontend::{NodeStreams, Permission, StreamUse, now_ms};
+use cairnlog_replication::frontend::{NodeStreams, Operation, StreamUse, now_ms};
 use cairnlog_replication::{
     Ack, ClientError, StreamAppend, StreamError, StreamInfo, StreamOptions, StreamSettings,
 };
@@ -108,6 +108,7 @@ pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Rep
         Some(limit) => usize::try_from(limit).unwrap_or(LIST_MAX).min(LIST_MAX),
     };
     fields.finish()?;
+    context.permissions.check_list(Operation::ListStreams, &prefix)?;
 
     // Fetch one stream more than the limit, to find out whether there are more.
     let after = start_after.as_deref();
@@ -156,6 +157,7 @@ pub(super) async fn create_or_update(
             Err(ClientError::Stream(StreamError::Exists(_))) => {}
             Err(error) => return Err(error.into()),
         }
+        context.permissions.check_operation(Operation::ReconfigureStream, name)?;
         match update_existing(context.streams, name, &config).await {
             Ok((provision, info)) => {
                 return Ok(provision.to_response(&Description::of(info), basin));
@@ -170,7 +172,7 @@ pub(super) async fn create_or_update(
 }
 
 pub(super) async fn get_config(context: &Context<'_>, name: &str) -> Reply {
-    context.permissions.check(Permission::Read, name)?;
+    context.permissions.check_operation(Operation::GetStreamConfig, name)?;
     let info = context.streams.look(name, StreamUse::Look).await?;
     Ok(response::json(StatusCode::OK, config::to_json(&info.settings, &info.options).to_string()))
 }
@@ -183,14 +185,14 @@ pub(super) async fn reconfigure(
 ) -> Reply {
     let Object(config): Object<Config> =
         json_body(context, request).await?.value.unwrap_or_default();
-    context.permissions.check(Permission::Manage, name)?;
+    context.permissions.check_operation(Operation::ReconfigureStream, name)?;
 
     let (_, info) = update_existing(context.streams, name, &config).await?;
     Ok(response::json(StatusCode::OK, config::to_json(&info.settings, &info.options).to_string()))
 }
 
 pub(super) async fn delete(context: &Context<'_>, name: &str) -> Reply {
-    context.permissions.check(Permission::Manage, name)?;
+    context.permissions.check_operation(Operation::DeleteStream, name)?;
     context.streams.append(&[StreamAppend::to(name).deleting()], Ack::default()).await?;
 
     let mut response = response::empty(StatusCode::ACCEPTED);
@@ -201,7 +203,7 @@ pub(super) async fn delete(context: &Context<'_>, name: &str) -> Reply {
 
 /// Checks the client's permission, and the length of the name.
 fn check_may_create(context: &Context<'_>, basin: &Basin, name: &str) -> Result<(), HttpError> {
-    context.permissions.check(Permission::Manage, name)?;
+    context.permissions.check_operation(Operation::CreateStream, name)?;
     let bytes = basin.relative_name(name).len();
     if !(1..=NAME_BYTES_MAX).contains(&bytes) {
         return Err(HttpError::invalid(format!(
