@@ -1,6 +1,7 @@
 -- For wrk: appends of 100 B to one stream. The arguments are the path and the form of the body:
 -- `plain` for /v1/stream/, `records` for /v1/streams/, `s2-lite` for the same with a basin, or
 -- `log` for /v1/log/append, which appends to the stream `log`.
+-- With `s2-lite`, a third argument replaces the body.
 
 local request_text
 
@@ -11,7 +12,7 @@ function init(arguments)
   local bodies = {
     plain = record,
     records = "{" .. records .. "}",
-    ["s2-lite"] = "{" .. records .. "}",
+    ["s2-lite"] = arguments[3] or "{" .. records .. "}",
     log = '[{"stream":"log",' .. records .. "}]",
   }
   local headers = { ["Content-Type"] = form == "plain" and "application/octet-stream" or "application/json" }

@@ -13,7 +13,9 @@ use crate::peers::{commitlog::Commitlog, fjall::Fjall, okaywal::Okaywal, raft_en
 /// An open log.
 pub trait Target: Sync {
     /// A writer for thread `writer_index`, whose appends return when they are durable.
-    fn durable(&self, writer_index: usize) -> Result<Box<dyn Writer + '_>>;
+    fn durable(&self, _writer_index: usize) -> Result<Box<dyn Writer + '_>> {
+        Err("this target has no blocking append".into())
+    }
 
     /// A writer whose appends may return before they are durable.
     fn buffered(&self, _writer_index: usize) -> Result<Box<dyn Writer + '_>> {

@@ -29,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct Setup {
     pub(crate) supervisor: Arc<Supervisor>,
     pub(crate) cairnlog: PathBuf,
+    pub(crate) s2_lite: Option<PathBuf>,
     /// How long a follower is stopped.
     pub(crate) stopped: Duration,
     tls: PathBuf,
@@ -38,13 +39,14 @@ impl Setup {
     pub(crate) fn new(
         supervisor: &Arc<Supervisor>,
         cairnlog: &Path,
+        s2_lite: Option<PathBuf>,
         stopped: Duration,
     ) -> Result<Self> {
         let tls = supervisor.make_dir("bare-tls")?;
         make_development_certificates(&tls, 1)?;
         let supervisor = Arc::clone(supervisor);
         let cairnlog = cairnlog.to_path_buf();
-        Ok(Self { supervisor, cairnlog, stopped, tls })
+        Ok(Self { supervisor, cairnlog, s2_lite, stopped, tls })
     }
 
     pub(crate) fn cluster(&self, config: ClusterConfig) -> Result<Cluster> {

@@ -3,9 +3,6 @@
 //! The load is `wrk -t1 -c128` with `http.lua`. wrk keeps a core busy, which limits the rate. So
 //! the main figure is the CPU time of the server for an append, of all its threads.
 
-use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use cairnlog_benches::cluster::{Cluster, ClusterConfig};
@@ -15,8 +12,9 @@ use cairnlog_benches::report::{
 };
 use cairnlog_benches::{Result, cpu, http};
 
-use crate::row::{Experiment, Figure, IN_FLIGHT, Row};
+use crate::row::{Experiment, Figure, Row};
 use crate::setup::Setup;
+use crate::wrk::{self, WrkResult};
 
 pub(super) const ROW: Row = Row {
     name: "streams-http",
@@ -50,9 +48,6 @@ pub(super) const ROW: Row = Row {
 const LOG_APPEND_CPU: &str = "`/v1/log/append`: CPU for an append";
 const PLAIN_CPU: &str = "`/v1/stream/NAME`: CPU for an append";
 const CONFIG: ClusterConfig = ClusterConfig { name: "http", nodes: 1, retain: None, elects: false };
-const SCRIPT: &str = include_str!("../../../http.lua");
-/// The shortest time that wrk accepts.
-const WARM_UP: Duration = Duration::from_secs(1);
 
 /// A way to append over HTTP.
 struct Route {
@@ -74,39 +69,24 @@ const ROUTES: [Route; 3] = [
     Route { stream_path: "/v1/stream/plain", append_path: "/v1/stream/plain", body_form: "plain" },
 ];
 
-/// The result of one run of wrk.
-#[derive(Debug, PartialEq)]
-struct WrkResult {
-    appends: f64,
-    appends_per_second: f64,
-}
-
 struct HttpAppends {
     setup: Setup,
     cluster: Cluster,
-    script: PathBuf,
 }
 
 impl HttpAppends {
     fn prepare(setup: &Setup) -> Result<Self> {
-        let script = setup.supervisor.dir().join("http.lua");
-        fs::write(&script, SCRIPT)?;
-
-        let experiment = Self { setup: setup.clone(), cluster: setup.cluster(CONFIG)?, script };
+        let experiment = Self { setup: setup.clone(), cluster: setup.cluster(CONFIG)? };
         for route in &ROUTES {
             http::create(experiment.cluster.http_port_of(1), route.stream_path)?;
-            experiment.run_wrk(route, WARM_UP)?;
+            experiment.run_wrk(route, wrk::WARM_UP)?;
         }
         Ok(experiment)
     }
 
     fn run_wrk(&self, route: &Route, duration: Duration) -> Result<WrkResult> {
-        let mut wrk = Command::new("wrk");
-        wrk.arg("-t1").arg(format!("-c{IN_FLIGHT}")).arg(format!("-d{}s", duration.as_secs()));
-        wrk.arg("-s").arg(&self.script);
-        wrk.arg(format!("http://127.0.0.1:{}", self.cluster.http_port_of(1)));
-        wrk.args(["--", route.append_path, route.body_form]);
-        parse(&self.setup.supervisor.run(&mut wrk)?)
+        let arguments = [route.append_path, route.body_form];
+        wrk::run(&self.setup.supervisor, self.cluster.http_port_of(1), &arguments, duration)
     }
 }
 
@@ -117,35 +97,5 @@ impl Experiment for HttpAppends {
         let result = self.run_wrk(&ROUTES[case], duration)?;
         let cpu_seconds = cpu::seconds_of(&processes)? - cpu_seconds_before;
         Ok(vec![cpu_seconds * 1e9 / result.appends, result.appends_per_second])
-    }
-}
-
-/// Parses the line of `http.lua` in the output of wrk. A failed request is an error.
-fn parse(output: &str) -> Result<WrkResult> {
-    let line = output.lines().find(|line| line.starts_with("rate "));
-    let line = line.ok_or("wrk printed no rate")?;
-    let figure = |name: &str| -> Result<f64> {
-        let value = line.split(' ').skip_while(|word| *word != name).nth(1);
-        Ok(value.ok_or_else(|| format!("wrk printed no figure `{name}`"))?.parse()?)
-    };
-
-    let failed = figure("failed")?;
-    if failed > 0.0 {
-        return Err(format!("{failed} requests failed").into());
-    }
-    Ok(WrkResult { appends: figure("appends")?, appends_per_second: figure("rate")? })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failed_requests_do_not_count_as_appends() {
-        let output = "Running 2s test\nrate 500 p50_ms 1.00 p99_ms 2.00 failed 0 appends 1000\n";
-        let expected = WrkResult { appends: 1000.0, appends_per_second: 500.0 };
-        assert_eq!(parse(output).expect("no request failed"), expected);
-        assert!(parse(&output.replace("failed 0", "failed 3")).is_err());
-        assert!(parse("Running 2s test\n").is_err());
     }
 }

@@ -13,6 +13,7 @@ mod reading;
 mod restart;
 mod stopped_follower;
 mod stream_appends;
+mod whole_records;
 
 use crate::row::Row;
 
@@ -20,6 +21,11 @@ pub(crate) const ROWS: &[Row] = &[
     http_appends::ROW,
     stream_appends::COMMAND,
     stream_appends::CLIENT,
+    whole_records::ONE_NODE,
+    whole_records::THREE_NODES,
+    whole_records::BATCHES_ONE_NODE,
+    whole_records::BATCHES_THREE_NODES,
+    whole_records::S2_LITE,
     quiet_prefix::ROW,
     disk_space::LOG,
     disk_space::SERVER,
@@ -35,6 +41,10 @@ pub(crate) const ROWS: &[Row] = &[
     logs::NEW_STREAMS,
     logs::RETENTION,
 ];
+
+pub(crate) fn needs_s2_lite(row: &Row) -> bool {
+    row.name == whole_records::S2_LITE.name
+}
 
 #[cfg(test)]
 mod tests {
