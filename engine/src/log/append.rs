@@ -355,7 +355,7 @@ impl LogShared {
     }
 }
 
-/// The start of a record. That is all of an operation on streams, which is never split.
+/// The start of a body. That is all of an operation on streams, which is never split.
 fn first_slice(record: &impl Payload) -> &[u8] {
     record.slices().next().unwrap_or_default()
 }

@@ -4,16 +4,16 @@ use std::borrow::Cow;
 
 /// The bytes of one record.
 pub(crate) trait Payload {
-    /// The length of the record.
+    /// The length of the record, with its envelope.
     fn length(&self) -> usize;
 
-    /// The slices that form the record, in their order.
+    /// The slices that form the body, in their order.
     fn slices(&self) -> impl Iterator<Item = &[u8]>;
 
-    /// Whether the record begins with an envelope.
+    /// The envelope that precedes the body. It is empty for a plain record.
     #[inline]
-    fn has_envelope(&self) -> bool {
-        false
+    fn envelope(&self) -> &[u8] {
+        &[]
     }
 
     /// The earliest time that the batch of the record may have, in milliseconds since 1970.
@@ -71,13 +71,12 @@ impl Payload for WholeRecord<'_> {
 
     #[inline]
     fn slices(&self) -> impl Iterator<Item = &[u8]> {
-        let envelope = self.has_envelope().then_some(&*self.envelope);
-        envelope.into_iter().chain([&*self.body])
+        std::iter::once(&*self.body)
     }
 
     #[inline]
-    fn has_envelope(&self) -> bool {
-        !self.envelope.is_empty()
+    fn envelope(&self) -> &[u8] {
+        &self.envelope
     }
 
     #[inline]

@@ -173,15 +173,7 @@ impl<'a> Plan<'a> {
         if stamped.must_remember {
             self.last_times.push(LastTime { part, previous_lsn, time: stamped.last_time });
         }
-        if stamped.envelopes.iter().any(|envelope| !envelope.is_empty()) {
-            self.require_envelopes();
-        }
-        let mut envelopes = stamped.envelopes.into_iter();
-        self.records.extend(records.iter().map(|body| WholeRecord {
-            envelope: envelopes.next().unwrap_or(Cow::Borrowed(&[])),
-            body: Cow::Borrowed(body),
-            batch_ms_min: stamped.batch_ms_min,
-        }));
+        self.push_records(records, stamped);
         self.runs.push(match stream_ref {
             StreamRef::Existing { id } => {
                 StreamRun::Records { stream_id: id, first_sequence }.over(first_record, count)
@@ -190,6 +182,21 @@ impl<'a> Plan<'a> {
                 run_for_new_stream(record, first_sequence, first_record, count)
             }
         });
+    }
+
+    fn push_records(&mut self, bodies: &[&'a [u8]], stamped: Stamped<'a>) {
+        let Stamped { envelopes, batch_ms_min, .. } = stamped;
+        if envelopes.is_empty() {
+            self.records.extend(bodies.iter().copied().map(WholeRecord::plain));
+            return;
+        }
+
+        if envelopes.iter().any(|envelope| !envelope.is_empty()) {
+            self.require_envelopes();
+        }
+        self.records.extend(envelopes.into_iter().zip(bodies).map(|(envelope, body)| {
+            WholeRecord { envelope, body: Cow::Borrowed(body), batch_ms_min }
+        }));
     }
 
     /// Adds a part whose records belong to no stream.

@@ -66,7 +66,7 @@ impl<'a> Plan<'a> {
         let mut names = HashSet::new();
         for part in parts {
             let name = part.stream_name();
-            if !names.insert(name) {
+            if parts.len() > 1 && !names.insert(name) {
                 return Err(StreamError::Twice(name.unwrap_or_default().to_owned()));
             }
             match name {

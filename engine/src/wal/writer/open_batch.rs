@@ -130,7 +130,11 @@ impl Writer {
         let first_lsn = self.end_lsn();
         let open = self.open.as_mut().expect("a batch is open");
         for record in records {
-            self.buffer.push(&record_prefix(record.length(), record.has_envelope()));
+            let has_envelope = !record.envelope().is_empty();
+            self.buffer.push(&record_prefix(record.length(), has_envelope));
+            if has_envelope {
+                self.buffer.push(record.envelope());
+            }
             open.time_ms_min = open.time_ms_min.max(record.batch_ms_min());
             for slice in record.slices() {
                 self.buffer.push(slice);
