@@ -150,6 +150,7 @@ impl<'a> Envelope<'a> {
     ///
     /// # Errors
     /// The bytes are neither empty nor exactly one valid envelope.
+    #[inline]
     pub fn decode(encoded: &'a [u8]) -> Result<Envelope<'a>, EnvelopeError> {
         if encoded.is_empty() {
             return Ok(Envelope::default());
@@ -171,6 +172,7 @@ impl<'a> Envelope<'a> {
     /// # Errors
     /// The envelope is invalid, or the body should be null and is not.
     #[doc(hidden)]
+    #[inline]
     pub fn decode_with_body(encoded: &'a [u8], body: &[u8]) -> Result<Envelope<'a>, EnvelopeError> {
         let envelope = Envelope::decode(encoded)?;
         if envelope.has_null_body() && !body.is_empty() {
@@ -203,6 +205,7 @@ impl<'a> Envelope<'a> {
 
     /// The bytes of the envelope as they are stored. Empty for a plain record.
     #[must_use]
+    #[inline]
     pub fn encoded(&self) -> &'a [u8] {
         self.encoded
     }
@@ -228,6 +231,7 @@ impl<'a> Envelope<'a> {
 
     /// The timestamp as the client has sent it, usually in milliseconds since 1970.
     #[must_use]
+    #[inline]
     pub fn timestamp(&self) -> Option<u64> {
         self.fields.timestamp
     }
@@ -241,6 +245,7 @@ impl<'a> Envelope<'a> {
 
     /// Whether the record is a tombstone or a command.
     #[must_use]
+    #[inline]
     pub fn has_null_body(&self) -> bool {
         self.fields.kind != BodyKind::Bytes
     }
@@ -248,6 +253,7 @@ impl<'a> Envelope<'a> {
     /// The command, if the record is one.
     #[must_use]
     #[expect(clippy::big_endian_bytes, reason = "S2 defines the offset of a trim as big-endian")]
+    #[inline]
     pub fn command(&self) -> Option<Command<'a>> {
         if self.fields.kind != BodyKind::Command {
             return None;
@@ -273,6 +279,7 @@ impl<'a> Envelope<'a> {
         self.stream_time().resolve(arrival_ms)
     }
 
+    #[inline]
     pub(crate) fn stream_time(&self) -> StreamTime {
         let Fields { timestamp, shift, has_floor, .. } = self.fields;
         StreamTime {
@@ -282,6 +289,7 @@ impl<'a> Envelope<'a> {
     }
 
     /// Whether the envelope has a correction of its timestamp, which only a leader may add.
+    #[inline]
     pub(crate) fn has_correction(&self) -> bool {
         self.fields.shift != 0 || self.fields.has_floor
     }
@@ -307,6 +315,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Decodes all but the headers.
+    #[inline]
     fn decode(encoded: &'a [u8]) -> Result<Fields<'a>, EnvelopeError> {
         let mut outer = Input(encoded);
         let mut input = Input(outer.take_counted()?);
@@ -332,15 +341,13 @@ impl<'a> Fields<'a> {
     }
 
     fn flags(&self) -> u8 {
-        let flags = [
-            (FLAG_TIMESTAMP, self.timestamp.is_some()),
-            (FLAG_SHIFT, self.shift != 0),
-            (FLAG_FLOOR, self.has_floor),
-            (FLAG_KEY, self.key.is_some()),
-            (FLAG_NULL_BODY, self.kind != BodyKind::Bytes),
-            (FLAG_COMMAND, self.kind == BodyKind::Command),
-        ];
-        flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum()
+        let flag_if = |flag: u8, is_set: bool| if is_set { flag } else { 0 };
+        flag_if(FLAG_TIMESTAMP, self.timestamp.is_some())
+            | flag_if(FLAG_SHIFT, self.shift != 0)
+            | flag_if(FLAG_FLOOR, self.has_floor)
+            | flag_if(FLAG_KEY, self.key.is_some())
+            | flag_if(FLAG_NULL_BODY, self.kind != BodyKind::Bytes)
+            | flag_if(FLAG_COMMAND, self.kind == BodyKind::Command)
     }
 
     /// Encodes the envelope. The result is empty if the record needs none.
@@ -352,16 +359,16 @@ impl<'a> Fields<'a> {
 
         let shift = (self.shift != 0).then(|| to_zigzag(self.shift));
         let key_length = self.key.map(|key| key.len() as u64);
-        let numbers = [self.timestamp, shift, key_length].into_iter().flatten();
         let key = self.key.unwrap_or_default();
-        let length =
-            1 + numbers.clone().map(number_bytes).sum::<usize>() + key.len() + self.headers.len();
+        let numbers = [self.timestamp, shift, key_length];
+        let numbers_bytes: usize = numbers.iter().flatten().copied().map(number_bytes).sum();
+        let length = 1 + numbers_bytes + key.len() + self.headers.len();
 
         let mut encoded = Vec::with_capacity(NUMBER_BYTES_MAX + length);
         put_number(length as u64, &mut encoded);
         encoded.push(flags);
-        for number in numbers {
-            put_number(number, &mut encoded);
+        for number in numbers.iter().flatten() {
+            put_number(*number, &mut encoded);
         }
         encoded.extend_from_slice(key);
         encoded.extend_from_slice(self.headers);
@@ -391,6 +398,7 @@ pub(crate) fn put_header(name: &[u8], value: Option<&[u8]>, out: &mut Vec<u8>) {
 }
 
 /// Appends a number in LEB128: 7 bits in each byte, the lowest first.
+#[inline]
 fn put_number(mut number: u64, out: &mut Vec<u8>) {
     while number >= 0x80 {
         out.push(number.to_le_bytes()[0] | 0x80);
@@ -417,6 +425,7 @@ fn from_zigzag(number: u64) -> u64 {
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
+    #[inline]
     fn take(&mut self, count: u64) -> Result<&'a [u8], EnvelopeError> {
         let count = usize::try_from(count).map_err(|_| EnvelopeError::Malformed)?;
         let (taken, rest) = self.0.split_at_checked(count).ok_or(EnvelopeError::Malformed)?;
@@ -425,12 +434,22 @@ impl<'a> Input<'a> {
     }
 
     /// Takes a number in LEB128, which must have its shortest form and at most 64 bits.
+    #[inline]
     fn take_number(&mut self) -> Result<u64, EnvelopeError> {
+        // Most numbers are lengths of one byte.
+        if let [byte @ ..0x80, rest @ ..] = self.0 {
+            self.0 = rest;
+            return Ok(u64::from(*byte));
+        }
+        self.take_long_number()
+    }
+
+    fn take_long_number(&mut self) -> Result<u64, EnvelopeError> {
         let mut number = 0;
         for (index, &byte) in self.0.iter().enumerate().take(NUMBER_BYTES_MAX) {
             number |= u64::from(byte & 0x7f) << (7 * index);
             if byte < 0x80 {
-                let is_padded = byte == 0 && index > 0;
+                let is_padded = byte == 0;
                 let overflows = index + 1 == NUMBER_BYTES_MAX && byte > 1;
                 if is_padded || overflows {
                     break;
@@ -443,11 +462,13 @@ impl<'a> Input<'a> {
     }
 
     /// Takes a length, and then as many bytes.
+    #[inline]
     fn take_counted(&mut self) -> Result<&'a [u8], EnvelopeError> {
         let count = self.take_number()?;
         self.take(count)
     }
 
+    #[inline]
     fn take_header(&mut self) -> Result<Header<'a>, EnvelopeError> {
         let name = self.take_counted()?;
         if name.is_empty() {

@@ -2,6 +2,9 @@
 
 use crate::format::envelope::{BodyKind, Envelope, Fields, put_header};
 
+/// The first size of the buffer for headers. Most headers fit, so it seldom has to grow.
+const HEADERS_CAPACITY_BYTES: usize = 128;
+
 /// A record with more than a body. Append it with
 /// [`StreamAppend::whole`](super::StreamAppend::whole).
 ///
@@ -35,6 +38,7 @@ impl<'a> NewRecord<'a> {
     }
 
     /// A record whose body is null, which differs from an empty body. It removes no other record.
+    #[inline]
     pub fn tombstone() -> NewRecord<'a> {
         NewRecord { body: None, key: None, timestamp: None, headers: Vec::new() }
     }
@@ -53,7 +57,7 @@ impl<'a> NewRecord<'a> {
             headers: Vec::new(),
         };
         for header in envelope.headers() {
-            put_header(header.name, header.value, &mut copy.headers);
+            copy.push_header(header.name, header.value);
         }
         Some(copy)
     }
@@ -66,24 +70,33 @@ impl<'a> NewRecord<'a> {
 
     /// Adds a header. The append is refused if its name is empty.
     pub fn header(mut self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> NewRecord<'a> {
-        put_header(name.as_ref(), Some(value.as_ref()), &mut self.headers);
+        self.push_header(name.as_ref(), Some(value.as_ref()));
         self
     }
 
     /// Adds a header whose value is null, which differs from an empty value.
     pub fn null_header(mut self, name: impl AsRef<[u8]>) -> NewRecord<'a> {
-        put_header(name.as_ref(), None, &mut self.headers);
+        self.push_header(name.as_ref(), None);
         self
+    }
+
+    fn push_header(&mut self, name: &[u8], value: Option<&[u8]>) {
+        if self.headers.is_empty() {
+            self.headers = Vec::with_capacity(HEADERS_CAPACITY_BYTES);
+        }
+        put_header(name, value, &mut self.headers);
     }
 
     /// Sets the client's timestamp, usually in milliseconds since 1970. It is stored as it is. The
     /// [stream time](Envelope::stream_time_ms) of the record is derived from it.
+    #[inline]
     pub fn timestamp(mut self, timestamp: u64) -> NewRecord<'a> {
         self.timestamp = Some(timestamp);
         self
     }
 
     /// The body. It is empty for a tombstone.
+    #[inline]
     #[must_use]
     pub fn body(&self) -> &'a [u8] {
         self.body.unwrap_or_default()

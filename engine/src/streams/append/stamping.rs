@@ -134,6 +134,7 @@ impl<'a> Stamped<'a> {
 }
 
 /// The envelope of a record, as a client may send it.
+#[inline]
 fn valid_envelope<'a>(
     part: &'a StreamAppend<'a>,
     index: usize,

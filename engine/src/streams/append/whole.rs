@@ -15,8 +15,10 @@ impl<'a> StreamAppend<'a> {
     /// The first such record raises the log to format level 5, which older versions cannot open.
     /// So do commands and options. [`Config::level_max`](crate::Config::level_max) prevents that.
     #[expect(clippy::needless_pass_by_value, reason = "callers build the record in the argument")]
-    pub fn whole(self, record: NewRecord<'a>) -> StreamAppend<'a> {
-        self.with_envelope(Cow::Owned(record.encode_envelope()), record.body())
+    #[inline]
+    pub fn whole(mut self, record: NewRecord<'a>) -> StreamAppend<'a> {
+        self.push_record(Cow::Owned(record.encode_envelope()), record.body());
+        self
     }
 
     /// Adds a command. It is stored as a record with a null body, and takes effect in the same
@@ -58,14 +60,22 @@ impl<'a> StreamAppend<'a> {
 
     /// Adds a record with an encoded envelope, which may be empty. The leader validates it.
     #[doc(hidden)]
+    #[inline]
     pub fn with_envelope(mut self, envelope: Cow<'a, [u8]>, body: &'a [u8]) -> StreamAppend<'a> {
+        self.push_record(envelope, body);
+        self
+    }
+
+    /// Works in place, because a part is too large to be moved for each record.
+    fn push_record(&mut self, envelope: Cow<'a, [u8]>, body: &'a [u8]) {
         if !envelope.is_empty() {
             self.has_envelopes = true;
-            self.envelopes.resize(self.records.len(), Cow::Borrowed(&[]));
+            if self.envelopes.len() < self.records.len() {
+                self.envelopes.resize(self.records.len(), Cow::Borrowed(&[]));
+            }
             self.envelopes.push(envelope);
         }
         self.records.push(body);
-        self
     }
 
     /// Declares in the description that records may have envelopes, before any is added.
@@ -94,6 +104,7 @@ impl<'a> StreamAppend<'a> {
     /// The encoded envelope of the record with this index. It is empty for a plain record.
     #[doc(hidden)]
     #[must_use]
+    #[inline]
     pub fn envelope_bytes(&self, index: usize) -> &[u8] {
         self.envelopes.get(index).map_or(&[], |envelope| envelope)
     }
