@@ -37,6 +37,9 @@ pub struct Piece {
     bytes: Vec<u8>,
     lengths: Vec<RecordLengths>,
     kind: Kind,
+    /// The timestamp of the first record, and the highest of all. A missing one counts as 0.
+    first_timestamp: u64,
+    highest_timestamp: u64,
     expected_sequence: Option<u64>,
     fencing_token: Option<String>,
     _reservation: Reservation,
@@ -61,16 +64,15 @@ enum Kind {
 }
 
 impl Kind {
-    fn of(encoded_envelope: &[u8]) -> Kind {
-        if encoded_envelope.is_empty() {
-            return Kind::WithoutTimestamps;
-        }
-        match Envelope::decode(encoded_envelope) {
-            Ok(envelope) if envelope.command().is_some() => Kind::Alone,
-            Ok(envelope) if envelope.timestamp().is_some() => Kind::WithTimestamps,
-            Ok(_) => Kind::WithoutTimestamps,
-            // The leader refuses it.
-            Err(_) => Kind::Alone,
+    /// An invalid envelope can be of any kind: the leader refuses its group, whose pieces are then
+    /// sent one by one.
+    fn of(envelope: &Envelope<'_>) -> Kind {
+        if envelope.command().is_some() {
+            Kind::Alone
+        } else if envelope.timestamp().is_some() {
+            Kind::WithTimestamps
+        } else {
+            Kind::WithoutTimestamps
         }
     }
 }
@@ -91,12 +93,16 @@ impl Piece {
 
         let mut bytes = Vec::with_capacity(stored_bytes);
         let mut lengths = Vec::with_capacity(bodies.len());
-        let mut kind = Kind::of(append.envelope_bytes(0));
+        let first = Envelope::of_valid(append.envelope_bytes(0));
+        let mut kind = Kind::of(&first);
+        let mut highest_timestamp = 0;
         for (index, body) in bodies.iter().enumerate() {
             let envelope = append.envelope_bytes(index);
-            if Kind::of(envelope) != kind {
+            let decoded = Envelope::of_valid(envelope);
+            if Kind::of(&decoded) != kind {
                 kind = Kind::Alone;
             }
+            highest_timestamp = highest_timestamp.max(decoded.timestamp().unwrap_or(0));
             bytes.extend_from_slice(envelope);
             bytes.extend_from_slice(body);
             lengths.push(RecordLengths { envelope_bytes: envelope.len(), body_bytes: body.len() });
@@ -105,6 +111,8 @@ impl Piece {
             bytes,
             lengths,
             kind,
+            first_timestamp: first.timestamp().unwrap_or(0),
+            highest_timestamp,
             expected_sequence: None,
             fencing_token: None,
             _reservation: reservation,
@@ -135,10 +143,6 @@ impl Piece {
             rest = later;
             record.split_at(lengths.envelope_bytes)
         })
-    }
-
-    fn timestamps(&self) -> impl Iterator<Item = u64> {
-        self.records().filter_map(|(envelope, _)| Envelope::decode(envelope).ok()?.timestamp())
     }
 
     /// Whether this piece can join a group that begins with `first`, and has `records` so far.
@@ -321,11 +325,15 @@ fn join<'a>(mut append: StreamAppend<'a>, group: &'a [Piece]) -> StreamAppend<'a
         append = append.with_fencing_token(token);
     }
     for (encoded, body) in group.iter().flat_map(Piece::records) {
-        let envelope = Envelope::decode(encoded).unwrap_or_default();
-        append = match envelope.command() {
-            Some(command) => append.command(command, envelope.timestamp()),
-            None => append.with_envelope(Cow::Borrowed(encoded), body),
-        };
+        // Only a piece that is alone can have a command.
+        if first.kind == Kind::Alone
+            && let Ok(envelope) = Envelope::decode(encoded)
+            && let Some(command) = envelope.command()
+        {
+            append = append.command(command, envelope.timestamp());
+        } else {
+            append = append.with_envelope(Cow::Borrowed(encoded), body);
+        }
     }
     append
 }
@@ -343,8 +351,8 @@ fn split_receipt(part: &PartReceipt, group: &[Piece]) -> Vec<PieceReceipt> {
     let mut start = part.sequences.start;
     let mut highest = 0;
     for piece in group {
-        let highest_at_first = highest.max(piece.timestamps().next().unwrap_or(0));
-        highest = piece.timestamps().fold(highest, u64::max);
+        let highest_at_first = highest.max(piece.first_timestamp);
+        highest = highest.max(piece.highest_timestamp);
         let end = start + piece.lengths.len() as u64;
         receipts.push(PieceReceipt {
             sequences: start..end,
