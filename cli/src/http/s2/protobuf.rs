@@ -63,6 +63,7 @@ pub(super) fn to_append<'a>(
 ) -> Result<StreamAppend<'a>, HttpError> {
     let records = input.records.iter().map(|record| InputRecord {
         headers: record.headers(),
+        header_summary: record.header_summary,
         body: record.body,
         timestamp: record.timestamp,
         is_tombstone: false,

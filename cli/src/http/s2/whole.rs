@@ -20,6 +20,7 @@ use cairnlog_replication::{Command, Envelope, NewRecord, StreamAppend};
 
 use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use crate::http::common::HttpError;
+use crate::http::wire::append_input::HeaderSummary;
 
 /// The fixed overhead in the metered size of each record.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 8;
@@ -34,18 +35,14 @@ const TRIM: &[u8] = b"trim";
 pub(super) type HeaderPair<'a> = (&'a [u8], &'a [u8]);
 
 /// The metered size of a record with these headers and this body.
-pub(super) fn metered_bytes<'a>(
-    headers: impl Iterator<Item = HeaderPair<'a>>,
-    body: &[u8],
-) -> usize {
-    let header_bytes: usize =
-        headers.map(|(name, value)| HEADER_OVERHEAD_BYTES + name.len() + value.len()).sum();
-    RECORD_OVERHEAD_BYTES + header_bytes + body.len()
+fn metered_bytes(headers: HeaderSummary, body: &[u8]) -> usize {
+    RECORD_OVERHEAD_BYTES + headers.count * HEADER_OVERHEAD_BYTES + headers.bytes + body.len()
 }
 
 /// A record in a request. `H` iterates over its headers.
 pub(super) struct InputRecord<'a, H> {
     pub(super) headers: H,
+    pub(super) header_summary: HeaderSummary,
     pub(super) body: &'a [u8],
     pub(super) timestamp: Option<u64>,
     /// An extension of the JSON format: the body is null.
@@ -83,15 +80,16 @@ impl<'a, H: Iterator<Item = HeaderPair<'a>> + Clone> InputRecord<'a, H> {
         if self.is_tombstone && !self.body.is_empty() {
             return Err(invalid("a tombstone cannot have a body"));
         }
-        let Some((_, command)) = self.headers.clone().find(|(name, _)| name.is_empty()) else {
+        if !self.header_summary.has_empty_name {
             return Ok(None);
-        };
-        if self.headers.clone().count() > 1 || self.is_tombstone {
+        }
+        if self.header_summary.count > 1 || self.is_tombstone {
             return Err(invalid(
                 "a header has an empty name, which is valid only as the single header of a command",
             ));
         }
 
+        let (_, command) = self.headers.clone().next().unwrap_or_default();
         match command {
             FENCE => match std::str::from_utf8(self.body) {
                 Ok(token) if token.len() <= FENCING_TOKEN_BYTES_MAX => {
@@ -145,7 +143,7 @@ pub(super) fn check_batch<'a, H: Iterator<Item = HeaderPair<'a>> + Clone>(
             permissions.check_operation(operation, stream)?;
             checked = Some(operation);
         }
-        bytes += metered_bytes(record.headers, record.body);
+        bytes += metered_bytes(record.header_summary, record.body);
     }
 
     if bytes == 0 {
@@ -229,7 +227,10 @@ impl<'a> OutputRecord<'a> {
     }
 
     pub(super) fn metered_bytes(&self) -> usize {
-        metered_bytes(self.headers(), &self.body)
+        metered_bytes(
+            self.headers().fold(HeaderSummary::default(), HeaderSummary::with),
+            &self.body,
+        )
     }
 }
 

@@ -83,16 +83,40 @@ pub(crate) struct AppendRecord<'a> {
     message: &'a [u8],
     pub(crate) timestamp: Option<u64>,
     pub(crate) body: &'a [u8],
+    pub(crate) header_summary: HeaderSummary,
+}
+
+/// What the checks of a record need to know about its headers, so that they need not be parsed
+/// again for each check.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HeaderSummary {
+    pub(crate) count: usize,
+    /// The length of all names and values.
+    pub(crate) bytes: usize,
+    pub(crate) has_empty_name: bool,
+}
+
+impl HeaderSummary {
+    pub(crate) fn with(self, (name, value): HeaderPair<'_>) -> HeaderSummary {
+        HeaderSummary {
+            count: self.count + 1,
+            bytes: self.bytes + name.len() + value.len(),
+            has_empty_name: self.has_empty_name || name.is_empty(),
+        }
+    }
 }
 
 impl<'a> AppendRecord<'a> {
     fn parse(message: &'a [u8]) -> Result<AppendRecord<'a>, ParseError> {
-        let mut record = AppendRecord { message, timestamp: None, body: &[] };
+        let header_summary = HeaderSummary::default();
+        let mut record = AppendRecord { message, timestamp: None, body: &[], header_summary };
         let mut fields = Fields(message);
         while let Some(field) = fields.next_field()? {
             match field {
                 (1, Value::Number(timestamp)) => record.timestamp = Some(timestamp),
-                (2, Value::Bytes(header)) => drop(parse_header(header)?),
+                (2, Value::Bytes(header)) => {
+                    record.header_summary = record.header_summary.with(parse_header(header)?);
+                }
                 (3, Value::Bytes(body)) => record.body = body,
                 (number, _) => {
                     return Err(ParseError::UnexpectedField { message: "AppendRecord", number });
@@ -103,20 +127,24 @@ impl<'a> AppendRecord<'a> {
     }
 
     pub(crate) fn headers(&self) -> Headers<'a> {
-        Headers(Fields(self.message))
+        Headers { fields: Fields(self.message), remaining: self.header_summary.count }
     }
 }
 
 /// The headers of a record that [`AppendRecord::parse`] has accepted.
 #[derive(Clone)]
-pub(crate) struct Headers<'a>(Fields<'a>);
+pub(crate) struct Headers<'a> {
+    fields: Fields<'a>,
+    remaining: usize,
+}
 
 impl<'a> Iterator for Headers<'a> {
     type Item = HeaderPair<'a>;
 
     fn next(&mut self) -> Option<HeaderPair<'a>> {
+        self.remaining = self.remaining.checked_sub(1)?;
         loop {
-            if let (2, Value::Bytes(header)) = self.0.next_field().ok()?? {
+            if let (2, Value::Bytes(header)) = self.fields.next_field().ok()?? {
                 return parse_header(header).ok();
             }
         }
@@ -150,10 +178,24 @@ enum Value<'a> {
 
 impl<'a> Fields<'a> {
     /// The number and the value of the next field.
+    #[expect(clippy::inline_always, reason = "this crate is optimized for size by default")]
+    #[inline(always)]
     fn next_field(&mut self) -> Result<Option<(u32, Value<'a>)>, ParseError> {
         if self.0.is_empty() {
             return Ok(None);
         }
+        // Most fields are short bytes, whose key and length have one byte each.
+        if let [key @ 0x08..0x80, length @ ..0x80, rest @ ..] = self.0
+            && key & 7 == WireType::LengthDelimited as u8
+            && let Some((bytes, later)) = rest.split_at_checked(usize::from(*length))
+        {
+            self.0 = later;
+            return Ok(Some((u32::from(key >> 3), Value::Bytes(bytes))));
+        }
+        self.take_any_field().map(Some)
+    }
+
+    fn take_any_field(&mut self) -> Result<(u32, Value<'a>), ParseError> {
         let to_error = |error: DecodeError| ParseError::Malformed(error.to_string());
         let (number, wire_type) = encoding::decode_key(&mut self.0).map_err(to_error)?;
         let value = match wire_type {
@@ -171,7 +213,7 @@ impl<'a> Fields<'a> {
                 Value::Other
             }
         };
-        Ok(Some((number, value)))
+        Ok((number, value))
     }
 }
 

@@ -13,6 +13,7 @@ use crate::http::common::HttpError;
 use crate::http::s2::records::Format;
 use crate::http::s2::whole::{HeaderPair, InputRecord};
 use crate::http::s2::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::http::wire::append_input::HeaderSummary;
 
 /// An append to one stream.
 #[derive(Debug, Deserialize)]
@@ -55,11 +56,11 @@ impl Record {
     }
 
     pub(super) fn as_input(&self) -> InputRecord<'_, impl Iterator<Item = HeaderPair<'_>> + Clone> {
+        let headers =
+            self.headers.iter().map(|header| (header.name, header.value.unwrap_or_default()));
         InputRecord {
-            headers: self
-                .headers
-                .iter()
-                .map(|header| (header.name, header.value.unwrap_or_default())),
+            header_summary: headers.clone().fold(HeaderSummary::default(), HeaderSummary::with),
+            headers,
             body: &self.body,
             timestamp: self.timestamp,
             is_tombstone: self.tombstone,

@@ -3,6 +3,7 @@
 //! Bounds: [`HEADERS_MAX`] headers in a record. They share one buffer, because two strings for each
 //! would take many times as much memory as their JSON.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use cairnlog_replication::Header;
@@ -15,6 +16,9 @@ use crate::http::s2::records::Format;
 
 /// More headers than this cannot fit into a batch of S2, because each counts at least 3 bytes.
 pub(super) const HEADERS_MAX: usize = BATCH_BYTES_MAX / 3;
+
+/// The first size of the buffer. Most headers fit, so it seldom has to grow.
+const FIRST_CAPACITY_BYTES: usize = 128;
 
 /// The headers of one record. Their names are not validated yet.
 #[derive(Debug, Default)]
@@ -53,6 +57,9 @@ impl HeaderList {
     fn push(&mut self, name: &[u8], value: Option<&[u8]>) {
         let length =
             |bytes: &[u8]| u32::try_from(bytes.len()).expect("a request has at most 16 MiB");
+        if self.lengths.is_empty() {
+            self.bytes.reserve(FIRST_CAPACITY_BYTES);
+        }
         self.bytes.extend_from_slice(name);
         self.bytes.extend_from_slice(value.unwrap_or_default());
         self.lengths.push((length(name), value.map(length)));
@@ -81,17 +88,21 @@ impl<'de> Visitor<'de> for HeaderListVisitor {
                 let message = format!("the headers exceed the limit of {HEADERS_MAX} for a record");
                 return Err(A::Error::custom(message));
             }
-            headers.push(name.as_bytes(), value.as_deref().map(str::as_bytes));
+            headers.push(name.0.as_bytes(), value.as_ref().map(|value| value.0.as_bytes()));
         }
         Ok(headers)
     }
 }
 
 /// The name and the value of a header.
-struct Pair(String, Option<String>);
+struct Pair<'de>(Text<'de>, Option<Text<'de>>);
 
-impl<'de> Deserialize<'de> for Pair {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Pair, D::Error> {
+/// A string that borrows from the request, unless it has escape sequences.
+#[derive(Deserialize)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl<'de> Deserialize<'de> for Pair<'de> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Pair<'de>, D::Error> {
         deserializer.deserialize_seq(PairVisitor)
     }
 }
@@ -99,13 +110,13 @@ impl<'de> Deserialize<'de> for Pair {
 struct PairVisitor;
 
 impl<'de> Visitor<'de> for PairVisitor {
-    type Value = Pair;
+    type Value = Pair<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a [name, value] pair of strings in the field `headers`")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Pair, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Pair<'de>, A::Error> {
         let name = items.next_element()?.ok_or_else(|| A::Error::invalid_length(0, &self))?;
         let value = items.next_element()?.ok_or_else(|| A::Error::invalid_length(1, &self))?;
         match items.next_element::<IgnoredAny>()? {
