@@ -4,8 +4,8 @@ info:
   version: "1"
   summary: Append to streams, read them, and use them as work queues.
   description: |
-    Every node serves this API, and forwards writes to the leader. Reads are linearizable. The routes below `/v1/streams` are compatible with
-    the JSON API of S2, version 1. The routes below `/v1/log` are extensions.
+    Every node serves this API, and forwards writes to the leader. Reads are linearizable. The routes below `/v1/streams` and `/v1/basins` are
+    compatible with the JSON API of S2, version 1. The routes below `/v1/log` are extensions.
 
     - An *offset* (`seq_num`) is the number of a record in its stream. Offsets begin at 0 and have no gaps. The *tail* is the end of a stream.
     - Timestamps are in milliseconds since 1970. Responses and queries use *stream time*, which never decreases within a stream: the client's
@@ -33,6 +33,8 @@ tags:
     description: Create, list, configure and delete streams.
   - name: records
     description: Append and read the records of one stream.
+  - name: basins
+    description: Groups of streams with a common prefix, and their defaults.
   - name: log
     description: Atomic appends to several streams, work queues, and reads of a prefix.
   - name: node
@@ -211,6 +213,7 @@ paths:
     parameters:
       - $ref: "#/components/parameters/Stream"
       - $ref: "#/components/parameters/Basin"
+      - $ref: "#/components/parameters/StreamConfig"
       - $ref: "#/components/parameters/Format"
     post:
       operationId: append
@@ -348,6 +351,7 @@ paths:
     parameters:
       - $ref: "#/components/parameters/Stream"
       - $ref: "#/components/parameters/Basin"
+      - $ref: "#/components/parameters/StreamConfig"
     get:
       operationId: getTail
       tags: [records]
@@ -368,6 +372,171 @@ paths:
         "415": {$ref: "#/components/responses/UnsupportedMediaType"}
         "422": {$ref: "#/components/responses/Invalid"}
         "503": {$ref: "#/components/responses/Unavailable"}
+
+  /v1/basins:
+    get:
+      operationId: listBasins
+      tags: [basins]
+      summary: List basins
+      description: Lists the created basins whose whole prefix the token may read, sorted by name.
+      parameters:
+        - name: prefix
+          in: query
+          description: Lists only the basins whose names begin with this string.
+          schema: {type: string, default: ""}
+        - name: start_after
+          in: query
+          description: Lists only the names that sort after this one. To get the next page, send the last name of the previous page.
+          schema: {type: string}
+        - name: limit
+          in: query
+          description: The maximum number of basins. The default is 1,000, which also replaces 0 and larger values.
+          schema: {$ref: "#/components/schemas/Count"}
+      responses:
+        "200":
+          description: One page of basins.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/BasinList"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    post:
+      operationId: createBasin
+      tags: [basins]
+      summary: Create a basin
+      description: Creates a basin that must not exist yet, and must have no streams. Requires the permission `manage` for the prefix `BASIN/`.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/CreateBasin"}
+      responses:
+        "201": {$ref: "#/components/responses/BasinCreated"}
+        "409":
+          description: The basin already exists, or streams have its prefix. The code is `resource_already_exists`.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Error"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "408": {$ref: "#/components/responses/RequestTimeout"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+
+  /v1/basins/{basin}:
+    parameters:
+      - name: basin
+        in: path
+        required: true
+        schema: {$ref: "#/components/schemas/BasinName"}
+        example: web-shop
+    put:
+      operationId: ensureBasin
+      tags: [basins]
+      summary: Create a basin, or replace its settings
+      description: |
+        Creates the basin if it does not exist, and adopts the streams that already have its prefix. Otherwise `config` replaces the basin's
+        settings, and a request without it changes nothing. The request is idempotent. Requires the permission `manage` for the prefix `BASIN/`.
+      requestBody:
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/EnsureBasin"}
+      responses:
+        "200":
+          description: The basin already existed.
+          headers:
+            s2-provision-result:
+              description: Whether the request has changed the settings.
+              required: true
+              schema: {type: string, enum: [updated, noop]}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Basin"}
+        "201": {$ref: "#/components/responses/BasinCreated"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "408": {$ref: "#/components/responses/RequestTimeout"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+    get:
+      operationId: getBasinConfig
+      tags: [basins]
+      summary: Get the settings of a basin
+      description: Requires the permission `read` for the prefix `BASIN/`.
+      responses:
+        "200":
+          description: The current settings.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/BasinConfig"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/BasinNotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    patch:
+      operationId: updateBasinConfig
+      tags: [basins]
+      summary: Change the settings of a basin
+      description: Changes only the settings that the body contains. Requires the permission `manage` for the prefix `BASIN/`.
+      requestBody:
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/BasinConfigChange"}
+      responses:
+        "200":
+          description: The new settings.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/BasinConfig"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/BasinNotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "408": {$ref: "#/components/responses/RequestTimeout"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+    delete:
+      operationId: deleteBasin
+      tags: [basins]
+      summary: Delete a basin with its streams
+      description: |
+        Deletes all streams with the prefix `BASIN/`, and then the basin. After a 503 or 504, some streams may be deleted: retry the request.
+        Requires the permission `manage` for that prefix.
+      responses:
+        "202":
+          description: The deletion is committed. The status is 202 because S2 clients expect it.
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/BasinNotFound"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
 
   /v1/log/append:
     parameters:
@@ -623,6 +792,13 @@ components:
       in: header
       description: Makes stream names relative to the prefix `BASIN/`. The basin `cairnlog` contains all streams.
       schema: {type: string, minLength: 1, default: cairnlog}
+    StreamConfig:
+      name: s2-stream-config
+      in: header
+      description: |
+        A `ConfigChange` as JSON. It overrides the basin's defaults if the basin has `create_stream_on_append` or `create_stream_on_read`, and this
+        request creates the stream, which requires the permission `manage`. Otherwise the header is ignored.
+      schema: {type: string}
     Format:
       name: s2-format
       in: header
@@ -644,8 +820,24 @@ components:
       content:
         application/json:
           schema: {$ref: "#/components/schemas/Stream"}
+    BasinCreated:
+      description: The basin was created.
+      headers:
+        s2-provision-result:
+          required: true
+          schema: {type: string, enum: [created]}
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Basin"}
+    BasinNotFound:
+      description: The basin was not created, or was deleted (`basin_not_found`), or the path is unknown (`bad_path`).
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
     BadRequest:
-      description: The path (`bad_path`), the JSON syntax (`bad_json`), or the query, a header or the body's compression (`bad_query`) is malformed.
+      description: |
+        The path (`bad_path`), the JSON syntax (`bad_json`), `s2-stream-config` (`bad_header`), or the query, another header or the body's
+        compression (`bad_query`) is malformed.
       content:
         application/json:
           schema: {$ref: "#/components/schemas/Error"}
@@ -862,8 +1054,9 @@ components:
         - {retention_policy: {age: 86400}, storage_class: standard, timestamping: {mode: client-prefer, uncapped: false}}
     ConfigChange:
       description: |
-        Null resets a field to its default. `[]` means `{}`, as PHP writes it. `client-require`, `uncapped` and `delete_on_empty` raise the log
-        to format level 5. Below that level, `arrival` and `express` alone are accepted and not stored.
+        Null resets a field to its default, which a created basin can set for its streams. `[]` means `{}`, as PHP writes it. `client-require`,
+        `uncapped` and `delete_on_empty` raise the log to format level 5, and so does `arrival` in a created basin. Below that level, `arrival`
+        and `express` alone are accepted and not stored.
       type: object
       additionalProperties: false
       properties:
@@ -894,6 +1087,73 @@ components:
               maximum: 18446744073709551615
       examples:
         - retention_policy: {age: 86400}
+
+    BasinName:
+      description: The name `cairnlog` stands for all streams, and cannot be created, changed or deleted.
+      type: string
+      pattern: "^[a-z0-9][a-z0-9-]{6,46}[a-z0-9]$"
+    CreateBasin:
+      type: object
+      additionalProperties: false
+      required: [basin]
+      properties:
+        basin: {$ref: "#/components/schemas/BasinName"}
+        config:
+          oneOf:
+            - $ref: "#/components/schemas/BasinConfigChange"
+            - type: "null"
+        location: {type: "null", description: Locations are not supported.}
+      examples:
+        - {basin: web-shop, config: {create_stream_on_append: true}}
+    EnsureBasin:
+      type: object
+      additionalProperties: false
+      properties:
+        config:
+          oneOf:
+            - $ref: "#/components/schemas/BasinConfigChange"
+            - type: "null"
+        location: {type: "null", description: Locations are not supported.}
+    Basin:
+      type: object
+      required: [name, created_at, deleted_at]
+      properties:
+        name: {type: string}
+        created_at: {type: string, format: date-time}
+        deleted_at: {type: "null", description: "Always null, because a deletion is complete before its response."}
+    BasinList:
+      type: object
+      required: [basins, has_more]
+      properties:
+        basins:
+          type: array
+          maxItems: 1000
+          items: {$ref: "#/components/schemas/Basin"}
+        has_more: {type: boolean, description: Whether there is another page.}
+    BasinConfig:
+      type: object
+      required: [default_stream_config, create_stream_on_append, create_stream_on_read]
+      properties:
+        default_stream_config: {$ref: "#/components/schemas/Config"}
+        create_stream_on_append: {type: boolean}
+        create_stream_on_read: {type: boolean}
+    BasinConfigChange:
+      description: Null resets a field to its default. `[]` means `{}`.
+      type: object
+      additionalProperties: false
+      properties:
+        default_stream_config:
+          description: The settings that `/v1/streams` copies into new streams of the basin. Here the default storage class is `express`.
+          oneOf:
+            - $ref: "#/components/schemas/ConfigChange"
+            - type: "null"
+        create_stream_on_append: {type: [boolean, "null"], description: Whether an append creates a missing stream. The default is false.}
+        create_stream_on_read:
+          description: Whether a read, or a request for the tail, creates a missing stream. The default is false.
+          type: [boolean, "null"]
+        stream_cipher: {type: "null", description: Encryption is not supported.}
+      examples:
+        - {create_stream_on_append: true, default_stream_config: {retention_policy: {age: 86400}}}
 
     StreamHeaders:
       description: |
@@ -1173,6 +1433,7 @@ components:
             - bad_path
             - bad_proto
             - bad_query
+            - basin_not_found
             - invalid
             - not_implemented
             - permission_denied

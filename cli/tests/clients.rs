@@ -13,6 +13,8 @@ mod openapi;
 mod replicas;
 #[path = "clients/routes.rs"]
 mod routes;
+#[path = "clients/s2_basins.rs"]
+mod s2_basins;
 #[path = "clients/s2_sessions.rs"]
 mod s2_sessions;
 #[path = "clients/visits.rs"]

@@ -1,5 +1,6 @@
 //! The S2 API, and appends to several streams, over HTTP.
 
+mod basins;
 mod responses;
 mod sessions;
 mod whole;
@@ -184,7 +185,7 @@ fn what_cannot_be_stored_is_refused() {
     assert_eq!(settings(json!({"delete_on_empty": {"min_age": 5}})), 422);
     assert_eq!(settings(json!({"timestamping": {"mode": "client"}})), 422);
     assert_eq!(get(&node, "streams/a/records/tail").1["tail"]["seq_num"], 0, "nothing was stored");
-    assert_eq!(get(&node, "basins").0, 501);
+    assert_eq!(get(&node, "locations").0, 501);
 }
 
 #[test]

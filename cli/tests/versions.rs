@@ -4,6 +4,7 @@
 //! `FORMAT_3_CAIRNLOG` names the release before it, which `.ci/deep upgrade` builds. A test whose
 //! program is missing is skipped, and says so.
 
+mod basins;
 mod envelopes;
 
 use std::io::{Read, Write};

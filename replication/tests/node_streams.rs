@@ -1,6 +1,7 @@
 //! Streams for programs in the processes of the nodes: every node answers, with everything that was
 //! acknowledged.
 
+mod basins;
 mod receipts;
 mod responses;
 

@@ -17,6 +17,7 @@ run stream-settings
 run headers-and-timestamps
 run fence-and-trim
 run delete-a-stream
+run basins
 run append-to-several-streams
 run records-of-the-log-routes
 VARIES='"(id|holder)":"[^"]+"' run claim-records.1

@@ -128,7 +128,7 @@ impl NodeStreams {
     }
 
     /// Merges the lists of all logs. Memory holds `max` summaries, and one page of descriptions.
-    async fn list_summaries<T>(
+    pub(super) async fn list_summaries<T>(
         &self,
         prefix: &str,
         after: Option<&str>,

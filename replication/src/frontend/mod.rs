@@ -35,6 +35,7 @@
 //! | describe streams | [`look`], [`look_again`], [`list`] | [`StreamUse`] |
 //! | list one level of the tree of prefixes | [`list_tree`] | [`TreeEntry`] |
 //! | list consumers by their lag | [`rank_consumers`] | [`ConsumerQuery`], [`ConsumerPage`] |
+//! | keep defaults for a prefix | [`create_basin`], [`basin_of_stream`] | [`BasinConfig`] |
 //! | read a stream | [`read_records`] | [`ReadCursor`], [`RecordView`] |
 //! | wait for records | [`wait_for_records`], [`watch`] | [`StreamWatch`] |
 //! | read all streams of a prefix | [`open_prefix`] | [`PrefixReader`] |
@@ -95,7 +96,9 @@
 //!
 //! [`append`]: NodeStreams::append
 //! [`append_with_receipt`]: NodeStreams::append_with_receipt
+//! [`basin_of_stream`]: NodeStreams::basin_of_stream
 //! [`claim_with_records`]: NodeStreams::claim_with_records
+//! [`create_basin`]: NodeStreams::create_basin
 //! [`keep_claim`]: NodeStreams::keep_claim
 //! [`list`]: NodeStreams::list
 //! [`list_tree`]: NodeStreams::list_tree
@@ -109,6 +112,7 @@
 
 mod access;
 mod append;
+mod basins;
 mod chunks;
 mod claims;
 mod consumers;
@@ -146,6 +150,7 @@ pub use crate::node::work::OwnedRecord;
 #[doc(inline)]
 pub use crate::transport::https_settings;
 pub use access::{AccessError, AccessPolicy, Caller};
+pub use basins::{BasinConfig, BasinError, BasinInfo, ReconfiguredBasin, StreamConfig};
 pub use chunks::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,
 };

@@ -11,8 +11,6 @@
 //!
 //! Bounds: a folder has at most 100,000 notes, and a text at most 4 KiB.
 
-#![expect(dead_code, reason = "basins are the users of creation times and of `replace`")]
-
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{
     OptionsChange, RESERVED_PREFIX, StreamAppend, StreamError, StreamInfo, StreamSettings,

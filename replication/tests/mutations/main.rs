@@ -7,6 +7,7 @@
 //! Takes minutes. It is therefore ignored by default, and a part of `.ci/deep`.
 
 mod admission;
+mod basins;
 mod digests;
 mod durability;
 mod election;
@@ -32,6 +33,7 @@ static REPLICATION: Subject = Subject {
     env: &[("CAIRNLOG_SEEDS", "200")],
     mutations: &[
         admission::ADMISSION,
+        basins::BASINS,
         durability::DURABILITY,
         peer_repair::PEER_REPAIR,
         election::ELECTION,

@@ -10,6 +10,7 @@
 //! | `/v1/log/append`, for several streams | `append` |
 //! | `/v1/log/claim` | `claim`, which leases records to workers |
 //! | `/v1/log/records`, for a prefix | `prefix` |
+//! | `/v1/basins`, `/v1/basins/NAME` | `basins` |
 //! | `/v1/access-tokens`, `/v1/access-tokens/ID` | `tokens` |
 //! | `/openapi.yaml`, which describes these routes | `openapi` |
 //!
@@ -27,11 +28,13 @@
 //!      reported as an error. Tests: tests/s2/responses.rs.
 
 mod append;
+mod basins;
 mod claim;
 mod errors;
 mod frames;
 mod json_object;
 mod log_records;
+mod management;
 pub(super) mod openapi;
 mod prefix;
 mod protobuf;
@@ -59,7 +62,7 @@ use super::common::{Context, HttpError, Reply};
 const STREAMS_PATH: &str = "/v1/streams";
 const LOG_PATH: &str = "/v1/log";
 /// S2's account management routes, which this server does not implement.
-const ACCOUNT_PATHS: [&str; 3] = ["/v1/basins", "/v1/metrics", "/v1/locations"];
+const ACCOUNT_PATHS: [&str; 2] = ["/v1/metrics", "/v1/locations"];
 
 /// The maximum number of records in a batch. Each response, event or single-stream append carries
 /// one batch.
@@ -73,7 +76,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether `path` belongs to the S2 API.
 pub(super) fn handles_path(path: &str) -> bool {
-    let mut roots = [STREAMS_PATH, LOG_PATH, tokens::PATH].into_iter().chain(ACCOUNT_PATHS);
+    let mut roots =
+        [STREAMS_PATH, LOG_PATH, basins::PATH, tokens::PATH].into_iter().chain(ACCOUNT_PATHS);
     roots.any(|root| {
         path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     })
@@ -114,6 +118,9 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
         }
         return Box::pin(route_streams(context, rest, request)).await;
     }
+    if let Some(rest) = path.strip_prefix(basins::PATH) {
+        return Box::pin(basins::route(context, rest, request)).await;
+    }
     if let Some(rest) = path.strip_prefix(tokens::PATH) {
         return Box::pin(tokens::route(context, rest, request)).await;
     }
@@ -127,8 +134,8 @@ pub(super) async fn respond(context: &Context<'_>, mut request: Request<Body>) -
         // Only `ACCOUNT_PATHS` remain, because the caller has checked `handles_path`.
         _ => Err(HttpError::new(
             StatusCode::NOT_IMPLEMENTED,
-            "the S2 routes that manage accounts and basins are not supported. You do not need to \
-             create a basin: Cairnlog treats its name as a prefix of stream names",
+            "the S2 routes for metrics and locations are not supported. Prometheus metrics are at \
+             /metrics",
         )),
     }
 }
@@ -187,7 +194,9 @@ async fn route_streams(context: &Context<'_>, rest: &str, request: Request<Body>
             read::get(context, &name, &head).await
         }
         (["records"], _) => Err(HttpError::method_not_allowed("GET, HEAD, POST")),
-        (["records", "tail"], Method::GET) => read::get_tail(context, &name).await,
+        (["records", "tail"], Method::GET) => {
+            read::get_tail(context, &name, request.headers()).await
+        }
         (["records", "tail"], _) => Err(HttpError::method_not_allowed("GET, HEAD")),
         _ => Err(unknown_path(
             "unknown path: use /v1/streams/NAME or /v1/streams/NAME/records, and encode each / in \

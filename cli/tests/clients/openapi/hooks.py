@@ -5,6 +5,9 @@ from typing import Any
 import schemathesis
 from schemas import Json, close_responses
 
+SETTINGS_PATHS = ("/v1/streams", "/v1/streams/{stream}", "/v1/basins", "/v1/basins/{basin}")
+SETTINGS_FIELDS = ("config", "default_stream_config", "timestamping", "delete_on_empty")
+
 
 @schemathesis.hook
 def before_load_schema(context: schemathesis.HookContext, raw_schema: Json) -> None:
@@ -27,10 +30,10 @@ def filter_case(context: schemathesis.HookContext, case: schemathesis.Case) -> b
     """Drops the spellings that the server accepts, but that the description has only in prose. `responses.py` tests them."""
     if isinstance(case.query, dict) and str(case.query.get("clamp")) in ("", "0", "1"):
         return False
-    return case.path not in ("/v1/streams", "/v1/streams/{stream}") or not has_empty_settings_array(case.body)
+    return case.path not in SETTINGS_PATHS or not has_empty_settings_array(case.body)
 
 
 def has_empty_settings_array(value: object) -> bool:
     if isinstance(value, dict):
-        return any(has_empty_settings_array(value.get(field)) for field in ("config", "timestamping", "delete_on_empty"))
+        return any(has_empty_settings_array(value.get(field)) for field in SETTINGS_FIELDS)
     return value == []

@@ -4,6 +4,7 @@ Usage: responses.py URL TOKEN. The server must have no streams, and the token mu
 """
 
 import copy
+import re
 import sys
 import time
 from typing import Any
@@ -41,16 +42,16 @@ OPERATIONS = {
 reached: set[tuple[str, str]] = set()
 
 
-def call(operation: str, status: int, stream: str = "", headers: dict[str, str] | None = None, **request: Any) -> Any:
+def call(operation: str, status: int, name: str = "", headers: dict[str, str] | None = None, **request: Any) -> Any:
     """Sends a request that must get this status, and validates the response. Returns its JSON, or else its text."""
     path, method, _ = OPERATIONS[operation]
     case = API[path][method].Case(
-        path_parameters={"stream": quote(stream, safe="")} if "{stream}" in path else None,
+        path_parameters={parameter: quote(name, safe="") for parameter in re.findall(r"{(\w+)}", path)} or None,
         headers={"Authorization": f"Bearer {TOKEN}", **(headers or {})},
         **request,
     )
     response = case.call(base_url=URL)
-    assert response.status_code == status, f"{operation} {stream} {request}: {response.status_code} {response.text}"
+    assert response.status_code == status, f"{operation} {name} {request}: {response.status_code} {response.text}"
     case.validate_response(response, checks=CHECKS)
     reached.add((operation, str(status)))
     return response.json() if response.headers.get("content-type") == ["application/json"] else response.text
@@ -83,6 +84,21 @@ def manage_streams() -> None:
     call("deleteStream", 202, "old")
     for operation in ["getStreamConfig", "updateStreamConfig", "deleteStream", "read", "getTail"]:
         call(operation, 404, "old")
+
+
+def manage_basins() -> None:
+    config = {"create_stream_on_append": True, "default_stream_config": {"delete_on_empty": {"min_age_secs": 60}}}
+    call("createBasin", 201, body={"basin": "web-shop"})
+    call("createBasin", 409, body={"basin": "web-shop"})
+    call("ensureBasin", 200, "web-shop", body={"config": config})
+    call("ensureBasin", 201, "warehouse")
+    assert call("listBasins", 200, query={"limit": 1})["has_more"]
+    assert call("getBasinConfig", 200, "web-shop")["create_stream_on_append"]
+    call("updateBasinConfig", 200, "web-shop", body={"default_stream_config": []})
+    call("append", 400, "web-shop/cart", {"s2-stream-config": "{"}, body={"records": RECORDS})
+    call("deleteBasin", 202, "web-shop")
+    for operation in ["getBasinConfig", "updateBasinConfig", "deleteBasin"]:
+        call(operation, 404, "web-shop")
 
 
 def append_and_read() -> None:
@@ -195,6 +211,7 @@ use_whole_records_at_the_log_routes()
 use_other_spellings()
 share_work()
 claim_after_retention()
+manage_basins()
 call_every_operation()
 
 documented = {(name, status) for name, (_, _, operation) in OPERATIONS.items() for status in operation["responses"]}

@@ -30,13 +30,14 @@ def candidate_paths() -> set[str]:
         # A slice pattern such as `["records", "tail"]` matches the segments after a stream's name.
         for segments in re.findall(r'\(\[((?:"[\w-]+"(?:, )?)*)\], ', code):
             paths.add("/".join(["/v1/streams/{stream}", *re.findall(r"[\w-]+", segments)]))
+    paths.add("/v1/basins/{basin}")
     return {path for path in paths if not OTHER_PATHS.match(path)}
 
 
 def is_served(path: str, method: str) -> bool:
-    response = session.request(method, URL + path.replace("{stream}", "probe"), timeout=60)
+    response = session.request(method, URL + re.sub(r"{\w+}", "some-probe", path), timeout=60)
     if response.status_code == 404:
-        return "stream_not_found" in response.text
+        return "_not_found" in response.text
     return response.status_code not in (405, 501)
 
 

@@ -26,6 +26,7 @@ use super::request::{
     JsonBody, check_log_route, check_no_unsupported_options, has_protobuf_body, is_session,
     json_body, wants_protobuf,
 };
+use super::streams::OnDemand;
 use super::whole;
 use crate::http::common::{Context, HttpError, Reply, body, response};
 
@@ -58,11 +59,12 @@ async fn append_protobuf(
     request: Request<Body>,
 ) -> Result<Receipt, HttpError> {
     check_no_unsupported_options(&request)?;
+    let on_demand = OnDemand::for_append(request.headers());
     let (head, body) = request.into_parts();
     let received = body::receive(context.resources.request_memory(), &head.headers, body).await?;
     let input = protobuf::parse_append(received.bytes())?;
     let append = protobuf::to_append(&input, context.permissions, name)?;
-    Ok(context.streams.append_with_receipt(&[append], Ack::default()).await?)
+    on_demand.append(context, name, append).await
 }
 
 async fn append_json(
@@ -71,6 +73,7 @@ async fn append_json(
     request: Request<Body>,
 ) -> Result<Receipt, HttpError> {
     let format = Format::of(request.headers())?;
+    let on_demand = OnDemand::for_append(request.headers());
     // `_received` keeps the memory of the body reserved until this function returns.
     let JsonBody { value, received: _received } = json_body(context, request).await?;
     let Some(Batch { mut records, match_seq_num, fencing_token }) = value else {
@@ -87,7 +90,7 @@ async fn append_json(
     for (index, record) in records.iter().enumerate() {
         append = record.as_input().add_to(append, index)?;
     }
-    Ok(context.streams.append_with_receipt(&[append], Ack::default()).await?)
+    on_demand.append(context, name, append).await
 }
 
 pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<Body>) -> Reply {

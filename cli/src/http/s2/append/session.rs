@@ -32,6 +32,7 @@ use crate::http::s2::frames::{self, FrameReader};
 use crate::http::s2::protobuf;
 use crate::http::s2::records::position;
 use crate::http::s2::request::{check_no_content_encoding, check_no_unsupported_options};
+use crate::http::s2::streams::OnDemand;
 use crate::http::wire::frame;
 
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(10);
@@ -39,7 +40,7 @@ const UNREAD_TIME_MAX: Duration = Duration::from_secs(10);
 pub(super) async fn respond(context: &Context<'_>, name: &str, request: Request<Body>) -> Reply {
     check_no_unsupported_options(&request)?;
     check_no_content_encoding(request.headers())?;
-    let info = context.streams.look(name, StreamUse::Look).await?;
+    let info = OnDemand::for_append(request.headers()).look(context, name, StreamUse::Look).await?;
 
     let closing = Closing::of(request.extensions());
     let memory = context.resources.request_memory();

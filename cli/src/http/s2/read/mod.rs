@@ -15,8 +15,8 @@ mod query;
 mod session;
 mod tail;
 
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
 use cairnlog_replication::frontend::{MemoryBudget, Operation, StreamUse};
 use serde_json::json;
 
@@ -25,6 +25,7 @@ use super::BATCH_BYTES_MAX;
 use super::protobuf::RecordEncoder;
 use super::records::Format;
 use super::request::{is_session, wants_events, wants_protobuf};
+use super::streams::OnDemand;
 use super::whole::RECORD_OVERHEAD_BYTES;
 use crate::http::common::codec;
 use crate::http::common::{Context, HttpError, Reply, response};
@@ -44,7 +45,7 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
     let wants_events = wants_events(&head.headers)?;
     context.permissions.check_operation(Operation::Read, name)?;
 
-    let info = context.streams.look(name, StreamUse::Read).await?;
+    let info = OnDemand::for_read(&head.headers).look(context, name, StreamUse::Read).await?;
     if is_session(&head.headers) {
         session::respond(context, &info, &query, head).await
     } else if wants_events {
@@ -57,9 +58,9 @@ pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Repl
 }
 
 /// Responds with the tail of a stream: its next sequence number, and the time of its last record.
-pub(super) async fn get_tail(context: &Context<'_>, name: &str) -> Reply {
+pub(super) async fn get_tail(context: &Context<'_>, name: &str, headers: &HeaderMap) -> Reply {
     context.permissions.check_operation(Operation::CheckTail, name)?;
-    let info = context.streams.look(name, StreamUse::Look).await?;
+    let info = OnDemand::for_read(headers).look(context, name, StreamUse::Look).await?;
     let json = json!({"tail": tail::to_json(context.streams, &info).await?});
     Ok(response::json(StatusCode::OK, json.to_string()))
 }

@@ -1,191 +1,225 @@
 //! Converts between the configuration of a stream in the S2 API, and its [`StreamSettings`] and
-//! [`StreamOptions`].
+//! [`StreamOptions`]. A basin's defaults for new streams have the same JSON form.
 //!
 //! Invariants
 //!  S2CONFIG-1. The storage class and the mode `arrival` alone never raise the format level of a
 //!      log, because versions without options accept them too. Below that level they are not
-//!      stored. Test: `old_requests_keep_the_format_level` in tests/s2/whole.rs.
+//!      stored. Those versions have no created basins, so in such a basin `arrival` is always
+//!      stored. Tests: `old_requests_keep_the_format_level` in tests/s2/whole.rs, and
+//!      `a_follower_serves_a_basin_in_two_logs` in tests/s2/basins.rs.
 
-use cairnlog_replication::frontend::NodeStreams;
-use cairnlog_replication::{
-    ClientError, OptionsChange, StreamOptions, StreamSettings, TimestampMode,
-};
-use serde::de::IgnoredAny;
+use cairnlog_replication::frontend::{BasinInfo, NodeStreams, StreamConfig};
+use cairnlog_replication::{ClientError, OptionsChange, StreamInfo, StreamOptions, TimestampMode};
+use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use crate::http::common::HttpError;
 use crate::http::s2::json_object::Object;
 
-/// The note of a stream that holds its storage class, unless that is the default.
+/// The note of a stream that holds its storage class, unless that is `standard`.
 const STORAGE_CLASS_NOTE: &str = "storage_class";
 const EXPRESS: &str = "express";
 
-/// The configuration in a request. `None` means that the request omits the field, which leaves the
-/// setting unchanged. `null` is parsed as the default of the field.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Config {
-    #[serde(deserialize_with = "null_as_default")]
-    retention_policy: Option<Retention>,
-    #[serde(deserialize_with = "null_as_default_object")]
-    timestamping: Option<Timestamping>,
-    #[serde(deserialize_with = "null_as_default_object")]
-    delete_on_empty: Option<DeleteOnEmpty>,
-    /// Stored, but without effect.
-    #[serde(deserialize_with = "null_as_default")]
-    storage_class: Option<StorageClass>,
+/// A field of a request that changes a configuration.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::http::s2) enum Field<T> {
+    /// Keeps the current value.
+    #[default]
+    Omitted,
+    /// Resets the value to its default.
+    Null,
+    Set(T),
 }
 
-#[derive(Debug, Deserialize)]
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Field<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Field<T>, D::Error> {
+        Ok(Option::deserialize(deserializer)?.map_or(Field::Null, Field::Set))
+    }
+}
+
+impl<T> Field<T> {
+    /// The value after the request.
+    pub(in crate::http::s2) fn resolve(self, current: T, default: T) -> T {
+        match self {
+            Field::Omitted => current,
+            Field::Null => default,
+            Field::Set(value) => value,
+        }
+    }
+
+    fn map<U>(self, convert: impl FnOnce(T) -> U) -> Field<U> {
+        self.and_then(|value| Field::Set(convert(value)))
+    }
+
+    /// Selects a field of an object. If the object is omitted or null, so is each of its fields.
+    fn and_then<U>(self, select: impl FnOnce(T) -> Field<U>) -> Field<U> {
+        match self {
+            Field::Omitted => Field::Omitted,
+            Field::Null => Field::Null,
+            Field::Set(value) => select(value),
+        }
+    }
+}
+
+/// The configuration of a stream in a request.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(in crate::http::s2) struct ConfigChange {
+    retention_policy: Field<Retention>,
+    timestamping: Field<Object<Timestamping>>,
+    delete_on_empty: Field<Object<DeleteOnEmpty>>,
+    /// Stored, but without effect.
+    storage_class: Field<StorageClass>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Retention {
     /// In seconds.
-    Age(u64),
+    Age(#[serde(deserialize_with = "positive_age")] u64),
     Infinite(IgnoredAny),
 }
 
-impl Default for Retention {
-    fn default() -> Retention {
-        Retention::Infinite(IgnoredAny)
+fn positive_age<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    match u64::deserialize(deserializer)? {
+        0 => {
+            Err(Error::custom("retention_policy.age is 0, which is below the minimum of 1 second"))
+        }
+        seconds => Ok(seconds),
     }
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct Timestamping {
-    #[serde(default, deserialize_with = "null_as_default")]
-    mode: Option<TimestampMode>,
-    #[serde(default, deserialize_with = "null_as_default")]
-    uncapped: Option<bool>,
+    mode: Field<TimestampMode>,
+    uncapped: Field<bool>,
 }
 
-/// Resets both fields, unlike an empty object.
-impl Default for Timestamping {
-    fn default() -> Timestamping {
-        Timestamping { mode: Some(TimestampMode::default()), uncapped: Some(false) }
-    }
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 struct DeleteOnEmpty {
     /// 0 means never.
-    #[serde(default, deserialize_with = "null_as_default")]
-    min_age_secs: Option<u64>,
+    min_age_secs: Field<u64>,
 }
 
-/// Resets the field, unlike an empty object.
-impl Default for DeleteOnEmpty {
-    fn default() -> DeleteOnEmpty {
-        DeleteOnEmpty { min_age_secs: Some(0) }
-    }
-}
-
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum StorageClass {
-    #[default]
     Standard,
     Express,
 }
 
-fn null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    deserializer: D,
-) -> Result<Option<T>, D::Error> {
-    Ok(Some(Option::deserialize(deserializer)?.unwrap_or_default()))
-}
+impl ConfigChange {
+    /// The `current` configuration after this change.
+    pub(in crate::http::s2) fn apply(
+        self,
+        current: StreamConfig,
+        defaults: StreamConfig,
+    ) -> StreamConfig {
+        let retain_seconds = self.retention_policy.map(|retention| match retention {
+            Retention::Age(seconds) => Some(seconds),
+            Retention::Infinite(_) => None,
+        });
+        let timestamps = self.timestamping.and_then(|Object(object)| object.mode);
+        let uncapped = self.timestamping.and_then(|Object(object)| object.uncapped);
+        let min_age = self.delete_on_empty.and_then(|Object(object)| object.min_age_secs);
+        let delete_empty_seconds = min_age.map(|seconds| (seconds > 0).then_some(seconds));
+        let is_express = self.storage_class.map(|class| class == StorageClass::Express);
 
-fn null_as_default_object<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
-    deserializer: D,
-) -> Result<Option<T>, D::Error> {
-    Ok(null_as_default(deserializer)?.map(|Object(value)| value))
-}
-
-impl Config {
-    /// Fills each omitted field with its default, so that the result replaces a configuration.
-    pub(super) fn with_defaults(self) -> Config {
-        let Timestamping { mode, uncapped } = self.timestamping.unwrap_or_default();
-        let DeleteOnEmpty { min_age_secs } = self.delete_on_empty.unwrap_or_default();
-        Config {
-            retention_policy: Some(self.retention_policy.unwrap_or_default()),
-            timestamping: Some(Timestamping {
-                mode: Some(mode.unwrap_or_default()),
-                uncapped: Some(uncapped.unwrap_or_default()),
-            }),
-            delete_on_empty: Some(DeleteOnEmpty { min_age_secs: min_age_secs.or(Some(0)) }),
-            storage_class: Some(self.storage_class.unwrap_or_default()),
-        }
+        let mut config = current;
+        config.retain_seconds =
+            retain_seconds.resolve(current.retain_seconds, defaults.retain_seconds);
+        config.timestamps = timestamps.resolve(current.timestamps, defaults.timestamps);
+        config.uncapped = uncapped.resolve(current.uncapped, defaults.uncapped);
+        config.delete_empty_seconds = delete_empty_seconds
+            .resolve(current.delete_empty_seconds, defaults.delete_empty_seconds);
+        config.is_express = is_express.resolve(current.is_express, defaults.is_express);
+        config
     }
 
-    /// Applies the retention, if the request has one, to `settings`. S2 has no field for the other
-    /// settings.
-    pub(super) fn apply(&self, settings: StreamSettings) -> Result<StreamSettings, HttpError> {
-        match self.retention_policy {
-            None => Ok(settings),
-            Some(Retention::Age(0)) => Err(HttpError::invalid(
-                "retention_policy.age is 0, which is below the minimum of 1 second",
-            )),
-            Some(Retention::Age(seconds)) => Ok(settings.retain_seconds(seconds)),
-            Some(Retention::Infinite(_)) => Ok(settings.retain_seconds(None)),
-        }
-    }
-
-    /// The change that the request makes to the `current` options of the stream `name`. `None` if
-    /// it has no effect, so that nothing is sent that an older leader would refuse, or if it must
-    /// not raise the format level (S2CONFIG-1).
-    pub(super) async fn options_change(
-        &self,
-        current: &StreamOptions,
-        streams: &NodeStreams,
-        name: &str,
-    ) -> Result<Option<OptionsChange>, ClientError> {
-        let change = self.requested_change();
-        let changed = current.with(&change);
-        if changed == *current {
-            return Ok(None);
-        }
-        let needs_options = changed.timestamps == TimestampMode::ClientRequire
-            || changed.uncapped
-            || changed.delete_empty_seconds.is_some();
-        let may_store =
-            needs_options || !current.is_default() || streams.log_has_envelopes(name).await?;
-        Ok(may_store.then_some(change))
-    }
-
-    fn requested_change(&self) -> OptionsChange {
-        let mut change = OptionsChange::default();
-        if let Some(Timestamping { mode: Some(mode), .. }) = self.timestamping {
-            change = change.timestamps(mode);
-        }
-        if let Some(Timestamping { uncapped: Some(uncapped), .. }) = self.timestamping {
-            change = change.uncapped(uncapped);
-        }
-        if let Some(DeleteOnEmpty { min_age_secs: Some(seconds) }) = self.delete_on_empty {
-            change = change.delete_empty_seconds((seconds > 0).then_some(seconds));
-        }
-        match self.storage_class {
-            None => change,
-            Some(StorageClass::Standard) => change.remove_note(STORAGE_CLASS_NOTE),
-            Some(StorageClass::Express) => change.note(STORAGE_CLASS_NOTE, EXPRESS),
-        }
+    /// The configuration that has the fields of this request, and otherwise the `defaults`.
+    pub(super) fn over(self, defaults: StreamConfig) -> StreamConfig {
+        self.apply(defaults, defaults)
     }
 }
 
-/// Converts the settings and options of a stream to S2's configuration object, for a response.
-pub(super) fn to_json(settings: &StreamSettings, options: &StreamOptions) -> Value {
-    let retention = match settings.retain_seconds {
+/// The defaults for the streams of `basin`, which is `None` if it was not created.
+pub(super) fn defaults_in(basin: Option<&BasinInfo>) -> StreamConfig {
+    basin.map(|basin| basin.config.stream_defaults).unwrap_or_default()
+}
+
+pub(super) fn of_stream(info: &StreamInfo) -> StreamConfig {
+    let mut config = of_options(&info.options);
+    config.retain_seconds = info.settings.retain_seconds;
+    config
+}
+
+/// The configuration of a stream with these options, and without a retention.
+fn of_options(options: &StreamOptions) -> StreamConfig {
+    let mut config = StreamConfig::default();
+    config.timestamps = options.timestamps;
+    config.uncapped = options.uncapped;
+    config.delete_empty_seconds = options.delete_empty_seconds;
+    // Other programs can write any text into the note, but S2's clients know only two classes.
+    config.is_express = options.notes.get(STORAGE_CLASS_NOTE).is_some_and(|class| class == EXPRESS);
+    config
+}
+
+/// The change from the `current` options of the stream `name` to those of `wanted`. `None` if it
+/// has no effect, so that nothing is sent that an older leader would refuse, or if it must not
+/// raise the format level (S2CONFIG-1).
+pub(super) async fn options_change(
+    streams: &NodeStreams,
+    basin: Option<&BasinInfo>,
+    name: &str,
+    current: &StreamOptions,
+    wanted: StreamConfig,
+) -> Result<Option<OptionsChange>, ClientError> {
+    let change = difference(of_options(current), wanted);
+    if change == OptionsChange::default() {
+        return Ok(None);
+    }
+    let needs_options = wanted.timestamps == TimestampMode::ClientRequire
+        || (wanted.timestamps == TimestampMode::Arrival && basin.is_some())
+        || wanted.uncapped
+        || wanted.delete_empty_seconds.is_some();
+    let may_store =
+        needs_options || !current.is_default() || streams.log_has_envelopes(name).await?;
+    Ok(may_store.then_some(change))
+}
+
+/// Sets only the options that differ, so that a concurrent change of another option is kept.
+fn difference(current: StreamConfig, wanted: StreamConfig) -> OptionsChange {
+    let mut change = OptionsChange::default();
+    if wanted.timestamps != current.timestamps {
+        change = change.timestamps(wanted.timestamps);
+    }
+    if wanted.uncapped != current.uncapped {
+        change = change.uncapped(wanted.uncapped);
+    }
+    if wanted.delete_empty_seconds != current.delete_empty_seconds {
+        change = change.delete_empty_seconds(wanted.delete_empty_seconds);
+    }
+    match (current.is_express, wanted.is_express) {
+        (false, true) => change.note(STORAGE_CLASS_NOTE, EXPRESS),
+        (true, false) => change.remove_note(STORAGE_CLASS_NOTE),
+        _ => change,
+    }
+}
+
+/// S2's configuration object, for a response.
+pub(in crate::http::s2) fn to_json(config: StreamConfig) -> Value {
+    let retention = match config.retain_seconds {
         Some(age) => json!({"age": age}),
         None => json!({"infinite": {}}),
     };
-    // Other programs can write any text into the note, but S2's clients know only two classes.
-    let is_express = options.notes.get(STORAGE_CLASS_NOTE).is_some_and(|class| class == EXPRESS);
     let mut json = json!({
-        "storage_class": if is_express { EXPRESS } else { "standard" },
+        "storage_class": if config.is_express { EXPRESS } else { "standard" },
         "retention_policy": retention,
-        "timestamping": {"mode": options.timestamps, "uncapped": options.uncapped},
+        "timestamping": {"mode": config.timestamps, "uncapped": config.uncapped},
     });
-    if let Some(seconds) = options.delete_empty_seconds {
+    if let Some(seconds) = config.delete_empty_seconds {
         json["delete_on_empty"] = json!({"min_age_secs": seconds});
     }
     json

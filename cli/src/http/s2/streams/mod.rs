@@ -3,30 +3,31 @@
 //!
 //! Stream names in requests and responses are relative to a *basin*, which is S2's term for a group
 //! of streams. On this server, a basin is a prefix of stream names.
-//!
-//! Bounds: a list has at most [`LIST_MAX`] streams.
+//! A created basin has defaults for its new streams, and can have them created `on_demand`.
 
-mod config;
+pub(super) mod config;
+mod on_demand;
 
 use std::ops::Range;
 
 use axum::body::Body;
-use axum::http::header::CONTENT_LENGTH;
-use axum::http::{HeaderValue, Request, Response, StatusCode, Uri};
-use cairnlog_replication::frontend::{NodeStreams, Operation, StreamUse, now_ms};
+use axum::http::{Request, Response, StatusCode, Uri};
+use cairnlog_replication::frontend::{
+    BasinInfo, NodeStreams, Operation, StreamConfig, StreamUse, now_ms,
+};
 use cairnlog_replication::{
     Ack, ClientError, StreamAppend, StreamError, StreamInfo, StreamOptions, StreamSettings,
 };
-use chrono::{DateTime, SecondsFormat};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::config::Config;
+use self::config::{ConfigChange, defaults_in};
+pub(super) use self::on_demand::OnDemand;
 use super::json_object::Object;
-use super::request::{Basin, QueryFields, json_body};
+use super::management::{ListQuery, ProvisionResult, deleted_response, format_time};
+use super::request::{Basin, json_body};
 use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
 
-const LIST_MAX: usize = 1000;
 /// The maximum length of a new stream's name, excluding the basin's prefix.
 const NAME_BYTES_MAX: usize = 512;
 
@@ -35,7 +36,7 @@ const NAME_BYTES_MAX: usize = 512;
 #[serde(deny_unknown_fields)]
 struct Create {
     stream: String,
-    config: Option<Object<Config>>,
+    config: Option<Object<ConfigChange>>,
 }
 
 /// A stream's metadata, as returned by the list and create requests.
@@ -57,10 +58,9 @@ impl Description {
     }
 
     fn to_json(&self, basin: &Basin) -> Value {
-        let created = i64::try_from(self.created_ms).ok().and_then(DateTime::from_timestamp_millis);
         json!({
             "name": basin.relative_name(&self.name),
-            "created_at": created.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true),
+            "created_at": format_time(self.created_ms),
             // S2 lists a stream until its deletion is complete. On this server, deletion is
             // immediate.
             "deleted_at": null,
@@ -74,40 +74,11 @@ impl Description {
     }
 }
 
-/// The outcome of a request that creates or configures a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ProvisionResult {
-    Created,
-    Updated,
-    Unchanged,
-}
-
-impl ProvisionResult {
-    fn to_response(self, stream: &Description, basin: &Basin) -> Response<Body> {
-        let (status, result) = match self {
-            ProvisionResult::Created => (StatusCode::CREATED, "created"),
-            ProvisionResult::Updated => (StatusCode::OK, "updated"),
-            ProvisionResult::Unchanged => (StatusCode::OK, "noop"),
-        };
-        let mut response = response::json(status, stream.to_json(basin).to_string());
-        response.headers_mut().insert("s2-provision-result", HeaderValue::from_static(result));
-        response
-    }
-}
-
 /// Lists the streams that match the query's prefix and that the client may read, sorted by name.
 pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Reply {
-    let mut fields = QueryFields::of(uri)?;
-    let prefix = basin.full_name(fields.take_text("prefix").unwrap_or_default());
-    let start_after = match fields.take_text("start_after") {
-        Some(name) if !name.is_empty() => Some(basin.full_name(name)),
-        _ => None,
-    };
-    let limit = match fields.take_number("limit")? {
-        None | Some(0) => LIST_MAX,
-        Some(limit) => usize::try_from(limit).unwrap_or(LIST_MAX).min(LIST_MAX),
-    };
-    fields.finish()?;
+    let ListQuery { prefix, start_after, limit } = ListQuery::parse(uri)?;
+    let prefix = basin.full_name(prefix);
+    let start_after = start_after.map(|name| basin.full_name(name));
     context.permissions.check_list(Operation::ListStreams, &prefix)?;
 
     // Fetch one stream more than the limit, to find out whether there are more.
@@ -131,13 +102,13 @@ pub(super) async fn create(context: &Context<'_>, basin: &Basin, request: Reques
     let name = basin.full_name(stream);
     check_may_create(context, basin, &name)?;
     let Object(config) = config.unwrap_or_default();
-    let settings = config.apply(StreamSettings::default())?;
 
-    let created = create_new(context.streams, &name, settings, &config).await?;
-    Ok(ProvisionResult::Created.to_response(&created, basin))
+    let created_basin = context.streams.basin_of_stream(&name).await?;
+    let created = create_new(context.streams, created_basin.as_ref(), &name, config).await?;
+    Ok(ProvisionResult::Created.to_response(&created.to_json(basin)))
 }
 
-/// Creates a stream, or applies the configuration in the body to the existing stream. Without a
+/// Creates a stream, or replaces the configuration of the existing stream. Without a
 /// body, an existing stream is left unchanged.
 pub(super) async fn create_or_update(
     context: &Context<'_>,
@@ -145,22 +116,25 @@ pub(super) async fn create_or_update(
     name: &str,
     request: Request<Body>,
 ) -> Reply {
-    let config: Option<Object<Config>> = json_body(context, request).await?.value;
+    let body: Option<Object<ConfigChange>> = json_body(context, request).await?.value;
     check_may_create(context, basin, name)?;
-    let config = config.map(|Object(config)| config.with_defaults()).unwrap_or_default();
-    let settings = config.apply(StreamSettings::default())?;
+    let config = body.map(|Object(config)| config);
+    let created_basin = context.streams.basin_of_stream(name).await?;
+    let created_basin = created_basin.as_ref();
+    let replacement = config.map(|config| config.over(defaults_in(created_basin)));
+    let replace = |current| replacement.unwrap_or(current);
 
     for _ in 0..ATTEMPTS_MAX {
-        match create_new(context.streams, name, settings.clone(), &config).await {
-            Ok(created) => return Ok(ProvisionResult::Created.to_response(&created, basin)),
+        match create_new(context.streams, created_basin, name, config.unwrap_or_default()).await {
+            Ok(created) => return Ok(ProvisionResult::Created.to_response(&created.to_json(basin))),
             // The existing stream is updated below.
             Err(ClientError::Stream(StreamError::Exists(_))) => {}
             Err(error) => return Err(error.into()),
         }
         context.permissions.check_operation(Operation::ReconfigureStream, name)?;
-        match update_existing(context.streams, name, &config).await {
+        match update_existing(context.streams, created_basin, name, replace).await {
             Ok((provision, info)) => {
-                return Ok(provision.to_response(&Description::of(info), basin));
+                return Ok(provision.to_response(&Description::of(info).to_json(basin)));
             }
             // The stream was deleted or expired after the creation failed, so try to create it
             // again.
@@ -173,8 +147,11 @@ pub(super) async fn create_or_update(
 
 pub(super) async fn get_config(context: &Context<'_>, name: &str) -> Reply {
     context.permissions.check_operation(Operation::GetStreamConfig, name)?;
-    let info = context.streams.look(name, StreamUse::Look).await?;
-    Ok(response::json(StatusCode::OK, config::to_json(&info.settings, &info.options).to_string()))
+    Ok(config_response(&context.streams.look(name, StreamUse::Look).await?))
+}
+
+fn config_response(info: &StreamInfo) -> Response<Body> {
+    response::json(StatusCode::OK, config::to_json(config::of_stream(info)).to_string())
 }
 
 /// Changes the parts of the configuration that the body mentions.
@@ -183,28 +160,30 @@ pub(super) async fn reconfigure(
     name: &str,
     request: Request<Body>,
 ) -> Reply {
-    let Object(config): Object<Config> =
+    let Object(config): Object<ConfigChange> =
         json_body(context, request).await?.value.unwrap_or_default();
     context.permissions.check_operation(Operation::ReconfigureStream, name)?;
 
-    let (_, info) = update_existing(context.streams, name, &config).await?;
-    Ok(response::json(StatusCode::OK, config::to_json(&info.settings, &info.options).to_string()))
+    let basin = context.streams.basin_of_stream(name).await?;
+    let change = |current| config.apply(current, defaults_in(basin.as_ref()));
+    let (_, info) = update_existing(context.streams, basin.as_ref(), name, change).await?;
+    Ok(config_response(&info))
 }
 
 pub(super) async fn delete(context: &Context<'_>, name: &str) -> Reply {
     context.permissions.check_operation(Operation::DeleteStream, name)?;
     context.streams.append(&[StreamAppend::to(name).deleting()], Ack::default()).await?;
-
-    let mut response = response::empty(StatusCode::ACCEPTED);
-    // Without this header, some clients expect JSON.
-    response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
-    Ok(response)
+    Ok(deleted_response())
 }
 
 /// Checks the client's permission, and the length of the name.
 fn check_may_create(context: &Context<'_>, basin: &Basin, name: &str) -> Result<(), HttpError> {
     context.permissions.check_operation(Operation::CreateStream, name)?;
-    let bytes = basin.relative_name(name).len();
+    check_name_length(basin.relative_name(name))
+}
+
+fn check_name_length(relative_name: &str) -> Result<(), HttpError> {
+    let bytes = relative_name.len();
     if !(1..=NAME_BYTES_MAX).contains(&bytes) {
         return Err(HttpError::invalid(format!(
             "stream: the name has {bytes} bytes, outside the range 1 to {NAME_BYTES_MAX}"
@@ -213,16 +192,19 @@ fn check_may_create(context: &Context<'_>, basin: &Basin, name: &str) -> Result<
     Ok(())
 }
 
-/// Creates a stream with these settings and the options in `config`, and returns its metadata as of
+/// Creates a stream with `config` over the defaults of its basin, and returns its metadata as of
 /// its creation.
 async fn create_new(
     streams: &NodeStreams,
+    basin: Option<&BasinInfo>,
     name: &str,
-    settings: StreamSettings,
-    config: &Config,
+    config: ConfigChange,
 ) -> Result<Description, ClientError> {
+    let wanted = config.over(defaults_in(basin));
+    let settings = StreamSettings::default().retain_seconds(wanted.retain_seconds);
     let mut create = StreamAppend::to(name).creating_new(settings);
-    if let Some(change) = config.options_change(&StreamOptions::default(), streams, name).await? {
+    let current = StreamOptions::default();
+    if let Some(change) = config::options_change(streams, basin, name, &current, wanted).await? {
         create = create.configuring(change);
     }
     let receipt = streams.append_with_receipt(&[create], Ack::default()).await?;
@@ -230,16 +212,20 @@ async fn create_new(
     Ok(Description { name: name.to_owned(), created_ms, ..Description::default() })
 }
 
-/// Applies `config` to an existing stream, and returns its new description. Fails if its name
-/// passes to a newer stream meanwhile.
+/// Applies `change` to the configuration of an existing stream, and returns its new description.
+/// Fails if its name passes to a newer stream meanwhile.
 async fn update_existing(
     streams: &NodeStreams,
+    basin: Option<&BasinInfo>,
     name: &str,
-    config: &Config,
+    change: impl FnOnce(StreamConfig) -> StreamConfig,
 ) -> Result<(ProvisionResult, StreamInfo), HttpError> {
     let mut info = streams.look(name, StreamUse::Look).await?;
-    let settings = config.apply(info.settings.clone())?;
-    let options_change = config.options_change(&info.options, streams, name).await?;
+    let wanted = change(config::of_stream(&info));
+    // S2 has no field for the other settings.
+    let settings = info.settings.clone().retain_seconds(wanted.retain_seconds);
+    let options_change =
+        config::options_change(streams, basin, name, &info.options, wanted).await?;
     if settings == info.settings && options_change.is_none() {
         return Ok((ProvisionResult::Unchanged, info));
     }

@@ -1,0 +1,46 @@
+//! Basins beside a node of the last release, which has none.
+
+use std::process::Command;
+
+use super::{lead, released};
+use crate::common::answer;
+use crate::common::serving::{Node, eventually};
+use crate::replicas::{Cluster, Loopback};
+
+/// The body of the response, followed by its status.
+fn request(node: &Node, method: &str, path: &str, body: &str) -> String {
+    let mut curl = Command::new("curl");
+    curl.args(["-s", "--noproxy", "*", "-w", "%{http_code}", "-X", method, "-d", body]);
+    curl.args(["-H", "s2-basin: web-shop", &format!("http://{}/v1/{path}", node.http)]);
+    String::from_utf8(answer(&mut curl)).unwrap()
+}
+
+#[test]
+fn a_basin_works_without_creation_beside_an_old_node() {
+    let Some(released) = released() else { return };
+    let mut cluster = Cluster::prepared(Loopback, &[]);
+    cluster.programs.insert(3, released);
+    cluster.start_all();
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    let expect = |method: &str, path: &str, body: &str, status: &str| {
+        eventually(path, || {
+            let response = request(&cluster.nodes[&2], method, path, body);
+            if response.ends_with(status) { Ok(response) } else { Err(response) }
+        })
+    };
+
+    let batch = r#"{"records": [{"body": "a pear"}]}"#;
+    let config = r#"{"storage_class": "express", "timestamping": {"mode": "arrival"}}"#;
+    for leader in [3, 1] {
+        lead(&cluster, leader);
+        let stream = format!("streams/cart-{leader}");
+        let records = format!("{stream}/records");
+        expect("POST", &records, batch, "404");
+        expect("PUT", &stream, config, "201");
+        expect("PATCH", &stream, config, "200");
+        expect("POST", &records, batch, "200");
+        assert!(expect("GET", "basins", "", "200").contains(r#""basins":[]"#));
+        let refused = expect("PUT", "basins/web-shop", "", "503");
+        assert!(refused.contains("upgrade"), "leader {leader}: {refused}");
+    }
+}

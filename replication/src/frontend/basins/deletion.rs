@@ -1,0 +1,113 @@
+//! Deletes a basin with its streams.
+//!
+//! The caller's request does all the work. A task in the background could resume after a rollback,
+//! and delete streams that were created since.
+//!
+//! Invariants
+//!  BASINDELETE-1. Streams are deleted only while their basin's note exists. Test:
+//!      `only_a_created_basin_is_deleted` in tests/node_streams/basins.rs.
+//!  BASINDELETE-2. The note is deleted last, so the client can retry after a failure. Test:
+//!      `an_interrupted_deletion_can_be_retried`, in the same file.
+//!
+//! Bounds: [`PAGE_STREAMS`] names in memory, and [`SINGLE_DELETIONS_MAX`] appends in flight.
+
+use std::collections::BTreeMap;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{StreamAppend, StreamError, StreamInfo};
+use futures_util::future::join_all;
+
+use super::{BasinError, FOLDER, prefix_of};
+use crate::client::error::ClientError;
+use crate::client::options::Ack;
+use crate::frontend::{NodeStreams, Operation, Permissions};
+
+const PAGE_STREAMS: usize = 1000;
+const SINGLE_DELETIONS_MAX: usize = 100;
+
+/// A stream that is to be deleted. Its whole description could be large.
+struct Listed {
+    name: String,
+    id: Lsn,
+    log: u32,
+}
+
+impl Listed {
+    fn of(info: StreamInfo) -> Listed {
+        Listed { name: info.name, id: info.id, log: info.log }
+    }
+}
+
+impl NodeStreams {
+    /// Deletes the streams of a created basin in all logs, and then the basin. A stream that is
+    /// created in the meantime may stay. A branch outside the basin keeps its records.
+    ///
+    /// # Errors
+    /// The client lacks the permission, or the basin was not created: then nothing is deleted.
+    /// After any other error, some streams may be deleted, and a retry deletes the rest.
+    pub async fn delete_basin(
+        &self,
+        permissions: &Permissions,
+        name: &str,
+    ) -> Result<(), BasinError> {
+        permissions.check_basin(Operation::DeleteBasin, name)?;
+        let note = self.basin_note(name).await?;
+
+        let prefix = prefix_of(name);
+        let mut after = None;
+        loop {
+            let page =
+                self.list_summaries(&prefix, after.as_deref(), PAGE_STREAMS, Listed::of).await?;
+            let Some(last) = page.last() else { break };
+            after = Some(last.name.clone());
+
+            // If another request has completed the deletion, these streams are not the basin's.
+            let current = self.find_basin_note(name).await?;
+            if current.is_none_or(|current| current.created_ms != note.created_ms) {
+                return Ok(());
+            }
+            self.delete_streams(&page).await?;
+        }
+        self.notes(FOLDER).delete(&note).await?;
+        Ok(())
+    }
+
+    /// Deletes the streams with one append for each log, if the log accepts that.
+    async fn delete_streams(&self, streams: &[Listed]) -> Result<(), ClientError> {
+        let mut deletions_by_log: BTreeMap<u32, Vec<StreamAppend<'_>>> = BTreeMap::new();
+        for stream in streams {
+            let deletion = StreamAppend::to(&stream.name).identified(stream.id).deleting();
+            deletions_by_log.entry(stream.log).or_default().push(deletion);
+        }
+
+        for deletions in deletions_by_log.values() {
+            match self.append(deletions, Ack::Quorum).await {
+                Ok(_) => {}
+                // One of the streams is gone, or they have different shard keys.
+                Err(ClientError::Stream(_)) => self.delete_separately(deletions).await?,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends each deletion as an append of its own. Concurrent appends share their fsync.
+    async fn delete_separately(&self, deletions: &[StreamAppend<'_>]) -> Result<(), ClientError> {
+        for group in deletions.chunks(SINGLE_DELETIONS_MAX) {
+            let appends = group.chunks(1).map(|deletion| self.append(deletion, Ack::Quorum));
+            for result in join_all(appends).await {
+                match result {
+                    Ok(_)
+                    | Err(ClientError::Stream(
+                        StreamError::Unknown(_)
+                        | StreamError::Deleted(_)
+                        | StreamError::Expired(_)
+                        | StreamError::LeftToBranches(_),
+                    )) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+}
