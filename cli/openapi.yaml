@@ -37,6 +37,8 @@ tags:
     description: Groups of streams with a common prefix, and their defaults.
   - name: log
     description: Atomic appends to several streams, work queues, and reads of a prefix.
+  - name: tokens
+    description: Issue, list and revoke short-lived tokens.
   - name: node
     description: Health, status and metrics of one node. These routes need no token.
 
@@ -262,6 +264,10 @@ paths:
       operationId: read
       tags: [records]
       summary: Read records
+      security:
+        - token: []
+        - urlToken: []
+        - {}
       description: |
         Returns one batch of at most 1,000 records and 1 MiB. With `Accept: text/event-stream`, sends batches as they are committed.
         Requires the permission `read`.
@@ -691,6 +697,113 @@ paths:
         "422": {$ref: "#/components/responses/Invalid"}
         "503": {$ref: "#/components/responses/Unavailable"}
 
+  /v1/access-tokens:
+    get:
+      operationId: listTokens
+      tags: [tokens]
+      summary: List issued tokens
+      description: Lists the valid tokens that the request's token has issued, sorted by id. Requires the permission `issue`.
+      parameters:
+        - name: prefix
+          in: query
+          description: Lists only the tokens whose ids begin with this string.
+          schema: {type: string, default: ""}
+        - name: start_after
+          in: query
+          description: Lists only the ids that sort after this one. To get the next page, send the last id of the previous page.
+          schema: {type: string}
+        - name: limit
+          in: query
+          description: The maximum number of tokens. The default is 1,000, which also replaces 0 and larger values.
+          schema: {$ref: "#/components/schemas/Count"}
+      responses:
+        "200":
+          description: One page of tokens.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [access_tokens, has_more]
+                properties:
+                  access_tokens: {type: array, items: {$ref: "#/components/schemas/IssuedToken"}}
+                  has_more: {type: boolean}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "501": {$ref: "#/components/responses/NoTokenFile"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    post:
+      operationId: issueToken
+      tags: [tokens]
+      summary: Issue a token
+      description: |
+        Each request of the new token needs both its scope and the present permissions of the issuer. It works only below `/v1/streams` and
+        `/v1/basins`. Requires the permission `issue`. A cluster has at most 100,000 issued tokens: one more gets 403 with `quota_exhausted`.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/IssueToken"}
+      responses:
+        "201":
+          description: The token was issued.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [access_token]
+                properties:
+                  access_token: {type: string, description: The secret. The server keeps only its hash.}
+        "409":
+          description: Another token has this id. The code is `resource_already_exists`.
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Error"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "408": {$ref: "#/components/responses/RequestTimeout"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "501": {$ref: "#/components/responses/NoTokenFile"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+
+  /v1/access-tokens/{id}:
+    delete:
+      operationId: revokeToken
+      tags: [tokens]
+      summary: Revoke a token
+      description: This node refuses the token at once, and the others within 5 s. Requires the token that issued it.
+      parameters:
+        - name: id
+          in: path
+          required: true
+          description: The id of the token, with each `/` encoded as `%2F`.
+          schema: {type: string, minLength: 1}
+      responses:
+        "204":
+          description: The token is revoked.
+        "404":
+          description: The request's token has issued no token with this id (`access_token_not_found`), or the path is unknown (`bad_path`).
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/Error"}
+        "400": {$ref: "#/components/responses/BadRequest"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "406": {$ref: "#/components/responses/NotAcceptable"}
+        "415": {$ref: "#/components/responses/UnsupportedMediaType"}
+        "422": {$ref: "#/components/responses/Invalid"}
+        "501": {$ref: "#/components/responses/NoTokenFile"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/OutcomeUnknown"}
+
   /livez:
     get:
       operationId: getLiveness
@@ -776,8 +889,13 @@ components:
       type: http
       scheme: bearer
       description: |
-        A token from `cairnlog token`, with the permissions `read`, `append` and `manage` for prefixes of stream names. A server without
-        `--token-file` needs no token, and accepts only clients on its own machine or in a network of `--trust-network`.
+        A token from `cairnlog token`, with the permissions `read`, `append` and `manage` for prefixes of stream names, or an issued token. A
+        server without `--token-file` needs no token, and accepts only clients on its own machine or in a network of `--trust-network`.
+    urlToken:
+      type: apiKey
+      in: query
+      name: access_token
+      description: For the `EventSource` of browsers. Only an issued token that cannot write, and that was issued for an hour at most.
 
   parameters:
     Stream:
@@ -916,6 +1034,11 @@ components:
       description: The request may or may not have been committed. The code is `upstream_timeout`.
       headers:
         Retry-After: {$ref: "#/components/headers/RetryAfter"}
+      content:
+        application/json:
+          schema: {$ref: "#/components/schemas/Error"}
+    NoTokenFile:
+      description: The server has no token file, so it issues no tokens. The code is `not_implemented`.
       content:
         application/json:
           schema: {$ref: "#/components/schemas/Error"}
@@ -1418,6 +1541,68 @@ components:
         epoch: {$ref: "#/components/schemas/Count"}
         commit_lsn: {$ref: "#/components/schemas/Count", description: The records of log 1 below this LSN are committed.}
 
+    IssueToken:
+      type: object
+      additionalProperties: false
+      required: [id, scope]
+      properties:
+        id: {type: string, minLength: 1, maxLength: 96, description: "At most 96 bytes, without control characters, and unique in the cluster."}
+        expires_at: {type: [string, "null"], description: A time in RFC 3339. The default and the limit is in 7 days.}
+        auto_prefix_streams:
+          type: [boolean, "null"]
+          description: Puts the prefix of `scope.streams` before each stream name in the token's requests, and removes it from lists.
+        scope: {$ref: "#/components/schemas/Scope"}
+      examples:
+        - {id: ada, scope: {basins: {exact: chat}, streams: {prefix: ada/}, ops: [read]}}
+    Scope:
+      description: |
+        `basins` must match the part of a stream's full name before the first `/`, and `streams` the rest. With exactly the basin `cairnlog`,
+        `streams` matches full names. The token has the union of `ops` and `op_groups`, which must not be empty.
+      type: object
+      additionalProperties: false
+      properties:
+        basins: {$ref: "#/components/schemas/NameSet"}
+        streams: {$ref: "#/components/schemas/NameSet"}
+        access_tokens: {$ref: "#/components/schemas/NameSet", description: Has no effect.}
+        op_groups:
+          type: [object, "null"]
+          additionalProperties: false
+          properties:
+            account: {$ref: "#/components/schemas/GroupAccess", description: "List, create and delete basins."}
+            basin: {$ref: "#/components/schemas/GroupAccess", description: "The settings of a basin, and list, create and delete its streams."}
+            stream: {$ref: "#/components/schemas/GroupAccess", description: "The settings, records and commands of a stream."}
+        ops:
+          description: The operations on tokens, metrics and locations have no effect.
+          type: [array, "null"]
+          items:
+            enum:
+              [list-basins, create-basin, delete-basin, reconfigure-basin, get-basin-config, list-streams, create-stream, delete-stream,
+               get-stream-config, reconfigure-stream, check-tail, append, read, trim, fence, issue-access-token, revoke-access-token,
+               list-access-tokens, account-metrics, basin-metrics, stream-metrics, list-locations, get-default-location, set-default-location]
+    NameSet:
+      description: One name, or all names with a prefix. An absent set, and the exact name "", match nothing.
+      type: [object, "null"]
+      additionalProperties: false
+      minProperties: 1
+      maxProperties: 1
+      properties:
+        exact: {type: string, maxLength: 512}
+        prefix: {type: string, maxLength: 512}
+    GroupAccess:
+      type: [object, "null"]
+      additionalProperties: false
+      properties:
+        read: {type: [boolean, "null"]}
+        write: {type: [boolean, "null"]}
+    IssuedToken:
+      type: object
+      required: [id, expires_at, auto_prefix_streams, scope]
+      properties:
+        id: {type: string}
+        expires_at: {type: string, format: date-time}
+        auto_prefix_streams: {type: boolean}
+        scope: {type: object, description: "The `Scope` of the request, without its null fields."}
+
     Error:
       type: object
       required: [code, message]
@@ -1426,6 +1611,7 @@ components:
           description: The kind of error. If it is unknown, act on the status. `server_draining` occurs only in events, where it replaces `unavailable`.
           type: string
           x-extensible-enum:
+            - access_token_not_found
             - authn
             - bad_header
             - bad_frame
@@ -1437,6 +1623,7 @@ components:
             - invalid
             - not_implemented
             - permission_denied
+            - quota_exhausted
             - request_timeout
             - resource_already_exists
             - server_draining

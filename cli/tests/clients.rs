@@ -17,6 +17,8 @@ mod routes;
 mod s2_basins;
 #[path = "clients/s2_sessions.rs"]
 mod s2_sessions;
+#[path = "clients/s2_tokens.rs"]
+mod s2_tokens;
 #[path = "clients/visits.rs"]
 mod visits;
 #[path = "clients/web_ui.rs"]

@@ -3,6 +3,7 @@
 mod basins;
 mod responses;
 mod sessions;
+mod tokens;
 mod whole;
 
 use std::io::{BufRead, BufReader, Read, Write};

@@ -23,6 +23,7 @@ mod logs;
 mod model;
 mod options;
 mod quiet;
+mod reserved;
 mod settings;
 mod stream_time;
 mod truncating;

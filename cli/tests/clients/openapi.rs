@@ -29,7 +29,8 @@ impl Server {
         let scratch = Scratch::new();
         let tokens = scratch.path().join("tokens.toml");
         let mut token = bare("token");
-        token.args(["all", "--read", "", "--append", "", "--manage", "", "--file"]).arg(&tokens);
+        token.args(["all", "--read", "", "--append", "", "--manage", "", "--issue"]);
+        token.arg("--file").arg(&tokens);
         let token = String::from_utf8(answer(&mut token)).unwrap().trim().to_owned();
 
         let mut serve = cairnlog("serve", &scratch.log());

@@ -13,6 +13,15 @@ pub(super) const ENVELOPING: &[Mutation] = &[
         test: "all::streams::envelopes::the_leader_refuses_invalid_envelopes",
     },
     Mutation {
+        what: "reserved streams: every append reaches them",
+        edits: &[(
+            "streams/append/planner.rs",
+            "check_reserved_names(name, part)?;",
+            "let _ = check_reserved_names(name, part);",
+        )],
+        test: "all::streams::reserved::only_a_reserved_append_reaches_a_reserved_stream",
+    },
+    Mutation {
         what: "envelopes: the leader does not validate envelopes",
         edits: &[(
             "streams/append/stamping.rs",

@@ -21,6 +21,7 @@ mod peer_repair;
 mod producers;
 mod quorums;
 mod sessions;
+mod tokens;
 
 use mutation::{Kind, Mutation, Subject};
 
@@ -54,7 +55,7 @@ static PROGRAM: Subject = Subject {
     made_of: &["engine", "replication"],
     without: &[],
     env: &[],
-    mutations: &[digests::DIGESTS, sessions::SESSIONS],
+    mutations: &[digests::DIGESTS, sessions::SESSIONS, tokens::TOKENS],
 };
 
 /// The simulated clusters.

@@ -30,6 +30,8 @@ def filter_case(context: schemathesis.HookContext, case: schemathesis.Case) -> b
     """Drops the spellings that the server accepts, but that the description has only in prose. `responses.py` tests them."""
     if isinstance(case.query, dict) and str(case.query.get("clamp")) in ("", "0", "1"):
         return False
+    if has_array_for_group(case.body):
+        return False
     return case.path not in SETTINGS_PATHS or not has_empty_settings_array(case.body)
 
 
@@ -37,3 +39,10 @@ def has_empty_settings_array(value: object) -> bool:
     if isinstance(value, dict):
         return any(has_empty_settings_array(value.get(field)) for field in SETTINGS_FIELDS)
     return value == []
+
+
+def has_array_for_group(body: object) -> bool:
+    """The server also reads the operation groups of a token from arrays of their fields."""
+    scope = body.get("scope") if isinstance(body, dict) else None
+    groups = scope.get("op_groups") if isinstance(scope, dict) else None
+    return isinstance(groups, list) or (isinstance(groups, dict) and any(isinstance(group, list) for group in groups.values()))

@@ -192,6 +192,17 @@ def claim_after_retention() -> None:
     assert call("claim", 200, body={"consumer": "mailer", "stream": "short"})["missing"] == {"from": 0, "to": 2}
 
 
+def issue_tokens() -> None:
+    request = {"id": "user/1", "scope": {"basins": {"exact": "shop"}, "streams": {"prefix": ""}, "op_groups": {"stream": {"read": True}}}}
+    issued = {"Authorization": f"Bearer {call('issueToken', 201, body=request)['access_token']}"}
+    call("issueToken", 409, body=request)
+    assert call("listTokens", 200)["access_tokens"][0]["scope"] == request["scope"]
+    call("getTail", 200, "shop/cart", issued)
+    call("listTokens", 403, headers=issued)
+    call("revokeToken", 204, "user/1")
+    call("revokeToken", 404, "user/1")
+
+
 def call_every_operation() -> None:
     for operation, (path, _, _) in OPERATIONS.items():
         if path.startswith("/v1/"):
@@ -212,6 +223,7 @@ use_other_spellings()
 share_work()
 claim_after_retention()
 manage_basins()
+issue_tokens()
 call_every_operation()
 
 documented = {(name, status) for name, (_, _, operation) in OPERATIONS.items() for status in operation["responses"]}

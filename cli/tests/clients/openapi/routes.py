@@ -30,7 +30,7 @@ def candidate_paths() -> set[str]:
         # A slice pattern such as `["records", "tail"]` matches the segments after a stream's name.
         for segments in re.findall(r'\(\[((?:"[\w-]+"(?:, )?)*)\], ', code):
             paths.add("/".join(["/v1/streams/{stream}", *re.findall(r"[\w-]+", segments)]))
-    paths.add("/v1/basins/{basin}")
+    paths.update(["/v1/basins/{basin}", "/v1/access-tokens/{id}"])
     return {path for path in paths if not OTHER_PATHS.match(path)}
 
 

@@ -131,7 +131,9 @@ pub(super) async fn create_or_update(
             Err(ClientError::Stream(StreamError::Exists(_))) => {}
             Err(error) => return Err(error.into()),
         }
-        context.permissions.check_operation(Operation::ReconfigureStream, name)?;
+        if config.is_some() {
+            context.permissions.check_operation(Operation::ReconfigureStream, name)?;
+        }
         match update_existing(context.streams, created_basin, name, replace).await {
             Ok((provision, info)) => {
                 return Ok(provision.to_response(&Description::of(info).to_json(basin)));

@@ -1,0 +1,29 @@
+// Opens the page of SECURITY.md in headless Chromium, revokes its token, and checks that it continues. APP_TOKEN is the issuer.
+// CHROMIUM is the path of the browser, otherwise `chromium` is looked up on PATH.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+
+import { chromium } from "playwright-core";
+
+/** @param {string} method @param {string} path @param {object} [body] */
+async function request(method, path, body) {
+  const headers = { authorization: `Bearer ${process.env.APP_TOKEN}` };
+  const response = await fetch(`http://127.0.0.1:7480/v1/${path}`, { method, headers, body: JSON.stringify(body) });
+  assert(response.ok, `${path}: ${response.status}`);
+  return response;
+}
+
+const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
+const browser = await chromium.launch({ executablePath, args: ["--disable-quic"] });
+const page = await browser.newPage();
+page.setDefaultTimeout(120_000);
+await page.goto("http://127.0.0.1:8000/");
+await page.getByText("hello").waitFor();
+
+const { access_tokens: tokens } = await (await request("GET", "access-tokens")).json();
+for (const { id } of tokens) await request("DELETE", `access-tokens/${id}`);
+await request("POST", "streams/chat%2Fada%2Finbox/records", { records: [{ body: " <b>again</b>" }] });
+await page.getByText("again").waitFor();
+assert.equal((await page.innerText("body")).trim(), "hello <b>again</b>");
+await browser.close();

@@ -1,0 +1,116 @@
+//! Mutations of issued tokens, and of how the server hides its own state.
+
+use super::Mutation;
+
+const ACCESS: &str = "../../replication/src/frontend/access.rs";
+const DESCRIBE: &str = "../../replication/src/frontend/describe.rs";
+const ISSUED: &str = "../../replication/src/frontend/issued/mod.rs";
+const CACHE: &str = "../../replication/src/frontend/issued/cache.rs";
+const LIVE: &str = "../../replication/src/frontend/live.rs";
+const PERMISSIONS: &str = "../../replication/src/frontend/permissions.rs";
+const SCOPE: &str = "../../replication/src/frontend/scope.rs";
+
+pub(super) const TOKENS: &[Mutation] = &[
+    Mutation {
+        what: "tokens: a list shows the streams of the server",
+        edits: &[(DESCRIBE, "if prefix.starts_with(RESERVED_PREFIX) {", "if false {")],
+        test: "all::the_state_of_the_server_is_hidden",
+    },
+    Mutation {
+        what: "tokens: the stream of a token can be described",
+        edits: &[(DESCRIBE, "if stream.starts_with(RESERVED_PREFIX) {", "if false {")],
+        test: "all::the_state_of_the_server_is_hidden",
+    },
+    Mutation {
+        what: "tokens: the root basin is a way into other basins",
+        edits: &[(SCOPE, "self.only_basin() == Some(ROOT_BASIN)", "self.has_basin(ROOT_BASIN)")],
+        test: "all::the_root_basin_leads_into_no_other",
+    },
+    Mutation {
+        what: "tokens: an issued token issues tokens",
+        edits: &[(PERMISSIONS, ".filter(|_| self.issued_token().is_none())", "")],
+        test: "all::only_issuers_manage_their_own_tokens",
+    },
+    Mutation {
+        what: "tokens: an issuer revokes the tokens of others",
+        edits: &[(ISSUED, "token.issuer_sha256 != issuer_sha256", "token.id == issuer_sha256")],
+        test: "all::only_issuers_manage_their_own_tokens",
+    },
+    Mutation {
+        what: "tokens: a scope exceeds the permissions of its issuer",
+        edits: &[(
+            PERMISSIONS,
+            "if !self.file_allows(permission, stream) {",
+            "if self.issued_token().is_none() && !self.file_allows(permission, stream) {",
+        )],
+        test: "all::a_token_has_no_more_than_its_issuer",
+    },
+    Mutation {
+        what: "tokens: a token outlives the right of its issuer to issue",
+        edits: &[(ACCESS, "token.issue && !token.has_expired()", "!token.has_expired()")],
+        test: "all::a_token_has_no_more_than_its_issuer",
+    },
+    Mutation {
+        what: "tokens: other routes give an issued token the permissions of its issuer",
+        edits: &[
+            (
+                PERMISSIONS,
+                "self.issued_token().is_none() && self.file_allows(",
+                "self.file_allows(",
+            ),
+            (
+                "http/s2/mod.rs",
+                "handles_path(path) && !path.starts_with(LOG_PATH)",
+                "!path.is_empty()",
+            ),
+        ],
+        test: "all::an_issued_token_works_only_on_the_routes_of_s2",
+    },
+    Mutation {
+        what: "tokens: the id alone is accepted as the secret",
+        edits: &[(ISSUED, "token.has_secret(secret)", "token.has_secret(secret) || true")],
+        test: "all::tokens_are_issued_listed_and_revoked",
+    },
+    Mutation {
+        what: "tokens: a token is valid in every lineage",
+        edits: &[(
+            ISSUED,
+            "(token.lineage == lineage).then_some(token)",
+            "(lineage != 0).then_some(token)",
+        )],
+        test: "all::a_rollback_revives_no_token",
+    },
+    Mutation {
+        what: "tokens: a node never reads a token again",
+        edits: &[(
+            CACHE,
+            "self.as_of.elapsed() < FRESH_TIME",
+            "self.as_of.elapsed() < 999 * FRESH_TIME",
+        )],
+        test: "all::a_node_without_a_leader_accepts_no_token",
+    },
+    Mutation {
+        what: "tokens: a waiting reader outlives its token",
+        edits: &[(LIVE, "self.streams().confirm(permissions).await?;", "")],
+        test: "all::a_revocation_ends_events_and_sessions",
+    },
+    Mutation {
+        what: "tokens: an append session outlives its token",
+        edits: &[(
+            "http/s2/append/session.rs",
+            "self.streams.confirm(&self.permissions).await?;",
+            "",
+        )],
+        test: "all::a_revocation_ends_events_and_sessions",
+    },
+    Mutation {
+        what: "tokens: a URL carries a token that writes",
+        edits: &[("http/issued.rs", "if !token.only_reads() {", "if false {")],
+        test: "all::a_url_carries_only_a_short_lived_reader",
+    },
+    Mutation {
+        what: "tokens: a URL carries a token of the file",
+        edits: &[("http/issued.rs", "if !IssuedToken::is_secret(&secret) {", "if false {")],
+        test: "all::a_url_carries_only_a_short_lived_reader",
+    },
+];
