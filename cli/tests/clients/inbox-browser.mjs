@@ -23,7 +23,7 @@ await page.getByText("hello").waitFor();
 
 const { access_tokens: tokens } = await (await request("GET", "access-tokens")).json();
 for (const { id } of tokens) await request("DELETE", `access-tokens/${id}`);
-await request("POST", "streams/chat%2Fada%2Finbox/records", { records: [{ body: " <b>again</b>" }] });
+await request("POST", "streams/chat-app%2Fada%2Finbox/records", { records: [{ body: " <b>again</b>" }] });
 await page.getByText("again").waitFor();
 assert.equal((await page.innerText("body")).trim(), "hello <b>again</b>");
 await browser.close();

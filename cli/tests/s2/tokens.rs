@@ -340,6 +340,23 @@ fn a_prefix_is_added_to_names_and_removed_from_lists() {
     assert_eq!(Client::new(&node, &issued).in_basin("cairnlog").read("1"), 403);
 }
 
+#[test]
+fn a_token_for_some_streams_changes_no_basin() {
+    let scratch = Scratch::new();
+    let (node, secret) = serve_with_issuer(&scratch);
+    let root = Client::new(&node, &secret);
+    assert_eq!(root.status("PUT", "basins/our-shop"), 201);
+    for (prefix, statuses) in [("eu/", [200, 403, 403]), ("", [200, 200, 202])] {
+        let ops = ["get-basin-config", "reconfigure-basin", "delete-basin"];
+        let scope = json!({"basins": {"prefix": "our"}, "streams": {"prefix": prefix}, "ops": ops});
+        let issued = root.issue(&json!({"id": format!("for {prefix}"), "scope": scope}));
+        let user = Client::new(&node, &issued);
+        let actual =
+            ["GET", "PATCH", "DELETE"].map(|method| user.status(method, "basins/our-shop"));
+        assert_eq!(actual, statuses, "{prefix}");
+    }
+}
+
 /// SCOPE-1.
 #[test]
 fn the_root_basin_leads_into_no_other() {

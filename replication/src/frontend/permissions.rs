@@ -177,13 +177,13 @@ impl Permissions {
     }
 
     /// Requires the right to an operation on a basin. A token of the file needs its permission for
-    /// all streams of the basin.
+    /// all streams of the basin, and an issued token changes no basin if its scope has only some.
     ///
     /// # Errors
     /// The client lacks the right, or its token is no longer valid.
     pub fn check_basin(&self, operation: Operation, basin: &str) -> Result<(), PermissionDenied> {
         let folder = format!("{basin}/");
-        self.check_scope(operation, &folder, |token| token.scope.has_basin(basin))?;
+        self.check_scope(operation, &folder, |token| token.scope.has_basin_for(operation, basin))?;
         self.check_file(operation, &folder)
     }
 

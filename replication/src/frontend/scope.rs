@@ -239,7 +239,14 @@ impl Scope {
             || self.op_groups.unwrap_or_default().all().any(|group| group.write == Some(true))
     }
 
-    pub(super) fn has_basin(&self, basin: &str) -> bool {
+    /// Whether the scope includes a basin as the object of an operation. A scope that names only
+    /// some streams changes no basin, because that would reach the other streams too.
+    pub(super) fn has_basin_for(&self, operation: Operation, basin: &str) -> bool {
+        let is_narrowed = self.streams.as_ref().is_some_and(|streams| !streams.text().is_empty());
+        self.has_basin(basin) && !(is_narrowed && operation.is_write())
+    }
+
+    fn has_basin(&self, basin: &str) -> bool {
         self.basins.as_ref().is_some_and(|basins| basins.contains(basin))
     }
 

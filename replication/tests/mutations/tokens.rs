@@ -27,6 +27,15 @@ pub(super) const TOKENS: &[Mutation] = &[
         test: "all::the_root_basin_leads_into_no_other",
     },
     Mutation {
+        what: "tokens: a token for some streams deletes their basin",
+        edits: &[(
+            SCOPE,
+            "!(is_narrowed && operation.is_write())",
+            "!(is_narrowed && operation == Operation::Read)",
+        )],
+        test: "all::a_token_for_some_streams_changes_no_basin",
+    },
+    Mutation {
         what: "tokens: an issued token issues tokens",
         edits: &[(PERMISSIONS, ".filter(|_| self.issued_token().is_none())", "")],
         test: "all::only_issuers_manage_their_own_tokens",

@@ -1,4 +1,4 @@
-//! What the routes that list, create and delete streams and basins have in common.
+//! What the routes that list, create and delete streams, basins and tokens have in common.
 //!
 //! Bounds: a list has at most [`LIST_MAX`] entries.
 

@@ -1,22 +1,20 @@
 //! `/v1/access-tokens` of the S2 API: issues, lists and revokes tokens.
-//!
-//! Bounds: a list has at most [`LIST_MAX`] tokens.
 
 use axum::body::Body;
 use axum::http::{Method, Request, StatusCode, Uri};
 use cairnlog_replication::frontend::{IssuedToken, Scope, TokenRequest};
-use chrono::{DateTime, SecondsFormat};
+use chrono::DateTime;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::errors::unknown_path;
 use super::json_object::Object;
-use super::request::{QueryFields, check_no_unsupported_options, json_body};
+use super::management::{ListQuery, format_time};
+use super::request::{check_no_unsupported_options, json_body};
 use crate::http::common::request::percent_decode;
 use crate::http::common::{Context, HttpError, Reply, response};
 
 pub(super) const PATH: &str = "/v1/access-tokens";
-const LIST_MAX: usize = 1000;
 
 /// The body of a request that issues a token.
 #[derive(Debug, Deserialize)]
@@ -72,15 +70,7 @@ fn parse_time(text: &str) -> Result<u64, HttpError> {
 }
 
 async fn list(context: &Context<'_>, uri: &Uri) -> Reply {
-    let mut fields = QueryFields::of(uri)?;
-    let prefix = fields.take_text("prefix").unwrap_or_default();
-    let after = fields.take_text("start_after").filter(|id| !id.is_empty());
-    let limit = match fields.take_number("limit")? {
-        None | Some(0) => LIST_MAX,
-        Some(limit) => usize::try_from(limit).unwrap_or(LIST_MAX).min(LIST_MAX),
-    };
-    fields.finish()?;
-
+    let ListQuery { prefix, start_after: after, limit } = ListQuery::parse(uri)?;
     // Fetch one token more than the limit, to find out whether there are more.
     let listed =
         context.streams.list_tokens(context.permissions, &prefix, after.as_deref(), limit + 1);
@@ -91,10 +81,9 @@ async fn list(context: &Context<'_>, uri: &Uri) -> Reply {
 }
 
 fn to_json(token: &IssuedToken) -> Value {
-    let expires = i64::try_from(token.expires_ms).ok().and_then(DateTime::from_timestamp_millis);
     json!({
         "id": token.id,
-        "expires_at": expires.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true),
+        "expires_at": format_time(token.expires_ms),
         "auto_prefix_streams": token.auto_prefix_streams,
         "scope": token.scope,
     })
