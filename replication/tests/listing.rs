@@ -98,9 +98,11 @@ async fn a_list_beyond_one_frame_needs_pages() {
     for name in &names {
         client.create_stream(name, StreamSettings::default()).await.unwrap();
         for some in consumers.chunks(100) {
-            let commit = |consumer| StreamAppend::to(name).committing(consumer, 0);
-            let parts: Vec<_> = some.iter().map(String::as_str).map(commit).collect();
-            client.append_to_streams(&parts, AppendOptions::default()).await.unwrap();
+            let mut commits = StreamAppend::to(name);
+            for consumer in some {
+                commits = commits.committing(consumer, 0);
+            }
+            client.append_to_streams(&[commits], AppendOptions::default()).await.unwrap();
         }
     }
 
