@@ -253,7 +253,8 @@ impl Site {
         };
         let streams = self.streams()?;
         let resources = &self.config.resources;
-        let context = Context { streams, resources, permissions: &permissions, caller };
+        let context =
+            Context { streams, resources, access: policy, permissions: &permissions, caller };
 
         // The web UI's future is boxed, so that this function's future stays small for appends,
         // which are the most frequent requests.

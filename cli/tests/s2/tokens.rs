@@ -253,6 +253,8 @@ fn a_token_has_no_more_than_its_issuer() {
         401 => Ok(()),
         status => Err(status.to_string()),
     });
+    // The id is free again, although nobody could revoke its token.
+    root.issue(&request("a", &["read"]));
 }
 
 #[test]
@@ -478,6 +480,30 @@ fn a_revocation_ends_events_and_sessions() {
 }
 
 #[test]
+fn a_slow_body_does_not_outlast_a_revocation() {
+    let scratch = Scratch::new();
+    let (node, secret) = serve_with_issuer(&scratch);
+    let root = Client::new(&node, &secret);
+    root.fill("shop%2Feu%2F1");
+    for (content_type, body) in
+        [("json", "{\"records\": [{\"body\": \"x\"}]}"), ("protobuf", "\n\x03\x1a\x01x")]
+    {
+        let user = Client::new(&node, &root.issue(&request("a", &["append"])));
+        let mut socket = BufReader::new(TcpStream::connect(&node.http).unwrap());
+        let head = format!(
+            "POST /v1/streams/shop%2Feu%2F1/records HTTP/1.1\r\nHost: localhost\r\n{}Expect: 100-continue\r\nContent-Type: application/{content_type}\r\nContent-Length: {}\r\n\r\n",
+            user.headers,
+            body.len()
+        );
+        socket.get_mut().write_all(head.as_bytes()).unwrap();
+        read_until(&mut socket, "100 Continue\r\n\r\n");
+        assert_eq!(root.status("DELETE", "access-tokens/a"), 204);
+        socket.get_mut().write_all(body.as_bytes()).unwrap();
+        assert!(read_until(&mut socket, "HTTP/1.1 ").contains(" 401 "), "{content_type}");
+    }
+}
+
+#[test]
 fn an_expired_token_is_refused_and_leaves_the_log() {
     let scratch = Scratch::new();
     let (node, secret) = serve_with_issuer(&scratch);
@@ -518,6 +544,38 @@ fn a_rollback_revives_no_token() {
     assert!(root.token_ids("").is_empty());
     let reissued = root.issue(&request("a", &["read"]));
     assert_eq!(Client::new(&node, &reissued).read("shop%2Feu%2F1"), 200);
+}
+
+/// ISSUED-2, and HORIZON-1 of the API for front ends.
+#[test]
+fn a_node_that_a_rollback_has_left_behind_accepts_no_old_token() {
+    let scratch = Scratch::new();
+    let file = token_file(&scratch);
+    let secret = add_token(&file, "root", &EVERYTHING);
+    let mut cluster = Cluster::automatic(Loopback, &["--token-file", file.to_str().unwrap()]);
+    let leader = cluster.leader();
+    let root = Client::new(&cluster.nodes[&leader], &secret);
+    root.fill("shop%2Feu%2F1");
+    let issued = root.issue(&request("a", &["append"]));
+    let end_lsn = cluster.status(leader)["end_lsn"].to_string();
+    // Node 3 keeps a longer log than the rest of the cluster will have.
+    for number in 2..50 {
+        root.fill(&format!("shop%2Feu%2F{number}"));
+    }
+    cluster.wait_until_equal(leader);
+    for number in 1..=3 {
+        cluster.nodes.remove(&number).unwrap().stop();
+    }
+
+    answer(cairnlog("rollback", &cluster.directory(2)).args(["--to-lsn", &end_lsn]));
+    cluster.start(2);
+    assert_eq!(cluster.leader(), 2);
+    cluster.start(3);
+    cluster.nodes[&3].wait_for_log(&["lineage_stopped"]);
+    let status = Client::new(&cluster.nodes[&3], &issued).append("shop%2Feu%2F1", "late");
+    assert!([401, 503].contains(&status), "{status}");
+    let (status, list) = Client::new(&cluster.nodes[&3], &secret).get("streams");
+    assert!(status == 503 || list["streams"].as_array().unwrap().len() == 1, "{list}");
 }
 
 /// ISSUED-3.

@@ -67,7 +67,7 @@ impl NodeStreams {
 
 impl LogHandle {
     /// Returns an LSN after all acknowledged records of this log, and waits up to 1 s for the local
-    /// copy to reach that LSN.
+    /// copy to reach that LSN. It is [`Lsn::MAX`] if this node has no copy of the leader's log.
     pub(super) async fn horizon_lsn(&self) -> Result<Lsn, ClientError> {
         let node = self.node()?;
         let Some(copy) = local_log(&node, Need::Copy) else {
@@ -82,7 +82,8 @@ impl LogHandle {
                 result => return Ok(result?),
             }
         }
-        Ok(self.catch_up(&node, copy, None).await?.committed.lsn)
+        let caught_up = self.catch_up(&node, copy, None).await?;
+        Ok(if caught_up.is_follower { caught_up.committed.lsn } else { Lsn::MAX })
     }
 
     /// The list of logs, including all changes that log 1 recorded before `horizon`.

@@ -41,8 +41,6 @@ use crate::wire::streams::{Committed, StreamRequest};
 
 /// The maximum number of concurrent reads of one log.
 const READS_MAX: usize = 16;
-/// The maximum number of concurrent reads of notes. Clients without a valid token can cause them.
-const NOTE_READS_MAX: usize = 8;
 /// The pause before a follower subscribes to the commits of its leader again.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_millis(200);
 
@@ -59,8 +57,6 @@ pub(super) struct LogHandle {
     pub(super) read_permits: Arc<Semaphore>,
     /// The only permit for a scan of all streams, which competes with appends for their table.
     pub(super) scan_permit: Arc<Semaphore>,
-    /// One permit for each read of notes.
-    pub(super) note_permits: Semaphore,
     pub(super) workers: WaitingWorkers,
     pending_reads: Mutex<PendingReads>,
     /// Locked while a request for the commit LSN is in flight.
@@ -93,6 +89,8 @@ struct CommitResponse {
 pub(super) struct CatchUp {
     /// What the leader had committed after the read began.
     pub(super) committed: Committed,
+    /// Whether the local replica follows the leader that has responded.
+    pub(super) is_follower: bool,
     /// Whether the local replica has caught up with `committed`.
     pub(super) is_complete: bool,
 }
@@ -111,7 +109,6 @@ impl LogHandle {
             appends: AppendState::new(),
             read_permits: Arc::new(Semaphore::new(READS_MAX)),
             scan_permit: Arc::new(Semaphore::new(1)),
-            note_permits: Semaphore::new(NOTE_READS_MAX),
             workers: WaitingWorkers::new(),
             pending_reads: Mutex::default(),
             last_response: tokio::sync::Mutex::default(),
@@ -165,7 +162,11 @@ impl LogHandle {
         let committed = self.request_commit_lsn(node, stream_use).await?;
         report_leader_commit(replica, committed);
         let is_complete = replica.wait_until_visible(committed.lsn, Visibility::Committed).await;
-        Ok(CatchUp { committed, is_complete })
+        // A node that a rollback or a forced promotion has left behind follows no such leader. Its
+        // copy may be longer than the leader's log, with other records.
+        let leader = NodeId::new(committed.node).map(|node| (Epoch::new(committed.epoch), node));
+        let is_follower = leader.is_some() && replica.known_leader() == leader;
+        Ok(CatchUp { committed, is_follower, is_complete: is_complete && is_follower })
     }
 
     /// Returns a commit LSN that the leader reported after this call began. Concurrent calls share

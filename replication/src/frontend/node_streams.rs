@@ -89,7 +89,7 @@ impl Server {
             process: Arc::downgrade(&self.process),
             first: LogHandle::start(&self.process.node),
             others: Mutex::default(),
-            issued_tokens: TokenCache::default(),
+            issued_tokens: TokenCache::new(),
             runtime: Handle::current(),
         }))
     }
@@ -168,18 +168,17 @@ impl NodeStreams {
         &self.0.issued_tokens
     }
 
-    /// Like [`lineage`](Self::lineage) for log 1, but a node without a copy asks the leader.
+    /// The [`lineage`](Self::lineage) that log 1 has at its leader.
     pub(super) async fn lineage_of_first_log(&self) -> Result<u32, ClientError> {
         let log = self.first_log();
-        let own_lineage = log.lineage_digest();
-        if own_lineage != 0 {
-            return Ok(own_lineage);
-        }
-        // A scan reports the lineage, also if its limits allow no record.
-        let prefix = RESERVED_PREFIX.to_owned();
-        let scan = Scan { prefix, from: Lsn::NONE, lineage: 0, records_max: 0, bytes_max: 0 };
+        let leads = local_log(&*log.node()?, Need::Leadership).is_some();
         with_time_limit(async {
-            let _permit = log.note_permits.acquire().await;
+            if leads || log.horizon_lsn().await? != Lsn::MAX {
+                return Ok(log.lineage_digest());
+            }
+            // A scan reports the lineage, also if its limits allow no record.
+            let prefix = RESERVED_PREFIX.to_owned();
+            let scan = Scan { prefix, from: Lsn::NONE, lineage: 0, records_max: 0, bytes_max: 0 };
             Ok(log.client.scan_at_leader(scan).await?.lineage)
         })
         .await

@@ -71,15 +71,15 @@ impl Notes<'_> {
         let mut after = after.map(|after| self.stream_name(after));
         let mut notes = Vec::new();
         with_time_limit(async {
-            // Concurrent readers share the request for the horizon. The permit limits what reaches
-            // the leader if this node cannot use its own copy.
+            // Concurrent readers on a follower share the request for the horizon.
             let horizon = self.log.horizon_lsn().await?;
-            let _permit = self.log.note_permits.acquire().await;
             loop {
                 let missing = max.saturating_sub(notes.len());
                 let page = self.log.list_page(horizon, &prefix, after, missing).await?;
                 after = page.continue_after().map(str::to_owned);
-                notes.extend(page.streams.into_iter().map(|info| self.to_note(info)));
+                for info in page.streams {
+                    notes.push(self.to_note(info)?);
+                }
                 if after.is_none() {
                     return Ok(notes);
                 }
@@ -141,14 +141,20 @@ impl Notes<'_> {
         format!("{}{name}", self.prefix)
     }
 
-    fn to_note(&self, mut info: StreamInfo) -> Note {
+    fn to_note(&self, mut info: StreamInfo) -> Result<Note, ClientError> {
+        // A request in the form for an older leader gets no options, also if that node was
+        // upgraded.
+        let Some(text) = info.options.notes.remove(TEXT) else {
+            let name = info.name;
+            return Err(ClientError::retryable(format!("{name:?} was read without its note")));
+        };
         let version = info.options.notes.get(VERSION).and_then(|version| version.parse().ok());
-        Note {
+        Ok(Note {
             name: info.name.strip_prefix(&self.prefix).unwrap_or_default().to_owned(),
-            text: info.options.notes.remove(TEXT).unwrap_or_default(),
+            text,
             created_ms: info.created_ms,
             stream_id: info.id,
             version: version.unwrap_or(0),
-        }
+        })
     }
 }

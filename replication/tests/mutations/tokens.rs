@@ -90,6 +90,24 @@ pub(super) const TOKENS: &[Mutation] = &[
         test: "all::a_rollback_revives_no_token",
     },
     Mutation {
+        what: "tokens: a node that was left behind trusts its own lineage",
+        edits: &[(
+            "../../replication/src/frontend/log_handle.rs",
+            "replica.known_leader() == leader",
+            "(replica.known_leader() == leader || true)",
+        )],
+        test: "all::a_node_that_a_rollback_has_left_behind_accepts_no_old_token",
+    },
+    Mutation {
+        what: "tokens: a slow body outlasts a revocation",
+        edits: &[(
+            "http/s2/request.rs",
+            "context.streams.confirm(context.permissions).await?;",
+            "",
+        )],
+        test: "all::a_slow_body_does_not_outlast_a_revocation",
+    },
+    Mutation {
         what: "tokens: a node never reads a token again",
         edits: &[(
             CACHE,

@@ -12,7 +12,7 @@ use axum::body::Body;
 use axum::http::Response;
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{
-    Caller, ChunkReader, Encoder, NodeStreams, Permissions, Resources,
+    AccessPolicy, Caller, ChunkReader, Encoder, NodeStreams, Permissions, Resources,
 };
 
 pub(super) use self::http_error::HttpError;
@@ -28,6 +28,7 @@ pub(super) type Reply = Result<Response<Body>, HttpError>;
 pub(super) struct Context<'a> {
     pub(super) streams: &'a NodeStreams,
     pub(super) resources: &'a Resources,
+    pub(super) access: &'a AccessPolicy,
     pub(super) permissions: &'a Permissions,
     pub(super) caller: Caller,
 }

@@ -194,6 +194,17 @@ impl Basin {
     }
 }
 
+/// Receives a body, and then checks that an issued token was not revoked in the meantime.
+pub(super) async fn receive_body(
+    context: &Context<'_>,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<ReceivedBody, HttpError> {
+    let received = body::receive(context.resources.request_memory(), headers, body).await?;
+    context.streams.confirm(context.permissions).await?;
+    Ok(received)
+}
+
 /// A parsed body.
 pub(super) struct JsonBody<T> {
     /// `None` if the body is empty.
@@ -217,7 +228,7 @@ pub(super) async fn json_body<T: DeserializeOwned>(
         return Err(HttpError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
     }
 
-    let received = body::receive(context.resources.request_memory(), &head.headers, body).await?;
+    let received = receive_body(context, &head.headers, body).await?;
     if received.bytes().trim_ascii().is_empty() {
         return Ok(JsonBody { value: None, received });
     }

@@ -55,7 +55,7 @@ async fn issue(context: &Context<'_>, request: Request<Body>) -> Reply {
     wanted.expires_ms = expires_at.as_deref().map(parse_time).transpose()?;
     wanted.auto_prefix_streams = auto_prefix_streams.unwrap_or(false);
 
-    let secret = context.streams.issue_token(context.permissions, wanted).await?;
+    let secret = context.streams.issue_token(context.access, context.permissions, wanted).await?;
     Ok(response::json(StatusCode::CREATED, json!({"access_token": secret}).to_string()))
 }
 

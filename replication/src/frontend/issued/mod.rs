@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::streams::StreamError;
+use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
 pub(super) use self::cache::TokenCache;
@@ -40,6 +41,8 @@ const FOLDER: &str = "tokens";
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(5);
 /// A list reads the tokens of all issuers in pages of this size.
 const PAGE_TOKENS: usize = 1000;
+/// The maximum number of deletions in flight, which share their fsync.
+const DELETIONS_MAX: usize = 100;
 
 impl NodeStreams {
     /// Like [`AccessPolicy::authorize`], but also accepts an issued token. Its permissions pass
@@ -59,6 +62,7 @@ impl NodeStreams {
             result => return Ok(result?),
         }
         let id = id_in_secret(secret).ok_or(AccessError::TokenUnknown)?;
+        let _turn = self.token_cache().wait_for_turn(&id, secret).await?;
         let token = self.find_token(&id, |token| token.has_secret(secret)).await?;
         let issuer = policy.issuer(&token.issuer_sha256).ok_or(AccessError::TokenUnknown)?;
         Ok(Permissions::of_issued(token, &issuer))
@@ -85,6 +89,7 @@ impl NodeStreams {
     /// The client is no issuer, the request is invalid, or the token cannot be stored.
     pub async fn issue_token(
         &self,
+        policy: &AccessPolicy,
         permissions: &Permissions,
         request: TokenRequest,
     ) -> Result<String, TokenError> {
@@ -104,12 +109,26 @@ impl NodeStreams {
             lineage: self.lineage_of_first_log().await?,
         };
 
+        // The note of an invalid token may stay for days, but must not block its id or its place.
+        let is_dead = |note: &Note| {
+            serde_json::from_str::<IssuedToken>(&note.text).is_ok_and(|other| {
+                other.lineage != token.lineage
+                    || other.has_expired()
+                    || policy.issuer(&other.issuer_sha256).is_none()
+            })
+        };
+        let notes = self.notes(FOLDER);
         match self.store_token(&token).await {
-            Err(TokenError::Exists(_)) if self.remove_if_dead(&token.id, token.lineage).await? => {
-                self.store_token(&token).await?;
+            Ok(()) => return Ok(secret),
+            Err(TokenError::Exists(_)) => {
+                if let Some(note) = notes.get(&token.id).await?.filter(is_dead) {
+                    notes.delete(&note).await?;
+                }
             }
-            stored => stored?,
+            Err(TokenError::TooMany(_)) => self.remove_some_tokens(is_dead).await?,
+            Err(error) => return Err(error),
         }
+        self.store_token(&token).await?;
         Ok(secret)
     }
 
@@ -220,17 +239,21 @@ impl NodeStreams {
         }
     }
 
-    /// Frees the id of a token that has expired, or belongs to an earlier lineage. Its note may
-    /// stay for long, because expiry pauses after a restore. Returns whether the id is free.
-    async fn remove_if_dead(&self, id: &str, lineage: u32) -> Result<bool, ClientError> {
+    /// Deletes the dead tokens of the first page that has any.
+    async fn remove_some_tokens(&self, is_dead: impl Fn(&Note) -> bool) -> Result<(), ClientError> {
         let notes = self.notes(FOLDER);
-        let Some(note) = notes.get(id).await? else { return Ok(true) };
-        let is_dead = serde_json::from_str::<IssuedToken>(&note.text)
-            .is_ok_and(|token| token.lineage != lineage || token.has_expired());
-        if is_dead {
-            notes.delete(&note).await?;
+        let mut after = None;
+        loop {
+            let page = notes.list("", after.as_deref(), PAGE_TOKENS).await?;
+            let dead: Vec<&Note> = page.iter().filter(|note| is_dead(note)).collect();
+            for group in dead.chunks(DELETIONS_MAX) {
+                try_join_all(group.iter().map(|note| notes.delete(note))).await?;
+            }
+            if !dead.is_empty() || page.len() < PAGE_TOKENS {
+                return Ok(());
+            }
+            after = page.last().map(|note| note.name.clone());
         }
-        Ok(is_dead)
     }
 }
 

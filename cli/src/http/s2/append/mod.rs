@@ -24,11 +24,11 @@ use super::protobuf;
 use super::records::Format;
 use super::request::{
     JsonBody, check_log_route, check_no_unsupported_options, has_protobuf_body, is_session,
-    json_body, wants_protobuf,
+    json_body, receive_body, wants_protobuf,
 };
 use super::streams::OnDemand;
 use super::whole;
-use crate::http::common::{Context, HttpError, Reply, body, response};
+use crate::http::common::{Context, HttpError, Reply, response};
 
 pub(super) async fn to_one_stream(
     context: &Context<'_>,
@@ -61,7 +61,7 @@ async fn append_protobuf(
     check_no_unsupported_options(&request)?;
     let on_demand = OnDemand::for_append(request.headers());
     let (head, body) = request.into_parts();
-    let received = body::receive(context.resources.request_memory(), &head.headers, body).await?;
+    let received = receive_body(context, &head.headers, body).await?;
     let input = protobuf::parse_append(received.bytes())?;
     let append = protobuf::to_append(&input, context.permissions, name)?;
     on_demand.append(context, name, append).await
