@@ -348,7 +348,7 @@ fn a_server_has_its_records_again() {
     let done = roll_back(log, &["--to-lsn", "50"]);
     serve().stop();
     text(undo(&done));
-    assert_eq!(records_of(log).len(), before.len());
+    assert_eq!(records_of(log), before);
     let node = serve();
     assert_eq!(import(&node, &["--producer", "shop", "--print-lsn"], 0..500), imported);
     import(&node, &["--stream", "visits"], 2000..2001);

@@ -191,11 +191,32 @@ impl LogShared {
         Ok(())
     }
 
+    /// Removes the batches after the last record if they are newer than `time_ms`, so that the next
+    /// batch can get that time: no batch may be older than its predecessor. They are epoch starts,
+    /// and so need no fork. A replica must not lead.
+    pub(crate) fn rewind_time(&self, time_ms: u64) -> Result<(), ChangeError> {
+        if self.lock_state().writer.time_ms() <= time_ms {
+            return Ok(());
+        }
+        let _changes_stopped = self.stop_changes()?;
+        let lsn = self.progress.durable_lsn();
+        self.repair_and_unpack_cut_segment(lsn)?;
+        let maintenance = self.lock_maintenance_when_idle()?;
+
+        let cut_point = self.find_cut_point(lsn).map_err(ChangeError::Unreadable)?;
+        let end = self.lock_state().writer.durable_end();
+        if (cut_point.cut.segment, cut_point.cut.offset) == (end.segment, end.offset) {
+            return Ok(());
+        }
+        self.check_kept_part_readable(&cut_point).map_err(ChangeError::Unreadable)?;
+        self.record_and_finish_cut(maintenance, &cut_point, lsn, |_| ())
+    }
+
     /// Carries out a truncation that was checked before. `change` is applied to the superblock in
     /// the write that records the cut.
     fn cut_at(
         &self,
-        mut maintenance: MutexGuard<'_, Maintenance>,
+        maintenance: MutexGuard<'_, Maintenance>,
         cut_point: &CutPoint,
         lsn: Lsn,
         change: impl FnOnce(&mut Superblock),
@@ -203,8 +224,20 @@ impl LogShared {
         let end_lsn = self.progress.durable_lsn();
         self.check_kept_part_readable(cut_point).map_err(ChangeError::Unreadable)?;
         let fork = self.write_fork(&maintenance, cut_point, lsn..end_lsn)?;
-        self.check_changes_allowed()?;
+        self.record_and_finish_cut(maintenance, cut_point, lsn, change)?;
+        event!(WARN, self.disk, "truncated the log", lsn = lsn, end_lsn = end_lsn);
+        Ok(Truncated { given_up: lsn..end_lsn, fork })
+    }
 
+    /// Records a cut in the superblock, together with `change`, and removes everything after it.
+    fn record_and_finish_cut(
+        &self,
+        mut maintenance: MutexGuard<'_, Maintenance>,
+        cut_point: &CutPoint,
+        lsn: Lsn,
+        change: impl FnOnce(&mut Superblock),
+    ) -> Result<(), ChangeError> {
+        self.check_changes_allowed()?;
         let recorded = maintenance.superblock.change(|superblock| {
             superblock.cut = cut_point.cut;
             superblock.restore = cut_point.restore;
@@ -231,8 +264,7 @@ impl LogShared {
         drop(maintenance);
         self.finish_truncation().map_err(|error| self.handle_unfinished_truncation(error))?;
         self.threads.background.raise();
-        event!(WARN, self.disk, "truncated the log", lsn = lsn, end_lsn = end_lsn);
-        Ok(Truncated { given_up: lsn..end_lsn, fork })
+        Ok(())
     }
 
     /// Checks that `lsn` is within the log, and that the application's state can be rebuilt after a

@@ -3,15 +3,19 @@
 //! Terms:
 //! - A *fork* is a file in which a truncation saves the records that it removes.
 
-use crate::Log;
+use std::io;
+
 use crate::format::batch;
 use crate::format::version::Fault;
 use crate::segment::fork::{ForkError, ForkReader};
+use crate::{IoFailure, Log};
 
 impl ForkReader {
     /// Appends the records of the fork to the log that they were removed from. The log must end
     /// where the fork begins. The records keep their original LSNs, streams, producers and
-    /// timestamps.
+    /// timestamps. For that, a replica needs [`Replica::rewind_time`] before it starts to lead.
+    ///
+    /// [`Replica::rewind_time`]: crate::replica::Replica::rewind_time
     ///
     /// # Errors
     /// See [`ForkError`]. After an error, some of the records may already have been appended.
@@ -26,7 +30,13 @@ impl ForkReader {
                 // Records before this batch are missing, so appending it would leave a gap.
                 return Err(self.last_batch_error(header.length, Fault::Misplaced));
             }
-            log.shared().reappend_batch(&header, &bytes, header.end_lsn())?;
+            let shared = log.shared();
+            if !shared.config.is_replica && log.end_lsn() == self.header().lsn {
+                shared.rewind_time(header.time_ms).map_err(|error| {
+                    IoFailure::new("re-append", "the records of a fork", io::Error::other(error))
+                })?;
+            }
+            shared.reappend_batch(&header, &bytes, header.end_lsn())?;
         }
         Ok(())
     }

@@ -102,6 +102,18 @@ impl Replica {
         })
     }
 
+    /// Prepares the undo of a rollback whose first record has the time `time_ms`: removes newer
+    /// epoch starts after the last record, which would force their time on the restored records.
+    /// Does nothing on a leader.
+    ///
+    /// # Errors
+    /// As for [`Log::truncate`](crate::Log::truncate).
+    pub fn rewind_time(&self, time_ms: u64) -> Result<(), ChangeError> {
+        let shared = self.shared();
+        let leads = shared.lock_state().writer.leads();
+        if leads { Ok(()) } else { shared.rewind_time(time_ms) }
+    }
+
     /// Writes a checkpoint at an LSN before the newest checkpoint, so that [`Replica::roll_back`]
     /// to `lsn` has a state to restore. The next regular checkpoint may remove it.
     ///

@@ -1,7 +1,7 @@
 //! Stream time follows the timestamps of clients, and never goes back.
 
 use cairnlog_engine::disk::Disk as _;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::offline::ForkReader;
 use cairnlog_engine::streams::{
     NewRecord, OptionsChange, StreamAppend, StreamError, StreamLog, StreamSettings, TimestampMode,
@@ -187,33 +187,40 @@ fn stream_time_never_goes_back() {
     }
 }
 
-/// The append after the first truncation starts an epoch, whose batch outlives the second one.
+/// The append after the truncation starts an epoch. A power cut may keep only that start.
 #[test]
-#[ignore = "fails until its fault is fixed"]
 fn an_undo_keeps_stream_time_after_a_later_epoch() {
-    let (disk, log) = start();
-    let after_creation = log.log().end_lsn();
+    let (prepared, log) = start();
     log.append("a", &["plain"]).unwrap();
     let after_plain = log.log().end_lsn();
-    disk.pass_ms(5000);
+    prepared.pass_ms(5000);
     log.append("a", &["plain"]).unwrap();
-    disk.pass_ms(5000);
+    prepared.pass_ms(5000);
     append_whole(&log, "a", [at(NOW_MS + 7000)]).unwrap();
     let before = times(&log, "a");
     log.close().unwrap();
 
-    for lsn in [after_plain, after_creation, Lsn::FIRST] {
-        disk.pass_ms(60_000);
+    let mut later_epochs = 0;
+    for (lsn, seed) in [after_plain, Lsn::FIRST].into_iter().cycle().zip(0..40) {
+        let disk = prepared.after(PowerCut::KeepingAll);
+        disk.set_now_ms(NOW_MS + 60_000);
         let (plain, _) = Log::open_on(sim(&disk), config()).unwrap();
         plain.truncate(lsn).unwrap();
-        let (_, epoch) = ForkReader::list_on(&disk).unwrap()[0];
-        plain.append(b"newer").unwrap();
-        plain.truncate(lsn).unwrap();
+        disk.cut_at(disk.operations() + 1 + seed / 2 % 4);
+        let _ = plain.append(&[7; 5000]);
+        drop(plain);
+        disk.restart(seed);
 
+        let (plain, _) = Log::open_on(sim(&disk), config()).unwrap();
+        if plain.end_lsn() > lsn {
+            continue;
+        }
+        later_epochs += usize::from(plain.newest_time_ms() >= NOW_MS + 60_000);
         let forks = ForkReader::list_on(&disk).unwrap();
-        ForkReader::open_on(&disk, lsn, epoch).unwrap().append_to(&plain).unwrap();
+        ForkReader::open_on(&disk, lsn, forks[0].1).unwrap().append_to(&plain).unwrap();
         plain.close().unwrap();
         assert_eq!(ForkReader::list_on(&disk).unwrap(), forks);
-        assert_eq!(times(&open(&disk), "a"), before, "LSN {lsn}");
+        assert_eq!(times(&open(&disk), "a"), before, "seed {seed}");
     }
+    assert!(later_epochs > 0, "no power cut kept only the epoch start");
 }

@@ -113,6 +113,10 @@ pub fn undo(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<LsnRange, Lineag
         Err(OpenError::Replica(_)) => {
             let (replica, _) = Replica::open(directory, config)?;
             let first = ForkReader::open(directory, lsn, epoch)?.next_record()?;
+            if let Some(first) = &first {
+                // If the node has run since the rollback, its log ends with newer epoch starts.
+                replica.rewind_time(first.time_ms)?;
+            }
             // A record cannot be older than its epoch, so backdate the epoch to the first record.
             lead_new_epoch(&replica, first.map_or(0, |record| record.time_ms))?;
             fork.append_to(replica.log())?;
