@@ -154,11 +154,8 @@ impl NodeStreams {
 
         let mut parts = Vec::with_capacity(appended.places.len());
         for (append, place) in appends.iter().zip(&appended.places) {
-            // Only a response with the time of the append has the stream times of its records.
-            let needs_lookup = place.sequences.is_empty()
-                || (appended.time_ms.is_none() && append.has_envelopes());
-            parts.push(if needs_lookup {
-                Box::pin(lookup.receipt_of(place)).await
+            parts.push(if needs_lookup(&appended, append, place, time_ms) {
+                Box::pin(lookup.receipt_of(place, time_ms)).await
             } else {
                 PartReceipt::of(place, time_ms)
             });
@@ -212,6 +209,32 @@ impl PartReceipt {
     }
 }
 
+/// Whether the stream times of a part have to be read from the log. `time_ms` is the time of the
+/// append, from the response or from the log.
+fn needs_lookup(
+    appended: &AppendedToStreams,
+    part: &StreamAppend<'_>,
+    place: &StreamPlace,
+    time_ms: Option<u64>,
+) -> bool {
+    if place.sequences.is_empty() {
+        return true;
+    }
+    // A response with the time of the append also has the stream times of its records.
+    if appended.time_ms.is_some() {
+        return false;
+    }
+    if part.has_envelopes() {
+        return true;
+    }
+    // Plain records of an uncapped stream may have a stream time after their arrival, which the
+    // response to a retry lacks. New records at the level `buffered` need no lookup: only the
+    // leader finds their time, and it has their stream times in `place`.
+    let may_be_retry = appended.ack != Ack::Buffered || appended.lsns.is_empty();
+    // If the time of the append could not be read, another read would only delay the response.
+    may_be_retry && time_ms.is_some()
+}
+
 /// The newest LSN among the tails of the parts without records, whose times must be looked up.
 fn newest_tail_to_look_up(appended: &AppendedToStreams) -> Option<Lsn> {
     let without_records = appended.places.iter().filter(|part| part.sequences.is_empty());
@@ -236,13 +259,15 @@ impl TimeLookup<'_> {
         Some(self.times_at(part.last_lsn).await?.time_ms)
     }
 
-    /// Reads the times of the first and the last record of a part from the log.
-    async fn receipt_of(&self, place: &StreamPlace) -> PartReceipt {
+    /// Reads the times of the first and the last record of a part from the log. `time_ms` is the
+    /// time of the append.
+    async fn receipt_of(&self, place: &StreamPlace, time_ms: Option<u64>) -> PartReceipt {
         let mut receipt = PartReceipt::of(place, None);
         let last = self.times_at(place.last_lsn).await;
         receipt.tail.time_ms = last.map(|times| times.time_ms);
         receipt.tail.stream_time_ms = last.map(|times| times.stream_time_ms);
         if !place.sequences.is_empty() {
+            receipt.tail.time_ms = receipt.tail.time_ms.or(time_ms);
             // The records of a part have consecutive LSNs.
             let later_records = place.sequences.end - place.sequences.start - 1;
             let first_lsn = Lsn::new(place.last_lsn.get().saturating_sub(later_records));

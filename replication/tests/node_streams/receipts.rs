@@ -21,6 +21,8 @@ clocked_tests!(
     the_leader_reports_the_time_to_a_follower,
     only_an_append_of_one_part_has_a_time_of_creation,
     a_retry_gets_the_time_of_the_first_attempt,
+    a_retry_of_a_producer_gets_stream_times,
+    a_retry_after_a_failover_gets_stream_times,
     a_cursor_continues_after_its_last_record,
     a_claim_has_its_records_on_every_node,
     many_claims_at_once_have_their_records,
@@ -159,17 +161,6 @@ async fn create_in_the_future(streams: &NodeStreams, name: &str) -> Receipt {
 /// The stream times of the first and the last record of an append with one part.
 fn stream_times(receipt: &Receipt) -> [Option<u64>; 2] {
     [receipt.parts[0].first_stream_time_ms, receipt.parts[0].tail.stream_time_ms]
-}
-
-#[test]
-#[ignore = "fails until its fault is fixed"]
-fn retries_one() {
-    crate::common::clocked::run(a_retry_of_a_producer_gets_stream_times);
-}
-#[test]
-#[ignore = "fails until its fault is fixed"]
-fn retries_two() {
-    crate::common::clocked::run(a_retry_after_a_failover_gets_stream_times);
 }
 
 async fn a_retry_of_a_producer_gets_stream_times() {
