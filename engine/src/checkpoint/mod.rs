@@ -41,7 +41,7 @@ use crate::{EpochEntry, Lsn};
 pub use reader::CheckpointReader;
 pub(crate) use reader::{content, newest};
 pub use schedule::CheckpointSchedule;
-pub(crate) use transfer::{install, remove_transfers, transfer_exists};
+pub(crate) use transfer::{install, open_transfer, remove_transfers, transfer_exists};
 pub(crate) use writer::{ErrorLatchingWriter, PieceWriter, write};
 
 /// The LSNs of all checkpoints of a kind, newest first, valid or not.

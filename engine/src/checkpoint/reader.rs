@@ -42,16 +42,26 @@ impl CheckpointReader {
         lsn: Lsn,
         log_id: u128,
     ) -> io::Result<CheckpointReader> {
-        let name = file_name(kind, lsn);
-        let mut file = disk.open(&name, Access::Read)?;
+        CheckpointReader::open_file(disk, &file_name(kind, lsn), kind, lsn, log_id)
+    }
+
+    /// Like [`CheckpointReader::open`], for a file with any name.
+    pub(super) fn open_file(
+        disk: &dyn Disk,
+        name: &str,
+        kind: Kind,
+        lsn: Lsn,
+        log_id: u128,
+    ) -> io::Result<CheckpointReader> {
+        let mut file = disk.open(name, Access::Read)?;
         for _ in 1..OPEN_ATTEMPTS_MAX {
             // `Disk::open` opens two file descriptors. If the checkpoint was replaced in between,
             // they refer to different files, and the length would not match the header. So open it
             // again unless the name still refers to this file.
-            if disk.has_file(&name, &*file) {
+            if disk.has_file(name, &*file) {
                 break;
             }
-            file = disk.open(&name, Access::Read)?;
+            file = disk.open(name, Access::Read)?;
         }
 
         let header = CheckpointHeader::decode(&read_blocks(&*file, 0, HEADER_BYTES)?)?;

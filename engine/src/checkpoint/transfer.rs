@@ -6,6 +6,7 @@
 
 use std::io;
 
+use super::CheckpointReader;
 use crate::directory::file_names::{Name, TEMPORARY_SUFFIX, classify, transfer_name};
 use crate::directory::files::remove_if_exists;
 use crate::disk::Disk;
@@ -26,6 +27,15 @@ pub(crate) fn remove_transfers(disk: &dyn Disk) -> io::Result<()> {
 /// Whether a transfer file exists for this LSN, valid or not.
 pub(crate) fn transfer_exists(disk: &dyn Disk, lsn: Lsn) -> io::Result<bool> {
     Ok(disk.list()?.iter().any(|entry| entry.name == transfer_name(lsn)))
+}
+
+/// Opens a finished transfer.
+pub(crate) fn open_transfer(
+    disk: &dyn Disk,
+    lsn: Lsn,
+    log_id: u128,
+) -> io::Result<CheckpointReader> {
+    CheckpointReader::open_file(disk, &transfer_name(lsn), Kind::State, lsn, log_id)
 }
 
 /// Turns the transfer at `lsn` into a checkpoint by renaming it. The superblock must already refer

@@ -47,6 +47,7 @@ mod batch;
 mod changes;
 mod checkpoint;
 mod clock;
+mod copied_checkpoint;
 mod deletions;
 mod earlier_checkpoint;
 mod error;

@@ -135,6 +135,15 @@ pub(super) const ENVELOPING: &[Mutation] = &[
         test: "all::streams::levels::a_refused_append_keeps_the_level",
     },
     Mutation {
+        what: "envelopes: a snapshot leaves the level of the superblock",
+        edits: &[(
+            "streams/copied_checkpoint.rs",
+            "Ok(level) => shared.raise_level(level)?,",
+            "Ok(level) => shared.raise_level(level.min(4))?,",
+        )],
+        test: "all::streams::levels::a_snapshot_raises_the_level_before_it_is_installed",
+    },
+    Mutation {
         what: "envelopes: a repair resets the level",
         edits: &[(
             "offline/repair/rebuild.rs",

@@ -187,7 +187,6 @@ fn checkpoints_of_all_levels() -> Vec<(Vec<u8>, u8)> {
 
 /// Otherwise an older version would open the log before its next batch arrives.
 #[test]
-#[ignore = "fails until its fault is fixed"]
 fn a_snapshot_raises_the_level_before_it_is_installed() {
     let prepared = Node::new(2, LOG);
     let (leader, state_lsn) = trimmed_leader(&mut Random(1), &prepared);
@@ -204,7 +203,12 @@ fn a_snapshot_raises_the_level_before_it_is_installed() {
             transfer.finish().unwrap();
 
             disk.cut_at(disk.operations() + cut);
-            let installed = follower.replica.install_snapshot(&beginning, kept_lsn, state_lsn);
+            let installed = ReplicaStreams::install_snapshot(
+                &follower.replica,
+                &beginning,
+                kept_lsn,
+                state_lsn,
+            );
             let level_in_memory = ReplicaStreams::format_level(&follower.replica);
             drop(follower);
             disk.restart(cut);

@@ -168,9 +168,9 @@ kinds! {
     27 => PeerIsStrange: Error, "peer_is_strange",
         "cannot replicate with the peer: it has a different log, or its history has diverged. To \
          replace the outdated node's log, restart that node with `serve --adopt`";
-    /// A node was refused: the log has streams, which its version does not support. `node`.
+    /// A node was refused: its version does not support the format level of the log. `node`.
     67 => PeerTooOld: Error, "peer_too_old",
-        "the log has streams, which the peer's version does not support: upgrade the peer";
+        "the peer's version does not support the format level of the log: upgrade the peer";
     /// Two servers have the same number. The server whose directory is a member stays connected,
     /// and the other is refused. The refused server reports `address` (of the connected server) and
     /// `refused_by`. Other nodes report `node`, `address` (of the refused server) and `connected`

@@ -116,7 +116,7 @@ impl Log {
         }
         self.with_streams(move |streams| streams.fulfill(prerequisite)).await?;
         if let Prerequisite::Level(_) = prerequisite {
-            self.site.peers.require_min_version(ENVELOPES_VERSION);
+            self.site.peers.require_version_for(self.replica());
         }
         Ok(())
     }

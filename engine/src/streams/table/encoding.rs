@@ -22,11 +22,12 @@ use serde::de::DeserializeOwned;
 use super::consumers::Positions;
 use super::metadata::Metadata;
 use super::stream::Extras;
-use super::{STREAMS_MAX, Stream, StreamTable};
+use super::{RESERVED_PREFIX, STREAMS_MAX, Stream, StreamTable};
 use crate::format::COUNT_MAX;
 use crate::format::bytes::to_u32;
 use crate::format::consumer::is_name;
 use crate::format::layout::{Decoder, Layout, put};
+use crate::format::version::{LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MIN, LEVEL_STREAMS};
 use crate::{Lsn, layout};
 
 /// The start of a saved table. The last byte is the version.
@@ -196,6 +197,26 @@ impl StreamTable {
             }
             _ => Ok(Lsn::NONE),
         }
+    }
+
+    /// The format level that a log needs if `input` is its checkpoint. Does not keep the streams in
+    /// memory.
+    ///
+    /// # Errors
+    /// As for [`StreamTable::read`].
+    pub(crate) fn needed_level(input: &mut dyn Read) -> io::Result<u8> {
+        let mut needs_envelopes = false;
+        let table = StreamTable::read_with(input, |_, stream| {
+            needs_envelopes |= stream.name.starts_with(RESERVED_PREFIX)
+                || stream.extras.is_some_and(|extras| extras.needs_level_of_envelopes());
+            Ok(())
+        })?;
+        Ok(match table {
+            None => LEVEL_MIN,
+            Some(_) if needs_envelopes => LEVEL_ENVELOPES,
+            Some(table) if table.metadata.logs.is_some() => LEVEL_LOGS,
+            Some(_) => LEVEL_STREAMS,
+        })
     }
 
     /// Whether `input` begins with a table that has names of deleted streams.

@@ -84,6 +84,13 @@ pub(super) struct Extras {
     pub(super) was_uncapped: bool,
 }
 
+impl Extras {
+    /// Whether a field is set that versions without envelopes cannot read.
+    pub(super) fn needs_level_of_envelopes(&self) -> bool {
+        self.options.is_some() || self.fencing_token.is_some() || self.was_uncapped
+    }
+}
+
 impl Stream {
     pub(super) fn new(
         id: Lsn,

@@ -15,7 +15,7 @@ use std::sync::mpsc::sync_channel;
 use cairnlog_engine::format::batch_prefix::prefix;
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::internals::{SegmentLengths, segment_bytes_reaching};
+use cairnlog_engine::internals::{ReplicaStreams, SegmentLengths, segment_bytes_reaching};
 use cairnlog_engine::replica::{LeaderId, LogPosition, NewLineage, Promise, Replica};
 use cairnlog_engine::{Config, Lsn, Ticket};
 
@@ -132,7 +132,8 @@ impl<'a> Builder<'a> {
             }
             Ok(())
         });
-        saved.map_err(to_log_error)
+        saved.map_err(to_log_error)?;
+        ReplicaStreams::raise_level_for_checkpoint(replica).map_err(to_log_error)
     }
 
     /// Returns the block size and the segment size, from the first segment header in the backup.

@@ -20,6 +20,7 @@ use std::io::Write;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::ChangeError;
+use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::{LogPosition, LogStart, Promise, PromiseError, RawError};
 
 use super::{Done, ReceivedCheckpoint, Storage, StorageError, is_final};
@@ -173,7 +174,8 @@ impl Storage {
             None => self.replica.commit_lsn(),
         };
 
-        let truncated = self.replica.install_snapshot(beginning, kept_lsn, state_lsn)?;
+        let truncated =
+            ReplicaStreams::install_snapshot(&self.replica, beginning, kept_lsn, state_lsn)?;
         self.record_discarded(truncated, Some(state_lsn));
         Ok(Outcome::Completed)
     }

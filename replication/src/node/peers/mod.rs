@@ -28,16 +28,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::replica::Replica;
 use parking_lot::Mutex;
 
 use super::config::ServerConfig;
 use crate::events::queue::EventSink;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
-use crate::transport::{CertificateStatus, PeerConnection};
+use crate::transport::{CertificateStatus, LOGS_VERSION, PeerConnection, STREAMS_VERSION};
+use crate::wire::envelopes::ENVELOPES_VERSION;
 use clocks::Clocks;
 use facts::{BACKUP, BACKUPS_MAX, Difference, Facts, ServerIdentity};
 use handler::PeerHandler;
+
+/// The format level of a log with streams.
+const LEVEL_STREAMS: u8 = 3;
+/// The format level of a log with a list of logs.
+const LEVEL_LOGS: u8 = 4;
 
 /// The other nodes of one log.
 pub(crate) struct Peers {
@@ -216,9 +224,15 @@ impl Peers {
         None
     }
 
-    /// Records that the log needs at least this protocol version. Closes the connections to older
-    /// nodes, and refuses these nodes from now on.
-    pub(super) fn require_min_version(&self, version: u8) {
+    /// Requires the protocol version that supports the format level of the log. Closes the
+    /// connections to older nodes, and refuses these nodes from now on.
+    pub(super) fn require_version_for(&self, replica: &Replica) {
+        let version = match ReplicaStreams::format_level(replica) {
+            ..LEVEL_STREAMS => return,
+            LEVEL_STREAMS => STREAMS_VERSION,
+            LEVEL_LOGS => LOGS_VERSION,
+            _ => ENVELOPES_VERSION,
+        };
         let mut state = self.state.lock();
         if state.version_min >= version {
             return;

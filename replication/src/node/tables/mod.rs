@@ -49,8 +49,6 @@ use crate::producers::{
     ProducerTable, follow, initial_table, table_for_leader, wait_for_pending_writes,
 };
 use crate::ticks;
-use crate::transport::{LOGS_VERSION, STREAMS_VERSION};
-use crate::wire::envelopes::ENVELOPES_VERSION;
 
 /// The interval between updates while the log grows: short, so that new records are still cached.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(10);
@@ -133,6 +131,9 @@ impl Tables {
     /// Updates both tables, and takes a checkpoint if one is due. Returns the time until the next
     /// update is due, assuming that the log does not change.
     fn update(&mut self, log: &Log) -> Result<Duration, StorageError> {
+        // A batch or a snapshot may have raised the level. This is first, because loading a table
+        // may take long or fail.
+        log.site.peers.require_version_for(log.replica());
         let producers = self.update_producers(log);
         // An error in the table of streams is only recorded, so that appends outside of streams
         // continue.
@@ -203,14 +204,6 @@ impl Tables {
             return Ok(());
         }
         let streams = open_streams(log)?;
-        let has_several_logs = streams.logs().version > 0;
-        log.site.peers.require_min_version(if ReplicaStreams::have_envelopes(log.replica()) {
-            ENVELOPES_VERSION
-        } else if has_several_logs {
-            LOGS_VERSION
-        } else {
-            STREAMS_VERSION
-        });
         streams.follow()?;
         publish_list_of_logs(log, streams);
 
