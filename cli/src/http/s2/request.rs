@@ -115,11 +115,15 @@ pub(super) fn check_no_content_encoding(headers: &HeaderMap) -> Result<(), HttpE
     }
 }
 
-/// Whether a header lists one of the `wanted` types, with any parameters.
+/// Whether a header lists one of the `wanted` types, with any parameters. Each request is checked
+/// several times, so this compares bytes in place.
 fn has_media_type(headers: &HeaderMap, name: HeaderName, wanted: &[&str]) -> bool {
-    media_types(headers, name).any(|media_type| {
-        wanted.contains(&media_type.split(';').next().unwrap_or_default().trim_end())
-    })
+    let is_wanted = |item: &[u8]| {
+        let media_type = item.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+        wanted.iter().any(|one| one.as_bytes().eq_ignore_ascii_case(media_type))
+    };
+    let lists_wanted = |list: &[u8]| list.split(|byte| *byte == b',').any(is_wanted);
+    headers.get_all(name).iter().any(|list| lists_wanted(list.as_bytes()))
 }
 
 /// The media types in all headers with this name, in lowercase.
