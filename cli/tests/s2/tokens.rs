@@ -391,7 +391,7 @@ fn the_state_of_the_server_is_hidden() {
         assert!(names.iter().all(|name| name == "shop/eu/1"), "{names:?}");
         let mut tree = TcpStream::connect(&node.http).unwrap();
         let headers = &root.headers;
-        write!(tree, "GET /page/streams?prefix={prefix} HTTP/1.0\r\n{headers}\r\n").unwrap();
+        write!(tree, "GET /page/api/tree?prefix={prefix} HTTP/1.0\r\n{headers}\r\n").unwrap();
         let mut page = String::new();
         tree.read_to_string(&mut page).unwrap();
         assert!(page.contains(" 200 OK") && !page.contains("__cairnlog/t"), "{page}");
