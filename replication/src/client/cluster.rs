@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use self::connections::ConnectLock;
-pub(super) use self::requests::{check_response, decode_and_check};
+pub(super) use self::requests::{check_response, decode_and_check, explain_old_version};
 use super::error::ClientError;
 use super::leader_watch::{LeaderChange, watch_leaders};
 use super::lineages::KnownLogs;

@@ -14,7 +14,7 @@ use super::grouper::{Group, Grouper};
 use super::{InFlightBudget, Permits, Submission};
 use crate::Epoch;
 use crate::client::append::decode_appended;
-use crate::client::cluster::{Cluster, decode_and_check};
+use crate::client::cluster::{Cluster, decode_and_check, explain_old_version};
 use crate::client::error::ClientError;
 use crate::client::leader_watch::LeaderChange;
 use crate::client::net::{BoxFuture, Lane};
@@ -267,6 +267,7 @@ impl AppenderTask {
                 }
             }
             Err(error) => {
+                let error = explain_old_version(self.route.target(), error);
                 let is_forgotten = error.reason() == Some(&Reason::UnknownProducer);
                 if is_forgotten && self.try_replace_producer() {
                     return;

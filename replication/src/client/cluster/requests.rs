@@ -198,7 +198,7 @@ impl Cluster {
 
 /// If a server refuses a request because it does not support a part of it, replaces the server's
 /// parse error with advice to upgrade.
-pub(super) fn explain_old_version(address: &str, error: ClientError) -> ClientError {
+pub(in crate::client) fn explain_old_version(address: &str, error: ClientError) -> ClientError {
     let ClientError::Final(why) = &error else { return error };
     // A server adds this prefix if it cannot parse a request about streams.
     let text = why.text.trim_start_matches("this version does not know the request: ");
