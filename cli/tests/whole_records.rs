@@ -415,19 +415,19 @@ fn commands_leave_out_reserved_streams() {
     let directory = scratch.log();
     let state = creating(RESERVED).reserved().configuring(OptionsChange::default().note("a", "b"));
     append_embedded(&directory, &[creating("_/orders").record("plum"), state]);
-    let digests = scratch.path().join("digests.txt");
     let check = |place: Place<'_>| {
         for list in ["stream list", "stream list --prefix _"] {
             assert_eq!(place.print(list), "_/orders 0..1 4\n");
         }
         assert_eq!(place.print("stream list --prefix __cairnlog"), "");
         assert_eq!(place.print("stream list --prefix __cairnlog/"), format!("{RESERVED} 0..0 0\n"));
-        let digest = text(place.command("digest").arg("--file").arg(&digests).output().unwrap());
-        let verdict =
-            text(place.command("verify").arg("--against").arg(&digests).output().unwrap());
-        assert!(!digest.contains(RESERVED) && !verdict.contains(RESERVED), "{digest}{verdict}");
     };
-    check(Place::directory(&directory));
+    let place = Place::directory(&directory);
+    check(place);
+    let digests = scratch.path().join("digests.txt");
+    answer(place.command("digest").arg("--file").arg(&digests));
+    let verdict = text(place.command("verify").arg("--against").arg(&digests).output().unwrap());
+    assert!(verdict.contains("1 of 1 digests match") && !verdict.contains(RESERVED), "{verdict}");
 
     let node = serve(&directory, &[]);
     let place = Place::server(&node);

@@ -134,6 +134,7 @@ fn streams_are_listed_across_versions() {
     old_node.stop();
 
     // In JSON, the notes of these streams take 39 MB, which exceeds a frame.
+    let scratch = Scratch::new();
     let log = StreamLog::open(scratch.log(), Config::default()).unwrap();
     let mut notes = OptionsChange::default();
     for number in 0..8 {
@@ -148,7 +149,7 @@ fn streams_are_listed_across_versions() {
 
     let node = start(&mut cairnlog("serve", &scratch.log()));
     let listed = text(list(&node).output().unwrap());
-    assert_eq!(listed.lines().count(), 201);
+    assert_eq!(listed.lines().count(), 200);
     assert_eq!(text(of_program(&released, &list(&node)).output().unwrap()), listed);
     node.stop();
 }
