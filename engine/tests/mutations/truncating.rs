@@ -21,12 +21,12 @@ pub(super) const TRUNCATING: &[Mutation] = &[
             (
                 "log/truncate.rs",
                 "let fork = self.write_fork(&maintenance, cut_point, lsn..end_lsn)?;",
-                "",
+                "let fork = Some(crate::format::fork::file_name(lsn, cut_point.cut.epoch));",
             ),
             (
                 "log/truncate.rs",
                 "self.tail_cache.truncate(cut_point.cut.lsn);",
-                "let fork = self.write_fork(&maintenance, cut_point, lsn..end_lsn)?; \
+                "self.write_fork(&maintenance, cut_point, lsn..self.progress.durable_lsn())?; \
                  self.tail_cache.truncate(cut_point.cut.lsn);",
             ),
         ],
