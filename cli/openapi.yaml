@@ -328,6 +328,7 @@ paths:
 
                   - `batch` has `records`, and `tail` if the server knows that the batch ends there. Its `id` resumes the read.
                   - `ping` has the server's `timestamp`, and the reader's position as `tail`. It is sent after 10 s without records.
+                    It has an `id` if the read started relative to the tail, or with `clamp`.
                   - `error` has an `Error`, and ends the response. Reconnect if its code is `server_draining`.
                   - An unnamed event with the data `[DONE]` ends a complete read: a limit is reached, or the stream is closed.
               example: |

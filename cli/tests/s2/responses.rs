@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value, json};
 
-use super::{ask, ask_with, bodies, event, field, follow, get, open, records, serve};
+use super::{ask, ask_with, bodies, bodies_of, event, field, follow, get, open, records, serve};
 use crate::common::serving::{Node, eventually};
 use crate::common::{Scratch, answer, bare};
 use crate::replicas::{Cluster, Loopback};
@@ -175,6 +175,29 @@ fn a_reader_that_waits_keeps_its_stream() {
     }
     let next = std::iter::repeat_with(|| event(&mut events)).find(|e| field(e, "event") != "ping");
     assert_eq!(field(&next.unwrap(), "event"), "batch");
+}
+
+/// S2EVENTS-3.
+#[test]
+fn a_reader_at_the_tail_resumes_where_it_waited() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    let queries = ["", "?seq_num=99&clamp=true", "?timestamp=99999999999999&clamp=true"];
+    for (name, earlier) in [("empty", 0), ("used", 1)] {
+        ask(&node, "PUT", &format!("streams/{name}"), Value::Null);
+        for _ in 0..earlier {
+            assert_eq!(append(&node, name, &["earlier"]).0, 200);
+        }
+        let paths = queries.map(|query| format!("streams/{name}/records{query}"));
+        let pings = paths.each_ref().map(|path| event(&mut follow(&node, path, "")));
+        assert_eq!(append(&node, name, &["while disconnected"]).0, 200);
+
+        for (path, ping) in paths.iter().zip(&pings) {
+            assert_eq!(field(ping, "event"), "ping", "{path}");
+            let resumed = event(&mut follow(&node, path, field(ping, "id")));
+            assert_eq!(bodies_of(&resumed), ["while disconnected"], "{path}");
+        }
+    }
 }
 
 #[test]

@@ -11,6 +11,8 @@
 //!  S2EVENTS-2. An `EventSource` that reconnects continues after a record that is too long, and
 //!      never in another stream of the same name. Tests: `events_continue_behind_a_long_record`
 //!      and `events_belong_to_one_stream` in tests/s2.rs.
+//!  S2EVENTS-3. An `EventSource` that reconnects before its first batch misses no record. Test:
+//!      `a_reader_at_the_tail_resumes_where_it_waited` in tests/s2/responses.rs.
 
 use std::fmt;
 
@@ -30,6 +32,8 @@ use crate::http::s2::records::Format;
 
 const BATCH_OPENING: &[u8] = b"event: batch\ndata: {\"records\":[";
 const DONE: &[u8] = b"data: [DONE]\n\n";
+/// Stands in an event id for the last offset, if the reader is before the first record.
+const NO_LAST_SEQUENCE: &str = "-1";
 
 pub(super) async fn respond(
     context: &Context<'_>,
@@ -40,7 +44,7 @@ pub(super) async fn respond(
 ) -> Reply {
     let last_event = EventId::from_request(headers, info)?;
     if let Some(last_event) = last_event {
-        query.start = Start::Sequence(last_event.last_sequence.saturating_add(1));
+        query.start = Start::Sequence(last_event.next_sequence);
     }
     let delivered = last_event.map(|id| id.delivered).unwrap_or_default();
     let read = LiveRead::open(context, info, &query, BatchEncoder(format), delivered).await?;
@@ -53,7 +57,7 @@ pub(super) async fn respond(
         return Ok(response::empty(StatusCode::NO_CONTENT));
     }
 
-    let events = EventStream { read, has_ended: false };
+    let events = EventStream { read, pings_have_id: query.start_follows_tail(), has_ended: false };
     Ok(response::events(stream::unfold(events, |mut events| async {
         let event = events.next_event().await?;
         Some((event, events))
@@ -63,7 +67,8 @@ pub(super) async fn respond(
 /// The id of an event. It contains everything that the server needs to resume after that event.
 #[derive(Clone, Copy, Debug)]
 struct EventId {
-    last_sequence: u64,
+    /// The text of the id has the offset before this one.
+    next_sequence: u64,
     delivered: Delivered,
     /// An extension of S2's id, which has only the other three numbers. The server always sends it.
     stream_id: Option<u64>,
@@ -96,22 +101,30 @@ impl EventId {
     }
 
     fn parse(text: &str) -> Option<EventId> {
+        let (last_sequence, rest) = text.split_once(',')?;
+        let next_sequence = match last_sequence {
+            NO_LAST_SEQUENCE => 0,
+            number => number.parse::<u64>().ok()?.saturating_add(1),
+        };
         let numbers: Vec<u64> =
-            text.split(',').map(|number| number.parse().ok()).collect::<Option<_>>()?;
-        let (&[last_sequence, records, metered_bytes], rest) = numbers.split_first_chunk()?;
+            rest.split(',').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+        let (&[records, metered_bytes], rest) = numbers.split_first_chunk()?;
         let stream_id = match *rest {
             [] => None,
             [stream_id] => Some(stream_id),
             _ => return None,
         };
-        Some(EventId { last_sequence, delivered: Delivered { records, metered_bytes }, stream_id })
+        Some(EventId { next_sequence, delivered: Delivered { records, metered_bytes }, stream_id })
     }
 }
 
 impl fmt::Display for EventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Delivered { records, metered_bytes } = self.delivered;
-        write!(f, "{},{records},{metered_bytes}", self.last_sequence)?;
+        match self.next_sequence.checked_sub(1) {
+            Some(last_sequence) => write!(f, "{last_sequence},{records},{metered_bytes}")?,
+            None => write!(f, "{NO_LAST_SEQUENCE},{records},{metered_bytes}")?,
+        }
         match self.stream_id {
             Some(stream_id) => write!(f, ",{stream_id}"),
             None => Ok(()),
@@ -154,6 +167,9 @@ impl Encoder for BatchEncoder {
 /// Produces the events of one response.
 struct EventStream {
     read: LiveRead<BatchEncoder>,
+    /// Whether the URL alone would resume at another record (S2EVENTS-3). Other readers get no such
+    /// id, because nodes of older versions refuse [`NO_LAST_SEQUENCE`].
+    pings_have_id: bool,
     has_ended: bool,
 }
 
@@ -172,12 +188,15 @@ impl EventStream {
     async fn try_next_event(&mut self) -> Result<Bytes, HttpError> {
         match self.read.next_step(BATCH_OPENING).await? {
             Step::Batch(chunk) => {
-                let trailer = format!("id: {}\n\n", self.resume_id(chunk.next_sequence));
+                let trailer = self.id_line(chunk.next_sequence) + "\n";
                 Ok(self.read.session.reader().with_trailer(chunk, trailer.as_bytes()).await?)
             }
             Step::Tail(tail) => {
                 let ping = json!({"timestamp": now_ms(), "tail": tail});
-                Ok(format!("event: ping\ndata: {ping}\n\n").into())
+                let next_sequence = self.read.session.reader().next_sequence();
+                let id_line =
+                    if self.pings_have_id { self.id_line(next_sequence) } else { String::new() };
+                Ok(format!("event: ping\ndata: {ping}\n{id_line}\n").into())
             }
             Step::Complete => Ok(self.end_with_done()),
         }
@@ -193,18 +212,19 @@ impl EventStream {
         let error = error_json(http_error);
         // After a record that is too long, the id lets the client skip it (S2EVENTS-2).
         let id_line = match error["next_seq_num"].as_u64() {
-            Some(next_sequence) => format!("id: {}\n", self.resume_id(next_sequence)),
+            Some(next_sequence) => self.id_line(next_sequence),
             None => String::new(),
         };
         error_event(error, &id_line).into()
     }
 
-    /// The event id that makes a reconnecting client resume at record `next_sequence`.
-    fn resume_id(&self, next_sequence: u64) -> EventId {
-        EventId {
-            last_sequence: next_sequence.saturating_sub(1),
+    /// The line of an event that makes a reconnecting client resume at record `next_sequence`.
+    fn id_line(&self, next_sequence: u64) -> String {
+        let id = EventId {
+            next_sequence,
             delivered: self.read.session.delivered(),
             stream_id: Some(self.read.session.reader().info().id.get()),
-        }
+        };
+        format!("id: {id}\n")
     }
 }

@@ -79,6 +79,11 @@ impl Query {
         self.records_max.is_some() || self.metered_bytes_max.is_some() || self.until_ms.is_some()
     }
 
+    /// Whether a repetition of the query could start at a later record, after the stream has grown.
+    pub(super) fn start_follows_tail(&self) -> bool {
+        self.clamp_to_tail || matches!(self.start, Start::TailOffset(_))
+    }
+
     /// Resolves the start to the sequence number of the first record to read.
     pub(super) async fn first_sequence(
         &self,
