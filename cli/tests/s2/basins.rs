@@ -333,3 +333,29 @@ fn a_follower_serves_a_basin_in_two_logs() {
     assert!(listed(first, "streams", "").0.is_empty());
     assert_eq!(get(first, BASIN).0, 404);
 }
+
+/// BASINDELETE-3.
+#[test]
+fn busy_clients_leave_no_stream_in_a_deleted_basin() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    create_basin(&node, &json!({"create_stream_on_append": true, "create_stream_on_read": true}));
+    // These streams make the deletion last for several pages.
+    let parts =
+        (0..3000).map(|number| json!({"stream": format!("web-shop/z{number}"), "create": true}));
+    assert_eq!(ask(&node, "POST", "log/append", parts.collect()).0, 200);
+
+    let append = || ask_with(&node, "POST", "streams/a/records", IN_BASIN, &one_record()).0;
+    let read = || ask_with(&node, "GET", "streams/b/records/tail", IN_BASIN, "").0;
+    assert_eq!((append(), read()), (200, 200));
+    std::thread::scope(|scope| {
+        let deletion = scope.spawn(|| ask(&node, "DELETE", BASIN, Value::Null).0);
+        while !deletion.is_finished() {
+            assert!(matches!((append(), read()), (200 | 404, 200 | 404)));
+        }
+        assert_eq!(deletion.join().unwrap(), 202);
+    });
+
+    assert_eq!(listed(&node, "streams", "prefix=web-shop/"), (Vec::new(), false));
+    create_basin(&node, &json!({}));
+}

@@ -61,10 +61,10 @@ pub(super) const BASINS: &[Mutation] = &[
         what: "basins: the streams of a basin that was not created are deleted",
         edits: &[(
             "frontend/basins/deletion.rs",
-            "let note = self.basin_note(name).await?;",
+            "self.end_creation_on_demand(name).await?;",
             "let all = self.list_summaries(&prefix_of(name), None, 10, Listed::of).await?;
              self.delete_streams(&all).await?;
-             let note = self.basin_note(name).await?;",
+             self.end_creation_on_demand(name).await?;",
         )],
         test: "all::only_a_created_basin_is_deleted",
     },

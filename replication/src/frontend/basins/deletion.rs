@@ -8,6 +8,8 @@
 //!      `only_a_created_basin_is_deleted` in tests/node_streams/basins.rs.
 //!  BASINDELETE-2. The note is deleted last, so the client can retry after a failure. Test:
 //!      `an_interrupted_deletion_can_be_retried`, in the same file.
+//!  BASINDELETE-3. Creation on demand ends first, or busy clients would recreate their streams.
+//!      Test: `busy_clients_leave_no_stream_in_a_deleted_basin` in cli/tests/s2/basins.rs.
 //!
 //! Bounds: [`PAGE_STREAMS`] names in memory, and [`SINGLE_DELETIONS_MAX`] appends in flight.
 
@@ -17,7 +19,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamInfo};
 use futures_util::future::join_all;
 
-use super::{BasinError, FOLDER, prefix_of};
+use super::{BasinConfig, BasinError, FOLDER, prefix_of};
 use crate::client::error::ClientError;
 use crate::client::options::Ack;
 use crate::frontend::{NodeStreams, Operation, Permissions};
@@ -39,8 +41,9 @@ impl Listed {
 }
 
 impl NodeStreams {
-    /// Deletes the streams of a created basin in all logs, and then the basin. A stream that is
-    /// created in the meantime may stay. A branch outside the basin keeps its records.
+    /// Turns off the creation on demand of a created basin, deletes its streams in all logs, and
+    /// then the basin. A stream that is created in the meantime may stay. A branch outside the
+    /// basin keeps its records.
     ///
     /// # Errors
     /// The client lacks the permission, or the basin was not created: then nothing is deleted.
@@ -51,6 +54,7 @@ impl NodeStreams {
         name: &str,
     ) -> Result<(), BasinError> {
         permissions.check_basin(Operation::DeleteBasin, name)?;
+        self.end_creation_on_demand(name).await?;
         let note = self.basin_note(name).await?;
 
         let prefix = prefix_of(name);
@@ -70,6 +74,19 @@ impl NodeStreams {
         }
         self.notes(FOLDER).delete(&note).await?;
         Ok(())
+    }
+
+    async fn end_creation_on_demand(&self, name: &str) -> Result<(), BasinError> {
+        let turn_off = |config| BasinConfig {
+            create_stream_on_append: false,
+            create_stream_on_read: false,
+            ..config
+        };
+        match self.change_basin(name, turn_off).await {
+            // A basin whose configuration is unreadable creates no streams, and can be deleted.
+            Ok(_) | Err(BasinError::Unreadable(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Deletes the streams with one append for each log, if the log accepts that.

@@ -196,6 +196,14 @@ impl NodeStreams {
         change: impl Fn(BasinConfig) -> BasinConfig,
     ) -> Result<ReconfiguredBasin, BasinError> {
         permissions.check_basin(Operation::ReconfigureBasin, name)?;
+        self.change_basin(name, change).await
+    }
+
+    async fn change_basin(
+        &self,
+        name: &str,
+        change: impl Fn(BasinConfig) -> BasinConfig,
+    ) -> Result<ReconfiguredBasin, BasinError> {
         for _ in 0..ATTEMPTS_MAX {
             let note = self.basin_note(name).await?;
             let current = parse(&note)?;
