@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from s2_sdk import S2, AppendInput, BasinConfig, Endpoints, EnsureStatus, Record, S2ServerError, StreamConfig, Timeout
 
-URL = f"{os.environ['SERVER_URL']}/v1"
+URL = os.environ["SERVER_URL"]
 NAME = "python-shop"
 
 
