@@ -65,9 +65,8 @@ pub(crate) struct Acknowledgement {
     pub(crate) level: ReachedLevel,
     /// For an append to streams, the position of each part in its stream.
     pub(crate) positions: Option<Vec<StreamPlace>>,
-    /// When the records were appended, in milliseconds since 1970. `None` if the response did not
-    /// wait for a write, which is the case for a duplicate, at the level `buffered`, and for an
-    /// append without records.
+    /// When the records were appended, in milliseconds since 1970. `None` for new records at the
+    /// level `buffered`, for a duplicate outside of streams, and for an append that adds nothing.
     pub(crate) time_ms: Option<u64>,
 }
 
@@ -163,6 +162,10 @@ impl<C: Caller> Acknowledger<C> {
                 self.writes.push_back(WriteInFlight { write, epoch, waiter: Some(waiter) });
             }
             Basis::DurableRecords => self.wait_for_level(waiter),
+            Basis::FirstAttempt { time_ms } => {
+                waiter.time_ms = Some(time_ms);
+                self.wait_for_level(waiter);
+            }
             Basis::RecordsInFlight(appender) => {
                 waiter.earlier_records = Some(appender);
                 self.wait_for_level(waiter);

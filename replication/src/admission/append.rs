@@ -82,6 +82,8 @@ pub(super) enum Basis {
     Write(Write),
     /// Earlier records that are durable.
     DurableRecords,
+    /// The durable records of an earlier attempt, which were appended at this time.
+    FirstAttempt { time_ms: u64 },
     /// Earlier records that may not be durable yet. The handle fails if the log refuses records
     /// after the admission, for example because the disk is full.
     RecordsInFlight(OrderedAppender),
@@ -102,6 +104,11 @@ impl PendingAppend {
     /// contains the LSNs of the first attempt.
     pub(crate) fn duplicate_in_streams(target: AckTarget, positions: Vec<StreamPlace>) -> Self {
         PendingAppend { target, effect: Effect::Streams(positions), basis: Basis::DurableRecords }
+    }
+
+    /// Makes the response to a duplicate report when its first attempt was appended.
+    pub(crate) fn first_appended_at(self, time_ms: u64) -> Self {
+        PendingAppend { basis: Basis::FirstAttempt { time_ms }, ..self }
     }
 
     /// An append that is refused before admission, because one of its streams belongs to another

@@ -45,7 +45,14 @@ impl Log {
         }
 
         let target = AckTarget { ack: append.ack, epoch, lsns };
-        Ok(PendingAppend::duplicate_in_streams(target, positions))
+        let duplicate = PendingAppend::duplicate_in_streams(target, positions);
+        // The node that has forwarded the append may be unable to read the time, for example
+        // because it stops. If this read fails, that node still tries.
+        let first = self.run_blocking(move |log| log.engine().read(first_lsn)).await?;
+        Ok(match first {
+            Ok(record) => duplicate.first_appended_at(record.time_ms),
+            Err(_) => duplicate,
+        })
     }
 
     /// The tail that a stream had when the log ended before `lsn`. `None` if the stream was deleted
