@@ -328,6 +328,21 @@ fn bodies_and_frames_are_compressed() {
     }
 }
 
+#[test]
+fn a_session_with_a_limit_is_refused_at_the_tail() {
+    let scratch = Scratch::new();
+    let node = serve_tea(&scratch);
+    let read = |query: &str| Exchange::open(&node, "GET", query, SESSION).response();
+    for query in ["?count=1", "?seq_num=0&bytes=100", "?until=1&wait=0"] {
+        let (status, error) = read(query);
+        let error: Value = serde_json::from_slice(&error).expect(query);
+        assert_eq!((status, error), (416, json!({"tail": {"seq_num": 0, "timestamp": 0}})));
+    }
+    for query in ["?count=0", "?count=1&wait=1", "?wait=0"] {
+        assert_eq!(read(query).0, 200, "{query}");
+    }
+}
+
 /// A streaming decoder would allocate the window that the data declares, or refuse it.
 #[test]
 fn zstd_needs_no_window() {

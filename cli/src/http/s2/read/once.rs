@@ -15,7 +15,7 @@ use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{Chunk, ChunkRequest, Cutoff, Encoder, Operation, StreamUse};
 use tokio::time::Instant;
 
-use super::query::{Query, Start};
+use super::query::Query;
 use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long, tail};
 use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
 use crate::http::s2::BATCH_RECORDS_MAX;
@@ -69,17 +69,10 @@ pub(super) async fn respond<F: BatchFormat>(
 ) -> Reply {
     let streams = context.streams;
     let from = query.first_sequence(streams, &info).await?;
-    if from == info.sequences.end && query.records_max != Some(0) {
-        let wait = Duration::from_secs(query.wait_seconds.unwrap_or(0).min(WAIT_SECONDS_MAX));
-        // A read at the tail normally gets 416. If the requested records were removed, 416 would
-        // wrongly suggest that the client has missed nothing, so the client gets an empty batch
-        // instead.
-        let has_missed_records = matches!(query.start, Start::Sequence(start) if start < from);
-        if !wait.is_zero() {
-            info = streams.wait_for_records(&info, from, Instant::now() + wait).await?;
-        } else if !has_missed_records {
-            return Err(tail::out_of_range_error(streams, &info).await);
-        }
+    query.check_has_records(streams, &info, from).await?;
+    let wait = Duration::from_secs(query.wait_seconds.unwrap_or(0).min(WAIT_SECONDS_MAX));
+    if from == info.sequences.end && query.records_max != Some(0) && !wait.is_zero() {
+        info = streams.wait_for_records(&info, from, Instant::now() + wait).await?;
     }
 
     let read = BatchRead { context, query, format, from };

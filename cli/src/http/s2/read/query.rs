@@ -84,6 +84,23 @@ impl Query {
         self.clamp_to_tail || matches!(self.start, Start::TailOffset(_))
     }
 
+    /// Refuses a read that starts at the tail and does not wait. `from` is its first sequence.
+    pub(super) async fn check_has_records(
+        &self,
+        streams: &NodeStreams,
+        info: &StreamInfo,
+        from: u64,
+    ) -> Result<(), HttpError> {
+        let waits = self.wait_seconds.is_some_and(|seconds| seconds > 0);
+        // If the requested records were removed, 416 would wrongly suggest that the client has
+        // missed nothing, so the client gets an empty batch instead.
+        let has_missed_records = matches!(self.start, Start::Sequence(start) if start < from);
+        if from < info.sequences.end || self.records_max == Some(0) || waits || has_missed_records {
+            return Ok(());
+        }
+        Err(tail::out_of_range_error(streams, info).await)
+    }
+
     /// Resolves the start to the sequence number of the first record to read.
     pub(super) async fn first_sequence(
         &self,

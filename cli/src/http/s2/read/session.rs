@@ -29,6 +29,11 @@ pub(super) async fn respond(
 ) -> Reply {
     let encoder = FrameEncoder(codec::preferred(&head.headers));
     let read = LiveRead::open(context, info, query, encoder, Delivered::default()).await?;
+    // As in S2, a session with a limit does not follow the stream, unless it has `wait`.
+    if query.is_bounded() {
+        let from = read.session.reader().next_sequence();
+        query.check_has_records(context.streams, info, from).await?;
+    }
     let closing = Closing::of(&head.extensions);
 
     // The state is `None` after the terminal frame.
