@@ -3,7 +3,8 @@
 //! - The binary `compare` measures the engine beside other embedded logs ([`workload`], [`peers`]).
 //! - The binary `servers` measures three nodes beside those of NATS, Redis and PostgreSQL.
 //! - The binary `limits` measures streams beside the log without streams, and nodes beside the
-//!   disk, a bare QUIC stream, and the engine alone.
+//!   disk, a bare QUIC stream, and the engine alone. It also measures records with keys and headers
+//!   beside plain ones, and append sessions beside the Rust client and s2-lite.
 //! - The binary `streams` measures a log with many streams beside one without.
 //! - The criterion benches in `benches/` compare Cairnlog with its own previous run.
 //!
