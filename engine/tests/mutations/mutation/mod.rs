@@ -11,7 +11,7 @@
 //!
 //! | variable | selects |
 //! | --- | --- |
-//! | `CAIRNLOG_MUTATION=TEXT` | those with this text in their name or in one of their paths |
+//! | `CAIRNLOG_MUTATION=TEXT,TEXT` | those with one of these texts in their name or in a path |
 //! | `CAIRNLOG_MUTATIONS=1/4` | every fourth one, from the second on; `0/4` starts with the first |
 //!
 //! This module is included by the tests of each package that has mutations.
@@ -189,10 +189,12 @@ impl Subject {
     }
 
     fn selected(&self) -> Vec<&'static Mutation> {
-        let text = std::env::var("CAIRNLOG_MUTATION").unwrap_or_default();
+        let texts = std::env::var("CAIRNLOG_MUTATION").unwrap_or_default();
         let has_text = |mutation: &&Mutation| {
-            mutation.what.contains(&text)
-                || mutation.edits.iter().any(|(file, _, _)| file.contains(&text))
+            texts.split(',').any(|text| {
+                mutation.what.contains(text)
+                    || mutation.edits.iter().any(|(file, _, _)| file.contains(text))
+            })
         };
         let (first, step) = selected_part();
         self.all().skip(first).step_by(step).filter(has_text).collect()
