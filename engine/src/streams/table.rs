@@ -28,7 +28,8 @@
 //!  TABLE-3. A saved table is the table at one LSN, whatever is appended while it is saved.
 //!     Test: `a_saved_table_is_that_of_one_lsn`.
 //!
-//! Bounds: [`STREAMS_MAX`] streams, and less than 512 bytes for each besides its name.
+//! Bounds: [`STREAMS_MAX`] streams, and less than 512 bytes for each besides its name and its
+//! notes. Streams with equal notes share them.
 
 mod apply;
 mod branches;
@@ -37,6 +38,7 @@ mod encoding;
 mod info;
 mod metadata;
 mod producers;
+mod shared_options;
 mod size_marks;
 mod stream;
 mod undo;
@@ -53,6 +55,7 @@ pub use self::info::{BranchInfo, ConsumerInfo, StreamInfo, StreamPage};
 use self::metadata::Metadata;
 use self::producers::Producers;
 pub(super) use self::producers::{Request, RequestStatus, StoredRequest};
+use self::shared_options::OptionsCache;
 pub(super) use self::stream::Stream;
 use self::undo::{Undo, UndoEntry};
 use super::error::StreamError;
@@ -93,6 +96,7 @@ pub(crate) struct StreamTable {
     branch_counts: HashMap<Lsn, u32>,
     metadata: Metadata,
     consumer_names: NameCache,
+    options_cache: OptionsCache,
     /// How to roll back each change that is not settled, oldest first.
     undo_log: VecDeque<UndoEntry>,
     /// Set while the table is being saved.
@@ -141,6 +145,7 @@ impl StreamTable {
             branch_counts: HashMap::new(),
             metadata: Metadata::default(),
             consumer_names: NameCache::default(),
+            options_cache: OptionsCache::default(),
             undo_log: VecDeque::new(),
             saving: None,
             required_list_timeline: None,

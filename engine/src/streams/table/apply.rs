@@ -26,6 +26,7 @@ use super::undo::Undo;
 use super::{Stream, StreamTable};
 use crate::streams::logs::KnownLogs;
 use crate::streams::operation::{Branch, Operation};
+use crate::streams::options::OptionsChange;
 use crate::streams::settings::StreamSettings;
 use crate::{Lsn, LsnRange};
 
@@ -118,7 +119,7 @@ impl StreamTable {
                 self.change_stream(lsn, stream, |stream| stream.fence(token));
             }
             Operation::Configure { stream, options } => {
-                self.change_stream(lsn, stream, |stream| stream.configure(lsn, options));
+                self.configure(lsn, stream, options);
             }
         }
     }
@@ -239,6 +240,15 @@ impl StreamTable {
             }
         });
         self.logs_lsn = lsn;
+    }
+
+    fn configure(&mut self, lsn: Lsn, name: &str, change: &OptionsChange) {
+        let mut cache = std::mem::take(&mut self.options_cache);
+        self.change_stream(lsn, name, |stream| {
+            stream.configure(lsn, change);
+            stream.intern_options(&mut cache);
+        });
+        self.options_cache = cache;
     }
 
     /// Changes the stream with this name, if there is one, and keeps a copy for a rollback.

@@ -290,6 +290,7 @@ impl StreamTable {
         }
 
         stream.consumers.intern_names(&mut self.consumer_names);
+        stream.intern_options(&mut self.options_cache);
         self.insert_name(Arc::clone(&stream.name), self.next_slot());
         self.register_branch(&stream);
         self.streams.push(stream);

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::branches::Inherited;
 use super::consumers::Positions;
 use super::producers::Producers;
+use super::shared_options::{OptionsCache, SharedOptions};
 use super::size_marks::SizeMarks;
 use crate::Lsn;
 use crate::streams::index::prorate_from;
@@ -75,7 +76,7 @@ pub(super) struct Extras {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_left_to_branches: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) options: Option<Box<StreamOptions>>,
+    pub(super) options: Option<SharedOptions>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) fencing_token: Option<Box<str>>,
     /// Whether the stream, or a stream that it has branched off, was ever uncapped. Its records may
@@ -130,11 +131,18 @@ impl Stream {
         let options = self.options().with(change);
         self.change_extras(|extras| {
             extras.was_uncapped |= options.uncapped;
-            extras.options = (!options.is_default()).then(|| Box::new(options));
+            extras.options = (!options.is_default()).then(|| options.into());
         });
         if change.touches_deletion() {
             // The new limit counts from now on, and a deletion that is already due is cancelled.
             self.renew(lsn);
+        }
+    }
+
+    /// Shares the options with other streams that have equal ones.
+    pub(super) fn intern_options(&mut self, cache: &mut OptionsCache) {
+        if let Some(options) = self.extras.as_mut().and_then(|extras| extras.options.as_mut()) {
+            cache.intern(options);
         }
     }
 

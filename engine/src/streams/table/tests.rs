@@ -239,3 +239,25 @@ fn consumers_count_towards_the_slots_of_one_lock() {
     assert_eq!(table.slots_from(3, 2).len(), 1);
     assert!(table.slots_from(4, 2).is_empty());
 }
+
+#[test]
+fn equal_options_are_stored_once() {
+    let mut table = StreamTable::new(Lsn::FIRST);
+    for (stream, text) in [("a", "same"), ("b", "other"), ("c", "same")] {
+        let stream = stream.to_owned();
+        let settings = StreamSettings::default();
+        let create =
+            Operation::Create { stream: stream.clone(), time_ms: 1, settings, branch: None };
+        let options = crate::streams::OptionsChange::default().note("n", text);
+        for operation in [create, Operation::Configure { stream, options }] {
+            let lsn = table.end_lsn();
+            table.apply_operation(lsn, &operation);
+            table.advance(lsn.next());
+        }
+    }
+    let loaded = read(&save(&mut table, |_| ()));
+    for table in [&table, &loaded] {
+        let [a, b, c] = ["a", "b", "c"].map(|name| table.find(name).unwrap().options());
+        assert!(std::ptr::eq(a, c) && a != b);
+    }
+}
