@@ -13,12 +13,8 @@ mod openapi;
 mod replicas;
 #[path = "clients/routes.rs"]
 mod routes;
-#[path = "clients/s2_basins.rs"]
-mod s2_basins;
-#[path = "clients/s2_sessions.rs"]
-mod s2_sessions;
-#[path = "clients/s2_tokens.rs"]
-mod s2_tokens;
+#[path = "clients/s2_sdks.rs"]
+mod s2_sdks;
 #[path = "clients/visits.rs"]
 mod visits;
 #[path = "clients/web_ui.rs"]

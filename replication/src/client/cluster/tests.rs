@@ -119,8 +119,7 @@ async fn a_request_that_all_servers_lack_is_refused_at_once() {
 
 #[test]
 fn a_server_that_lacks_a_part_of_a_request_is_named() {
-    let told =
-        |text: &str| requests::explain_old_version("n:1", ClientError::permanent(text)).to_string();
+    let told = |text: &str| explain_old_version("n:1", ClientError::permanent(text)).to_string();
     let old = |part| {
         format!(
             "request failed: the server at n:1 runs a version that does not support `{part}`: \
