@@ -201,7 +201,7 @@ pub enum AccessError {
     /// The client has sent no token.
     #[error("the request has no access token")]
     TokenMissing,
-    /// The token file does not list the client's token, or an issued token was revoked.
+    /// The token file does not list the client's token.
     #[error("the access token is unknown")]
     TokenUnknown,
     /// The client's token is past its expiry.
@@ -211,6 +211,9 @@ pub enum AccessError {
     /// [`NodeStreams::authorize`](super::NodeStreams::authorize) accepts.
     #[error("an issued access token is not valid here: use a token of the token file")]
     TokenIssued,
+    /// The client's issued token is not among the valid ones. An expired token is soon forgotten.
+    #[error("the issued access token has expired, was revoked, or is unknown: get a new one")]
+    IssuedTokenUnknown,
 }
 
 #[cfg(test)]

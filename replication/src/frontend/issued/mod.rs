@@ -61,10 +61,10 @@ impl NodeStreams {
             Err(AccessError::TokenIssued) => {}
             result => return Ok(result?),
         }
-        let id = id_in_secret(secret).ok_or(AccessError::TokenUnknown)?;
+        let id = id_in_secret(secret).ok_or(AccessError::IssuedTokenUnknown)?;
         let _turn = self.token_cache().wait_for_turn(&id, secret).await?;
         let token = self.find_token(&id, |token| token.has_secret(secret)).await?;
-        let issuer = policy.issuer(&token.issuer_sha256).ok_or(AccessError::TokenUnknown)?;
+        let issuer = policy.issuer(&token.issuer_sha256).ok_or(AccessError::IssuedTokenUnknown)?;
         Ok(Permissions::of_issued(token, &issuer))
     }
 
@@ -197,7 +197,7 @@ impl NodeStreams {
             _ => self.read_token(id).await?.filter(|token| is_wanted(token)),
         };
         match token {
-            None => Err(AccessError::TokenUnknown.into()),
+            None => Err(AccessError::IssuedTokenUnknown.into()),
             Some(token) if token.has_expired() => Err(AccessError::TokenExpired.into()),
             Some(token) => Ok(token),
         }
