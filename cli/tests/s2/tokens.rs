@@ -475,7 +475,9 @@ fn a_revocation_ends_events_and_sessions() {
     session.write_all(FRAME).unwrap();
     read_until(&mut BufReader::new(session), "authn");
     assert_eq!(root.append("shop%2Feu%2F1", "secret"), 200);
-    assert!(!read_until(&mut events, "authn").contains("secret"));
+    let mut lines = events.lines().map(Result::unwrap);
+    let next = lines.find(|line| line.contains("authn") || line.contains("secret")).unwrap();
+    assert!(next.contains("authn"), "{next}");
     assert_eq!(bodies(&root.get(&format!("{path}?seq_num=0"))).1, ["first", "x", "secret"]);
 }
 
