@@ -220,7 +220,8 @@ impl<E: Encoder> ChunkReader<E> {
             // which. Fall through to a read of our own, which runs into the same condition and
             // returns it.
         }
-        Ok(Some(Arc::new(self.read(request).await?)))
+        // Boxed, because this large future would otherwise be part of every waiting reader.
+        Ok(Some(Arc::new(Box::pin(self.read(request)).await?)))
     }
 
     /// The bytes of a chunk, followed by a `trailer` that only this reader's client gets. The chunk
