@@ -376,3 +376,17 @@ fn a_follower_continues_after_a_power_cut() {
     }
     assert!(torn > 5, "few torn tails: {torn}");
 }
+
+/// An operator chooses the survivor of a cluster by the commit LSN in its directory.
+#[test]
+fn a_late_commit_survives_a_close() {
+    let node = Node::new(1, LOG);
+    node.lead(1);
+    node.append(10);
+    // An idle log makes its watermark durable in this time.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    let end_lsn = node.log().durable_lsn();
+    node.replica.set_commit_lsn(end_lsn);
+    node.replica.close().expect("nothing fails");
+    assert_eq!(Node::open(1, node.disk).replica.commit_lsn(), end_lsn);
+}

@@ -106,6 +106,7 @@ pub(crate) struct UnusedSegment {
 #[derive(Debug)]
 pub(super) struct StoredWatermark {
     lsn: Lsn,
+    commit_lsn: Lsn,
     is_durable: bool,
     /// The time of the last write if that write was not synced; `None` once the watermark is
     /// durable.
@@ -114,8 +115,12 @@ pub(super) struct StoredWatermark {
 
 impl StoredWatermark {
     /// The initial value: no watermark has been written since the log was opened.
-    pub(super) const NONE: StoredWatermark =
-        StoredWatermark { lsn: Lsn::NONE, is_durable: false, unsynced_write_at: None };
+    pub(super) const NONE: StoredWatermark = StoredWatermark {
+        lsn: Lsn::NONE,
+        commit_lsn: Lsn::NONE,
+        is_durable: false,
+        unsynced_write_at: None,
+    };
 }
 
 impl LogShared {
@@ -225,13 +230,14 @@ impl LogShared {
             return Ok(false);
         }
 
+        let commit_lsn = self.commit_lsn().min(durable_end.lsn);
         let watermark = Watermark {
             // Assigned by the watermark store.
             sequence: 0,
             log_id: self.log_id,
             epoch: self.epoch(),
             durable_lsn: durable_end.lsn,
-            commit_lsn: self.commit_lsn().min(durable_end.lsn),
+            commit_lsn,
             // The checksum of the last durable batch.
             checksum: durable_end.link,
         };
@@ -247,6 +253,7 @@ impl LogShared {
 
         maintenance.stored_watermark = StoredWatermark {
             lsn: durable_end.lsn,
+            commit_lsn,
             is_durable,
             unsynced_write_at: has_advanced.then(Instant::now),
         };
@@ -268,6 +275,11 @@ impl LogShared {
         self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX_AT_CLOSE)?;
         if self.depends_on_record_age() {
             self.store_horizon(maintenance)?;
+        }
+        // A replica can learn of a commit after its watermark has become durable.
+        let stored = &mut maintenance.stored_watermark;
+        if self.commit_lsn().min(stored.lsn) > stored.commit_lsn {
+            stored.is_durable = false;
         }
         self.store_watermark_durably(maintenance)
     }

@@ -4,6 +4,15 @@ use super::Mutation;
 
 pub(super) const REPLICATING: &[Mutation] = &[
     Mutation {
+        what: "replica: a late commit is forgotten at the close",
+        edits: &[(
+            "log/maintenance.rs",
+            "stored.is_durable = false;",
+            "stored.is_durable &= true;",
+        )],
+        test: "all::replica::a_late_commit_survives_a_close",
+    },
+    Mutation {
         what: "replica: a promise is answered before it is durable",
         edits: &[(
             "replica.rs",
