@@ -383,8 +383,8 @@ fn a_late_commit_survives_a_close() {
     let node = Node::new(1, LOG);
     node.lead(1);
     node.append(10);
-    // An idle log makes its watermark durable in this time.
-    std::thread::sleep(std::time::Duration::from_secs(3));
+    // Each call runs a round of background work. The second one makes the watermark durable.
+    assert!(node.replica.has_room() && node.replica.has_room());
     let end_lsn = node.log().durable_lsn();
     node.replica.set_commit_lsn(end_lsn);
     node.replica.close().expect("nothing fails");
