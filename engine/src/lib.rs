@@ -179,7 +179,8 @@ pub mod internals {
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
         DueOperation, FolderRecord, Prerequisite, ReplicaStreams, SavedStreams, StreamChange,
-        StreamPage, StreamSubmission, StreamTime, StreamUse, has_deletion, skip_streams,
+        StreamPage, StreamSubmission, StreamTime, StreamUse, has_deletion, is_server_stream,
+        skip_streams,
     };
 }
 

@@ -100,7 +100,7 @@ pub(crate) mod server {
     pub use super::expiry::{DueOperation, StreamUse};
     pub use super::prefix::FolderRecord;
     pub use super::replica_streams::ReplicaStreams;
-    pub use super::table::StreamPage;
+    pub use super::table::{StreamPage, is_server_stream};
     pub use crate::format::envelope::StreamTime;
 }
 

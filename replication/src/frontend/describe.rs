@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::internals::StreamPage;
+use cairnlog_engine::internals::{StreamPage, is_server_stream};
 use cairnlog_engine::streams::{RESERVED_PREFIX, StreamError, StreamInfo, StreamUse};
 
 use super::log_handle::{LogHandle, request_permit};
@@ -41,7 +41,7 @@ impl NodeStreams {
     /// [`ClientError::Stream`] if there is no such stream. Retryable if no leader was found before
     /// the deadline.
     pub async fn look(&self, stream: &str, kind: StreamUse) -> Result<StreamInfo, ClientError> {
-        if stream.starts_with(RESERVED_PREFIX) {
+        if is_server_stream(stream) {
             return Err(ClientError::Stream(StreamError::Unknown(stream.to_owned())));
         }
         let mut search = search_log_of(stream, &*self.process()?);

@@ -21,8 +21,8 @@
 //! - **A description identifies one stream.** An operation that is given a
 //!   [`StreamInfo`](crate::StreamInfo) never refers to a later stream of the same name. Only a
 //!   committed deletion or trim makes it fail.
-//! - **The server's own state is hidden.** No name, list, prefix, claim or branch reaches a stream
-//!   below `__cairnlog/`.
+//! - **The server's own state is hidden.** No name, list, prefix, claim or branch reaches the
+//!   streams below `__cairnlog/` that hold basins and tokens.
 //! - **A waiting reader is woken only by its own stream.**
 //! - **A node that shuts down finishes the operations in flight,** and refuses new ones as
 //!   retryable.

@@ -12,6 +12,7 @@
 //! Bounds: a folder has at most 100,000 notes, and a text at most 4 KiB.
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::is_server_stream;
 use cairnlog_engine::streams::{
     OptionsChange, RESERVED_PREFIX, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
@@ -47,9 +48,11 @@ pub(super) struct Notes<'a> {
 }
 
 impl NodeStreams {
-    /// The notes below `__cairnlog/FOLDER/`.
+    /// The notes below `__cairnlog/FOLDER/`. The engine must know the folder, to hide it.
     pub(super) fn notes(&self, folder: &str) -> Notes<'_> {
-        Notes { log: self.first_log(), prefix: format!("{RESERVED_PREFIX}{folder}/") }
+        let prefix = format!("{RESERVED_PREFIX}{folder}/");
+        debug_assert!(is_server_stream(&prefix), "{prefix} is not hidden");
+        Notes { log: self.first_log(), prefix }
     }
 }
 

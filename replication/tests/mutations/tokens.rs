@@ -18,7 +18,11 @@ pub(super) const TOKENS: &[Mutation] = &[
     },
     Mutation {
         what: "tokens: the stream of a token can be described",
-        edits: &[(DESCRIBE, "if stream.starts_with(RESERVED_PREFIX) {", "if false {")],
+        edits: &[(
+            DESCRIBE,
+            "if is_server_stream(stream) {",
+            "if is_server_stream(stream) && false {",
+        )],
         test: "all::the_state_of_the_server_is_hidden",
     },
     Mutation {

@@ -21,7 +21,7 @@ use crate::streams::error::StreamError;
 use crate::streams::operation::Branch;
 use crate::streams::options::StreamOptions;
 use crate::streams::settings::{StreamSettings, UNKNOWN_TYPE};
-use crate::streams::table::RESERVED_PREFIX;
+use crate::streams::table::is_server_stream;
 use crate::streams::table::{Stream, StreamTable};
 
 /// The maximum length of a mark.
@@ -248,14 +248,14 @@ pub(super) fn with_branch_name_hint(
 
 /// Hides the streams of the server from a part that does not ask for them.
 pub(super) fn check_reserved_names(name: &str, part: &StreamAppend<'_>) -> Result<(), StreamError> {
-    if name.starts_with(RESERVED_PREFIX) && !part.is_reserved {
+    if is_server_stream(name) && !part.is_reserved {
         return Err(match part.creation() {
             Some(_) => StreamError::Name(name.to_owned()),
             None => StreamError::Unknown(name.to_owned()),
         });
     }
     match &part.branch {
-        Some(point) if point.source.starts_with(RESERVED_PREFIX) => {
+        Some(point) if is_server_stream(&point.source) => {
             Err(StreamError::Unknown(point.source.to_string()))
         }
         _ => Ok(()),
