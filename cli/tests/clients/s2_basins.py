@@ -5,7 +5,17 @@ import os
 from collections.abc import Awaitable
 from datetime import timedelta
 
-from s2_sdk import S2, AppendInput, BasinConfig, Endpoints, EnsureStatus, Record, S2ServerError, StreamConfig, Timeout
+from s2_sdk import (
+    S2,
+    AppendInput,
+    BasinConfig,
+    Endpoints,
+    EnsureStatus,
+    Record,
+    S2ServerError,
+    StreamConfig,
+    Timeout,
+)
 
 URL = os.environ["SERVER_URL"]
 NAME = "python-shop"
