@@ -1,4 +1,4 @@
-//! Converts between the configuration of a stream in the S2 API, and its [`StreamSettings`] and
+//! Converts between the configuration of a stream in the S2 API, and its `StreamSettings` and
 //! [`StreamOptions`]. A basin's defaults for new streams have the same JSON form.
 //!
 //! Invariants
