@@ -8,7 +8,7 @@ info:
     compatible with the JSON API of S2, version 1. The routes below `/v1/log` are extensions.
 
     - An *offset* (`seq_num`) is the number of a record in its stream. Offsets begin at 0 and have no gaps. The *tail* is the end of a stream.
-    - Timestamps are in milliseconds since 1970. Responses and queries use *stream time*, which never decreases within a stream: the client's
+    - Timestamps are in milliseconds since 1970. Responses and queries use *stream time*, which never decreases among retained records: the client's
       timestamp, capped at the leader's clock and raised to that of the previous record, or else the time of arrival.
     - A request body is parsed as JSON, may be compressed with `gzip`, `deflate` or `zstd`, and has at most 16 MiB.
     - `/v1/streams/{stream}/records` also has S2's protobuf messages and sessions, which this description leaves out.
@@ -1385,7 +1385,7 @@ components:
       required: [seq_num, timestamp, body]
       properties:
         seq_num: {$ref: "#/components/schemas/Offset"}
-        timestamp: {$ref: "#/components/schemas/Timestamp", description: "The stream time, which never decreases within a stream."}
+        timestamp: {$ref: "#/components/schemas/Timestamp", description: "The stream time, which never decreases among retained records."}
         client_timestamp: {$ref: "#/components/schemas/Timestamp", description: "The client's timestamp, if one was stored."}
         key: {type: string}
         headers: {$ref: "#/components/schemas/LogHeaders"}
@@ -1500,7 +1500,7 @@ components:
       properties:
         stream: {type: string}
         seq_num: {$ref: "#/components/schemas/Offset"}
-        timestamp: {$ref: "#/components/schemas/Timestamp", description: "The stream time, which never decreases within a stream."}
+        timestamp: {$ref: "#/components/schemas/Timestamp", description: "The stream time, which never decreases among retained records."}
         client_timestamp: {$ref: "#/components/schemas/Timestamp", description: "The client's timestamp, if one was stored."}
         key: {type: string}
         headers: {$ref: "#/components/schemas/LogHeaders"}

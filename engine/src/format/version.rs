@@ -25,11 +25,11 @@ pub const VERSION_MIN: u16 = 1;
 /// The level of a log that has records only.
 pub(crate) const LEVEL_MIN: u8 = 1;
 /// The level of a log that contains named streams.
-pub(crate) const LEVEL_STREAMS: u8 = 3;
+pub const LEVEL_STREAMS: u8 = 3;
 /// The level of a log that contains a list of the node's additional logs.
-pub(crate) const LEVEL_LOGS: u8 = 4;
+pub const LEVEL_LOGS: u8 = 4;
 /// The level of a log whose records may have envelopes, and whose streams may have options.
-pub(crate) const LEVEL_ENVELOPES: u8 = 5;
+pub const LEVEL_ENVELOPES: u8 = 5;
 /// The highest level that this version supports.
 pub(crate) const LEVEL_MAX: u8 = LEVEL_ENVELOPES;
 

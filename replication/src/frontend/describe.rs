@@ -172,18 +172,6 @@ impl NodeStreams {
     }
 }
 
-/// Returns the prefix that matches exactly the names that begin with both `first` and `second`.
-/// `None` if no name can begin with both.
-pub(super) fn intersect_prefixes<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
-    if first.starts_with(second) {
-        Some(first)
-    } else if second.starts_with(first) {
-        Some(second)
-    } else {
-        None
-    }
-}
-
 impl LogHandle {
     /// Describes a stream of this log.
     async fn describe(&self, stream: &str, kind: StreamUse) -> Result<StreamInfo, ClientError> {

@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::format::version::LEVEL_ENVELOPES;
 use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, ReplicaStreams, StreamInfo, StreamUse};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -40,9 +41,6 @@ use crate::server::Process;
 use crate::server::handle::Server;
 use crate::server::node_client::DEADLINE;
 use crate::wire::prefix::Scan;
-
-/// The `format_level` in the status of a log that may have envelopes.
-const LEVEL_ENVELOPES: u64 = 5;
 
 /// The streams of a cluster, for a front end in the process of a node. [`Server::streams`] returns
 /// it, and the [module](super) describes what it guarantees.
@@ -145,7 +143,7 @@ impl NodeStreams {
         let Some(status) = status_of_leader(&node).await? else { return Ok(false) };
         let status: Value = serde_json::from_str(&status).unwrap_or_default();
         // Older leaders report no level.
-        Ok(status["format_level"].as_u64() >= Some(LEVEL_ENVELOPES))
+        Ok(status["format_level"].as_u64() >= Some(LEVEL_ENVELOPES.into()))
     }
 
     /// Fetches the status of the leader, as JSON. `None` if this node leads, or knows no leader.

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{RESERVED_PREFIX, StreamInfo};
 
-use super::describe::intersect_prefixes;
 use super::log_handle::LogHandle;
 use super::route::{Need, local_log, with_time_limit};
-use super::{NodeStreams, Permissions};
+use super::{NameSet, NodeStreams, Permissions};
 use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
 
@@ -103,7 +102,10 @@ impl NodeStreams {
             if entries.len() >= max {
                 break;
             }
-            let Some(visible) = intersect_prefixes(prefix, &readable_prefix) else { continue };
+            let Some(names) = NameSet::Prefix(readable_prefix).with_prefix(prefix) else {
+                continue;
+            };
+            let visible = names.text();
             if visible.starts_with(RESERVED_PREFIX) {
                 continue;
             }

@@ -1,9 +1,9 @@
 //! The records of an append, for each way into a stream.
 
 use std::iter;
-use std::time::SystemTime;
 
 use cairnlog_engine::streams::NewRecord;
+use cairnlog_replication::events::now_ms;
 use serde_json::json;
 
 const BODY_BYTES: usize = 100;
@@ -60,12 +60,6 @@ impl Sample {
         };
         json!({"records": vec![record; self.records]}).to_string()
     }
-}
-
-/// Milliseconds since 1970.
-pub(super) fn now_ms() -> u64 {
-    let elapsed = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    elapsed.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -8,13 +8,14 @@
 use bytes::{Buf, Bytes, BytesMut};
 use cairnlog_benches::Result;
 use cairnlog_benches::target::{Pipeline, Target};
+use cairnlog_replication::events::now_ms;
 use h2::{RecvStream, SendStream};
 use http::Request;
 use prost::Message;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 
-use super::sample::{S2_HEADERS, now_ms};
+use super::sample::S2_HEADERS;
 use super::{APPEND_PATH, BASIN, Sample, Shape};
 
 /// A frame has a length of 3 bytes, a byte of flags, and a message.

@@ -28,6 +28,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::format::version::{LEVEL_LOGS, LEVEL_STREAMS};
 use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
 use parking_lot::Mutex;
@@ -41,11 +42,6 @@ use crate::wire::envelopes::ENVELOPES_VERSION;
 use clocks::Clocks;
 use facts::{BACKUP, BACKUPS_MAX, Difference, Facts, ServerIdentity};
 use handler::PeerHandler;
-
-/// The format level of a log with streams.
-const LEVEL_STREAMS: u8 = 3;
-/// The format level of a log with a list of logs.
-const LEVEL_LOGS: u8 = 4;
 
 /// The other nodes of one log.
 pub(crate) struct Peers {
