@@ -17,10 +17,15 @@
 //!      `d1_records_are_synced_if_the_disk_ignores_dsync`.
 //!  OS-5. Names are resolved in the directory that was opened, even if it was moved since.
 //!      `is_in_place` reports the move. Test: `a_moved_directory_stays_the_same_log`.
+//!  OS-6. A lock ends when the process that took it drops it, even if a child has a copy of the
+//!      descriptor. A drop in a forked child releases nothing. Tests:
+//!      `a_dropped_lock_ends_although_its_descriptor_has_a_copy`,
+//!      `a_forked_child_changes_nothing_and_does_not_hang`.
 
 #[cfg_attr(not(target_os = "linux"), path = "os/no_direct.rs")]
 mod direct;
 mod file;
+mod locked_file;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]

@@ -75,7 +75,7 @@ impl Owner {
         std::mem::forget(Arc::clone(&self.shared));
 
         // The parent keeps the lock on the directory through its own descriptors. Close the child's
-        // copies, which would otherwise hold the lock after the parent has closed the log.
+        // copies, which would otherwise hold the lock after the parent has died.
         if let Some(mut lock) = self.shared.directory_lock.try_lock() {
             *lock = None;
         }

@@ -257,6 +257,21 @@ fn locks_of_files_are_advisory_and_do_not_stack() {
     reader.lock_shared().unwrap();
 }
 
+/// OS-6. A child that another thread starts has such a copy until its `exec`.
+#[cfg(unix)]
+#[test]
+fn a_dropped_lock_ends_although_its_descriptor_has_a_copy() {
+    let scratch = Scratch::new("copied");
+    let disk = OsDisk::open_portable(&scratch.0, true).unwrap();
+    let file = disk.open_file("file", OpenMode::CreateNew).unwrap();
+    let other = disk.open("file", Access::Read).unwrap();
+    assert!(file.try_lock().unwrap());
+    let _copy = file.writer().try_clone().unwrap();
+    assert!(other.lock_shared().is_err());
+    drop(file);
+    other.lock_shared().unwrap();
+}
+
 /// Packing, repairs and recovery replace files that readers still use.
 #[test]
 fn an_open_file_outlives_its_name() {

@@ -10,11 +10,14 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+use std::sync::OnceLock;
 
 use rustix::fs::{AtFlags, Dir, FallocateFlags, FileType, Mode, OFlags, Stat, fstat, stat, statat};
 use rustix::io::{Errno, retry_on_intr};
 
+use super::locked_file::LockedFile;
 use super::{FileKind, LOCK_NAME, LockMode, OpenMode, require_regular_file};
+use crate::disk::Process;
 use crate::disk::filesystem::check_locks;
 
 /// Maximum number of `fallocate` attempts. On some file systems a signal interrupts it and undoes
@@ -82,15 +85,17 @@ impl Directory {
     pub(super) fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
         check_locks(&self.file)?;
         let file = self.open_lock_file(OFlags::RDWR | OFlags::CREATE)?;
-        file.try_lock()?;
+        let file =
+            LockedFile::try_new(file, LockMode::Exclusive)?.ok_or(io::ErrorKind::WouldBlock)?;
 
         // If the lock file is removed while it is held, the lock on the directory still excludes a
         // second writer.
         let directory = self.open_at(".", OFlags::DIRECTORY)?;
-        match directory.try_lock() {
-            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
+        match LockedFile::try_new(directory, LockMode::Exclusive) {
+            Ok(Some(directory)) => Ok(Box::new((directory, file))),
+            Ok(None) => Err(io::ErrorKind::WouldBlock.into()),
             // If the file system cannot lock a directory, the lock file has to suffice.
-            Ok(()) | Err(TryLockError::Error(_)) => Ok(Box::new((file, directory))),
+            Err(_) => Ok(Box::new(file)),
         }
     }
 
@@ -98,7 +103,7 @@ impl Directory {
         // A shared lock, so that two readers that check at once do not mistake each other for a
         // writer.
         let directory = self.open_at(".", OFlags::DIRECTORY)?;
-        if matches!(directory.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+        if matches!(LockedFile::try_new(directory, LockMode::Shared), Ok(None)) {
             return Ok(true);
         }
 
@@ -106,7 +111,7 @@ impl Directory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             other => other?,
         };
-        Ok(!FileLock::default().try_lock(&file, LockMode::Shared)?)
+        Ok(LockedFile::try_new(file, LockMode::Shared)?.is_none())
     }
 
     /// The names of all entries, which may include `.` and `..`.
@@ -261,14 +266,19 @@ pub(super) fn sync(file: &File, _mode: OpenMode) -> io::Result<()> {
     file.sync_data()
 }
 
-/// The advisory lock of one open file. The kernel keeps all state of flock(2).
+/// The advisory lock of one open file. The kernel keeps the mode of flock(2).
 #[derive(Debug, Default)]
-pub(super) struct FileLock {}
+pub(super) struct FileLock {
+    /// The process that first asked for the lock.
+    owner: OnceLock<Process>,
+}
 
 impl FileLock {
     /// Takes the lock, or changes its mode. Returns false if another handle holds a conflicting
     /// lock.
     pub(super) fn try_lock(&self, file: &File, mode: LockMode) -> io::Result<bool> {
+        let process = Process::current()?;
+        self.owner.get_or_init(|| process);
         let locked = match mode {
             LockMode::Shared => file.try_lock_shared(),
             LockMode::Exclusive => file.try_lock(),
@@ -284,7 +294,13 @@ impl FileLock {
         file.unlock()
     }
 
-    /// Prepares for closing the file, which releases the lock. An explicit unlock in a forked child
-    /// would release the lock of the parent too.
-    pub(super) fn release_before_close(&self, _file: &File) {}
+    /// Prepares for closing the file (OS-6). The close alone releases the lock only with the last
+    /// copy of the descriptor, and a child that any thread starts has a copy until its `exec`.
+    pub(super) fn release_before_close(&self, file: &File) {
+        // An unlock in a forked child would release the lock of the parent.
+        if self.owner.get().is_some_and(|owner| owner.is_current()) {
+            // After an error, the close releases the lock.
+            let _ = self.unlock(file);
+        }
+    }
 }

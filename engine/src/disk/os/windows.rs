@@ -34,6 +34,7 @@ use windows_sys::Win32::Storage::FileSystem::{
     FILE_SHARE_WRITE, GetDiskFreeSpaceExW, GetFileInformationByHandle, ReOpenFile,
 };
 
+use super::locked_file::LockedFile;
 use super::{FileKind, LOCK_NAME, LockMode, OpenMode, require_regular_file};
 
 /// Opens a symbolic link itself instead of its target, and allows opening a directory.
@@ -154,26 +155,6 @@ impl Directory {
         // Both are on the volume of this directory. Wine reports no volume for a renamed file.
         let found = open_for_metadata(&self.path.join(name), OPEN_ANY_ENTRY);
         may_match(found, |found| found.index == id.index)
-    }
-}
-
-/// A file that holds its lock until it is dropped.
-struct LockedFile {
-    file: File,
-    lock: FileLock,
-}
-
-impl LockedFile {
-    /// Returns `None` if another handle holds a conflicting lock.
-    fn try_new(file: File, mode: LockMode) -> io::Result<Option<LockedFile>> {
-        let lock = FileLock::default();
-        Ok(lock.try_lock(&file, mode)?.then(|| LockedFile { file, lock }))
-    }
-}
-
-impl Drop for LockedFile {
-    fn drop(&mut self) {
-        self.lock.release_before_close(&self.file);
     }
 }
 

@@ -8,6 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::process::Command;
 
+use crate::disk::{Disk, OsDisk};
 use crate::streams::StreamSettings;
 use crate::{
     AppendError, Config, Log, Lsn, ReadError, RecordRef, StateLogOptions, StateMachine, StreamLog,
@@ -91,6 +92,8 @@ fn check_log(directory: &Path) {
         let (own, _) = Log::open(directory.with_extension("child"), config()).unwrap();
         own.append(b"a log of the child works").unwrap();
     });
+    let disk = OsDisk::open_portable(directory, false).unwrap();
+    assert!(disk.is_locked().unwrap(), "the children have released the lock of the parent");
     log.append(b"after").unwrap();
     log.close().unwrap();
 
@@ -127,8 +130,10 @@ fn a_forked_child_changes_nothing_and_does_not_hang() {
         check_stream_log(&directory.join("streams"));
         return;
     }
-    // In a process of its own: a child would keep the file locks of other tests.
+    // In a process of its own: a child would inherit the mutexes that other tests hold.
     let directory = std::env::temp_dir().join(format!("cairnlog-fork-{}", std::process::id()));
+    // A run that was killed may have had the same process ID.
+    let _ = std::fs::remove_dir_all(&directory);
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["a_forked_child_changes_nothing_and_does_not_hang", "--nocapture"])
         .env(DIRECTORY_VARIABLE, &directory)
