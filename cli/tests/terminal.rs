@@ -9,12 +9,13 @@ use std::path::Path;
 use std::process::{Child, ChildStderr, ChildStdin, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use crate::common::processes::{send_signal, wait_until_idle};
 use crate::common::serving::{Node, eventually};
 use crate::common::{
     SEGMENT, Scratch, answer, assert_code, bare, cairnlog, feed, in_front, lines_of,
 };
 use rustix::fs::{Mode, OFlags, open};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 /// A command whose input and messages are a terminal.
@@ -67,7 +68,7 @@ impl Typing {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        send_signal(&self.child, signal);
     }
 
     fn end(mut self) -> (ExitStatus, String) {
@@ -125,6 +126,8 @@ fn an_ignored_ctrl_c_stays_ignored() {
     shell.args(["append", "--dir"]).arg(scratch.log());
     let mut typing = Typing::start(shell);
     typing.read_until("Ctrl-D to finish");
+    // The hint comes before the command would install a handler.
+    wait_until_idle(&typing.child);
     typing.signal(Signal::INT);
     typing.write("one\n\x04");
     let (status, said) = typing.end();
@@ -139,9 +142,10 @@ fn ctrl_c_says_how_many_records_are_stored() {
     let mut typing = Typing::start(cairnlog("append", &scratch.log()));
     typing.write("one\ntwo\nthr");
     typing.read_until("Ctrl-D to finish");
-    while records_in(&scratch.log()) < 2 {
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    eventually("two records", || match records_in(&scratch.log()) {
+        count @ ..2 => Err(format!("the log has {count}")),
+        _ => Ok(()),
+    });
     typing.signal(Signal::INT);
     let (status, said) = typing.end();
     assert_eq!(status.signal(), Some(Signal::INT.as_raw()), "a shell has to see the signal");
@@ -183,12 +187,14 @@ fn ctrl_c_counts_on_servers_too() {
     typing.read_until("Ctrl-D to finish");
     typing.write("one\ntwo\n\x04");
     assert!(typing.end().1.ends_with("cairnlog: 2 records stored, LSN 1 to 2\r\n"));
-    let mut typing = Typing::start(append());
+    let mut printing = append();
+    printing.arg("--print-lsn");
+    let mut typing = Typing::start(printing);
+    typing.read_until("Ctrl-D to finish\r\n");
     typing.write("three\n");
-    typing.read_until("Ctrl-D to finish");
-    while records_in(&scratch.log()) < 3 {
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    // A record is in the directory before it is acknowledged, which Ctrl-C awaits for only 2 s.
+    typing.read_until("\n3\r\n");
+    assert_eq!(records_in(&scratch.log()), 3);
     typing.signal(Signal::INT);
     let (status, said) = typing.end();
     assert_eq!(status.signal(), Some(Signal::INT.as_raw()));
@@ -198,7 +204,9 @@ fn ctrl_c_counts_on_servers_too() {
     typing.read_until("Ctrl-D to finish");
     node.signal(Signal::STOP);
     typing.write("four\n");
-    std::thread::sleep(Duration::from_millis(200));
+    // After the echo the command can read the line, and it sleeps again once it has submitted it.
+    typing.read_until("four\r\n");
+    wait_until_idle(&typing.child);
     typing.signal(Signal::INT);
     let (_, said) = typing.end();
     assert!(
@@ -245,7 +253,7 @@ impl Piped {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        send_signal(&self.child, signal);
     }
 
     /// Ends the input.
@@ -267,8 +275,8 @@ fn what_a_service_says_while_it_stops_is_stored() {
         };
         let mut piped = start("begins\n", &[]);
         piped.signal(signal);
-        // The signal arrives before these lines, also on a busy machine.
-        std::thread::sleep(Duration::from_millis(100));
+        // The command has noticed the signal before these lines come.
+        wait_until_idle(&piped.child);
         piped.write("stopping: 3 payments are open\n");
         piped.write("stopped");
         let status = piped.end();
@@ -279,7 +287,8 @@ fn what_a_service_says_while_it_stops_is_stored() {
         let mut piped = start("again\n", if code.is_some() { &["--timeout", "1"] } else { &[] });
         piped.signal(signal);
         if code.is_none() {
-            std::thread::sleep(Duration::from_millis(100));
+            // Two signals that are pending together count as one.
+            wait_until_idle(&piped.child);
             piped.signal(signal);
         }
         assert_eq!(piped.child.wait().unwrap().signal(), Some(signal.as_raw()));

@@ -2,6 +2,7 @@
 //! while they run.
 #![allow(dead_code, reason = "each test crate uses some of it")]
 
+pub(crate) mod processes;
 pub(crate) mod serving;
 
 use std::io::{BufRead, BufReader, Read, Write};

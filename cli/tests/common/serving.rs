@@ -7,7 +7,9 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+
+use super::processes::send_signal;
 
 /// After this time a test fails instead of waiting on.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -115,7 +117,7 @@ impl Node {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        send_signal(&self.child, signal);
     }
 
     /// Waits for the end of the process. Returns the exit code, or `None` if a signal killed it.
