@@ -119,10 +119,16 @@ pub struct Config {
     /// readers and other replicas, but versions that do not support packing refuse to open the log
     /// until [`Log::unpack`](crate::Log::unpack). Default: false.
     pub pack: bool,
-    /// The highest format level to which an append may raise the log: 4 or 5. Level 5 adds keys,
-    /// headers, timestamps and options of streams, and version 0.1.0 cannot open it. With 4,
-    /// appends that need these are refused, so that you can still downgrade. A replica accepts the
-    /// level of its leader regardless. Default: `None`, any level.
+    /// In a log with [`streams`](crate::streams), rewrite old segments without the records that were
+    /// deleted, expired or trimmed more than [`undo_seconds`](Config::undo_seconds) ago (a day if
+    /// that is not set). `Some(true)` turns this on for the log, for good and on all its replicas:
+    /// versions without compaction can then no longer open it. `Some(false)` pauses it in this
+    /// directory. Default: `None`, compact if it was turned on.
+    pub compact: Option<bool>,
+    /// The highest format level to which an append may raise the log: 4 to 6. Level 5 adds keys,
+    /// headers, timestamps and options of streams, and level 6 compaction. Version 0.1.0 can open
+    /// neither. Appends that need a higher level are refused, so that you can still downgrade. A
+    /// replica accepts the level of its leader regardless. Default: `None`, any level.
     pub level_max: Option<u8>,
     /// Number of dropped segment files to keep for reuse. Default: 2.
     pub spare_segments_max: usize,
@@ -210,6 +216,7 @@ impl Default for Config {
             prewrites_segments: true,
             prewrite_bytes: 8 << 20,
             pack: false,
+            compact: None,
             level_max: None,
             spare_segments_max: 2,
             log_id: None,
@@ -257,7 +264,7 @@ impl Config {
     /// Whether a setting depends on the age of records. If so, the time that passes while the log
     /// is closed matters too.
     pub(crate) fn depends_on_record_age(&self) -> bool {
-        self.retain_seconds.is_some() || self.undo_seconds.is_some()
+        self.retain_seconds.is_some() || self.undo_seconds.is_some() || self.compact == Some(true)
     }
 
     /// Payload of the largest batch in an empty segment.

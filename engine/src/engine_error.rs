@@ -149,7 +149,9 @@ fn kind_of_append(error: &AppendError) -> ErrorKind {
 
 fn kind_of_read(error: &ReadError) -> ErrorKind {
     match error {
-        ReadError::OutOfRange { .. } | ReadError::Truncated { .. } => ErrorKind::NotFound,
+        ReadError::OutOfRange { .. } | ReadError::Truncated { .. } | ReadError::Removed { .. } => {
+            ErrorKind::NotFound
+        }
         ReadError::Corrupt(_) | ReadError::Lost { .. } | ReadError::Missing { .. } => {
             ErrorKind::InvalidData
         }

@@ -88,7 +88,7 @@ impl EpochHistory {
     /// is cleared. The epoch of a lost range is ignored, because a repair wrote that batch later.
     pub(crate) fn note(&mut self, header: &BatchHeader, batch: &[u8]) {
         let Some(start) = EpochStart::decode(header, batch) else {
-            if header.lost.is_none() && header.epoch > self.last() {
+            if !header.is_lost_range() && header.epoch > self.last() {
                 self.forget_through(header.epoch);
             }
             return;

@@ -350,6 +350,17 @@ pub enum ReadError {
         /// The missing records, starting with the requested one.
         range: LsnRange,
     },
+    /// Compaction has removed these records, because they were deleted, expired or trimmed in their
+    /// streams, or were operations on streams. Continue at `range.end`, or read with
+    /// [`Records::skipping_removed`](crate::Records::skipping_removed).
+    #[error(
+        "the records at LSNs {}..{} were removed by compaction: continue at LSN {}",
+        .range.start, .range.end, .range.end
+    )]
+    Removed {
+        /// The removed records, starting with the requested one. More may follow.
+        range: LsnRange,
+    },
     /// A segment file is missing.
     #[error("the file of segment {segment}, with the records from LSN {lsn} on, is missing")]
     Missing {

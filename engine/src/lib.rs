@@ -178,9 +178,9 @@ pub mod internals {
     pub use crate::disk::priority::set_thread_nice;
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
-        DueOperation, FolderRecord, Prerequisite, ReplicaStreams, SavedStreams, StreamChange,
-        StreamPage, StreamSubmission, StreamTime, StreamUse, has_deletion, is_server_stream,
-        skip_streams,
+        DueOperation, FolderRecord, LivingStreams, Prerequisite, ReplicaStreams, SavedStreams,
+        StreamChange, StreamPage, StreamSubmission, StreamTime, StreamUse, has_deletion,
+        is_server_stream, skip_streams,
     };
 }
 

@@ -23,7 +23,9 @@ pub(crate) mod commit_thread;
 pub(crate) mod committer;
 mod create;
 mod damage;
+mod erasing;
 mod flush;
+mod horizon;
 mod idle;
 #[cfg(all(test, shuttle))]
 mod interleavings;
@@ -67,6 +69,7 @@ use crate::{
 
 pub(crate) use checkpoints::Placement;
 pub(crate) use create::{first_superblock, take_lock};
+pub use horizon::CompactionHolds;
 pub use ordered_appender::OrderedAppender;
 pub use retention::{DropReason, Dropped};
 pub use ticket::Ticket;

@@ -218,16 +218,20 @@ impl BatchRecords {
         BatchRecords { header, bytes, places, next, kept: None }
     }
 
-    /// The LSN of the next record, and its place in the batch.
+    /// The LSN of the next record, and its place in the batch. Skips removed records.
     #[inline]
     pub(crate) fn next_lsn_and_place(&mut self) -> Result<Option<(Lsn, RecordPlace)>, Corruption> {
-        let lsn = self.next;
-        let place = self.places.next_place_in(&self.bytes).map_err(|fault| {
-            let BatchHeader { segment, offset, .. } = self.header;
-            Corruption { segment, offset, lsn, fault }
-        })?;
-        self.next = lsn.next();
-        Ok(place.map(|place| (lsn, place)))
+        loop {
+            let lsn = self.next;
+            let place = self.places.next_place_in(&self.bytes).map_err(|fault| {
+                let BatchHeader { segment, offset, .. } = self.header;
+                Corruption { segment, offset, lsn, fault }
+            })?;
+            self.next = lsn.next();
+            if !place.is_some_and(|place| place.is_removed()) {
+                return Ok(place.map(|place| (lsn, place)));
+            }
+        }
     }
 
     /// Borrows the record whose LSN and place [`BatchRecords::next_lsn_and_place`] has returned.

@@ -53,6 +53,7 @@ pub use raw_reader::{Raw, RawReader};
 pub use snapshot::{LogStart, TransferWriter};
 
 pub use crate::format::superblock::{LeaderId, Missing};
+pub use crate::log::CompactionHolds;
 pub use crate::replica::segment_repair::{
     RepairedSegment, SegmentRepair, SegmentRepairError, Wanted,
 };
@@ -364,6 +365,19 @@ impl Replica {
         self.shared().retention.dead_lsn.store(lsn.get(), Ordering::Release);
     }
 
+    /// Says which segments compaction has to leave as they are. With
+    /// [`Config::awaits_retain_from`], it leaves all until the first call.
+    pub fn hold_compaction(&self, holds: CompactionHolds) {
+        *self.shared().compaction.holds.lock() = Some(holds);
+    }
+
+    /// The LSN before which records may have been removed by compaction; 0 if none can have been.
+    /// Does not wait for the disk.
+    #[must_use]
+    pub fn horizon_lsn(&self) -> Lsn {
+        self.shared().horizon_lsn()
+    }
+
     /// Reads the pieces after `from`, a `(segment, offset)` pair, from the in-memory replication
     /// buffer. They may not be durable yet. Only the first piece may exceed `bytes_max`.
     #[must_use]
@@ -418,7 +432,10 @@ impl Replica {
             if digests.len() == max || end_lsn >= commit_lsn {
                 break;
             }
-            if let Some(digest) = segment.digest() {
+            // Replicas compact independently, so their compacted segments differ.
+            if let Some(digest) = segment.digest()
+                && !segment.extent().is_compacted()
+            {
                 digests.push(SealedDigest { segment: segment.number(), end_lsn, digest });
             }
         }

@@ -1,5 +1,6 @@
 //! Scrubs sealed segments: computes a digest and parity for each, and later finds and repairs
-//! damage before a reader runs into it. The scrub thread also packs old segments (`packing`).
+//! damage before a reader runs into it. The scrub thread also packs and compacts old segments
+//! (`packing`, `compacting`).
 //!
 //! A *sealed* segment is complete, and no longer written to. A segment's *digest* is a hash of its
 //! records. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A
@@ -27,8 +28,10 @@
 //! lock `Scrub::turn`. A log without threads scrubs only on request.
 //! Crash: may leave temporary files, which the next open removes.
 
+mod compacting;
 mod pace;
 mod packing;
+mod replacing;
 mod segment;
 mod thread;
 
@@ -59,7 +62,8 @@ impl LogShared {
     fn can_protect(&self, segment: &Segment) -> bool {
         let is_known_damaged = self.scrub.damage.lock().contains_key(&segment.number());
         let has_free_space = !self.lacks_space.load(Ordering::Acquire);
-        !is_known_damaged && (has_free_space || (self.config.pack && segment.digest().is_none()))
+        !is_known_damaged
+            && (has_free_space || (self.shrinks_segments() && segment.digest().is_none()))
     }
 
     /// Protects every sealed segment that is not protected yet, as far as that is possible.
@@ -81,6 +85,7 @@ impl LogShared {
             self.protect_sealed_segments();
             if self.has_threads {
                 self.pack_next_segment();
+                self.run_job_step();
             }
             if segment.is_sealed() {
                 self.scrub_segment(&segment);

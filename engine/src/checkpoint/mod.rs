@@ -42,7 +42,7 @@ pub use reader::CheckpointReader;
 pub(crate) use reader::{content, newest};
 pub use schedule::CheckpointSchedule;
 pub(crate) use transfer::{install, open_transfer, remove_transfers, transfer_exists};
-pub(crate) use writer::{ErrorLatchingWriter, PieceWriter, write};
+pub(crate) use writer::{ErrorLatchingWriter, PieceWriter, write, write_file};
 
 /// The LSNs of all checkpoints of a kind, newest first, valid or not.
 pub(crate) fn list(disk: &dyn Disk, kind: Kind) -> io::Result<Vec<Lsn>> {

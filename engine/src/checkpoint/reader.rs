@@ -46,7 +46,7 @@ impl CheckpointReader {
     }
 
     /// Like [`CheckpointReader::open`], for a file with any name.
-    pub(super) fn open_file(
+    pub(crate) fn open_file(
         disk: &dyn Disk,
         name: &str,
         kind: Kind,

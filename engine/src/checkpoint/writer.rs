@@ -24,11 +24,20 @@ use crate::format::{CheckpointHeader, to_u64};
 /// directory, marked by [`DirectoryInDoubt`], the checkpoint may or may not exist.
 pub(crate) fn write(
     disk: &dyn Disk,
+    header: CheckpointHeader,
+    save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<u64> {
+    write_file(disk, &file_name(header.kind, header.lsn), header, save)
+}
+
+/// Like [`write`], for a file with any name.
+pub(crate) fn write_file(
+    disk: &dyn Disk,
+    name: &str,
     mut header: CheckpointHeader,
     save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<u64> {
-    let name = file_name(header.kind, header.lsn);
-    let file = NewFile::create(disk, &name, to_u64(HEADER_BYTES))?;
+    let file = NewFile::create(disk, name, to_u64(HEADER_BYTES))?;
     let mut writer = PieceWriter::new(Arc::clone(&file), &header);
     let mut out = ErrorLatchingWriter::new(&mut writer);
     let saved = save(&mut out);

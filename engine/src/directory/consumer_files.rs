@@ -196,16 +196,22 @@ pub(crate) fn oldest_lsn(
     log_id: u128,
     truncations: &Truncations,
 ) -> io::Result<Lsn> {
-    let mut oldest_lsn = Lsn::MAX;
-    for (_, position) in read_all(disk)? {
-        let needed_lsn = match position {
-            Ok(position) if position.log_id != log_id => continue,
-            Ok(position) => resume_lsn(&position, truncations),
-            Err(_) => Lsn::FIRST,
-        };
-        oldest_lsn = oldest_lsn.min(needed_lsn);
-    }
-    Ok(oldest_lsn)
+    Ok(slowest(disk, log_id, truncations)?.map_or(Lsn::MAX, |(_, lsn)| lsn))
+}
+
+/// The name of the consumer that needs the oldest record, and the LSN of that record. A consumer
+/// with a damaged position has the name of its file.
+pub(crate) fn slowest(
+    disk: &dyn Disk,
+    log_id: u128,
+    truncations: &Truncations,
+) -> io::Result<Option<(String, Lsn)>> {
+    let needs = read_all(disk)?.into_iter().filter_map(|(file_name, position)| match position {
+        Ok(position) if position.log_id != log_id => None,
+        Ok(position) => Some((position.name.clone(), resume_lsn(&position, truncations))),
+        Err(_) => Some((file_name, Lsn::FIRST)),
+    });
+    Ok(needs.min_by_key(|(_, lsn)| *lsn))
 }
 
 /// Rewinds the stored positions after a truncation; see [`resume_lsn`]. Skips consumers that a

@@ -22,6 +22,8 @@ pub(crate) enum Name {
     Checkpoint(Kind, Lsn),
     /// A checkpoint of another replica at this LSN, for installing a snapshot.
     Transfer(Lsn),
+    /// The second copy of the checkpoint at the horizon of compaction.
+    Horizon(Lsn),
     /// The parity of a sealed segment.
     Parity(u64),
     /// The old version of a replaced file. Only operators remove it.
@@ -51,6 +53,7 @@ const LINEAGES_FILE_NAME: &str = "lineages";
 /// The file in which a server records the addresses of its backups.
 const BACKUPS_FILE_NAME: &str = "backups.json";
 const TRANSFER_SUFFIX: &str = ".transfer";
+const HORIZON_SUFFIX: &str = ".horizon";
 const SPARE_SUFFIX: &str = ".spare";
 const CONSUMER_SUFFIX: &str = ".consumer";
 const STREAM_INDEX_SUFFIX: &str = ".streams";
@@ -82,6 +85,10 @@ pub(crate) fn spare_name(number: u64) -> String {
 
 pub(crate) fn transfer_name(lsn: Lsn) -> String {
     format!("{:020}{TRANSFER_SUFFIX}", lsn.get())
+}
+
+pub(crate) fn horizon_name(lsn: Lsn) -> String {
+    format!("{:020}{HORIZON_SUFFIX}", lsn.get())
 }
 
 pub(crate) fn stream_index_name(start_lsn: Lsn, end_lsn: Lsn) -> String {
@@ -135,6 +142,7 @@ fn classify_by_suffix(name: &str) -> Option<Name> {
     match suffix {
         SPARE_SUFFIX => parse_number(stem, "").map(Name::Spare),
         TRANSFER_SUFFIX => lsn(stem).map(Name::Transfer),
+        HORIZON_SUFFIX => lsn(stem).map(Name::Horizon),
         CONSUMER_SUFFIX => {
             let number = u128::from_str_radix(stem, 16).ok()?;
             // The parser also accepts other spellings, such as upper case. Accept only the

@@ -23,9 +23,10 @@ use std::sync::Arc;
 use crate::directory::files::{NewFile, read_blocks};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::if_readable;
-use crate::format::Superblock;
 use crate::format::superblock::{COPY_BYTES, Requirements};
-use crate::{Fault, IoFailure, OpenError, is_of_the_medium};
+use crate::format::version::LEVEL_COMPACTION;
+use crate::format::{CompactionState, Superblock};
+use crate::{Fault, IoFailure, Lsn, OpenError, is_of_the_medium};
 
 pub(crate) use crate::directory::file_names::SUPERBLOCK_FILE_NAME as FILE_NAME;
 
@@ -37,6 +38,7 @@ pub(crate) struct SuperblockStore {
     /// Whether copy 1 is older than copy 0, because the disk was full when it was written.
     is_second_copy_stale: bool,
     requirements: Requirements,
+    compaction: CompactionState,
 }
 
 impl SuperblockStore {
@@ -54,16 +56,33 @@ impl SuperblockStore {
         content: Superblock,
         requirements: Requirements,
     ) -> Result<SuperblockStore, OpenError> {
+        SuperblockStore::create_compacted(disk, content, requirements, CompactionState::default())
+    }
+
+    /// Like [`SuperblockStore::create_with`], for a log that may be compacted.
+    pub(crate) fn create_compacted(
+        disk: &dyn Disk,
+        content: Superblock,
+        requirements: Requirements,
+        compaction: CompactionState,
+    ) -> Result<SuperblockStore, OpenError> {
         let create = || -> io::Result<Arc<dyn DiskFile>> {
             let file = NewFile::create(disk, FILE_NAME, 2 * COPY_BYTES as u64)?;
             let mut copy = Aligned::zeroed(COPY_BYTES);
             content.encode(requirements, &mut copy);
+            compaction.encode_into(&mut copy);
             file.write_at(&copy, 0)?;
             file.write_at(&copy, COPY_BYTES as u64)?;
             file.publish()
         };
         let file = create().map_err(|error| IoFailure::new("create", FILE_NAME, error))?;
-        Ok(SuperblockStore { file, current: content, is_second_copy_stale: false, requirements })
+        Ok(SuperblockStore {
+            file,
+            current: content,
+            is_second_copy_stale: false,
+            requirements,
+            compaction,
+        })
     }
 
     /// Opens the file without changing it. Call [`SuperblockStore::repair_copies`] before the first
@@ -74,15 +93,15 @@ impl SuperblockStore {
         let copies = read_copies(&*file).map_err(failed)?;
         let current = newest(&copies)?;
         let requirements = requirements_in(&*file);
-        Ok(SuperblockStore { file, current, is_second_copy_stale: false, requirements })
+        let compaction = compaction_in(&*file).map_err(failed)?;
+        Ok(SuperblockStore { file, current, is_second_copy_stale: false, requirements, compaction })
     }
 
     /// Rewrites a damaged or older copy. If the disk rejects the write, or if reads of the file may
     /// return stale content, writes both copies to a new file.
     pub(crate) fn repair_copies(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
         if self.file.may_read_old_copies() {
-            *self = SuperblockStore::create_with(disk, self.current.clone(), self.requirements)?;
-            return Ok(());
+            return self.replace_file(disk);
         }
         let failed = |error| IoFailure::new("rewrite", FILE_NAME, error);
         let copies = read_copies(&*self.file).map_err(failed)?;
@@ -91,14 +110,17 @@ impl SuperblockStore {
                 continue;
             }
             match self.write_copy(number as u64) {
-                Err(error) if is_of_the_medium(&error) => {
-                    let current = self.current.clone();
-                    *self = SuperblockStore::create_with(disk, current, self.requirements)?;
-                    return Ok(());
-                }
+                Err(error) if is_of_the_medium(&error) => return self.replace_file(disk),
                 written => written.map_err(failed)?,
             }
         }
+        Ok(())
+    }
+
+    fn replace_file(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
+        let current = self.current.clone();
+        *self =
+            SuperblockStore::create_compacted(disk, current, self.requirements, self.compaction)?;
         Ok(())
     }
 
@@ -113,6 +135,20 @@ impl SuperblockStore {
     pub(crate) fn read_requirements(disk: &dyn Disk) -> Requirements {
         disk.open(FILE_NAME, Access::Read)
             .map_or(Requirements::NONE, |file| requirements_in(&*file))
+    }
+
+    /// The horizon of the log in a directory, whose newest superblock is `superblock`; 0 if the log
+    /// cannot have compacted batches.
+    pub(crate) fn read_horizon_lsn(disk: &dyn Disk, superblock: &Superblock) -> io::Result<Lsn> {
+        let file = disk.open(FILE_NAME, Access::Read)?;
+        if requirements_in(&*file).level < LEVEL_COMPACTION {
+            return Ok(Lsn::NONE);
+        }
+        Ok(compaction_in(&*file)?.effective_horizon_lsn(superblock))
+    }
+
+    pub(crate) fn compaction(&self) -> CompactionState {
+        self.compaction
     }
 
     /// The log's feature level, which determines what the log may contain (`format::version`).
@@ -162,6 +198,14 @@ impl SuperblockStore {
     /// The first failed write. If the disk is full, nothing was changed. After any other error the
     /// change may or may not be durable, and the store must not be used again.
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut Superblock)) -> Result<(), IoFailure> {
+        self.change_with_compaction(|superblock, _| change(superblock))
+    }
+
+    /// Like [`SuperblockStore::change`], and changes the state of compaction in the same write.
+    pub(crate) fn change_with_compaction(
+        &mut self,
+        change: impl FnOnce(&mut Superblock, &mut CompactionState),
+    ) -> Result<(), IoFailure> {
         let failed = |error| IoFailure::new("write", FILE_NAME, error);
         if self.is_second_copy_stale {
             self.write_copy(1).map_err(failed)?;
@@ -169,7 +213,8 @@ impl SuperblockStore {
         }
 
         let mut next = self.current.clone();
-        change(&mut next);
+        let previous_compaction = self.compaction;
+        change(&mut next, &mut self.compaction);
         next.sequence += 1;
         assert!(next.promised_epoch >= self.current.promised_epoch, "a promise never goes back");
         assert!(next.first_lsn >= self.current.first_lsn, "the trim point never goes back");
@@ -178,6 +223,7 @@ impl SuperblockStore {
         if let Err(failure) = self.write_copy(0).map_err(failed) {
             if failure.is_full() {
                 self.current = previous;
+                self.compaction = previous_compaction;
             }
             return Err(failure);
         }
@@ -195,6 +241,7 @@ impl SuperblockStore {
     fn write_copy(&self, number: u64) -> io::Result<()> {
         let mut copy = Aligned::zeroed(COPY_BYTES);
         self.current.encode(self.requirements, &mut copy);
+        self.compaction.encode_into(&mut copy);
         self.file.write_durable_at(&copy, number * COPY_BYTES as u64)
     }
 }
@@ -237,6 +284,14 @@ fn requirements_in(file: &dyn DiskFile) -> Requirements {
         }
     }
     combined
+}
+
+/// The state of compaction in the newest valid copy.
+fn compaction_in(file: &dyn DiskFile) -> io::Result<CompactionState> {
+    let decode = |copy: &[u8]| Ok((Superblock::decode(copy)?.sequence, CompactionState::of(copy)?));
+    let copies = read_both(file, COPY_BYTES, decode)?;
+    let newest = copies.into_iter().flatten().max_by_key(|(sequence, _)| *sequence);
+    newest.map(|(_, state)| state).ok_or_else(|| Fault::Unreadable.into())
 }
 
 /// The newest valid copy. Fails if neither copy is valid, or if a newer version of the engine wrote

@@ -10,6 +10,7 @@
 //! - An *envelope* precedes the body of a record that has a key, headers or a timestamp.
 //! - An *epoch start* is a batch without records that opens an epoch (a leader's term).
 //! - A *lost range* is a marker batch that stands in for records that a repair could not recover.
+//! - A *compacted* batch lacks the dead records of its original, and covers the *gap* after it.
 //! - A log's *level* is a number that determines which format features the log may use.
 //!
 //! Invariants
@@ -27,8 +28,8 @@ use super::layout::{Decoder, Layout, encode, put};
 use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, all_below_count_max};
 use super::stream_runs::is_stream_run;
 use super::version::{
-    Fault, LEVEL_ENVELOPES, LEVEL_MIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION, VERSION_LOST_RANGE,
-    VERSION_MIN, is_high_level,
+    Fault, LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_MIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION,
+    VERSION_LOST_RANGE, VERSION_MIN, is_high_level,
 };
 use crate::{Epoch, Lsn, layout};
 
@@ -38,6 +39,8 @@ pub const HEADER_BYTES: usize = 128;
 pub const RECORD_PREFIX_BYTES: usize = 4;
 /// Set in the length prefix of a record that begins with an envelope.
 const ENVELOPE_BIT: u32 = 1 << 30;
+/// The length prefix of a record that compaction has removed. No bytes follow it.
+const REMOVED_PREFIX: u32 = 1 << 31;
 /// Maximum length of a batch. The largest record fits with its prefix and header.
 pub const LENGTH_MAX: usize = 32 << 20;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
@@ -60,14 +63,16 @@ layout! {
         2 => EpochStart,
         /// Replaces damaged batches, whose records a repair marked as lost. It has no records.
         3 => LostRange,
+        /// The living records of a batch. It also covers the dead batches after that one.
+        4 => Compacted,
     }
 }
 
 layout! {
-    /// Where the log resumes after the records that a [`Kind::LostRange`] batch stands in for.
+    /// Where the log resumes after a [`Kind::LostRange`] or a [`Kind::Compacted`] batch.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Lost {
-        /// The first LSN after the lost records.
+        /// The first LSN after the lost or removed records.
         pub end_lsn: Lsn,
         /// The offset of the next batch.
         pub end_offset: u64,
@@ -92,16 +97,18 @@ layout! {
         /// LSN of its first record. In an epoch start, the LSN of the next record; in a lost range,
         /// of the first lost record.
         pub base_lsn: Lsn,
-        /// Number of records; 0 in an epoch start and in a lost range.
+        /// Number of records, including removed ones before the gap; 0 in an epoch start and in a
+        /// lost range.
         pub record_count: u32,
         /// The length of the batch in bytes, including header and padding.
         pub length: u32,
         /// The epoch of the leader that wrote it.
         pub epoch: Epoch,
         /// The writer's durable LSN when it closed the batch. Recovery takes this as proof that the
-        /// records below that LSN were durable.
+        /// records below that LSN were durable. A compacted batch has its horizon here.
         pub durable_lsn: Lsn,
-        /// The writer's commit LSN when it closed the batch.
+        /// The writer's commit LSN when it closed the batch. A compacted batch has
+        /// [`BatchHeader::last_time_ms`] here.
         pub commit_lsn: Lsn,
         /// Wall clock when the batch was closed, in milliseconds since 1970. Never less than in the
         /// previous batch, unless that is a lost range.
@@ -118,26 +125,65 @@ layout! {
         /// `body_checksum`.
         // `Apart`: `layout!` skips the field, and `encode` and `decode` handle it by hand.
         pub checksum: u32 as Apart,
-        /// Where the log resumes, if this batch is a lost range.
+        /// Where the log resumes, if this batch is a lost range or is compacted.
         pub lost: Option<Lost> as Apart,
     }
 }
 
 impl BatchHeader {
-    /// The first LSN after the batch or, for a lost range, after the lost records.
+    /// Whether a repair has written this batch in place of damaged ones.
+    #[must_use]
+    pub fn is_lost_range(&self) -> bool {
+        self.lost.is_some() && !self.is_compacted()
+    }
+
+    /// Whether compaction has removed records from this batch, or after it.
+    #[must_use]
+    pub fn is_compacted(&self) -> bool {
+        self.kind == Kind::Compacted
+    }
+
+    /// The LSN of the checkpoint in which the removed records are dead; 0 unless the batch is
+    /// compacted.
+    #[must_use]
+    pub fn horizon_lsn(&self) -> Lsn {
+        if self.is_compacted() { self.durable_lsn } else { Lsn::NONE }
+    }
+
+    /// The time of the last batch that this one covers: its own, unless a gap follows it.
+    #[must_use]
+    pub fn last_time_ms(&self) -> u64 {
+        if self.is_compacted() { self.commit_lsn.get() } else { self.time_ms }
+    }
+
+    /// The records below this LSN were durable on the disk of the writer. A compacted batch proves
+    /// nothing.
+    pub(crate) fn proven_lsn(&self) -> Lsn {
+        if self.is_compacted() { Lsn::NONE } else { self.durable_lsn }
+    }
+
+    /// Turns this into the header of a compacted batch, after which the log resumes at `end`.
+    pub(super) fn make_compacted(&mut self, end: Lost, last_time_ms: u64, horizon_lsn: Lsn) {
+        self.kind = Kind::Compacted;
+        self.lost = Some(end);
+        self.durable_lsn = horizon_lsn;
+        self.commit_lsn = Lsn::new(last_time_ms);
+    }
+
+    /// The first LSN after the batch, and after the lost or removed records that it covers.
     #[must_use]
     pub fn end_lsn(&self) -> Lsn {
         self.lost.map_or(self.base_lsn.plus(self.record_count.into()), |lost| lost.end_lsn)
     }
 
-    /// The offset of the next batch: after this one or, for a lost range, after the lost bytes.
+    /// The offset of the next batch: after this one, and after the bytes that it covers.
     #[must_use]
     pub fn end_offset(&self) -> u64 {
         self.lost.map_or(self.bytes_end(), |lost| lost.end_offset)
     }
 
     /// The offset just past this batch's own bytes. It differs from [`BatchHeader::end_offset`]
-    /// only for a lost range, which may be followed by a gap.
+    /// only for a lost range or a compacted batch, which may be followed by a gap.
     #[must_use]
     pub fn bytes_end(&self) -> u64 {
         self.offset + u64::from(self.length)
@@ -167,11 +213,11 @@ impl BatchHeader {
 
         let version = decoder.take()?;
         // Peek at the kind, because the supported versions depend on it.
-        let is_lost = decoder.clone().take() == Ok(Kind::LostRange);
-        let is_supported = if is_lost {
-            (VERSION_MIN..=VERSION_LOST_RANGE).contains(&version)
-        } else {
-            (VERSION_MIN..=VERSION).contains(&version) || is_high_level(version)
+        let kind = decoder.clone().take();
+        let is_supported = match kind {
+            Ok(Kind::LostRange) => (VERSION_MIN..=VERSION_LOST_RANGE).contains(&version),
+            Ok(Kind::Compacted) => version >= LEVEL_COMPACTION.into() && is_high_level(version),
+            _ => (VERSION_MIN..=VERSION).contains(&version) || is_high_level(version),
         };
         if !is_supported {
             return Err(Fault::Version(version));
@@ -179,7 +225,8 @@ impl BatchHeader {
 
         let mut header: BatchHeader = decoder.take()?;
         header.checksum = stored_checksum;
-        header.lost = if is_lost { Some(decoder.take()?) } else { None };
+        let has_gap = matches!(header.kind, Kind::LostRange | Kind::Compacted);
+        header.lost = if has_gap { Some(decoder.take()?) } else { None };
         let rest = decoder.bytes(decoder.left())?;
         let reserved_is_zero = fields[RESERVED_AT] == 0 && rest.iter().all(|b| *b == 0);
         if reserved_is_zero && header.fields_are_valid() { Ok(header) } else { Err(Fault::Field) }
@@ -206,17 +253,23 @@ impl BatchHeader {
         let position_is_valid = self.base_lsn >= Lsn::FIRST
             && all_below_count_max([self.base_lsn.get(), self.offset, self.segment])
             && (1..COUNT_MAX).contains(&self.epoch.get());
-        let progress_is_valid =
-            self.durable_lsn <= self.base_lsn && self.commit_lsn <= self.base_lsn;
-        let count_matches_kind =
-            if self.kind == Kind::Records { self.record_count > 0 } else { self.record_count == 0 };
-
+        let progress_is_valid = if self.is_compacted() {
+            (self.end_lsn().get()..COUNT_MAX).contains(&self.horizon_lsn().get())
+                && self.last_time_ms() >= self.time_ms
+        } else {
+            self.durable_lsn <= self.base_lsn && self.commit_lsn <= self.base_lsn
+        };
+        let count_matches_kind = match self.kind {
+            Kind::Records => self.record_count > 0,
+            Kind::Compacted => true,
+            Kind::EpochStart | Kind::LostRange => self.record_count == 0,
+        };
         sizes_are_valid
             && position_is_valid
             && progress_is_valid
             && count_matches_kind
             && self.lost.is_none_or(|lost| {
-                lost.end_lsn >= self.base_lsn
+                lost.end_lsn >= self.base_lsn.plus(self.record_count.into())
                     && lost.end_offset >= self.bytes_end()
                     && all_below_count_max([lost.end_lsn.get(), lost.end_offset])
             })
@@ -233,10 +286,12 @@ impl BatchHeader {
     /// Encodes the header for a log of this level, and sets its checksum.
     fn encode(&mut self, level: u8, bytes: &mut [u8]) {
         let (fields, stored) = bytes.split_at_mut(CHECKSUM_AT);
-        let version = match self.lost {
-            Some(_) => VERSION_LOST_RANGE,
-            None if level > LEVEL_STREAMS => level.into(),
-            None => VERSION,
+        let version = if self.is_lost_range() {
+            VERSION_LOST_RANGE
+        } else if level > LEVEL_STREAMS {
+            level.into()
+        } else {
+            VERSION
         };
         let mut rest = &mut *fields;
         put(&(MAGIC_BATCH, version), &mut rest);
@@ -428,6 +483,17 @@ pub struct RecordPlace {
 }
 
 impl RecordPlace {
+    /// The place of a removed record. It is empty, and lies in the header, unlike any other place
+    /// in a batch.
+    pub(crate) const REMOVED: RecordPlace = RecordPlace { start: 0, body_start: 0, end: 0 };
+
+    /// Whether compaction has removed the record. Its envelope and its body are then empty.
+    #[inline]
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.end == 0
+    }
+
     /// The place of a record that fills a buffer of its own.
     pub(crate) fn filling(envelope_bytes: usize, body_bytes: usize) -> RecordPlace {
         RecordPlace { start: 0, body_start: envelope_bytes, end: envelope_bytes + body_bytes }
@@ -456,6 +522,9 @@ impl RecordPlace {
 
     /// The length prefix of the record.
     pub(crate) fn prefix(&self) -> [u8; RECORD_PREFIX_BYTES] {
+        if self.is_removed() {
+            return REMOVED_PREFIX.to_le_bytes();
+        }
         record_prefix(self.stored().len(), self.body_start > self.start)
     }
 
@@ -479,6 +548,7 @@ pub struct Records {
     end: usize,
     /// Number of records that were not returned yet.
     remaining: u32,
+    is_compacted: bool,
 }
 
 impl Records {
@@ -488,7 +558,12 @@ impl Records {
         let payload_bytes = header.payload_len();
         let run_bytes = header.runs_len();
         let end = HEADER_BYTES + payload_bytes.saturating_sub(run_bytes);
-        Records { offset: HEADER_BYTES, end, remaining: header.record_count }
+        Records {
+            offset: HEADER_BYTES,
+            end,
+            remaining: header.record_count,
+            is_compacted: header.is_compacted(),
+        }
     }
 
     /// The byte range of the next record's body in `batch`; `None` after the last.
@@ -500,7 +575,8 @@ impl Records {
         Ok(self.next_place_in(batch)?.map(|place| place.body()))
     }
 
-    /// The place of the next record in `batch`; `None` after the last.
+    /// The place of the next record in `batch`; `None` after the last. In a compacted batch, see
+    /// [`RecordPlace::is_removed`].
     ///
     /// # Errors
     /// [`Fault::Field`] if the lengths of the records do not add up to the payload, an envelope is
@@ -517,6 +593,11 @@ impl Records {
         let prefix: u32 = Decoder::new(&batch[self.offset..start]).take()?;
         let end = to_u64(start).saturating_add(u64::from(prefix & !ENVELOPE_BIT));
         if end > to_u64(self.end) {
+            if prefix == REMOVED_PREFIX && self.is_compacted {
+                self.offset = start;
+                self.remaining -= 1;
+                return Ok(Some(RecordPlace::REMOVED));
+            }
             return Err(Fault::Field);
         }
         let end = to_usize(end);

@@ -5,6 +5,7 @@ pub mod batch;
 pub mod batch_prefix;
 pub(crate) mod bytes;
 pub mod checkpoint;
+pub mod compacted;
 pub mod consumer;
 mod digest;
 pub(crate) mod envelope;
@@ -12,10 +13,12 @@ pub(crate) mod epoch;
 pub mod fork;
 #[doc(hidden)]
 pub mod layout;
+pub mod living;
 #[doc(hidden)]
 pub mod packed;
 pub mod parity;
 pub mod segment;
+pub(crate) mod sparse_frame;
 pub mod stream_runs;
 pub mod superblock;
 pub mod table;
@@ -31,7 +34,9 @@ pub(crate) use limits::{
     BLOCK_BYTES_MAX, COUNT_MAX, SEGMENT_BYTES, block_bytes_are_possible, segment_bytes_are_possible,
 };
 pub(crate) use segment::{SegmentHeader, Trailer, file_name, parse_file_name};
-pub(crate) use superblock::{Cut, CutKind, Missing, Restore, Superblock, Truncations};
+pub(crate) use superblock::{
+    CompactionState, Cut, CutKind, Missing, Restore, Superblock, Truncations,
+};
 pub(crate) use table::{Digest, TableEntry};
 pub(crate) use watermark::Watermark;
 

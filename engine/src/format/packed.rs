@@ -71,7 +71,7 @@ layout! {
         pub offset: u64,
         /// Offset in the packed file.
         pub place: u64,
-        /// Length in the segment.
+        /// Length in the segment. Only a sparse frame has more than [`FRAME_BYTES`].
         pub plain_bytes: u32,
         /// Length in the packed file.
         pub bytes: u32,
@@ -216,6 +216,9 @@ pub fn unpack_object(bytes: &[u8], plain_bytes: u64) -> Result<Vec<u8>, Fault> {
     let stored_range = OBJECT_FRAMES_AT..to_u64(table_at);
     let mut plain = Vec::new();
     for frame in decode_frames(&bytes[table_at..], plain_bytes, &stored_range)? {
+        if frame.is_sparse() {
+            return Err(Fault::Field);
+        }
         let place = to_usize(frame.place);
         plain.extend(frame.unpack(&bytes[place..place + to_usize(frame.bytes.into())])?);
     }
@@ -270,7 +273,12 @@ impl Frame {
             FrameKind::Plain => bytes.to_vec(),
             FrameKind::Zstd => decompress(bytes, plain_bytes).map_err(|_| Fault::Body)?,
         };
-        if plain.len() == plain_bytes { Ok(plain) } else { Err(Fault::Body) }
+        if plain.len() == plain_bytes || self.is_sparse() { Ok(plain) } else { Err(Fault::Body) }
+    }
+
+    /// Whether the content is batches without their padding and gaps; see `sparse_frame`.
+    pub(crate) fn is_sparse(&self) -> bool {
+        self.plain_bytes > to_u32(FRAME_BYTES)
     }
 
     /// Where the frame ends in the segment; `None` if that overflows.
@@ -280,8 +288,7 @@ impl Frame {
 
     fn is_valid(&self, plain_bytes: u64, stored_range: &Range<u64>) -> bool {
         let stored_end = self.place.checked_add(self.bytes.into());
-        (1..=to_u32(FRAME_BYTES)).contains(&self.plain_bytes)
-            && (1..=self.plain_bytes).contains(&self.bytes)
+        (1..=self.plain_bytes.min(to_u32(FRAME_BYTES))).contains(&self.bytes)
             && self.end().is_some_and(|end| end <= plain_bytes)
             && self.place >= stored_range.start
             && stored_end.is_some_and(|end| end <= stored_range.end)

@@ -13,13 +13,17 @@
 //!  SEGMENTFORMAT-2. A footer contains the number of its segment. A footer left in a recycled file
 //!      is therefore refused. Test: `every_flipped_bit_is_detected`.
 
-use super::bytes::{block_is_valid, checksum, parse_number, put_block, round_up, to_u64, to_usize};
+use super::bytes::{
+    block_is_valid, checksum, parse_number, put_block, round_up, seal_block, to_u64, to_usize,
+};
 use super::layout::{Decoder, Layout, put};
 use super::limits::{COUNT_MAX, all_below_count_max};
 use super::version::{Fault, MAGIC_SEGMENT, MAGIC_TRAILER, VERSION, VERSION_MIN};
 use crate::{Epoch, Lsn, layout};
 
 const CHECKSUM_AT: usize = 252;
+/// Offset in the trailer of the greatest horizon among the compacted batches of the segment.
+const HORIZON_AT: usize = 100;
 /// Minimum block length for the header and the trailer.
 const STRUCTURE_BYTES: usize = CHECKSUM_AT + 4;
 /// The index has at most one entry per this many bytes of the segment.
@@ -154,6 +158,18 @@ impl Trailer {
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert!(block.len() >= STRUCTURE_BYTES);
         put_block(MAGIC_TRAILER, VERSION, self, block, CHECKSUM_AT);
+    }
+
+    /// Like [`Trailer::encode`], for a segment whose batches have at most this horizon.
+    pub(crate) fn encode_with_horizon(&self, horizon_lsn: Lsn, block: &mut [u8]) {
+        self.encode(block);
+        put(&horizon_lsn, &mut &mut block[HORIZON_AT..]);
+        seal_block(block, CHECKSUM_AT);
+    }
+
+    /// The horizon in a valid trailer; 0 unless its segment is compacted.
+    pub(crate) fn horizon_in(block: &[u8]) -> Result<Lsn, Fault> {
+        Ok(Decoder::new(block.get(HORIZON_AT..).ok_or(Fault::Short)?).take()?)
     }
 
     /// Decodes the trailer from the last block of a file.

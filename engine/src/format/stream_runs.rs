@@ -93,7 +93,7 @@ fn space_use_of_operation(record: &[u8]) -> SpaceUse {
     let has_stream_key = || operation.windows(STREAM_KEY.len()).any(|part| part == STREAM_KEY);
     match kind {
         b"commit" if has_stream_key() => SpaceUse::Positions,
-        b"commit" | b"delete" | b"trim" | b"set" | b"logs" => SpaceUse::Frees,
+        b"commit" | b"delete" | b"trim" | b"set" | b"logs" | b"erase" => SpaceUse::Frees,
         _ => SpaceUse::Takes,
     }
 }

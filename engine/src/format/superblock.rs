@@ -36,6 +36,7 @@ const FLAGS_AT: usize = 7;
 const FLAG_PACKED: u8 = 1;
 const CELL_LENGTH_AT: usize = 84;
 const CUT_KIND_AT: usize = 1364;
+const COMPACTION_AT: usize = 1384;
 
 /// What an engine must support to read the log. An engine without that support refuses to open the
 /// log.
@@ -244,6 +245,36 @@ layout! {
         /// Data loss that was not yet repaired from another replica. On disk, the kind of the cut
         /// is stored in the 4 bytes before this field.
         pub missing: Missing as After<4>,
+    }
+}
+
+layout! {
+    /// How far this directory has compacted its log. It follows the fields of [`Superblock`].
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct CompactionState {
+        /// The LSN of the newest checkpoint by which records may have been removed; 0 if none were.
+        pub horizon_lsn: Lsn,
+        /// No file of the directory has a record that was dead at this LSN.
+        pub erased_lsn: Lsn,
+    }
+}
+
+impl CompactionState {
+    /// The state in a valid copy of the superblock.
+    pub(crate) fn of(block: &[u8]) -> Result<CompactionState, Fault> {
+        Ok(Decoder::new(&block[COMPACTION_AT..]).take()?)
+    }
+
+    /// Adds the state to an encoded copy of the superblock.
+    pub(crate) fn encode_into(&self, block: &mut [u8]) {
+        put(self, &mut &mut block[COMPACTION_AT..]);
+        seal_block(block, CHECKSUM_AT);
+    }
+
+    /// The LSN before which no state can be rebuilt from the log: the horizon of this directory, or
+    /// that of a checkpoint from another replica.
+    pub(crate) fn effective_horizon_lsn(&self, superblock: &Superblock) -> Lsn {
+        self.horizon_lsn.max(superblock.beginning.state_lsn)
     }
 }
 

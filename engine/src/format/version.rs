@@ -30,8 +30,10 @@ pub const LEVEL_STREAMS: u8 = 3;
 pub const LEVEL_LOGS: u8 = 4;
 /// The level of a log whose records may have envelopes, and whose streams may have options.
 pub const LEVEL_ENVELOPES: u8 = 5;
+/// The level of a log that may be compacted.
+pub const LEVEL_COMPACTION: u8 = 6;
 /// The highest level that this version supports.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_ENVELOPES;
+pub(crate) const LEVEL_MAX: u8 = LEVEL_COMPACTION;
 
 /// Whether `version` is a supported level above [`LEVEL_STREAMS`]. The value comes from a batch's
 /// version field or a superblock's level field.

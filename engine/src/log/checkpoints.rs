@@ -34,6 +34,7 @@ use super::maintenance::Maintenance;
 use super::shared::LogShared;
 use crate::checkpoint;
 use crate::config::CHECKPOINTS_KEPT_MIN;
+use crate::directory::file_names::horizon_name;
 use crate::directory::files::{DirectoryInDoubt, remove_if_exists};
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::{CheckpointHeader, table};
@@ -192,7 +193,22 @@ impl LogShared {
         while let Some(oldest) = maintenance.checkpoints.pop_if(|oldest| *oldest < lsn) {
             // If this fails, the file is removed when the next checkpoint is written.
             let _ = remove_if_exists(&*self.disk, &file_name(Kind::State, oldest));
+            if oldest == self.horizon_lsn() {
+                let _ = remove_if_exists(&*self.disk, &horizon_name(oldest));
+            }
         }
+    }
+
+    /// Like [`LogShared::remove_checkpoints_before`], but keeps those that compaction needs.
+    fn remove_spare_checkpoints(&self, maintenance: &mut Maintenance, lsn: Lsn) {
+        let needed = self.checkpoints_for_compaction();
+        maintenance.checkpoints.retain(|known| {
+            let stays = *known >= lsn || needed.contains(known);
+            if !stays {
+                let _ = remove_if_exists(&*self.disk, &file_name(Kind::State, *known));
+            }
+            stays
+        });
     }
 
     /// Writes a checkpoint of the application's state, which covers every record below `lsn`.
@@ -223,7 +239,8 @@ impl LogShared {
                 return Ok(());
             }
         }
-        let first_lsn = maintenance.superblock.current().first_lsn;
+        let superblock = &maintenance.superblock;
+        let first_lsn = superblock.current().first_lsn.max(superblock.compaction().horizon_lsn);
         if lsn < first_lsn {
             return Err(ChangeError::Trimmed { lsn, first_lsn });
         }
@@ -275,14 +292,15 @@ impl LogShared {
     fn register_and_prune(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         // Damaged checkpoints do not count.
         let kept = self.config.checkpoints_kept + maintenance.damaged_checkpoints.len();
-        let has_undo = self.config.undo_seconds.is_some() && self.has_streams();
+        let has_undo = self.undo_seconds().is_some() && self.has_streams();
         // `u64::MAX` selects only the newest known checkpoint, so nothing extra is kept.
         let undo_lsn =
             if has_undo { self.checkpoints.undo_lsn.load(Ordering::SeqCst) } else { u64::MAX };
-        let checkpoints_for_undo = maintenance.checkpoints_for_undo(undo_lsn.into());
+        let mut pinned = maintenance.checkpoints_for_undo(undo_lsn.into());
+        pinned.extend(self.checkpoints_for_compaction());
 
         let active_lsn = self.active_segment_lsn();
-        match checkpoint::prune(&*self.disk, Kind::State, kept, active_lsn, &checkpoints_for_undo) {
+        match checkpoint::prune(&*self.disk, Kind::State, kept, active_lsn, &pinned) {
             Ok(remaining) => {
                 maintenance.damaged_checkpoints.retain(|damaged| remaining.contains(damaged));
                 maintenance.checkpoints = remaining;
@@ -326,7 +344,7 @@ impl LogShared {
             let mut maintenance = self.lock_maintenance();
             let _ = self.lend_reserve(&mut maintenance, until_ms);
             let needed_lsn = self.first_lsn_for_restore(&maintenance);
-            self.remove_checkpoints_before(&mut maintenance, needed_lsn);
+            self.remove_spare_checkpoints(&mut maintenance, needed_lsn);
         }
 
         // After a failed directory sync it is unknown which entries are durable, so the log must

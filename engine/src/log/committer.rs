@@ -337,7 +337,7 @@ impl LogShared {
             self.epochs.lock().note(&header, &batch.bytes);
         }
         if header.lost.is_some() {
-            // A lost range is a gap in the LSNs. The cache must be contiguous, so clear it.
+            // Lost or removed records are a gap in the LSNs. The cache must be contiguous.
             self.tail_cache.truncate(Lsn::NONE);
         }
     }

@@ -304,6 +304,12 @@ impl LogShared {
         changed.map_err(|failure| self.handle_superblock_failure(failure))
     }
 
+    /// Seals the segments that are complete, without waiting for the maintenance thread.
+    pub(crate) fn seal_now(&self) -> Result<(), ChangeError> {
+        let mut maintenance = self.lock_maintenance_for_change()?;
+        self.seal_finished_segments(&mut maintenance).map_err(ChangeError::NotTaken)
+    }
+
     /// Raises the format level (the version of the on-disk format). New batches use the level only
     /// after it is durable in the superblock.
     pub(crate) fn raise_level(&self, level: u8) -> Result<(), ChangeError> {

@@ -28,6 +28,7 @@ use super::checkpoints::CheckpointControl;
 use super::clock::Clock;
 use super::commit_thread::CommitWaker;
 use super::create::{check_directory, check_identity, create, random_id, take_lock};
+use super::horizon::CompactionControl;
 use super::maintenance::{Maintenance, StoredWatermark};
 use super::owner::Owner;
 use super::retention::{FollowerRetention, NewestBatch, RetentionState};
@@ -270,6 +271,7 @@ impl Opening {
                 IoFailure::new("set up the detection of", "process forks", error)
             })?,
             state: Mutex::new(State::new(writer)),
+            compaction: CompactionControl::new(&maintenance.superblock, config.awaits_retain_from),
             maintenance: Mutex::new(maintenance),
             segments,
             epochs: Mutex::new(epochs),

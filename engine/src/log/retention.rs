@@ -42,6 +42,7 @@ use crate::directory::files::remove_if_exists;
 use crate::disk::Access;
 use crate::events::event;
 use crate::format::superblock::StoredLogStart;
+use crate::format::version::LEVEL_COMPACTION;
 use crate::format::{file_name, parity};
 use crate::segment::Segment;
 use crate::sync::atomic::Ordering;
@@ -104,10 +105,10 @@ impl LogShared {
             None => Expiry::default(),
         };
 
-        let total_bytes = total_segment_bytes(segments.iter());
+        let total_bytes = self.total_segment_bytes(segments.iter());
         let excess_bytes = retain_bytes.map_or(0, |limit| total_bytes.saturating_sub(limit));
         let expired_bytes =
-            total_segment_bytes(segments.iter().take_while(|segment| expiry.covers(segment)));
+            self.total_segment_bytes(segments.iter().take_while(|segment| expiry.covers(segment)));
         // Both limits drop segments from the front of the log, so the larger amount satisfies both.
         let mut due_bytes = excess_bytes.max(expired_bytes);
 
@@ -123,7 +124,7 @@ impl LogShared {
                 break;
             }
 
-            due_bytes = due_bytes.saturating_sub(segment.header.segment_bytes);
+            due_bytes = due_bytes.saturating_sub(self.counted_bytes(&segment));
             let reason = if expiry.covers(&segment) {
                 DropReason::RetainSeconds
             } else {
@@ -199,7 +200,7 @@ impl LogShared {
         self.seal_finished_segments(maintenance)?;
         let segments = self.segments.all();
         let due_segments = segments.iter().take_while(|segment| segment.extent().end_lsn <= lsn);
-        let mut due_bytes = total_segment_bytes(due_segments);
+        let mut due_bytes = self.total_segment_bytes(due_segments);
 
         while let Some(segment) = self.segments.first() {
             let is_retained =
@@ -207,7 +208,7 @@ impl LogShared {
             if segment.extent().end_lsn > lsn || is_retained || !segment.is_sealed() {
                 break;
             }
-            due_bytes = due_bytes.saturating_sub(segment.header.segment_bytes);
+            due_bytes = due_bytes.saturating_sub(self.counted_bytes(&segment));
             self.drop_oldest_segment(maintenance, &segment, reason)?;
             // Appends may need a new segment meanwhile.
             self.prepare_segment_if_missing(maintenance);
@@ -301,9 +302,19 @@ impl LogShared {
         self.disk.rename(name, &spare_name(number))?;
         Ok(true)
     }
-}
 
-/// The total size of the segments. A compressed ("packed") segment counts at its original size.
-fn total_segment_bytes<'a>(segments: impl Iterator<Item = &'a Arc<Segment>>) -> u64 {
-    segments.map(|segment| segment.header.segment_bytes).sum()
+    fn total_segment_bytes<'a>(&self, segments: impl Iterator<Item = &'a Arc<Segment>>) -> u64 {
+        segments.map(|segment| self.counted_bytes(segment)).sum()
+    }
+
+    /// The size of a segment for retention. A packed or compacted segment counts at its original
+    /// size. But an erasure ends a segment early, and the space that this leaves unused must not
+    /// push living records out.
+    fn counted_bytes(&self, segment: &Segment) -> u64 {
+        let header = &segment.header;
+        if self.level.load(Ordering::Acquire) < LEVEL_COMPACTION || !segment.is_sealed() {
+            return header.segment_bytes;
+        }
+        header.segment_bytes - header.data_end().saturating_sub(segment.extent().end_offset)
+    }
 }

@@ -10,10 +10,18 @@ use std::io;
 use std::time::Instant;
 
 use super::signals::Signal;
-use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
 use crate::sync::thread::JoinHandle;
+use crate::sync::{Mutex, Weak};
 use crate::{Corruption, Fault};
+
+/// Work of a higher layer that the scrub thread does between its own steps: compaction.
+pub(crate) trait ScrubJob: std::fmt::Debug + Send + Sync {
+    /// Whether a step should run now. Does not wait for the disk.
+    fn is_due(&self) -> bool;
+    /// Does about one segment's worth of work. Returns false if there was nothing to do.
+    fn run_step(&self) -> bool;
+}
 
 /// State of the scrub of an open log.
 #[derive(Debug, Default)]
@@ -48,6 +56,9 @@ pub(crate) struct Scrub {
     pub(crate) estimate: Mutex<Option<(u64, u64)>>,
     /// The scrub thread should renew `estimate`.
     pub(crate) is_estimate_due: AtomicBool,
+    pub(crate) job: Mutex<Option<Weak<dyn ScrubJob>>>,
+    /// How many segments wait for compaction. It raises the rate of the scrub.
+    pub(crate) compaction_backlog: AtomicU64,
     /// A segment is being repaired with data from other replicas.
     pub(crate) is_splicing: AtomicBool,
 }

@@ -25,6 +25,7 @@ use std::time::Duration;
 use super::checkpoints::CheckpointControl;
 use super::clock::Clock;
 use super::commit_thread::CommitWaker;
+use super::horizon::CompactionControl;
 use super::maintenance::Maintenance;
 use super::retention::{FollowerRetention, RetentionState};
 use super::scrub_state::Scrub;
@@ -118,6 +119,7 @@ pub(crate) struct LogShared {
     pub(super) retention_state: RetentionState,
     pub(crate) scrub: Scrub,
     pub(crate) checkpoints: CheckpointControl,
+    pub(crate) compaction: CompactionControl,
     pub(crate) threads: ThreadSignals,
     /// The timers that detect a stalled disk.
     pub(crate) watch: DiskWatch,
@@ -165,10 +167,11 @@ impl LogShared {
         *self.front.lock()
     }
 
-    /// Copies the position before the first segment from the superblock.
+    /// Copies the position before the first segment, and the horizon, from the superblock.
     pub(crate) fn refresh_front(&self, maintenance: &Maintenance) {
         let front = LogPosition::before_first_segment(maintenance.superblock.current());
         *self.front.lock() = front;
+        self.compaction.refresh(&maintenance.superblock);
     }
 
     pub(crate) fn lock_maintenance(&self) -> MutexGuard<'_, Maintenance> {

@@ -204,7 +204,7 @@ fn verify_segment(
         // This fails only if the record lengths in a batch with valid checksums are inconsistent,
         // which only a bug in the writer could cause.
         let _ = digest.add(batch, bytes);
-        report.lost.extend(batch.lost.map(|lost| batch.base_lsn..lost.end_lsn));
+        report.lost.extend(batch.is_lost_range().then(|| batch.base_lsn..batch.end_lsn()));
         report.batches += 1;
         report.records += u64::from(batch.record_count);
         report.bytes += u64::from(batch.length);

@@ -25,7 +25,8 @@ use crate::record::{BatchBytes, BatchRecords};
 use crate::segment::batches::Cursor;
 use crate::{Lsn, LsnRange, Record, RecordRef};
 
-/// The records of a range, in LSN order without gaps.
+/// The records of a range, in LSN order. Records that compaction has removed are an error, unless
+/// the reader [skips them](Records::skipping_removed).
 ///
 /// The [`Iterator`] returns owned [`Record`]s. [`Records::next_record`] borrows them, which is
 /// faster for small records. Both end at the end of the range or of the durable records, and after
@@ -50,6 +51,8 @@ pub struct Records {
     damaged_to: Option<Lsn>,
     /// Caches the streams of the current batch for [`Records::next_of_any`].
     batch_streams: BatchStreams,
+    /// The number of removed records that were skipped; `None` if they are an error.
+    skipped_records: Option<u64>,
 }
 
 /// Which stream each record of one batch belongs to.
@@ -92,7 +95,22 @@ impl Records {
             batch_bytes: 0,
             damaged_to: None,
             batch_streams: BatchStreams::default(),
+            skipped_records: None,
         })
+    }
+
+    /// Skips the records that compaction has removed, instead of failing with
+    /// [`ReadError::Removed`]. The reader may then miss operations, such as the deletion of a stream.
+    #[must_use]
+    pub fn skipping_removed(mut self) -> Records {
+        self.skipped_records.get_or_insert(0);
+        self
+    }
+
+    /// The number of removed records that the reader has skipped.
+    #[must_use]
+    pub fn skipped_records(&self) -> u64 {
+        self.skipped_records.unwrap_or(0)
     }
 
     /// LSN of the next record.
@@ -162,10 +180,19 @@ impl Records {
                 match batch.next_lsn_and_place() {
                     Ok(Some((lsn, _))) if lsn < self.next => continue,
                     Ok(Some((lsn, place))) => {
+                        if lsn > self.next && !self.pass_removed(lsn)? {
+                            return Ok(None);
+                        }
                         self.next = lsn.next();
                         return Ok(Some((lsn, place)));
                     }
-                    Ok(None) => self.batch = None,
+                    Ok(None) => {
+                        let end_lsn = batch.header.end_lsn();
+                        self.batch = None;
+                        if end_lsn > self.next && !self.pass_removed(end_lsn)? {
+                            return Ok(None);
+                        }
+                    }
                     Err(corruption) => {
                         self.end = self.next;
                         return Err(corruption.into());
@@ -176,6 +203,19 @@ impl Records {
                 return Ok(None);
             }
         }
+    }
+
+    /// Moves past the removed records up to `end_lsn`. Returns false if the range ends with them.
+    #[cold]
+    fn pass_removed(&mut self, end_lsn: Lsn) -> Result<bool, ReadError> {
+        let Some(skipped_records) = &mut self.skipped_records else {
+            self.end = self.next;
+            return Err(ReadError::Removed { range: self.next..end_lsn });
+        };
+        let next = end_lsn.min(self.end);
+        *skipped_records += next.since(self.next);
+        self.next = next;
+        Ok(next < self.end)
     }
 
     /// The LSN range and the producer runs of the next non-empty batch. If the current batch was
@@ -305,7 +345,7 @@ impl Records {
                 other => other?,
             };
             if header.end_lsn() > self.next {
-                if header.lost.is_some() {
+                if header.is_lost_range() {
                     let range = self.next..header.end_lsn();
                     return Err(ReadError::Lost { range });
                 }

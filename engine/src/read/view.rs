@@ -267,6 +267,12 @@ impl View {
             if header.time_ms >= time_ms && header.record_count > 0 {
                 return Ok(header.base_lsn.min(self.end_lsn()));
             }
+            // All records in a gap count as being as young as its last batch. Otherwise a removed
+            // renewal would look too old, and a stream that is in use would expire.
+            let gap_lsn = header.base_lsn.plus(header.record_count.into());
+            if header.is_compacted() && header.last_time_ms() >= time_ms {
+                return Ok(gap_lsn.min(self.end_lsn()));
+            }
         }
         Ok(extent.end_lsn.min(self.end_lsn()))
     }

@@ -382,11 +382,11 @@ impl Examiner<'_> {
         let mut intact_end = before_loss.unwrap_or_else(|| previous_end.position());
         let epochs = &mut self.found.epochs;
         let scanned = Window::direct(Arc::clone(&file)).scan(&mut chain, |batch, bytes| {
-            durable_lsn = durable_lsn.max(batch.durable_lsn);
+            durable_lsn = durable_lsn.max(batch.proven_lsn());
             index.add(batch);
             epochs.note(batch, bytes);
             extent.extend(batch);
-            if batch.lost.is_some() {
+            if batch.is_lost_range() {
                 before_loss = Some(intact_end);
             } else {
                 before_loss = None;

@@ -6,6 +6,7 @@
 //! - A *piece* is a segment header or a sequence of batches, byte for byte as on the disk.
 //! - A segment is *sealed* once it is complete and receives no more batches.
 //! - A *packed* segment is one whose file was replaced by a compressed file.
+//! - A *gap* is a range of batches that compaction has removed.
 //! - The *link* of a position is the checksum of the batch that precedes the position.
 //! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
 //!
@@ -25,6 +26,8 @@ use super::Replica;
 use crate::disk::Disk;
 use crate::epoch::Epoch;
 use crate::error::ReadError;
+use crate::format::batch::{BatchHeader, Kind};
+use crate::format::compacted::{OwnedBatch, rest_of_gap};
 use crate::format::to_usize;
 use crate::format::version::Fault;
 use crate::log::shared::LogShared;
@@ -32,7 +35,7 @@ use crate::read::View;
 use crate::segment::Segment;
 use crate::segment::batches::Cursor;
 use crate::sync::Arc;
-use crate::wal::scan::LogPosition;
+use crate::wal::scan::{Chain, LogPosition};
 
 /// The size that most batches stay below. Used only to reserve buffer capacity.
 const TYPICAL_BATCH_BYTES_MAX: usize = 2 << 20;
@@ -55,6 +58,8 @@ pub struct RawReader {
     position: LogPosition,
     /// `None` at the start of the log, before its first segment.
     current: Option<OpenSegment>,
+    /// The first piece, if the reader starts inside a gap: a batch that covers the rest of it.
+    rest_of_gap: Option<OwnedBatch>,
 }
 
 /// The segment that is being read, and the read cursor in it.
@@ -81,20 +86,44 @@ impl OpenSegment {
         self.cursor.chain.offset >= self.segment.extent().end_offset
     }
 
-    /// Reads batches up to `offset`, and advances `position` past them. Returns `None` if no batch
-    /// ends exactly at the offset.
+    /// Reads batches up to `offset`, and advances `position` past them.
     fn seek(
         mut self,
         disk: &dyn Disk,
         mut position: LogPosition,
         offset: u64,
-    ) -> Result<Option<(OpenSegment, LogPosition)>, ReadError> {
+    ) -> Result<Found, ReadError> {
         while self.cursor.chain.offset < offset {
             let (header, _) = self.cursor.next(disk)?;
+            if header.is_compacted() && header.end_offset() > offset {
+                return Ok(Found::Gap(self, header));
+            }
             position.pass(&header);
         }
-        Ok((self.cursor.chain.offset == offset).then_some((self, position)))
+        Ok(if self.cursor.chain.offset == offset {
+            Found::End(self, position)
+        } else {
+            Found::Nothing
+        })
     }
+}
+
+/// What a segment has at an offset.
+enum Found {
+    /// A batch or the segment's header ends there.
+    End(OpenSegment, LogPosition),
+    /// This compacted batch covers the offset. The cursor is after its gap.
+    Gap(OpenSegment, BatchHeader),
+    Nothing,
+}
+
+/// Whether a batch that `gap` covers can have ended at a position. Its checksum is no longer known.
+/// But a gap lies within one epoch, and logs with the same epoch have the same batches in it.
+fn is_in_gap(position: LogPosition, gap: &BatchHeader) -> bool {
+    let lsns = gap.base_lsn.plus(gap.record_count.into())..gap.end_lsn();
+    position.epoch == gap.epoch
+        && position.offset >= gap.bytes_end()
+        && lsns.contains(&position.lsn)
 }
 
 impl RawReader {
@@ -104,7 +133,12 @@ impl RawReader {
             // Segment 0 stands for the start of the log, which exists only until the first trim.
             let is_untrimmed = view.segments().first().is_none_or(|first| first.number() == 1);
             let is_start = position == LogPosition::START && is_untrimmed;
-            return Ok(is_start.then_some(RawReader { view, position, current: None }));
+            return Ok(is_start.then_some(RawReader {
+                view,
+                position,
+                current: None,
+                rest_of_gap: None,
+            }));
         }
 
         let Some(segment) = view.segments().get(position.segment) else {
@@ -115,16 +149,28 @@ impl RawReader {
                 View::Snapshot(snapshot) => LogPosition::before_first_segment(&snapshot.superblock),
             };
             let is_front = position.epoch > Epoch::NONE && position == front;
-            return Ok(is_front.then_some(RawReader { view, position, current: None }));
+            return Ok(is_front.then_some(RawReader {
+                view,
+                position,
+                current: None,
+                rest_of_gap: None,
+            }));
         };
 
-        let Some((current, local)) = open_at(&view, segment, position.offset)? else {
-            return Ok(None);
+        let (current, rest_of_gap) = match open_at(&view, segment, position.offset)? {
+            Found::End(current, local)
+                if local.lsn == position.lsn && local.link == position.link =>
+            {
+                (current, None)
+            }
+            Found::Gap(current, gap) if is_in_gap(position, &gap) => {
+                let block_bytes = current.segment.header.block_bytes;
+                let chain = Chain::after(position, 0, gap.log_id, block_bytes);
+                (current, Some(rest_of_gap(chain.batch_header(Kind::Compacted), &gap, block_bytes)))
+            }
+            _ => return Ok(None),
         };
-        if local.lsn != position.lsn || local.link != position.link {
-            return Ok(None);
-        }
-        Ok(Some(RawReader { view, position, current: Some(current) }))
+        Ok(Some(RawReader { view, position, current: Some(current), rest_of_gap }))
     }
 
     /// The current position.
@@ -174,6 +220,10 @@ impl RawReader {
     }
 
     fn read_next(&mut self, bytes_max: usize) -> Result<Option<Raw>, ReadError> {
+        if let Some(OwnedBatch { header, bytes }) = self.rest_of_gap.take() {
+            self.position.pass(&header);
+            return Ok(Some(Raw { end: self.position, bytes }));
+        }
         let mut bytes = Vec::new();
         if self.current.as_ref().is_none_or(OpenSegment::is_at_end) {
             let Some(header) = self.open_next_segment()? else { return Ok(None) };
@@ -299,7 +349,8 @@ impl Replica {
         };
 
         let first_offset = u64::from(segment.header.block_bytes);
-        let Some((_, mut position)) = open_at(&View::Live(Arc::clone(shared)), segment, offset)?
+        let Found::End(_, mut position) =
+            open_at(&View::Live(Arc::clone(shared)), segment, offset)?
         else {
             return Ok(None);
         };
@@ -331,21 +382,16 @@ impl Replica {
     }
 }
 
-/// Opens a segment at an offset, and returns the position there. `None` if no batch or header ends
-/// at the offset. The epoch of the position is 0 if only the preceding segment could provide it,
-/// and that segment was trimmed.
-fn open_at(
-    view: &View,
-    segment: Arc<Segment>,
-    offset: u64,
-) -> Result<Option<(OpenSegment, LogPosition)>, ReadError> {
+/// Opens a segment at an offset. The epoch of the position there is 0 if only the preceding segment
+/// could provide it, and that segment was trimmed.
+fn open_at(view: &View, segment: Arc<Segment>, offset: u64) -> Result<Found, ReadError> {
     let segments = view.segments();
     let disk = view.disk();
     let mode = view.read_mode();
     let header = &segment.header;
     let first_offset = u64::from(header.block_bytes);
     if !(first_offset..=segment.extent().end_offset).contains(&offset) {
-        return Ok(None);
+        return Ok(Found::Nothing);
     }
     let start = LogPosition {
         segment: segment.number(),
@@ -363,16 +409,13 @@ fn open_at(
             Cursor::near(disk, segment, mode, index.as_deref(), entry.lsn)
         });
         match near.and_then(|near| near.seek(disk, start, offset)) {
-            Ok(None) => return Ok(None),
-            Ok(Some((open, position))) if position.epoch > Epoch::NONE => {
-                return Ok(Some((open, position)));
-            }
             // Read from the start instead. The index is only a hint, and its entry may be followed
             // by markers of lost records, which have no epoch.
-            _ => {}
+            Ok(Found::End(_, position)) if position.epoch == Epoch::NONE => {}
+            Err(_) => {}
+            found => return found,
         }
     }
-
     let previous = segments.get(start.segment - 1);
     let epoch = previous.map_or(Epoch::NONE, |previous| previous.extent().last_epoch);
     let open = OpenSegment::new(segment, |segment| Cursor::at_start(disk, segment, mode))?;

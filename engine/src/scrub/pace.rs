@@ -11,6 +11,8 @@ use std::cell::Cell;
 use std::io;
 use std::time::{Duration, Instant};
 
+use super::PIECE_BYTES;
+use super::replacing::interrupted;
 use crate::disk::{Aligned, DiskFile};
 use crate::format::to_u64;
 use crate::log::shared::LogShared;
@@ -32,17 +34,24 @@ const BACKLOG_SEGMENTS: u64 = 256;
 /// another thread is waiting for the turn.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// A file that is read in small pieces at a limited rate, so that other requests do not have to
-/// wait for a long read.
-pub(super) struct PacedFile<'a> {
+/// Limits the rate of one piece of background work.
+pub(crate) struct Pace<'a> {
     shared: &'a LogShared,
-    segment: &'a Arc<Segment>,
-    file: &'a dyn DiskFile,
     /// When the next piece may be read.
     next_read_at: Cell<Instant>,
     /// The log's batch count at the previous read. If the count has grown, records are being
     /// appended.
     last_batch_count: Cell<u64>,
+    /// The bytes that were reported since the last pause.
+    unpaced_bytes: Cell<u64>,
+}
+
+/// A file that is read in small pieces at a limited rate, so that other requests do not have to
+/// wait for a long read.
+pub(super) struct PacedFile<'a> {
+    pace: Pace<'a>,
+    segment: &'a Arc<Segment>,
+    file: &'a dyn DiskFile,
 }
 
 impl PacedFile<'_> {
@@ -50,14 +59,54 @@ impl PacedFile<'_> {
     /// the rate limit requires.
     pub(super) fn read(&self, piece: &mut Aligned, offset: u64) -> io::Result<()> {
         let filled = self.file.read_direct_at(piece, offset)?;
-        self.shared.report_scrub_progress();
+        self.pace.shared.report_scrub_progress();
         piece[filled..].fill(0);
-        self.pause(to_u64(filled));
+        self.pace.pause(to_u64(filled));
         Ok(())
     }
 
+    /// Like [`Pace::report`], and also fails once the log has dropped the segment.
+    pub(super) fn report(&self, bytes: u64) -> io::Result<()> {
+        let has_paused = self.pace.count(bytes);
+        if has_paused && !self.should_continue() { Err(interrupted()) } else { Ok(()) }
+    }
+
+    /// Returns false if the log is stopping, has failed, or has dropped the segment, whose file may
+    /// already be overwritten. Call this after each read, before using the bytes.
+    pub(super) fn should_continue(&self) -> bool {
+        let shared = self.pace.shared;
+        !shared.threads.is_stopping()
+            && shared.segments.has(self.segment)
+            && !shared.lock_state().writer.is_poisoned()
+    }
+}
+
+impl Pace<'_> {
+    /// Counts bytes that were read or written, and pauses after each piece.
+    ///
+    /// # Errors
+    /// `Interrupted` if the log is stopping.
+    pub(crate) fn report(&self, bytes: u64) -> io::Result<()> {
+        if self.count(bytes) && self.shared.threads.is_stopping() {
+            Err(interrupted())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns whether the bytes have completed a piece, which is followed by a pause.
+    fn count(&self, bytes: u64) -> bool {
+        self.shared.report_scrub_progress();
+        self.unpaced_bytes.set(self.unpaced_bytes.get() + bytes);
+        let is_complete = self.unpaced_bytes.get() >= to_u64(PIECE_BYTES);
+        if is_complete {
+            self.pause(self.unpaced_bytes.take());
+        }
+        is_complete
+    }
+
     /// Counts bytes that were read, and waits until the rate allows the next read.
-    pub(super) fn pause(&self, read_bytes: u64) {
+    fn pause(&self, read_bytes: u64) {
         let batches = {
             let mut counters = self.shared.counters.lock();
             counters.scrubbed_bytes += read_bytes;
@@ -81,7 +130,9 @@ impl PacedFile<'_> {
         let full_rate = self.shared.config.scrub_bytes_per_second;
         let is_appending = self.last_batch_count.replace(batches) != batches;
         let waiting_for_packing = self.shared.scrub.waiting.load(Ordering::Relaxed);
-        let backlog = self.shared.segments.unprotected_count() + waiting_for_packing;
+        let backlog = self.shared.segments.unprotected_count()
+            + waiting_for_packing
+            + self.shared.scrub.compaction_backlog.load(Ordering::Relaxed);
         // On a full disk, packing frees space, so it should not be slowed down.
         if !is_appending || self.shared.lacks_space.load(Ordering::Acquire) {
             return full_rate;
@@ -104,14 +155,6 @@ impl PacedFile<'_> {
             self.shared.report_scrub_progress();
         }
     }
-
-    /// Returns false if the log is stopping, has failed, or has dropped the segment, whose file may
-    /// already be overwritten. Call this after each read, before using the bytes.
-    pub(super) fn should_continue(&self) -> bool {
-        !self.shared.threads.is_stopping()
-            && self.shared.segments.has(self.segment)
-            && !self.shared.lock_state().writer.is_poisoned()
-    }
 }
 
 impl LogShared {
@@ -120,14 +163,23 @@ impl LogShared {
         segment: &'a Arc<Segment>,
         file: &'a dyn DiskFile,
     ) -> PacedFile<'a> {
-        let last_batch_count = Cell::new(self.counters.lock().batches);
-        PacedFile {
+        PacedFile { pace: self.pace(), segment, file }
+    }
+
+    pub(crate) fn pace(&self) -> Pace<'_> {
+        Pace {
             shared: self,
-            segment,
-            file,
             next_read_at: Cell::new(Instant::now()),
-            last_batch_count,
+            last_batch_count: Cell::new(self.counters.lock().batches),
+            unpaced_bytes: Cell::new(0),
         }
+    }
+
+    /// Sets the number of segments that wait for compaction. Someone waits for an erasure, so that
+    /// runs at half of the full rate at least.
+    pub(crate) fn set_compaction_backlog(&self, segments: u64, is_erasure: bool) {
+        let backlog = if is_erasure { segments.max(BACKLOG_SEGMENTS / 2) } else { segments };
+        self.scrub.compaction_backlog.store(backlog, Ordering::Relaxed);
     }
 
     /// Sleeps for the time that reading `read_bytes` takes at the scrub's rate.
@@ -137,6 +189,6 @@ impl LogShared {
         file: &Arc<dyn DiskFile>,
         read_bytes: u64,
     ) {
-        self.paced(segment, &**file).pause(read_bytes);
+        self.paced(segment, &**file).pace.pause(read_bytes);
     }
 }

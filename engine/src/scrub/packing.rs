@@ -23,24 +23,22 @@
 //! Threads: the holder of the scrub's turn.
 //! Crash: leaves the old or the new file, and possibly temporary files that the next open removes.
 
-use std::cell::Cell;
 use std::io;
 
 use zstd::bulk::Compressor;
 
-use super::{Outcome, PIECE_BYTES};
-use crate::directory::files::remove_if_exists;
+use super::Outcome;
 use crate::disk::{Aligned, DiskFile};
 use crate::error::{is_full, none_if_missing_or_damaged};
 use crate::format::packed::{FRAME_BYTES, LEVEL};
-use crate::format::{file_name, parity, to_u64};
+use crate::format::{file_name, to_u64};
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
 use crate::segment::parity::rebuilt;
 use crate::segment::rewriter::{Storage, rewrite};
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
-use crate::{Archive, ChangeError, IoFailure, Log};
+use crate::{Archive, ChangeError, IoFailure, Log, Lsn};
 
 /// A segment that could not be packed is retried after this delay.
 const RETRY_DELAY_MS: u64 = 60_000;
@@ -82,9 +80,13 @@ impl Log {
     /// closed or fails meanwhile, call this again.
     ///
     /// # Errors
-    /// [`ChangeError::NotTaken`] if the disk has no free space for a plain segment, or if a segment
-    /// is damaged.
+    /// [`ChangeError::NotTaken`] if the disk has no free space for a plain segment, if a segment is
+    /// damaged, or if the log is compacted.
     pub fn unpack(&self) -> Result<(), ChangeError> {
+        if self.shared.horizon_lsn() > Lsn::NONE {
+            let error = io::Error::other("the log is compacted, so no older version can open it");
+            return Err(ChangeError::NotTaken(IoFailure::new("unpack", "the segments", error)));
+        }
         for segment in self.shared.segments.all().iter().filter(|s| s.packed_bytes().is_some()) {
             self.shared.unpack(segment).map_err(ChangeError::NotTaken)?;
         }
@@ -206,33 +208,10 @@ impl LogShared {
 
         let file = self.open_for_scrub(segment)?;
         let paced = self.paced(segment, &*file);
-        let unpaced_bytes = Cell::new(0);
-        let progress = |bytes: u64| {
-            self.report_scrub_progress();
-            unpaced_bytes.set(unpaced_bytes.get() + bytes);
-            if unpaced_bytes.get() < to_u64(PIECE_BYTES) {
-                return Ok(());
-            }
-            paced.pause(unpaced_bytes.take());
-            if paced.should_continue() { Ok(()) } else { Err(io::ErrorKind::Interrupted.into()) }
-        };
-
-        let replace = || self.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress);
-        match replace() {
-            // Packing frees space, but first needs some for the new file. So delete the reserve, a
-            // file that preallocates space for saving truncated records, and try again. Maintenance
-            // recreates the reserve from the space that the old file frees.
-            Err(error) if is_full(&error) && self.config.fork_reserve_bytes > 0 => {
-                let mut maintenance =
-                    self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
-                let lent = self.lend_reserve(&mut maintenance, u64::MAX);
-                drop(maintenance);
-                let replaced = lent.and_then(|()| replace());
-                self.scrub.reserve_in_use_until_ms.store(0, Ordering::SeqCst);
-                replaced
-            }
-            replaced => replaced,
-        }
+        let progress = |bytes| paced.report(bytes);
+        self.with_reserve_if_full(|| {
+            self.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress)
+        })
     }
 
     /// Makes a packed segment plain again.
@@ -276,11 +255,9 @@ impl LogShared {
         storage: Storage,
         progress: &dyn Fn(u64) -> io::Result<()>,
     ) -> io::Result<()> {
-        let disk = &*self.disk;
-        let number = segment.number();
         let is_packed = storage == Storage::Packed;
-        let file = rewrite(disk, segment, source, storage, progress)?;
-        let bytes = file.len()?;
+        let rewritten = rewrite(&*self.disk, segment, source, storage, progress)?;
+        let bytes = rewritten.file.len()?;
         let saves_too_little = bytes > segment.header.segment_bytes / 10 * 9;
         if is_packed && segment.packed_bytes().is_none() && saves_too_little {
             self.segments.exclude_from_packing(segment);
@@ -288,28 +265,6 @@ impl LogShared {
         }
 
         let mut maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
-        // The directory of a closed log may belong to another process.
-        if self.lock_state().closed || !self.segments.has(segment) {
-            return Ok(());
-        }
-        // PACKING-1. When unpacking, the flag stays set until `Log::unpack` has finished
-        // (PACKING-3).
-        let flag_result = maintenance.superblock.set_packing(true);
-        flag_result.map_err(|failure| io::Error::other(self.handle_superblock_failure(failure)))?;
-
-        // The old file is not recycled, because a program that copies the directory may still read
-        // it. If the new file is gone, a truncation has removed it.
-        file.rename().map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => io::ErrorKind::Interrupted.into(),
-            _ => error,
-        })?;
-        self.sync_directory()?;
-        segment.handle_replaced();
-        self.segments.handle_new_file(segment, bytes);
-        if is_packed {
-            remove_if_exists(disk, &parity::file_name(number))?;
-            segment.set_has_parity(false);
-        }
-        Ok(())
+        self.install_file(&mut maintenance, segment, rewritten).map(drop)
     }
 }

@@ -26,7 +26,7 @@ use crate::format::{Digest, file_name, pieces, to_u64};
 use crate::log::shared::LogShared;
 use crate::segment::batches::Assembler;
 use crate::segment::parity::{Parity, ParityWriter, SLAB_BYTES, rebuilt};
-use crate::segment::{Segment, check_header_and_footer};
+use crate::segment::{Segment, Summary, check_header_and_footer, footer};
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 
@@ -51,6 +51,10 @@ enum Comparison {
 impl LogShared {
     /// Checks a segment against its parity, or protects it if it has no usable parity.
     pub(super) fn check_or_protect(&self, segment: &Arc<Segment>) -> io::Result<Outcome> {
+        let may_be_compacted = segment.extent().end_lsn <= self.horizon_lsn();
+        if may_be_compacted && segment.digest().is_none() && self.load_own_summary(segment)? {
+            return Ok(Outcome::Intact);
+        }
         match self.verify_and_repair_with_parity(segment)? {
             Some(outcome) => Ok(outcome),
             None => self.protect(segment),
@@ -153,7 +157,7 @@ impl LogShared {
         }
         // On a full disk, continue only for a plain segment that is going to be packed: packing
         // frees space, and requires the digest.
-        if !has_free_space && (is_packed || !self.config.pack) {
+        if !has_free_space && (is_packed || !self.shrinks_segments()) {
             return Ok(Outcome::Interrupted);
         }
         if is_packed {
@@ -211,6 +215,11 @@ impl LogShared {
             Err(corruption) => return Ok(Scan::Damaged(corruption)),
         };
 
+        if assembled.extent.is_compacted() {
+            // The footer that was known may be from before the compaction.
+            let (_, trailer) = footer(&segment.header, &assembled.extent, &assembled.index);
+            segment.set_summary(Summary { trailer, extent: assembled.extent });
+        }
         // Only a replica reports a damaged header or footer, because it can fetch a copy.
         if self.config.is_replica {
             if segment.header_is_derived {

@@ -1,6 +1,6 @@
 //! The scrub thread, which exists only while it has work.
 //!
-//! The maintenance thread starts it when a segment has to be protected, packed or sampled, or
+//! The maintenance thread starts it when a segment has to be protected, packed or compacted, or
 //! when a round is due. Between two rounds, an idle log therefore has no scrub thread.
 //!
 //! Threads: at most one scrub thread for each log. `log::owner` joins it.
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::RETRY_PAUSE;
 use crate::disk::priority::set_thread_nice;
+use crate::log::scrub_state::ScrubJob;
 use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, has_ended, thread};
@@ -35,11 +36,8 @@ impl LogShared {
     /// Checks for missing files if that is due, and starts the scrub thread if it has work. The
     /// maintenance thread calls this after each of its rounds.
     pub(crate) fn supervise_scrub(self: &Arc<Self>) {
-        if self.config.scrub_bytes_per_second == 0 {
-            return;
-        }
         let now_ms = self.disk.elapsed_ms();
-        if now_ms >= self.scrub.next_listing_ms.load(Ordering::Relaxed) {
+        if self.is_scrubbing() && now_ms >= self.scrub.next_listing_ms.load(Ordering::Relaxed) {
             self.scrub.next_listing_ms.store(now_ms + LIST_INTERVAL_MS, Ordering::Relaxed);
             self.detect_missing_files();
             let is_estimate_due = self.segment_to_estimate().is_some();
@@ -63,7 +61,26 @@ impl LogShared {
         }
     }
 
+    /// Whether the scrub is turned on. If not, its thread only runs the job.
+    fn is_scrubbing(&self) -> bool {
+        self.config.scrub_bytes_per_second > 0
+    }
+
+    fn due_job(&self) -> Option<Arc<dyn ScrubJob>> {
+        let job = self.scrub.job.lock().as_ref()?.upgrade()?;
+        job.is_due().then_some(job)
+    }
+
+    /// Runs a step of the job, if one is due. Returns whether it has done anything.
+    pub(super) fn run_job_step(&self) -> bool {
+        self.due_job().is_some_and(|job| job.run_step())
+    }
+
     fn has_scrub_work(&self) -> bool {
+        self.due_job().is_some() || (self.is_scrubbing() && self.has_segment_work())
+    }
+
+    fn has_segment_work(&self) -> bool {
         self.scrub.is_estimate_due.load(Ordering::Relaxed)
             || self.is_scrub_round_due()
             || self.segments.unprotected().iter().any(|segment| self.can_protect(segment))
@@ -74,21 +91,28 @@ impl LogShared {
         self.scrub.next_round_at.lock().is_some_and(|due_at| Instant::now() >= due_at)
     }
 
+    /// Protects, samples and scrubs what is due, and packs one segment. Returns whether there was
+    /// one to pack.
+    fn do_segment_work(&self) -> bool {
+        self.protect_sealed_segments();
+        if self.scrub.is_estimate_due.swap(false, Ordering::Relaxed) {
+            // After an error, the previous estimate stays.
+            let _ = self.estimate_packing();
+        }
+        if self.is_scrub_round_due() {
+            self.scrub_all();
+            self.schedule_scrub_round(Duration::from_secs(self.config.scrub_interval_seconds));
+        }
+        self.pack_next_segment()
+    }
+
     /// The scrub thread. Runs until no work is left, or the log stops.
     fn run_scrub_thread(&self) {
         let _guard = self.poison_on_panic();
         set_thread_nice(NICE);
         while !self.threads.is_stopping() {
-            self.protect_sealed_segments();
-            if self.scrub.is_estimate_due.swap(false, Ordering::Relaxed) {
-                // After an error, the previous estimate stays.
-                let _ = self.estimate_packing();
-            }
-            if self.is_scrub_round_due() {
-                self.scrub_all();
-                self.schedule_scrub_round(Duration::from_secs(self.config.scrub_interval_seconds));
-            }
-            if self.pack_next_segment() {
+            let has_packed = self.is_scrubbing() && self.do_segment_work();
+            if self.run_job_step() || has_packed {
                 continue;
             }
             if !self.has_scrub_work() {

@@ -126,7 +126,7 @@ pub(crate) enum ScanEnd {
 
 impl ScanEnd {
     /// The fault to report if another batch was expected.
-    fn into_fault(self) -> Fault {
+    pub(crate) fn into_fault(self) -> Fault {
         match self {
             ScanEnd::Full => Fault::Short,
             ScanEnd::Fault(fault) => fault,
@@ -373,7 +373,7 @@ impl Window {
         while let Some(header) = self.recognize(chain, offset, chain.data_end)? {
             let may_follow = header.base_lsn >= chain.lsn
                 && header.epoch >= chain.epoch
-                && header.lost.is_none()
+                && !header.is_lost_range()
                 && header.bytes_end() <= chain.data_end;
             if may_follow {
                 let batch = self.get(header.offset, to_usize(u64::from(header.length)))?;

@@ -18,6 +18,7 @@ use std::io;
 use super::handle::Extent;
 use crate::directory::files::{is_all_zeros, read_blocks};
 use crate::disk::{Aligned, DiskFile};
+use crate::error::if_readable;
 use crate::format::bytes::{checksum, round_up, to_u32};
 use crate::format::segment::{
     INDEX_INTERVAL_BYTES, IndexEntry, decode_index, encode_index, index_bytes,
@@ -94,8 +95,34 @@ pub(crate) fn footer(header: &SegmentHeader, extent: &Extent, index: &Index) -> 
         index_count,
         index_checksum: checksum(&footer_bytes[..index_end]),
     };
-    trailer.encode(&mut footer_bytes[trailer_start..]);
+    trailer.encode_with_horizon(extent.horizon_lsn, &mut footer_bytes[trailer_start..]);
     (footer_bytes, trailer)
+}
+
+/// What the last block of a sealed segment says about its batches.
+#[derive(Clone, Debug)]
+pub(crate) struct Summary {
+    pub(crate) trailer: Trailer,
+    pub(crate) extent: Extent,
+}
+
+/// Reads the summary of a segment that may have been compacted since it had the extent `known`.
+/// `None` if the trailer is damaged, or describes other bounds.
+pub(crate) fn read_summary(
+    file: &dyn DiskFile,
+    header: &SegmentHeader,
+    known: &Extent,
+) -> io::Result<Option<Summary>> {
+    let offset = header.segment_bytes - u64::from(header.block_bytes);
+    let block = if_readable(read_blocks(file, offset, to_usize(header.block_bytes.into())))?;
+    let decode = |block: &[u8]| {
+        let trailer = Trailer::decode(block).ok()?;
+        let horizon_lsn = Trailer::horizon_in(block).ok()?;
+        let extent = Extent { horizon_lsn, ..Extent::sealed(&trailer) };
+        let is_own = trailer.log_id == header.log_id && trailer.segment == header.segment;
+        (is_own && extent.has_bounds_of(known)).then_some(Summary { trailer, extent })
+    };
+    Ok(block.and_then(|block| decode(&block)))
 }
 
 /// Reads the index from the footer of a sealed segment; `None` if it is damaged.

@@ -21,7 +21,7 @@
 
 use std::io;
 
-use super::footer::{Index, read_index};
+use super::footer::{Index, Summary, read_index, read_summary};
 use crate::directory::files::{is_all_zeros, read_blocks};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{if_readable, none_if_missing_or_damaged};
@@ -43,6 +43,9 @@ pub(crate) struct Extent {
     pub(crate) batch_count: u64,
     /// Checksum of the last batch.
     pub(crate) checksum: u32,
+    /// The greatest horizon of a compacted batch; 0 if there is none. After an open, it is valid
+    /// only once the segment has its digest.
+    pub(crate) horizon_lsn: Lsn,
 }
 
 impl Extent {
@@ -56,6 +59,7 @@ impl Extent {
             last_epoch: header.epoch,
             batch_count: 0,
             checksum: header.prev_checksum,
+            horizon_lsn: Lsn::NONE,
         }
     }
 
@@ -67,11 +71,12 @@ impl Extent {
         self.end_lsn = batch.end_lsn();
         self.end_offset = batch.end_offset();
         // A marker for lost records carries the time and epoch of the repair, not of the log.
-        if batch.lost.is_none() {
-            self.last_time_ms = batch.time_ms;
+        if !batch.is_lost_range() {
+            self.last_time_ms = batch.last_time_ms();
             self.last_epoch = batch.epoch;
         }
         self.batch_count += 1;
+        self.horizon_lsn = self.horizon_lsn.max(batch.horizon_lsn());
         self.checksum = batch.link();
     }
 
@@ -85,7 +90,18 @@ impl Extent {
             last_epoch: trailer.last_epoch,
             batch_count: trailer.batch_count,
             checksum: trailer.last_checksum,
+            horizon_lsn: Lsn::NONE,
         }
+    }
+
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.horizon_lsn > Lsn::NONE
+    }
+
+    /// Whether both begin and end alike. Compaction changes only the other fields.
+    pub(crate) fn has_bounds_of(&self, other: &Extent) -> bool {
+        let Extent { batch_count, horizon_lsn, .. } = *other;
+        Extent { batch_count, horizon_lsn, ..*self } == *other
     }
 }
 
@@ -227,6 +243,11 @@ impl Segment {
         self.metadata.lock().packed_bytes
     }
 
+    /// The length of the file, without a separate parity file.
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.packed_bytes().unwrap_or(self.header.segment_bytes)
+    }
+
     /// Records the length of the file. If it differs from the length in the header, the file is
     /// packed.
     pub(crate) fn set_file_bytes(&self, bytes: u64) {
@@ -254,6 +275,14 @@ impl Segment {
         let mut handles = self.handles.lock();
         handles.file = None;
         handles.sealed_index = Weak::new();
+    }
+
+    /// Adopts the footer of the segment's file, which differs from the known one after a
+    /// compaction.
+    pub(crate) fn set_summary(&self, summary: Summary) {
+        let mut metadata = self.metadata.lock();
+        metadata.extent = summary.extent;
+        metadata.trailer = Some(summary.trailer);
     }
 
     pub(crate) fn is_sealed(&self) -> bool {
@@ -373,7 +402,14 @@ impl Segment {
             return Ok(Some(index));
         }
         let file = self.shared_file(&mut handles, disk)?;
-        let index = read_index(&*file, &self.header, &trailer)?.map(Arc::new);
+        let mut index = read_index(&*file, &self.header, &trailer)?;
+        if index.is_none()
+            && let Some(own) = read_summary(&*file, &self.header, &Extent::sealed(&trailer))?
+        {
+            // The segment may have been compacted since its trailer was read.
+            index = read_index(&*file, &self.header, &own.trailer)?;
+        }
+        let index = index.map(Arc::new);
         handles.sealed_index = index.as_ref().map(Arc::downgrade).unwrap_or_default();
         Ok(index)
     }

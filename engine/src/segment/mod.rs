@@ -14,11 +14,13 @@
 //! | `parity` | the parity of a sealed segment, and repair from it |
 //! | `batches` | reading validated batches in order |
 //! | `rewriter` | writing a segment to a new file |
+//! | `compacting` | writing a segment to a new file without its dead records |
 //! | `fork` | copies of the batches that a truncation discards |
 //!
 //! `wal` writes the active segment. `log::maintenance` creates and drops segments.
 
 pub(crate) mod batches;
+pub(crate) mod compacting;
 mod footer;
 pub(crate) mod fork;
 mod handle;
@@ -29,7 +31,9 @@ pub(crate) mod parity;
 pub(crate) mod rewriter;
 
 pub(crate) use batches::ReadPath;
-pub(crate) use footer::{Index, check_header_and_footer, footer, read_index};
+pub(crate) use footer::{
+    Index, Summary, check_header_and_footer, footer, read_index, read_summary,
+};
 pub(crate) use handle::{Extent, Segment};
 pub(crate) use list::Segments;
 pub(crate) use open::open_segment;

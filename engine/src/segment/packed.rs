@@ -22,6 +22,7 @@ use super::ReadPath;
 use crate::directory::files::read_blocks;
 use crate::disk::{ALIGNMENT, Aligned, DiskFile};
 use crate::format::packed::{Frame, HEADER_BYTES, PackedHeader, header_offsets};
+use crate::format::sparse_frame::{Part, batches_in};
 use crate::format::{to_u64, to_usize};
 use crate::sync::plain::Mutex;
 
@@ -40,7 +41,42 @@ pub(crate) struct PackedFile {
 struct CachedFrame {
     /// The index in `PackedFile::frames`.
     index: usize,
-    content: Arc<[u8]>,
+    content: Arc<Content>,
+}
+
+/// A decompressed frame.
+#[derive(Debug)]
+struct Content {
+    bytes: Vec<u8>,
+    /// Where the bytes belong in the segment, in ascending order. Only a sparse frame has several
+    /// parts.
+    parts: Vec<Part>,
+}
+
+impl Content {
+    /// `None` if the stored bytes are damaged.
+    fn of(frame: &Frame, stored: &[u8]) -> Option<Content> {
+        let bytes = frame.unpack(stored).ok()?;
+        let parts = if frame.is_sparse() {
+            batches_in(&bytes, frame.offset..frame.end()?).ok()?
+        } else {
+            vec![Part { offset: frame.offset, content: 0..bytes.len() }]
+        };
+        Some(Content { bytes, parts })
+    }
+
+    /// Copies what belongs into `out`, which stands for the segment from `offset` on.
+    fn copy_to(&self, out: &mut [u8], offset: u64) {
+        let end = offset + to_u64(out.len());
+        let first = self.parts.partition_point(|part| part.end() <= offset);
+        for part in self.parts[first..].iter().take_while(|part| part.offset < end) {
+            let from = part.offset.max(offset);
+            let to = part.end().min(end);
+            let bytes = &self.bytes[part.content.clone()];
+            out[to_usize(from - offset)..to_usize(to - offset)]
+                .copy_from_slice(&bytes[to_usize(from - part.offset)..to_usize(to - part.offset)]);
+        }
+    }
 }
 
 impl PackedFile {
@@ -95,30 +131,32 @@ impl PackedFile {
         file.as_any().downcast_ref()
     }
 
-    /// The decompressed content of a frame; `None` if it is damaged. Direct reads do not use the
-    /// cache.
+    /// The decompressed content of a frame; `None` if it is damaged. Direct reads use the cache
+    /// only for sparse frames.
     fn read_and_decompress_frame(
         &self,
         index: usize,
         path: ReadPath,
-    ) -> io::Result<Option<Arc<[u8]>>> {
+    ) -> io::Result<Option<Arc<Content>>> {
+        let frame = &self.frames[index];
+        // A sparse frame may span most of the segment, and so serves many reads in a row.
+        let uses_cache = path == ReadPath::PageCache || frame.is_sparse();
         if let Some(cached) = &*self.cache.lock()
             && cached.index == index
-            && path == ReadPath::PageCache
+            && uses_cache
         {
             return Ok(Some(Arc::clone(&cached.content)));
         }
 
-        let frame = &self.frames[index];
         let aligned_offset = frame.place / to_u64(ALIGNMENT) * to_u64(ALIGNMENT);
         let from = to_usize(frame.place - aligned_offset);
         let to = from + to_usize(frame.bytes.into());
         let mut buffer = Aligned::zeroed(to.next_multiple_of(ALIGNMENT));
         path.read(&*self.raw, &mut buffer, aligned_offset)?;
 
-        let Ok(content) = frame.unpack(&buffer[from..to]) else { return Ok(None) };
-        let content: Arc<[u8]> = content.into();
-        if path == ReadPath::PageCache {
+        let Some(content) = Content::of(frame, &buffer[from..to]) else { return Ok(None) };
+        let content = Arc::new(content);
+        if uses_cache {
             *self.cache.lock() = Some(CachedFrame { index, content: Arc::clone(&content) });
         }
         Ok(Some(content))
@@ -134,12 +172,9 @@ impl PackedFile {
 
         let ends_before = |frame: &Frame| frame.end().is_some_and(|end| end <= offset);
         let mut index = self.frames.partition_point(ends_before);
-        while let Some(frame) = self.frames.get(index).filter(|frame| frame.offset < end) {
+        while self.frames.get(index).is_some_and(|frame| frame.offset < end) {
             if let Some(content) = self.read_and_decompress_frame(index, path)? {
-                let from = frame.offset.max(offset);
-                let to = end.min(frame.offset + to_u64(content.len()));
-                let content = &content[to_usize(from - frame.offset)..to_usize(to - frame.offset)];
-                bytes[to_usize(from - offset)..to_usize(to - offset)].copy_from_slice(content);
+                content.copy_to(&mut bytes[..filled], offset);
             }
             index += 1;
         }

@@ -28,10 +28,11 @@ use crate::directory::files::NewFile;
 use crate::disk::{Aligned, Disk, DiskFile};
 use crate::format::batch::{Kind, Lost, finish};
 use crate::format::packed::{FRAME_BYTES, HEADER_BYTES};
-use crate::format::{BatchHeader, Cut, SegmentHeader, file_name, pieces, to_u64, to_usize};
+use crate::format::sparse_frame::without_padding;
+use crate::format::{BatchHeader, Cut, Digest, SegmentHeader, file_name, pieces, to_u64, to_usize};
 use crate::segment::batches::Window;
 use crate::segment::footer;
-use crate::segment::{Extent, Index, Segment, check_header_and_footer};
+use crate::segment::{Extent, Index, Segment, Summary, check_header_and_footer};
 use crate::sync::Arc;
 use crate::wal::scan::Chain;
 
@@ -67,17 +68,35 @@ pub(crate) enum Sealing {
     Unsealed,
 }
 
-/// Copies a sealed segment from `source` to a new file, which has a temporary name. Calls
-/// `progress` with the length of each batch, when it is written and when it is read back.
+/// A complete new file for a sealed segment. It still has a temporary name.
+#[derive(Debug)]
+pub(crate) struct Rewritten<'a> {
+    pub(crate) file: NewFile<'a>,
+    pub(crate) summary: Summary,
+}
+
+/// Copies a sealed segment from `source` to a new file. Calls `progress` with the length of each
+/// batch, when it is written and when it is read back.
 pub(crate) fn rewrite<'a>(
     disk: &'a dyn Disk,
     segment: &Segment,
     source: Arc<dyn DiskFile>,
     storage: Storage,
     progress: &dyn Fn(u64) -> io::Result<()>,
-) -> io::Result<NewFile<'a>> {
-    let header = &segment.header;
-    let extent = segment.extent();
+) -> io::Result<Rewritten<'a>> {
+    let (file, mut rewriter) = begin_rewrite(disk, &segment.header, storage, segment.digest())?;
+    rewriter.copy(&mut Window::direct(source), segment.extent().end_offset, progress)?;
+    finish_rewrite(file, rewriter, segment, progress)
+}
+
+/// Creates the new file of a sealed segment. A packed one is finished only if its records have
+/// `expected_digest`.
+pub(super) fn begin_rewrite<'a>(
+    disk: &'a dyn Disk,
+    header: &SegmentHeader,
+    storage: Storage,
+    expected_digest: Option<Digest>,
+) -> io::Result<(NewFile<'a>, Rewriter)> {
     let initial_bytes = match storage {
         Storage::Plain => header.segment_bytes,
         // A packed file grows while it is written.
@@ -85,21 +104,30 @@ pub(crate) fn rewrite<'a>(
     };
     let name = file_name(header.segment);
     let file = NewFile::create_with_suffix(disk, &name, SCRUB_SUFFIX, initial_bytes)?;
-
     let mut rewriter = Rewriter::new(Arc::clone(&file), header, Cut::default());
     if storage == Storage::Packed {
-        rewriter.packer = Some(Packer::new(segment.digest())?);
+        rewriter.packer = Some(Packer::new(expected_digest)?);
     }
-    rewriter.copy(&mut Window::direct(source), extent.end_offset, progress)?;
-    if rewriter.extent != extent {
+    Ok((file, rewriter))
+}
+
+/// Completes the new file of a sealed segment, after its last batch.
+pub(super) fn finish_rewrite<'a>(
+    file: NewFile<'a>,
+    mut rewriter: Rewriter,
+    segment: &Segment,
+    progress: &dyn Fn(u64) -> io::Result<()>,
+) -> io::Result<Rewritten<'a>> {
+    if !rewriter.extent.has_bounds_of(&segment.extent()) {
         return Err(io::Error::other(
             "the segment's batches no longer match the size and LSN range that were recorded for \
              it",
         ));
     }
-    // `progress` may interrupt the copy above, but not this last step, so its errors are ignored.
-    rewriter.finish(header, Sealing::Sealed, &|bytes| drop(progress(bytes)))?;
-    Ok(file)
+    // `progress` may interrupt the copy, but not this last step, so its errors are ignored.
+    rewriter.finish(&segment.header, Sealing::Sealed, &|bytes| drop(progress(bytes)))?;
+    let (_, trailer) = footer(&segment.header, &rewriter.extent, &rewriter.index);
+    Ok(Rewritten { file, summary: Summary { trailer, extent: rewriter.extent } })
 }
 
 impl Rewriter {
@@ -139,9 +167,19 @@ impl Rewriter {
         self.extent.extend(header);
         self.chain.advance(header);
 
+        if self.packer.is_some()
+            && self.extent.is_compacted()
+            && let Some(unpadded) = without_padding(header, bytes)
+        {
+            self.flush()?;
+            let packer = self.packer.as_mut().expect("checked above");
+            packer.add_to_digest(header, bytes)?;
+            return packer.add_sparse(&*self.file, header, unpadded);
+        }
         let mut flush_threshold = WRITE_BUFFER_BYTES;
         if let Some(packer) = &mut self.packer {
             packer.add_to_digest(header, bytes)?;
+            packer.end_sparse_frame(&*self.file)?;
             // Flush at most one compression frame at a time, so that a short batch never spans two
             // frames and a reader has to decompress only one.
             flush_threshold = FRAME_BYTES;
@@ -154,7 +192,7 @@ impl Rewriter {
         }
         self.buffer.extend_from_slice(bytes);
 
-        // A lost range is followed by a gap, so the next batch is not contiguous with the buffer.
+        // After a gap, the next batch is not contiguous with the buffer.
         if header.end_offset() > header.bytes_end() { self.flush() } else { Ok(()) }
     }
 

@@ -203,6 +203,8 @@ enum Change<'a> {
     Configure(OptionsChange),
     /// Like `Configure`, if the append creates the stream.
     ConfigureNew(OptionsChange),
+    /// Turns compaction on, and erases what was dead at this LSN, unless it is 0.
+    Erase(u64),
 }
 
 impl Change<'_> {
@@ -220,6 +222,7 @@ impl Change<'_> {
                 | Change::AcceptLoss
                 | Change::ResumeExpiry { .. }
                 | Change::SetLogs(_)
+                | Change::Erase(_)
         )
     }
 }
@@ -385,6 +388,18 @@ impl<'a> StreamAppend<'a> {
     /// Use it with [`StreamAppend::to_log`].
     pub fn accepting_loss(self) -> StreamAppend<'a> {
         self.with_change(Change::AcceptLoss)
+    }
+
+    /// Turns compaction on for good; see [`Config::compact`](crate::Config::compact). Use it with
+    /// [`StreamAppend::to_log`].
+    pub fn compacting(self) -> StreamAppend<'a> {
+        self.with_change(Change::Erase(0))
+    }
+
+    /// Turns compaction on, and makes every replica remove from its files all that was dead when the
+    /// log ended at `end_lsn`. Use it with [`StreamAppend::to_log`].
+    pub fn erasing(self, end_lsn: Lsn) -> StreamAppend<'a> {
+        self.with_change(Change::Erase(end_lsn.get()))
     }
 
     /// Lets streams and their records expire again, after the log was restored or truncated. Use it

@@ -79,12 +79,14 @@ pub(super) fn for_each_record<T: Clone>(
         }
 
         let run_places = &places[run.first_record as usize..][..run.record_count as usize];
-        let (Some(first), Some(last)) = (run_places.first(), run_places.last()) else {
+        let is_stored = |place: &&RecordPlace| !place.is_removed();
+        let first = run_places.iter().find(is_stored);
+        let (Some(first), Some(last)) = (first, run_places.iter().rfind(is_stored)) else {
             continue;
         };
         let bytes = KeptBytes::of(batch, first.stored().start..last.stored().end);
         let first_lsn = header.base_lsn.plus(run.first_record.into());
-        for (index, place) in (0..).zip(run_places) {
+        for (index, place) in (0..).zip(run_places).filter(|(_, place)| is_stored(place)) {
             let record = bytes.record(header, first_lsn.plus(index), *place);
             visit(selection.clone(), StreamRecord { sequence: first_sequence + index, record });
         }

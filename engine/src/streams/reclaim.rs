@@ -37,7 +37,7 @@ use super::table::StreamTable;
 use crate::Lsn;
 use crate::checkpoint::CheckpointReader;
 use crate::error::{IoFailure, ReadError};
-use crate::format::batch::BatchHeader;
+use crate::format::batch::{BatchHeader, RecordPlace, record_places};
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::log::DropReason;
@@ -66,6 +66,8 @@ pub(super) struct ReclaimState {
     /// Deletions before this LSN can no longer be undone, whatever their timestamps are: the disk
     /// was full, or a sample has become old enough.
     irreversible_lsn: Lsn,
+    /// A checkpoint is needed that reaches this LSN; 0 if none is.
+    unsaved_lsn: Lsn,
     /// Caches the first needed LSN of the checkpoint that was read last.
     needed: NeededLsn,
     /// All records before this LSN belong to streams.
@@ -128,13 +130,15 @@ impl From<ReadError> for ScanStopped {
 
 impl ReplicaStreams {
     /// Drops the oldest segments if all their records were removed from their streams at least
-    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago. Call it often.
+    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago, and keeps compaction going. Call it
+    /// often.
     ///
     /// Returns the interval in milliseconds at which checkpoints are needed while the log grows, or
-    /// `None` if `undo_seconds` is not set.
+    /// `None` if `undo_seconds` is not set and compaction is off.
     pub fn drop_dead(&self) -> Option<u64> {
         let shared = self.log.shared();
-        let undo_ms = shared.config.undo_seconds?.saturating_mul(1000);
+        let erasure_lsn = self.feed_compaction();
+        let undo_ms = shared.undo_seconds()?.saturating_mul(1000);
         let is_disk_full = shared.lacks_space.load(Ordering::Acquire);
         // On a full disk, checkpoint as soon as possible, because only that can free space.
         let checkpoint_interval_ms = if is_disk_full {
@@ -162,14 +166,43 @@ impl ReplicaStreams {
                 made_progress: state.scanned_lsn > scanned_lsn,
             };
         }
+        // The checkpoint for an erasure must not wait for the next pass.
+        shared
+            .checkpoints
+            .unsaved_lsn
+            .store(state.unsaved_lsn.max(erasure_lsn).get(), Ordering::Release);
+        drop(state);
+        self.compact_if_threadless();
         Some(checkpoint_interval_ms)
+    }
+
+    /// Runs a pass now, whether it is due or not. Returns the LSN from which deletions can still be
+    /// undone.
+    pub(super) fn reclaim_now(&self) -> Result<Lsn, StreamError> {
+        let shared = self.log.shared();
+        self.feed_compaction();
+        let Some(undo_seconds) = shared.undo_seconds() else { return Ok(Lsn::NONE) };
+        let mut state = self.reclaim.lock();
+        let pass = Pass {
+            undo_ms: undo_seconds.saturating_mul(1000),
+            now_ms: shared.disk.elapsed_ms(),
+            is_disk_full: shared.lacks_space.load(Ordering::Acquire),
+        };
+        self.run_pass(&mut state, &pass)?;
+        Ok(Lsn::new(shared.checkpoints.undo_lsn.load(Ordering::SeqCst)))
     }
 
     fn run_pass(&self, state: &mut ReclaimState, pass: &Pass) -> Result<(), StreamError> {
         let shared = self.log.shared();
-        let Some(checkpoint_lsn) = self.update_undo_boundary(state, pass)? else {
+        let checkpoint_lsn = self.update_undo_boundary(state, pass)?;
+        self.set_undo_checkpoint(checkpoint_lsn, pass.is_disk_full);
+        let Some(checkpoint_lsn) = checkpoint_lsn else {
             return Ok(());
         };
+        if shared.progress.durable_lsn() < shared.horizon_lsn() {
+            // This replica may yet have to go back to its own checkpoints.
+            return Ok(());
+        }
         let Some(first_segment) = shared.segments.first() else {
             return Ok(());
         };
@@ -235,15 +268,14 @@ impl ReplicaStreams {
         }
         let window_start_lsn =
             view.lsn_at_time(shared.trusted_time_ms().saturating_sub(pass.undo_ms))?;
-        let undo_lsn = window_start_lsn.max(state.irreversible_lsn);
+        let undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon_lsn());
         shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
 
         // Request the checkpoint that covers the last deletion. Otherwise an idle log would never
         // take that checkpoint.
         let due_lsn = if pass.is_disk_full { self.streams.committed_lsn() } else { undo_lsn };
         let is_saved = newest_checkpoint.is_some_and(|checkpoint_lsn| checkpoint_lsn >= due_lsn);
-        let unsaved_lsn = if is_saved { Lsn::NONE } else { due_lsn };
-        shared.checkpoints.unsaved_lsn.store(unsaved_lsn.get(), Ordering::Release);
+        state.unsaved_lsn = if is_saved { Lsn::NONE } else { due_lsn };
 
         Ok(checkpoints.into_iter().find(|lsn| *lsn <= undo_lsn))
     }
@@ -276,12 +308,18 @@ impl ReplicaStreams {
 
 /// Whether a batch has a record that is neither in a stream nor an operation on streams.
 fn has_plain_record(header: &BatchHeader, batch: &[u8]) -> bool {
-    let covered_records: u32 = stream_runs(header, batch)
+    let mut runs = stream_runs(header, batch);
+    runs.retain(|run| StreamRun::of(run) != Some(StreamRun::Append));
+    if !header.is_compacted() {
+        return runs.iter().map(|run| run.record_count).sum::<u32>() < header.record_count;
+    }
+    // A removed record may have lost its run.
+    let Ok(places) = record_places(header, batch) else { return true };
+    let count_stored = |places: &[RecordPlace]| places.iter().filter(|p| !p.is_removed()).count();
+    let covered = runs
         .iter()
-        .filter(|run| StreamRun::of(run) != Some(StreamRun::Append))
-        .map(|run| run.record_count)
-        .sum();
-    covered_records < header.record_count
+        .map(|run| count_stored(&places[run.first_record as usize..][..run.record_count as usize]));
+    covered.sum::<usize>() < count_stored(&places)
 }
 
 /// Reads [`StreamTable::needed_lsn`] from a checkpoint.

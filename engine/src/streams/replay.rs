@@ -82,7 +82,7 @@ pub(super) fn replay(
 ) -> Result<(), StreamError> {
     view.each_batch(table.end_lsn()..end_lsn, |item| {
         match item {
-            LogItem::Batch { header, bytes } => apply_batch(table, header, bytes)?,
+            LogItem::Batch { header, bytes } => apply_batch_up_to(table, header, bytes, Lsn::MAX)?,
             LogItem::Lost(lost) => table.apply_loss(lost.start.max(table.end_lsn())..lost.end),
         }
         if finality == Finality::Committed {
@@ -92,12 +92,19 @@ pub(super) fn replay(
     })
 }
 
-/// Applies the records of a batch that the table does not have yet.
-fn apply_batch(
+/// Applies the records of a batch that the table does not have yet, up to `end_lsn`.
+pub(super) fn apply_batch_up_to(
     table: &mut StreamTable,
     header: &BatchHeader,
     batch: &[u8],
+    end_lsn: Lsn,
 ) -> Result<(), StreamError> {
+    if header.is_compacted() {
+        // The batch may lack a deletion, and the stream would come back.
+        return Err(StreamError::NoTable { first_lsn: header.horizon_lsn() });
+    }
+    let end_lsn = end_lsn.min(header.end_lsn());
+    let wanted_count = u32::try_from(end_lsn.since(header.base_lsn)).unwrap_or(u32::MAX);
     let runs = stream_runs(header, batch);
     let places = if runs.is_empty() { Vec::new() } else { places_in(header, batch)? };
     // A checkpoint may end in the middle of a batch, so skip the records that it covers.
@@ -106,7 +113,7 @@ fn apply_batch(
     for run in runs {
         // The records of the run that the table lacks, as indices into the batch.
         let start = run.first_record.max(applied_count);
-        let end = run.first_record + run.record_count;
+        let end = (run.first_record + run.record_count).min(wanted_count);
         if start >= end {
             continue;
         }
@@ -134,6 +141,6 @@ fn apply_batch(
             Some(StreamRun::Append) | None => {}
         }
     }
-    table.advance(header.end_lsn());
+    table.advance(end_lsn);
     Ok(())
 }

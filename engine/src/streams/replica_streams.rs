@@ -31,6 +31,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, Ordering::Relaxed};
 
+use super::compaction::Compactor;
 use super::error::StreamError;
 use super::expiry::{ExpiryState, timeline_of};
 use super::index::ENTRIES_IN_MEMORY;
@@ -68,6 +69,7 @@ pub struct ReplicaStreams {
     pub(super) expiry: Mutex<ExpiryState>,
     pub(super) summary: Mutex<SummaryState>,
     pub(super) reclaim: Mutex<ReclaimState>,
+    pub(super) compactor: Arc<Compactor>,
     /// The log's counter of written bytes at the last index flush.
     indexed_bytes: Mutex<u64>,
     /// Set by [`ReplicaStreams::expect_logs`].
@@ -97,7 +99,7 @@ impl ReplicaStreams {
         let stored =
             StoredTable { checkpoint: log.newest_checkpoint()?, has_streams: log.has_streams() };
         let streams = Streams::open(view, log.shared().log_id, stored)?;
-        Ok(ReplicaStreams {
+        let streams = ReplicaStreams {
             log: log.clone(),
             streams: Arc::new(streams),
             expiry: Mutex::default(),
@@ -105,7 +107,10 @@ impl ReplicaStreams {
             reclaim: Mutex::default(),
             indexed_bytes: Mutex::default(),
             expects_logs: AtomicBool::new(false),
-        })
+            compactor: Compactor::new(log.shared()),
+        };
+        streams.feed_compaction();
+        Ok(streams)
     }
 
     fn shared(&self) -> &Arc<LogShared> {
@@ -191,8 +196,8 @@ impl ReplicaStreams {
         finality: Finality,
     ) -> Result<(), StreamError> {
         let view = self.streams.view();
-        if live.table.end_lsn() < view.first_lsn() {
-            // The log was replaced by a snapshot from another replica, so reload the table.
+        if live.table.end_lsn() < view.first_lsn().max(self.shared().horizon_lsn()) {
+            // Another replica has sent a snapshot or compacted records, so reload the table.
             let checkpoint = self.log.newest_checkpoint()?;
             live.table = StoredTable { checkpoint, has_streams: true }.load(&view)?;
         }

@@ -18,6 +18,7 @@
 //!     records that may still be rolled back.
 //!     Test: `a_refusal_waits_for_what_it_rests_on`.
 
+mod compacting;
 mod waiting;
 
 use std::borrow::Cow;
@@ -136,7 +137,16 @@ impl StreamLog {
         let streams = Arc::new(ReplicaStreams::of(log)?);
         streams.lead(log.shared().epoch())?;
         let background = Background::start(&streams).map_err(OpenError::from)?;
-        Ok(StreamLog { streams, background: Arc::new(background), recovery: Arc::new(recovery) })
+        let log =
+            StreamLog { streams, background: Arc::new(background), recovery: Arc::new(recovery) };
+        if log.streams.needs_compaction_turned_on() {
+            match log.change(StreamAppend::to_log().compacting()) {
+                // The log has to open, so that the operator can accept the loss.
+                Ok(()) | Err(StreamError::Lost(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(log)
     }
 
     /// What happened to the log when it was opened.

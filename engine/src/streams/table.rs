@@ -115,8 +115,8 @@ pub(crate) struct StreamTable {
     required_list_timeline: Option<String>,
     /// Identifies the lineage of the log in claim ids. Only a leader sets it.
     lineage: String,
-    /// The LSN of the newest list of logs that was applied since the table was loaded.
-    logs_lsn: Lsn,
+    /// The LSN of the newest list of logs or erasure that was applied since the table was loaded.
+    logs_or_erase_lsn: Lsn,
 }
 
 /// Whether time-based expiry of streams and records is enabled on a given timeline.
@@ -160,7 +160,7 @@ impl StreamTable {
             saving: None,
             required_list_timeline: None,
             lineage: String::new(),
-            logs_lsn: Lsn::NONE,
+            logs_or_erase_lsn: Lsn::NONE,
         }
     }
 
@@ -323,8 +323,24 @@ impl StreamTable {
 
     /// The list of logs as it was before the record at `lsn` was applied.
     pub(super) fn logs_at(&self, lsn: Lsn) -> Option<&KnownLogs> {
-        if self.logs_lsn < lsn {
-            return self.logs();
+        self.metadata_at(lsn).logs.as_ref()
+    }
+
+    /// The greatest `end_lsn` of an erasure, which may not be committed. `None` while compaction is
+    /// off.
+    pub(super) fn erase_lsn(&self) -> Option<Lsn> {
+        self.metadata.erase_lsn
+    }
+
+    /// [`StreamTable::erase_lsn`] as it was before the record at `lsn` was applied.
+    pub(super) fn erase_lsn_at(&self, lsn: Lsn) -> Option<Lsn> {
+        self.metadata_at(lsn).erase_lsn
+    }
+
+    /// Metadata with the list of logs and the erasure from before the record at `lsn`.
+    fn metadata_at(&self, lsn: Lsn) -> &Metadata {
+        if self.logs_or_erase_lsn < lsn {
+            return &self.metadata;
         }
         // The undo entry of the first metadata change at or after `lsn` holds the metadata as it
         // was before that change.
@@ -332,10 +348,10 @@ impl StreamTable {
             if let Undo::Metadata { before } = &entry.undo
                 && entry.lsn >= lsn
             {
-                return before.logs.as_ref();
+                return before;
             }
         }
-        self.logs()
+        &self.metadata
     }
 
     /// Up to `max` streams whose names begin with `prefix` and sort after `after`, in name order.
@@ -387,7 +403,10 @@ impl StreamTable {
             // Skip the check for lost operations below: this operation is what clears the loss.
             Operation::AcceptLoss { .. } => return Ok(()),
             // `check_commit` checks the position of a commit.
-            Operation::Commit { .. } | Operation::Expire { .. } | Operation::Logs(_) => {}
+            Operation::Commit { .. }
+            | Operation::Expire { .. }
+            | Operation::Logs(_)
+            | Operation::Erase { .. } => {}
         }
         self.check_no_lost_operations()
     }
@@ -483,6 +502,12 @@ impl StreamTable {
     pub(super) fn consumed_lsn(&self) -> Lsn {
         let positions = self.log_positions().iter();
         positions.map(|consumer| Lsn::new(consumer.position.next)).min().unwrap_or(Lsn::MAX)
+    }
+
+    /// The name and the position of the slowest consumer of the whole log.
+    pub(super) fn slowest_log_consumer(&self) -> Option<(String, Lsn)> {
+        let slowest = self.log_positions().iter().min_by_key(|consumer| consumer.position.next)?;
+        Some((slowest.name.to_string(), Lsn::new(slowest.position.next)))
     }
 
     /// The slots from `first_slot` on, including those of deleted streams. They end with the slot

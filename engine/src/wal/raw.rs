@@ -177,11 +177,11 @@ fn parse_batches(
             return Err(Fault::Field);
         }
 
-        // After a lost range, the next batch is not adjacent on the disk.
-        let is_lost_range = header.lost.is_some();
+        // After a lost range or a compacted batch, the next batch is not adjacent on the disk.
+        let has_gap = header.lost.is_some();
         headers.push(header);
         end = batch_end;
-        if is_lost_range {
+        if has_gap {
             break;
         }
     }

@@ -61,7 +61,7 @@ impl LogPosition {
     /// Moves past the next batch. The epoch is unchanged if the batch marks a lost range, because
     /// the epoch of the lost records is unknown.
     pub(crate) fn pass(&mut self, batch: &BatchHeader) {
-        let epoch = if batch.lost.is_some() { self.epoch } else { batch.epoch };
+        let epoch = if batch.is_lost_range() { self.epoch } else { batch.epoch };
         *self = LogPosition { epoch, ..LogPosition::after(batch) };
     }
 
@@ -188,9 +188,9 @@ impl Chain {
         self.checksum = Some(header.link());
         // A lost-range batch was written long after the batches that follow it, so its epoch and
         // timestamp are ignored.
-        if header.lost.is_none() {
+        if !header.is_lost_range() {
             self.epoch = header.epoch;
-            self.time_ms = header.time_ms;
+            self.time_ms = header.last_time_ms();
         }
     }
 

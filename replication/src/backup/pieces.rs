@@ -100,7 +100,7 @@ impl<'a> PieceCursor<'a> {
             lsn: header.end_lsn(),
             // A batch that stands in for lost records is written by a repair, so it does not change
             // the epoch.
-            epoch: if header.lost.is_some() { self.at.epoch } else { header.epoch },
+            epoch: if header.is_lost_range() { self.at.epoch } else { header.epoch },
             link: header.link(),
         };
         let range = self.next_bytes(u64::from(header.length))?;
@@ -162,7 +162,7 @@ pub(super) fn committed_prefix(
         prefix.bytes = piece.range.end;
         prefix.end = piece.end;
         if let Some(batch) = &piece.batch {
-            prefix.has_lost |= batch.lost.is_some();
+            prefix.has_lost |= batch.is_lost_range();
             prefix.has_envelopes |= may_have_envelopes(&bytes[piece.range.clone()]);
             prefix.last_ms = batch.time_ms;
         }

@@ -84,6 +84,12 @@ impl Opening {
                 // The parity file is stale: its segment was dropped, replaced or packed.
                 None => disk.remove(name)?,
             },
+            // A crash has interrupted their removal (HORIZON-2).
+            Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn)
+                if lsn < self.superblock.compaction().horizon_lsn =>
+            {
+                disk.remove(name)?;
+            }
             Name::Checkpoint(Kind::State, lsn) => cleaned.checkpoints.push(lsn),
             Name::Reserve => {
                 // Maintenance creates a missing reserve, and replaces one that is too short.

@@ -98,7 +98,10 @@ impl LogShared {
                 return Ok(cut_point);
             }
             if header.end_lsn() > lsn {
-                if header.lost.is_some() {
+                if header.is_compacted() {
+                    return Err(ReadError::Removed { range: header.base_lsn..header.end_lsn() });
+                }
+                if header.is_lost_range() {
                     return Err(ReadError::Lost { range: header.base_lsn..header.end_lsn() });
                 }
                 cut_point.cut.lsn = header.base_lsn;

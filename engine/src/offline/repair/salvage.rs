@@ -130,8 +130,8 @@ impl Salvage {
 
     /// Starts reading a batch. If the batch is a lost range, returns the lost LSNs.
     fn start_batch(&mut self, header: BatchHeader, bytes: BatchBytes) -> Option<LsnRange> {
-        if let Some(lost) = header.lost {
-            return Some(header.base_lsn..lost.end_lsn);
+        if header.is_lost_range() {
+            return Some(header.base_lsn..header.end_lsn());
         }
         if header.record_count > 0 {
             self.batch = Some(BatchRecords::new(header, bytes));

@@ -438,7 +438,7 @@ impl Survey<'_> {
         while self.searches_tail()
             && let Some(header) = window.recognize(end, offset, end.data_end)?
         {
-            lsn = lsn.max(header.durable_lsn);
+            lsn = lsn.max(header.proven_lsn());
             if self.tail == Tail::Damaged {
                 lsn = lsn.max(header.base_lsn);
             }

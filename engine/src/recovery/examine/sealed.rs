@@ -13,6 +13,7 @@
 use std::io;
 
 use super::Examiner;
+use crate::Lsn;
 use crate::checkpoint::Table;
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::Access;
@@ -30,7 +31,15 @@ impl Examiner<'_> {
     pub(super) fn accept_table(&mut self, table: Table) {
         let first = self.superblock.first_segment;
         let may_have_packed_segments = SuperblockStore::read_requirements(self.disk).packing;
-        for entry in table.entries.into_iter().skip_while(|entry| entry.header.segment < first) {
+        // If the horizon is unknown, any segment may have been compacted.
+        let horizon_lsn =
+            SuperblockStore::read_horizon_lsn(self.disk, self.superblock).unwrap_or(Lsn::MAX);
+        let entries = table.entries.into_iter().skip_while(|entry| entry.header.segment < first);
+        for mut entry in entries {
+            if entry.trailer.end_lsn <= horizon_lsn {
+                // The table may be older than the file. The scrub reads the digest from the file.
+                entry.digest = None;
+            }
             let header = &entry.header;
             // A table that starts after the first segment of the log does not describe this log.
             if header.segment != first + self.found.segments_listed {

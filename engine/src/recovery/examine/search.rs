@@ -196,7 +196,7 @@ impl Examiner<'_> {
     fn durable_lsn_proven_by(&self, batch: &BatchHeader) -> Lsn {
         let superblock = self.superblock;
         if !superblock.is_replicated() {
-            return batch.durable_lsn;
+            return batch.proven_lsn();
         }
         let was_leader = match self.found.epochs.find(batch.epoch) {
             Some(entry) => entry.start.incarnation == superblock.incarnation,
@@ -205,7 +205,7 @@ impl Examiner<'_> {
                     && superblock.promised_to.incarnation == superblock.incarnation
             }
         };
-        if was_leader { batch.durable_lsn } else { Lsn::NONE }
+        if was_leader { batch.proven_lsn() } else { Lsn::NONE }
     }
 
     /// Counts a header found `distance` bytes after the end of the log. The header proves that the

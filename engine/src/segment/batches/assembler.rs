@@ -25,9 +25,10 @@ pub(crate) struct Assembler {
     digest: DigestWriter,
     /// The index of the batches so far.
     index: Index,
+    extent: Extent,
     /// The buffered start of the next batch, which is not complete yet.
     pending: Vec<u8>,
-    /// Bytes to skip before the next batch: the segment header, or the gap after a lost range.
+    /// Bytes to skip before the next batch: the segment header, or a gap.
     skip_bytes: usize,
     /// The first fault. No batch is accepted after it.
     fault: Option<Fault>,
@@ -37,6 +38,7 @@ pub(crate) struct Assembler {
 pub(crate) struct Assembled {
     pub(crate) digest: Digest,
     pub(crate) index: Index,
+    pub(crate) extent: Extent,
 }
 
 impl Assembler {
@@ -47,6 +49,7 @@ impl Assembler {
             expected: segment.extent(),
             digest: DigestWriter::new(),
             index: Index::default(),
+            extent: Extent::empty(&segment.header),
             pending: Vec::new(),
             skip_bytes: to_usize(u64::from(segment.header.block_bytes)),
             fault: None,
@@ -93,9 +96,9 @@ impl Assembler {
             }
 
             self.index.add(&header);
+            self.extent.extend(&header);
             self.chain.advance(&header);
-            // A lost range is followed by a gap. Skip the part of the gap that is buffered now, and
-            // leave the remainder to the next call.
+            // Skip the part of a gap that is buffered now, and leave the rest to the next call.
             let gap = to_usize(header.end_offset() - header.bytes_end());
             let buffered_gap = gap.min(unparsed.len() - length);
             self.skip_bytes = gap - buffered_gap;
@@ -124,6 +127,6 @@ impl Assembler {
             let fault = if self.pending.is_empty() { Fault::Short } else { Fault::Chain };
             return Err(self.damage(fault));
         }
-        Ok(Assembled { digest: self.digest.finish(), index: self.index })
+        Ok(Assembled { digest: self.digest.finish(), index: self.index, extent: self.extent })
     }
 }

@@ -30,6 +30,8 @@ pub(crate) struct Cursor {
     segment_bytes: u64,
     /// Whether the segment is damaged, and is read with the help of its parity.
     pub(crate) is_using_parity: bool,
+    /// The position of the first batch of the segment.
+    start: Chain,
 }
 
 /// Which process reads a segment, which determines whether reads use the page cache.
@@ -96,7 +98,8 @@ impl Cursor {
             window.prefetch_limit = segment.extent().end_offset;
         }
         let segment_bytes = segment.header.segment_bytes;
-        Ok(Cursor { chain, window, segment_bytes, is_using_parity: false })
+        let start = Chain::at_segment(&segment.header, Cut::default());
+        Ok(Cursor { chain, window, segment_bytes, is_using_parity: false, start })
     }
 
     /// Skips damage: moves to the next batch before `end_offset` that has a valid header. Returns
@@ -116,11 +119,33 @@ impl Cursor {
             Ok(batch) => return Ok(batch),
             Err(error) => error,
         };
+        if let Some(batch) = self.batch_before_gap() {
+            return Ok(batch);
+        }
         if self.is_using_parity || !self.switch_to_parity(disk) {
             return Err(error);
         }
         // If parity does not help, the first error describes the damage.
         self.next_without_repair().map_err(|_| error)
+    }
+
+    /// If an index has led the cursor into a gap, moves past the compacted batch that covers it, and
+    /// returns that batch. This happens if the segment was compacted after the index was read.
+    fn batch_before_gap(&mut self) -> Option<(BatchHeader, BatchBytes)> {
+        if self.chain.checksum.is_some() {
+            // The previous batch has led here.
+            return None;
+        }
+        let mut chain = self.start.clone();
+        while chain.offset < self.chain.offset {
+            let (header, bytes) = self.window.next_shared_batch(&chain).ok()?.ok()?;
+            chain.advance(&header);
+            if header.is_compacted() && chain.offset > self.chain.offset {
+                self.chain = chain;
+                return Some((header, bytes));
+            }
+        }
+        None
     }
 
     /// Switches to a view of the segment that rebuilds damage from parity. Returns false if the

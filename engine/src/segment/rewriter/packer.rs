@@ -8,6 +8,7 @@
 //! Bounds: one piece of [`PIECE_BYTES`], the table of frames, and a `ParityWriter`.
 
 use std::io;
+use std::ops::Range;
 
 use zstd::bulk::Compressor;
 
@@ -16,6 +17,7 @@ use crate::disk::{Aligned, DiskFile};
 use crate::format::BatchHeader;
 use crate::format::bytes::to_u32;
 use crate::format::packed::{FRAME_BYTES, Frame, HEADER_BYTES, LEVEL, PackedHeader, put_table};
+use crate::format::sparse_frame::batches_in;
 use crate::format::{Digest, DigestWriter, SegmentHeader, pieces, to_u64, to_usize};
 use crate::segment::Extent;
 use crate::segment::packed::PackedFile;
@@ -36,6 +38,10 @@ pub(super) struct Packer {
     digest: DigestWriter,
     /// The digest that the records must have, if it is known.
     expected_digest: Option<Digest>,
+    /// The batches for the next sparse frame, without their padding.
+    sparse: Vec<u8>,
+    /// The part of the segment that these batches span.
+    sparse_offsets: Range<u64>,
 }
 
 impl std::fmt::Debug for Packer {
@@ -53,6 +59,8 @@ impl Packer {
             pending_offset: to_u64(HEADER_BYTES),
             digest: DigestWriter::new(),
             expected_digest,
+            sparse: Vec::new(),
+            sparse_offsets: 0..0,
         })
     }
 
@@ -79,6 +87,47 @@ impl Packer {
         if self.pending.len() >= PIECE_BYTES { self.write_pending(file) } else { Ok(()) }
     }
 
+    /// Adds a batch of a compacted segment, without its padding.
+    pub(super) fn add_sparse(
+        &mut self,
+        file: &dyn DiskFile,
+        header: &BatchHeader,
+        unpadded: &[u8],
+    ) -> io::Result<()> {
+        if self.sparse.len() + unpadded.len() > FRAME_BYTES {
+            self.end_sparse_frame(file)?;
+        }
+        if self.sparse.is_empty() {
+            self.sparse_offsets.start = header.offset;
+        }
+        self.sparse_offsets.end = header.bytes_end();
+        self.sparse.extend_from_slice(unpadded);
+        Ok(())
+    }
+
+    /// Compresses the batches that [`Packer::add_sparse`] has collected.
+    pub(super) fn end_sparse_frame(&mut self, file: &dyn DiskFile) -> io::Result<()> {
+        let content = std::mem::take(&mut self.sparse);
+        if content.is_empty() {
+            return Ok(());
+        }
+        let offsets = self.sparse_offsets.clone();
+        let spanned_bytes = to_usize(offsets.end - offsets.start);
+        if spanned_bytes <= FRAME_BYTES {
+            // A frame of this length is an ordinary one, with all its zeros.
+            let mut plain = vec![0; spanned_bytes];
+            for part in batches_in(&content, offsets.clone())? {
+                let start = to_usize(part.offset - offsets.start);
+                plain[start..start + part.content.len()].copy_from_slice(&content[part.content]);
+            }
+            return self.add(file, &plain, offsets.start);
+        }
+        let Packer { compressor, pending, pending_offset, .. } = self;
+        let frame = Frame::pack(compressor, &content, offsets.start, pending, *pending_offset)?;
+        self.frames.push(Frame { plain_bytes: to_u32(spanned_bytes), ..frame });
+        if self.pending.len() >= PIECE_BYTES { self.write_pending(file) } else { Ok(()) }
+    }
+
     /// Writes the complete blocks in `pending`, and leaves the remainder there. Writes must be
     /// aligned to blocks of `HEADER_BYTES`.
     fn write_pending(&mut self, file: &dyn DiskFile) -> io::Result<()> {
@@ -100,6 +149,7 @@ impl Packer {
         extent: &Extent,
         progress: &dyn Fn(u64),
     ) -> io::Result<Arc<dyn DiskFile>> {
+        self.end_sparse_frame(&**file)?;
         let digest = std::mem::replace(&mut self.digest, DigestWriter::new()).finish();
         if self.expected_digest.is_some_and(|expected_digest| expected_digest != digest) {
             return Err(io::Error::other(

@@ -22,7 +22,7 @@ use crate::format::batch::ProducerRun;
 use crate::format::bytes::to_u32;
 use crate::format::envelope::StreamTime;
 use crate::format::stream_runs::{StreamRun, run_for_new_stream};
-use crate::format::version::LEVEL_ENVELOPES;
+use crate::format::version::{LEVEL_COMPACTION, LEVEL_ENVELOPES};
 use crate::streams::last_times::LastTimes;
 use crate::streams::operation::Operation;
 use crate::streams::table::StreamTable;
@@ -43,6 +43,8 @@ pub(in crate::streams) struct Plan<'a> {
     is_noop: bool,
     /// The format level that the records need, if it is above that of streams.
     level: u8,
+    /// The `end_lsn` of an erasure among the operations, or 0.
+    erase_lsn: Lsn,
     /// The stream times that the next appends to the same streams need.
     last_times: Vec<LastTime>,
 }
@@ -116,6 +118,10 @@ impl<'a> Plan<'a> {
         self.level
     }
 
+    pub(super) fn erase_lsn(&self) -> Lsn {
+        self.erase_lsn
+    }
+
     /// Notes that the append uses a feature of the level for envelopes.
     pub(super) fn require_envelopes(&mut self) {
         self.level = self.level.max(LEVEL_ENVELOPES);
@@ -140,6 +146,10 @@ impl<'a> Plan<'a> {
         let first_record = self.record_count();
         if matches!(operation, Operation::Fence { .. } | Operation::Configure { .. }) {
             self.require_envelopes();
+        }
+        if let Operation::Erase { end_lsn } = operation {
+            self.level = self.level.max(LEVEL_COMPACTION);
+            self.erase_lsn = self.erase_lsn.max(Lsn::new(end_lsn));
         }
         self.records.push(WholeRecord::plain(operation.encode()));
         self.runs.push(StreamRun::Operations.over(first_record, 1));

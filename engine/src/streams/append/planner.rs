@@ -372,7 +372,19 @@ impl<'a: 't, 't> Planner<'a, 't> {
                 self.add_operation(Operation::Expire { timeline: timeline.clone() })
             }
             Change::SetLogs(logs) => self.add_log_list(logs),
+            Change::Erase(end_lsn) => self.add_erasure(*end_lsn),
         }
+    }
+
+    fn add_erasure(&mut self, end_lsn: u64) -> Result<(), StreamError> {
+        let log_end = self.table.end_lsn().get();
+        if end_lsn > log_end {
+            return Err(StreamError::out_of_range("", end_lsn, Lsn::FIRST.get()..log_end));
+        }
+        if end_lsn == 0 && self.table.erase_lsn().is_some() {
+            return Ok(());
+        }
+        self.add_operation(Operation::Erase { end_lsn })
     }
 
     /// Adds an operation, if the table allows it.

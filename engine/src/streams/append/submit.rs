@@ -161,6 +161,9 @@ pub(in crate::streams) fn admit_append<'a>(
         plan.push_producer_run(run);
     }
     check_level(shared, &plan)?;
+    if plan.erase_lsn() > Lsn::NONE {
+        shared.end_segment_before(plan.erase_lsn());
+    }
     let Some((first_lsn, commit)) =
         enqueue(shared, plan.records(), plan.runs(), Some(live.refusals()))?
     else {

@@ -216,7 +216,7 @@ impl<'a> PrefixRead<'a> {
             let Ok((header, batch)) = self.streams.read_batch(address) else {
                 return Ok(false);
             };
-            let is_expected = header.base_lsn == address.lsn && header.lost.is_none();
+            let is_expected = header.base_lsn == address.lsn && !header.is_lost_range();
             if !is_expected || header.end_lsn() > self.end_lsn {
                 return Ok(false);
             }

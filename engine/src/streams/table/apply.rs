@@ -114,6 +114,7 @@ impl StreamTable {
                     metadata.expiring_timeline = Some(timeline.clone());
                 });
             }
+            Operation::Erase { end_lsn } => self.erase(lsn, Lsn::new(*end_lsn)),
             Operation::Logs(logs) => self.replace_logs(lsn, logs),
             Operation::Fence { stream, token } => {
                 self.change_stream(lsn, stream, |stream| stream.fence(token));
@@ -239,7 +240,17 @@ impl StreamTable {
                 metadata.expiring_timeline.get_or_insert(previous.timeline);
             }
         });
-        self.logs_lsn = lsn;
+        self.logs_or_erase_lsn = lsn;
+    }
+
+    fn erase(&mut self, lsn: Lsn, end_lsn: Lsn) {
+        self.change_metadata(lsn, |metadata| {
+            metadata.erase_lsn = metadata.erase_lsn.max(Some(end_lsn));
+            if end_lsn > Lsn::NONE {
+                metadata.deleted.clear();
+            }
+        });
+        self.logs_or_erase_lsn = lsn;
     }
 
     fn configure(&mut self, lsn: Lsn, name: &str, change: &OptionsChange) {

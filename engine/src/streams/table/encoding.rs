@@ -27,7 +27,9 @@ use crate::format::COUNT_MAX;
 use crate::format::bytes::to_u32;
 use crate::format::consumer::is_name;
 use crate::format::layout::{Decoder, Layout, put};
-use crate::format::version::{LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MIN, LEVEL_STREAMS};
+use crate::format::version::{
+    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MIN, LEVEL_STREAMS,
+};
 use crate::{Lsn, layout};
 
 /// The start of a saved table. The last byte is the version.
@@ -213,10 +215,32 @@ impl StreamTable {
         })?;
         Ok(match table {
             None => LEVEL_MIN,
+            Some(table) if table.erase_lsn().is_some() => LEVEL_COMPACTION,
             Some(_) if needs_envelopes => LEVEL_ENVELOPES,
             Some(table) if table.metadata.logs.is_some() => LEVEL_LOGS,
             Some(_) => LEVEL_STREAMS,
         })
+    }
+
+    /// Whether `input` is this table, apart from what checkpoints do not store exactly: the names of
+    /// deleted streams. Does not keep the saved streams in memory.
+    ///
+    /// # Errors
+    /// As for [`StreamTable::read`].
+    pub(crate) fn equals_saved(&self, input: &mut dyn Read) -> io::Result<bool> {
+        let mut streams = self.streams.iter().filter(|stream| !stream.is_deleted);
+        let mut are_equal = true;
+        let saved = StreamTable::read_with(input, |_, mut saved| {
+            are_equal &= streams.next().is_some_and(|stream| {
+                saved.deadline_lsn = stream.deadline_lsn;
+                saved == *stream
+            });
+            Ok(())
+        })?;
+        let Some(mut saved) = saved else { return Ok(false) };
+        saved.metadata.deleted.clone_from(&self.metadata.deleted);
+        let has_equal_head = saved.end_lsn == self.end_lsn && saved.metadata == self.metadata;
+        Ok(are_equal && streams.next().is_none() && has_equal_head)
     }
 
     /// Whether `input` begins with a table that has names of deleted streams.
@@ -242,7 +266,7 @@ impl StreamTable {
     }
 
     /// Reads a saved table, and hands each stream to `on_stream` instead of inserting it.
-    fn read_with(
+    pub(in crate::streams) fn read_with(
         input: &mut dyn Read,
         mut on_stream: impl FnMut(&mut StreamTable, Stream) -> io::Result<()>,
     ) -> io::Result<Option<StreamTable>> {

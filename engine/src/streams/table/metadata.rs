@@ -36,6 +36,9 @@ pub(super) struct Metadata {
     /// The list of logs. `None` if there is only log 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) logs: Option<KnownLogs>,
+    /// The greatest `end_lsn` of an erasure. `None` while compaction is off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) erase_lsn: Option<Lsn>,
 }
 
 /// The name of a deleted stream. Checkpoints store only `name` and `is_expired`.

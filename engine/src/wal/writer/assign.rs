@@ -74,6 +74,17 @@ impl Writer {
         self.segment_lengths.shortest_reaching(end_offset, self.config.block_bytes)
     }
 
+    /// Makes the next batch begin a new segment, if `number` is the active one and the next one is
+    /// prepared.
+    pub(crate) fn end_segment(&mut self, number: u64) {
+        if self.leads
+            && self.can_roll()
+            && let Some(active) = self.segment.as_mut().filter(|active| active.number == number)
+        {
+            active.offset = active.data_end;
+        }
+    }
+
     /// Whether the next segment is prepared, with a length that suits this writer's own batches.
     pub(crate) fn can_roll(&self) -> bool {
         self.has_next_segment(self.next_segment_bytes())

@@ -1,0 +1,105 @@
+//! The set of records that are alive at one LSN. Compaction keeps these, and removes the other
+//! records of streams.
+//!
+//! `streams::living` builds the set from a checkpoint, and `compacted` applies it to batches.
+//!
+//! Bounds: 32 bytes for each stream, and 24 more for each source of a branch.
+
+use std::ops::Range;
+
+use crate::Lsn;
+
+/// Consecutive records that were appended to one stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LivingRange {
+    pub(crate) stream_id: Lsn,
+    pub(crate) first_sequence: u64,
+    pub(crate) end_sequence: u64,
+}
+
+/// The streams that exist at an LSN, and the records that they have: as their own, or through
+/// branches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LivingRecords {
+    horizon_lsn: Lsn,
+    /// In ascending order.
+    stream_ids: Vec<Lsn>,
+    /// In ascending order. No two overlap.
+    ranges: Vec<LivingRange>,
+}
+
+impl LivingRecords {
+    /// Builds the set. The ranges may overlap, and need not be sorted.
+    pub(crate) fn new(
+        horizon_lsn: Lsn,
+        mut stream_ids: Vec<Lsn>,
+        mut ranges: Vec<LivingRange>,
+    ) -> LivingRecords {
+        stream_ids.sort_unstable();
+        ranges.retain(|range| range.first_sequence < range.end_sequence);
+        ranges.sort_unstable();
+        ranges.dedup_by(|next, earlier| {
+            let continues =
+                next.stream_id == earlier.stream_id && next.first_sequence <= earlier.end_sequence;
+            if continues {
+                earlier.end_sequence = earlier.end_sequence.max(next.end_sequence);
+            }
+            continues
+        });
+        LivingRecords { horizon_lsn, stream_ids, ranges }
+    }
+
+    /// The set describes the records below this LSN. It says nothing about later ones.
+    #[must_use]
+    pub fn horizon_lsn(&self) -> Lsn {
+        self.horizon_lsn
+    }
+
+    /// Whether the record at this LSN has created a stream that still exists.
+    #[must_use]
+    pub fn has_stream(&self, stream_id: Lsn) -> bool {
+        self.stream_ids.binary_search(&stream_id).is_ok()
+    }
+
+    /// Whether any of these records of a stream is alive.
+    #[must_use]
+    pub fn has_any(&self, stream_id: Lsn, sequences: Range<u64>) -> bool {
+        let index = self.ranges.partition_point(|range| {
+            (range.stream_id, range.end_sequence) <= (stream_id, sequences.start)
+        });
+        self.ranges.get(index).is_some_and(|range| {
+            range.stream_id == stream_id && range.first_sequence < sequences.end
+        })
+    }
+
+    /// Whether a record of a stream is alive.
+    #[must_use]
+    pub fn has_record(&self, stream_id: Lsn, sequence: u64) -> bool {
+        self.has_any(stream_id, sequence..sequence.saturating_add(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_are_joined_within_a_stream_only() {
+        let range = |id, first_sequence, end_sequence| LivingRange {
+            stream_id: Lsn::new(id),
+            first_sequence,
+            end_sequence,
+        };
+        let ranges =
+            vec![range(2, 0, 1), range(1, 7, 9), range(1, 2, 5), range(1, 3, 4), range(1, 6, 6)];
+        let living = LivingRecords::new(Lsn::new(50), vec![Lsn::new(2)], ranges);
+        let alive = |id| -> Vec<u64> {
+            (0..12).filter(|sequence| living.has_record(Lsn::new(id), *sequence)).collect()
+        };
+        assert_eq!(alive(1), [2, 3, 4, 7, 8]);
+        assert_eq!(alive(2), [0]);
+        assert_eq!(alive(3), [0_u64; 0]);
+        assert!(living.has_any(Lsn::new(1), 5..8) && !living.has_any(Lsn::new(1), 5..7));
+        assert!(living.has_stream(Lsn::new(2)) && !living.has_stream(Lsn::new(1)));
+    }
+}

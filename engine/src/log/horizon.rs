@@ -1,0 +1,187 @@
+//! The *horizon* of compaction: the LSN of the checkpoint by which dead records are removed. Before
+//! it, records can be read, but no state can be rebuilt from them.
+//!
+//! This file stores the horizon, and holds what compaction shares with the rest of the log.
+//!
+//! Invariants
+//!  HORIZON-1. The checkpoint at the horizon stays until the horizon or the first LSN passes it, and
+//!      has a second copy: checkpoints have no parity, and the records cannot replace this one.
+//!  HORIZON-2. No checkpoint before the horizon stays once the log has reached it.
+//!
+//! Crash: leaves the old or the new horizon, and possibly files that the next open removes.
+
+use std::io;
+
+use super::maintenance::Maintenance;
+use super::shared::LogShared;
+use crate::checkpoint::{self, CheckpointReader};
+use crate::directory::file_names::{Name, classify, horizon_name};
+use crate::directory::files::remove_if_exists;
+use crate::directory::superblock::SuperblockStore;
+use crate::error::is_full;
+use crate::events::event;
+use crate::format::checkpoint::Kind;
+use crate::format::version::LEVEL_COMPACTION;
+use crate::sync::Mutex;
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::{ChangeError, IoFailure, Lsn};
+
+/// The undo window of a compacted log whose `undo_seconds` is not set.
+const UNDO_SECONDS_DEFAULT: u64 = 24 * 3600;
+
+/// What the replication of a log still needs, so that compaction has to wait.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CompactionHolds {
+    /// The first segment that the backup has not copied. A full disk and an erasure do not wait.
+    pub backup_segment: Option<u64>,
+    /// The first segment that a connected replica is still receiving. A full disk and an erasure do
+    /// not wait.
+    pub replica_segment: Option<u64>,
+    /// The segments whose digests differ from those of another replica.
+    pub disputed_segments: Vec<u64>,
+}
+
+/// The state that compaction shares with the rest of an open log.
+#[derive(Debug)]
+pub(crate) struct CompactionControl {
+    /// Whether the streams of the log have turned compaction on.
+    pub(crate) is_on: AtomicBool,
+    /// Copies of the values in the superblock.
+    horizon_lsn: AtomicU64,
+    erased_lsn: AtomicU64,
+    /// The checkpoint to which the horizon is about to move; 0 for none. It is
+    /// not pruned.
+    pinned_lsn: AtomicU64,
+    /// `None` until the application has said what its replicas need.
+    pub(crate) holds: Mutex<Option<CompactionHolds>>,
+}
+
+impl CompactionControl {
+    pub(super) fn new(store: &SuperblockStore, awaits_holds: bool) -> CompactionControl {
+        let control = CompactionControl {
+            is_on: AtomicBool::new(false),
+            horizon_lsn: AtomicU64::new(0),
+            erased_lsn: AtomicU64::new(0),
+            pinned_lsn: AtomicU64::new(0),
+            holds: Mutex::new((!awaits_holds).then(CompactionHolds::default)),
+        };
+        control.refresh(store);
+        control
+    }
+
+    /// Copies the values from the superblock.
+    pub(crate) fn refresh(&self, store: &SuperblockStore) {
+        let state = store.compaction();
+        let horizon_lsn = state.effective_horizon_lsn(store.current());
+        self.horizon_lsn.store(horizon_lsn.get(), Ordering::SeqCst);
+        self.erased_lsn.store(state.erased_lsn.get(), Ordering::SeqCst);
+    }
+}
+
+impl LogShared {
+    /// The horizon; 0 if no record of the log can have been removed. On a replica, the log may not
+    /// have reached it yet.
+    pub(crate) fn horizon_lsn(&self) -> Lsn {
+        if self.level.load(Ordering::Acquire) < LEVEL_COMPACTION {
+            return Lsn::NONE;
+        }
+        Lsn::new(self.compaction.horizon_lsn.load(Ordering::SeqCst))
+    }
+
+    /// No file of the directory has a record that was dead at this LSN.
+    pub(crate) fn erased_lsn(&self) -> Lsn {
+        Lsn::new(self.compaction.erased_lsn.load(Ordering::SeqCst))
+    }
+
+    pub(crate) fn is_compaction_on(&self) -> bool {
+        self.compaction.is_on.load(Ordering::Acquire)
+    }
+
+    /// How long deletions can be undone. `None` if dead records are never removed.
+    pub(crate) fn undo_seconds(&self) -> Option<u64> {
+        self.config.undo_seconds.or(self.is_compaction_on().then_some(UNDO_SECONDS_DEFAULT))
+    }
+
+    /// Whether sealed segments are replaced by shorter files, which can free a full disk.
+    pub(crate) fn shrinks_segments(&self) -> bool {
+        self.config.pack || self.is_compaction_on()
+    }
+
+    /// The checkpoints that compaction needs, whatever their age (HORIZON-1).
+    pub(super) fn checkpoints_for_compaction(&self) -> [Lsn; 2] {
+        [self.horizon_lsn(), Lsn::new(self.compaction.pinned_lsn.load(Ordering::SeqCst))]
+    }
+
+    /// Keeps a checkpoint from being pruned, until the next call. 0 keeps none.
+    pub(crate) fn pin_checkpoint(&self, lsn: Lsn) {
+        self.compaction.pinned_lsn.store(lsn.get(), Ordering::SeqCst);
+    }
+
+    /// Moves the horizon to the checkpoint at `lsn`, which the caller has checked.
+    pub(crate) fn raise_horizon(&self, lsn: Lsn) -> Result<(), ChangeError> {
+        self.raise_level(LEVEL_COMPACTION)?;
+        let _one_at_a_time = self.checkpoints.turn.lock();
+        self.check_changes_allowed()?;
+        match self.write_horizon_copy(lsn) {
+            // Compaction frees the space for the copy, which then follows.
+            Err(error) if is_full(&error) => {}
+            written => written.map_err(|error| {
+                ChangeError::NotTaken(IoFailure::new("write", &horizon_name(lsn), error))
+            })?,
+        }
+
+        let mut maintenance = self.lock_maintenance_for_change()?;
+        if !maintenance.intact_checkpoints().any(|known| known == lsn) {
+            // Retention or a truncation has removed the checkpoint meanwhile.
+            let first_lsn = maintenance.superblock.current().first_lsn;
+            return Err(ChangeError::Trimmed { lsn, first_lsn });
+        }
+        let stored = maintenance.superblock.change_with_compaction(|_, state| {
+            state.horizon_lsn = state.horizon_lsn.max(lsn);
+        });
+        stored.map_err(|failure| self.handle_superblock_failure(failure))?;
+        self.compaction.refresh(&maintenance.superblock);
+        event!(INFO, self.disk, "advanced the compaction horizon", lsn = lsn);
+        // The next open removes what stays after an error.
+        let _ = self.remove_state_before(&mut maintenance, lsn);
+        Ok(())
+    }
+
+    /// Writes the second copy of the checkpoint at the horizon, if it is missing.
+    pub(crate) fn ensure_horizon_copy(&self) -> io::Result<()> {
+        let _one_at_a_time = self.checkpoints.turn.lock();
+        let lsn = self.horizon_lsn();
+        let has_checkpoint = self.lock_maintenance().intact_checkpoints().any(|known| known == lsn);
+        if !has_checkpoint || self.disk.names()?.contains(&horizon_name(lsn)) {
+            return Ok(());
+        }
+        self.check_changes_allowed().map_err(io::Error::other)?;
+        self.write_horizon_copy(lsn)
+    }
+
+    fn write_horizon_copy(&self, lsn: Lsn) -> io::Result<()> {
+        let mut original = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id)?;
+        let header = original.header.clone();
+        let mut copy = |out: &mut dyn io::Write| io::copy(&mut original, out).map(drop);
+        checkpoint::write_file(&*self.disk, &horizon_name(lsn), header, &mut copy).map(drop)
+    }
+
+    /// Removes the checkpoints before `lsn`, and their second copies (HORIZON-2).
+    pub(crate) fn remove_state_before(
+        &self,
+        maintenance: &mut Maintenance,
+        lsn: Lsn,
+    ) -> io::Result<()> {
+        maintenance.checkpoints.retain(|known| *known >= lsn);
+        maintenance.damaged_checkpoints.retain(|known| *known >= lsn);
+        for name in self.disk.names()? {
+            if let Name::Checkpoint(Kind::State, known) | Name::Horizon(known) = classify(&name)
+                && known < lsn
+            {
+                remove_if_exists(&*self.disk, &name)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! Compacts one sealed segment of an open log: replaces its file by one without the dead records.
+//! `streams::compaction` decides which segments, and when.
+//!
+//! The *horizon* is the LSN of the checkpoint that says which records are dead. A segment's *digest*
+//! is a hash of its records. The scrub's *turn* is the lock that lets one thread at a time check or
+//! rewrite segments.
+//!
+//! Invariants
+//!  COMPACTING-1. The horizon is in the superblock before a record is removed by it. Otherwise a
+//!      rollback could revive a stream without its records.
+//!  COMPACTING-2. A segment with known damage is not compacted.
+//!
+//! Crash: leaves the old or the new file, and possibly files that the next open removes.
+
+use std::io;
+
+use super::replacing::interrupted;
+use crate::format::Digest;
+use crate::format::living::LivingRecords;
+use crate::log::shared::LogShared;
+use crate::segment::compacting::{Estimate, estimate, write_compacted};
+use crate::segment::{Segment, read_summary};
+use crate::sync::Arc;
+
+impl LogShared {
+    /// Predicts what compacting a sealed segment would achieve.
+    pub(crate) fn estimate_compaction(
+        &self,
+        segment: &Arc<Segment>,
+        living: &LivingRecords,
+    ) -> io::Result<Estimate> {
+        let _turn = self.take_turn_after_others().map_err(io::Error::other)?;
+        let file = self.open_for_scrub(segment)?;
+        let paced = self.paced(segment, &*file);
+        estimate(segment, Arc::clone(&file), living, &|bytes| paced.report(bytes))
+    }
+
+    /// The digest of a sealed segment, which is computed now if it is not known yet. `None` if the
+    /// segment is damaged (COMPACTING-2).
+    pub(crate) fn digest_of_intact(&self, segment: &Arc<Segment>) -> Option<Digest> {
+        let is_damaged = || self.scrub.fault_of(segment.number()).is_some();
+        if segment.digest().is_none() && !is_damaged() {
+            self.scrub_segment(segment);
+        }
+        segment.digest().filter(|_| !is_damaged())
+    }
+
+    /// Removes the dead records of a sealed segment.
+    ///
+    /// # Errors
+    /// `Interrupted` if the log stops, or has dropped the segment.
+    pub(crate) fn compact_segment(
+        &self,
+        segment: &Arc<Segment>,
+        living: &LivingRecords,
+    ) -> io::Result<()> {
+        let _turn = self.take_turn_after_others().map_err(io::Error::other)?;
+        let is_damaged = self.scrub.fault_of(segment.number()).is_some();
+        let known_digest = segment.digest().filter(|_| !is_damaged).ok_or_else(interrupted)?;
+        let file = self.open_for_scrub(segment)?;
+        let paced = self.paced(segment, &*file);
+        let progress = |bytes| paced.report(bytes);
+        self.with_reserve_if_full(|| {
+            let source = Arc::clone(&file);
+            let (rewritten, digest) =
+                write_compacted(&*self.disk, segment, source, known_digest, living, &progress)?;
+            let mut maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
+            // COMPACTING-1.
+            if self.horizon_lsn() < living.horizon_lsn() {
+                return Err(interrupted());
+            }
+            if !self.install_file(&mut maintenance, segment, rewritten)? {
+                return Err(interrupted());
+            }
+            self.segments.handle_protected(segment, digest, false);
+            Ok(())
+        })
+    }
+
+    /// Takes the digest and the footer of a segment before the horizon from its file, because the
+    /// table of segments may be older. Returns false if the file has to be checked instead.
+    pub(super) fn load_own_summary(&self, segment: &Arc<Segment>) -> io::Result<bool> {
+        let file = self.open_for_scrub(segment)?;
+        let Some(summary) = read_summary(&*file, &segment.header, &segment.extent())? else {
+            return Ok(false);
+        };
+        segment.set_summary(summary);
+        let Some(digest) = segment.digest_in_parity(&*self.disk)? else { return Ok(false) };
+        self.segments.handle_protected(segment, digest, segment.packed_bytes().is_none());
+        Ok(true)
+    }
+}

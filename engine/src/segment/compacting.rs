@@ -1,0 +1,154 @@
+//! Writes a sealed segment to a new, packed file without its dead records, and predicts how long
+//! that file would be. `format::compacted` decides what stays.
+//!
+//! A segment's *digest* is a hash of its records, taken when the segment was sealed. A *packed*
+//! segment is stored compressed.
+//!
+//! Invariants
+//!  SEGMENT-COMPACTING-1. The old file has its known digest, and the living records that are read
+//!      back from the new file equal those of the old one. Otherwise a flipped bit would get a fresh
+//!      checksum, which no other replica could contradict.
+//!
+//! Bounds: those of `rewriter` and `format::compacted`.
+
+use std::io;
+
+use super::Segment;
+use super::batches::Window;
+use super::packed::PackedFile;
+use super::rewriter::{Rewritten, Storage, begin_rewrite, finish_rewrite};
+use crate::Fault;
+use crate::disk::{Disk, DiskFile};
+use crate::format::batch::HEADER_BYTES;
+use crate::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch};
+use crate::format::living::LivingRecords;
+use crate::format::{BatchHeader, Cut, Digest, DigestWriter, to_u64};
+use crate::sync::Arc;
+use crate::wal::scan::Chain;
+
+/// The length of a packed file without records: its headers, tables and parity.
+pub(crate) const EMPTY_FILE_BYTES: u64 = 44 << 10;
+
+/// Called with the length of each batch that is read or written. An error ends the work.
+pub(crate) type Progress<'a> = &'a dyn Fn(u64) -> io::Result<()>;
+
+/// What compacting a segment would achieve.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Estimate {
+    pub(crate) dead_records: u64,
+    /// The length of the file now.
+    pub(crate) file_bytes: u64,
+    /// The expected length of the new file.
+    pub(crate) new_file_bytes: u64,
+}
+
+/// Reads a segment, and predicts the result of [`write_compacted`].
+pub(crate) fn estimate(
+    segment: &Segment,
+    source: Arc<dyn DiskFile>,
+    living: &LivingRecords,
+    progress: Progress<'_>,
+) -> io::Result<Estimate> {
+    let mut compactor = BatchCompactor::new(living, segment.header.block_bytes);
+    let mut old_bytes = 0;
+    let mut new_bytes = 0;
+    let length_of = |batch: Option<OwnedBatch>| batch.map_or(0, |batch| used_bytes(&batch.header));
+    for_each_batch(segment, source, progress, |header, batch| {
+        old_bytes += used_bytes(header);
+        new_bytes += length_of(compactor.add(header, batch)?);
+        Ok(())
+    })?;
+    new_bytes += length_of(compactor.finish());
+
+    if let Some(packed_bytes) = segment.packed_bytes() {
+        // The living records will compress about as well as all records did.
+        let frame_bytes = u128::from(packed_bytes.saturating_sub(EMPTY_FILE_BYTES));
+        let share = frame_bytes * u128::from(new_bytes) / u128::from(old_bytes.max(1));
+        new_bytes = u64::try_from(share).unwrap_or(new_bytes);
+    }
+    Ok(Estimate {
+        dead_records: compactor.removed_records(),
+        file_bytes: segment.file_bytes(),
+        new_file_bytes: EMPTY_FILE_BYTES + new_bytes,
+    })
+}
+
+/// The length of a batch without its padding.
+fn used_bytes(header: &BatchHeader) -> u64 {
+    to_u64(HEADER_BYTES) + u64::from(header.payload_bytes)
+}
+
+/// Copies the living records of a segment to a new file. Returns it with its digest.
+///
+/// # Errors
+/// [`Fault::Digest`] if the records in `source` do not have `known_digest`.
+pub(crate) fn write_compacted<'a>(
+    disk: &'a dyn Disk,
+    segment: &Segment,
+    source: Arc<dyn DiskFile>,
+    known_digest: Digest,
+    living: &LivingRecords,
+    progress: Progress<'_>,
+) -> io::Result<(Rewritten<'a>, Digest)> {
+    let (file, mut rewriter) = begin_rewrite(disk, &segment.header, Storage::Packed, None)?;
+    let mut compactor = BatchCompactor::new(living, segment.header.block_bytes);
+    let mut put = |batch: Option<OwnedBatch>| match batch {
+        Some(batch) => rewriter.put(&batch.header, &batch.bytes),
+        None => Ok(()),
+    };
+    let mut old = Digests::new(living);
+    for_each_batch(segment, source, progress, |header, batch| {
+        old.add(header, batch)?;
+        put(compactor.add(header, batch)?)
+    })?;
+    put(compactor.finish())?;
+    if old.all.finish() != known_digest {
+        return Err(Fault::Digest.into());
+    }
+    let rewritten = finish_rewrite(file, rewriter, segment, progress)?;
+
+    let unreadable = || io::Error::other("the compacted file does not have the living records");
+    let packed = PackedFile::open(Arc::clone(&rewritten.file)).ok_or_else(unreadable)?;
+    let mut new = Digests::new(living);
+    for_each_batch(segment, Arc::new(packed), progress, |header, batch| new.add(header, batch))?;
+    if new.living.finish() != old.living.finish() {
+        return Err(unreadable());
+    }
+    Ok((rewritten, new.all.finish()))
+}
+
+/// The digests over all records of a file, and over its living ones.
+struct Digests<'a> {
+    all: DigestWriter,
+    living: LivingDigest<'a>,
+}
+
+impl<'a> Digests<'a> {
+    fn new(living: &'a LivingRecords) -> Digests<'a> {
+        Digests { all: DigestWriter::new(), living: LivingDigest::new(living) }
+    }
+
+    fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> io::Result<()> {
+        self.all.add(header, batch)?;
+        Ok(self.living.add(header, batch)?)
+    }
+}
+
+/// Reads the batches of a sealed segment from `file`, bypassing the page cache.
+fn for_each_batch(
+    segment: &Segment,
+    file: Arc<dyn DiskFile>,
+    progress: Progress<'_>,
+    mut visit: impl FnMut(&BatchHeader, &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let end_offset = segment.extent().end_offset;
+    let mut window = Window::direct(file);
+    let mut chain = Chain::at_segment(&segment.header, Cut::default());
+    while chain.offset < end_offset {
+        let (header, batch) = window.next_batch(&chain)?.map_err(|end| end.into_fault())?;
+        visit(&header, batch)?;
+        chain.advance(&header);
+        progress(header.length.into())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! Checks a checkpoint before it becomes the horizon: replays the log up to it, and compares the
+//! two tables of streams.
+//!
+//! A bit that flips in the table in memory enters every later checkpoint. Without this check, living
+//! records would then be removed here, on new nodes and in the backup.
+//!
+//! Bounds: a second table is in memory. One step reads one segment.
+
+use std::io::BufReader;
+
+use super::status::CompactionWait;
+use crate::Lsn;
+use crate::checkpoint::{self, CheckpointReader};
+use crate::error::IoFailure;
+use crate::format::checkpoint::Kind;
+use crate::log::shared::LogShared;
+use crate::read::{LogItem, Records, View};
+use crate::streams::error::StreamError;
+use crate::streams::replay::{StoredTable, apply_batch_up_to};
+use crate::streams::table::StreamTable;
+
+/// A replay that is on its way to a checkpoint.
+#[derive(Debug)]
+pub(super) struct TableCheck {
+    table: StreamTable,
+    checkpoint_lsn: Lsn,
+    /// Whether a repair has discarded records on the way, so that the tables may differ.
+    has_met_loss: bool,
+}
+
+impl TableCheck {
+    /// Starts at the first record if nothing was removed yet, and otherwise at the oldest
+    /// checkpoint from the horizon on.
+    pub(super) fn begin(
+        shared: &LogShared,
+        view: &View,
+        checkpoint_lsn: Lsn,
+    ) -> Result<TableCheck, StreamError> {
+        let start_lsn = view.first_lsn().max(shared.horizon_lsn());
+        let mut checkpoint = None;
+        if start_lsn > Lsn::FIRST {
+            let mut lsns: Vec<Lsn> = shared.lock_maintenance().intact_checkpoints().collect();
+            lsns.retain(|lsn| (start_lsn..=checkpoint_lsn).contains(lsn));
+            lsns.reverse();
+            // The first valid one of this list is the oldest.
+            (checkpoint, _) =
+                checkpoint::newest(&*shared.disk, Kind::State, &lsns, shared.log_id, &|| ());
+            if checkpoint.is_none() {
+                return Err(StreamError::NoTable { first_lsn: start_lsn });
+            }
+        }
+        let table = StoredTable { checkpoint, has_streams: true }.load(view)?;
+        Ok(TableCheck { table, checkpoint_lsn, has_met_loss: false })
+    }
+
+    /// Replays the next segment. Returns true once the checkpoint has passed the check.
+    pub(super) fn step(&mut self, shared: &LogShared, view: &View) -> Result<bool, CompactionWait> {
+        if self.table.end_lsn() < self.checkpoint_lsn {
+            self.replay_segment(shared, view).map_err(super::failure)?;
+            return Ok(false);
+        }
+        if self.has_met_loss || self.equals_checkpoint(shared).map_err(super::failure)? {
+            return Ok(true);
+        }
+        Err(CompactionWait::TableDiffers(self.checkpoint_lsn))
+    }
+
+    fn replay_segment(&mut self, shared: &LogShared, view: &View) -> Result<(), StreamError> {
+        let start_lsn = self.table.end_lsn();
+        let segment = view.segments().find(start_lsn);
+        let segment_end = segment.map_or(Lsn::MAX, |segment| segment.extent().end_lsn);
+        let end_lsn = segment_end.min(self.checkpoint_lsn);
+        let pace = shared.pace();
+        view.each_batch(start_lsn..end_lsn, |item| {
+            match item {
+                LogItem::Batch { header, bytes } => {
+                    apply_batch_up_to(&mut self.table, header, bytes, end_lsn)?;
+                    pace.report(header.length.into())
+                        .map_err(|error| IoFailure::new("check", "a checkpoint", error))?;
+                }
+                LogItem::Lost(lost) => {
+                    self.has_met_loss = true;
+                    self.table.apply_loss(lost);
+                }
+            }
+            self.table.settle(self.table.end_lsn());
+            Ok::<(), StreamError>(())
+        })?;
+        if self.table.end_lsn() < end_lsn {
+            // The checkpoint ends in the middle of a batch.
+            let rest = Records::new(view.clone(), self.table.end_lsn()..Lsn::MAX)?.next_batch()?;
+            if let Some((header, bytes)) = rest {
+                apply_batch_up_to(&mut self.table, &header, &bytes, end_lsn)?;
+            }
+        }
+        if self.table.end_lsn() == start_lsn {
+            // The log was truncated meanwhile.
+            return Err(StreamError::NoTable { first_lsn: view.first_lsn() });
+        }
+        Ok(())
+    }
+
+    fn equals_checkpoint(&self, shared: &LogShared) -> Result<bool, IoFailure> {
+        CheckpointReader::open(&*shared.disk, Kind::State, self.checkpoint_lsn, shared.log_id)
+            .and_then(|reader| self.table.equals_saved(&mut BufReader::new(reader)))
+            .map_err(|error| IoFailure::new("read", "the checkpoint of the streams", error))
+    }
+}

@@ -1,0 +1,220 @@
+//! Decides when a round of compaction is due, by which checkpoint it judges, and what holds a
+//! segment back.
+//!
+//! A routine round is due daily, and sooner when the newly dead bytes reach half of the living
+//! ones. So the disk holds about twice the living bytes, and reading the segments again costs a
+//! constant share of the appends.
+
+use std::sync::atomic::Ordering;
+
+use super::round::{Obstacle, Purpose, Round, read_living};
+use super::status::CompactionWait;
+use super::{Compactor, failure};
+use crate::Lsn;
+use crate::directory::consumer_files;
+use crate::segment::Segment;
+use crate::streams::living::LivingStreams;
+use crate::sync::Arc;
+
+/// The longest time between two routine rounds.
+pub(super) const ROUND_INTERVAL_MS: u64 = 24 * 3600 * 1000;
+
+/// What the earlier rounds have done.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    /// The last routine round that began at the first segment.
+    last: Option<LastRound>,
+    /// Where the next routine round goes on, even if none is due.
+    obstacle: Option<Obstacle>,
+    /// The `end_lsn` of an unfinished erasure, and where it goes on.
+    erasure_obstacle: Option<(Lsn, Obstacle)>,
+    /// The checkpoint that was read last, and found to free too little.
+    dismissed_lsn: Lsn,
+    /// The checkpoint of the last round that finished on a full disk.
+    full_disk_lsn: Lsn,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LastRound {
+    checkpoint_lsn: Lsn,
+    living_bytes: u64,
+    started_ms: u64,
+}
+
+impl History {
+    /// Makes a routine round due.
+    pub(super) fn forget_last_round(&mut self) {
+        self.last = None;
+    }
+
+    pub(super) fn handle_finished(&mut self, round: &Round) {
+        let obstacle = round.obstacle.clone();
+        match round.purpose {
+            Purpose::Routine => self.obstacle = obstacle,
+            Purpose::FullDisk if obstacle.is_none() => self.full_disk_lsn = round.checkpoint_lsn(),
+            Purpose::FullDisk => {}
+            Purpose::Erasure(end_lsn) => {
+                self.erasure_obstacle = obstacle.map(|obstacle| (end_lsn, obstacle));
+            }
+        }
+    }
+}
+
+impl Compactor {
+    /// The round for an erasure that this directory has not finished.
+    pub(super) fn plan_erasure(
+        &self,
+        history: &History,
+        end_lsn: Lsn,
+    ) -> Result<Round, CompactionWait> {
+        let purpose = Purpose::Erasure(end_lsn);
+        let segments_end =
+            self.erasure_segments_end(end_lsn).ok_or(CompactionWait::ActiveSegment)?;
+        let first_segment = match &history.erasure_obstacle {
+            Some((lsn, obstacle)) if *lsn == end_lsn => self.resume(obstacle, purpose)?,
+            _ => 0,
+        };
+        // A checkpoint at the very end of the segment would list the names that were deleted in it.
+        let lsn_min = segments_end.next().max(self.shared.horizon_lsn());
+        let checkpoints = self.usable_checkpoints();
+        let lsn = checkpoints.into_iter().rfind(|lsn| *lsn >= lsn_min);
+        let living = read_living(&self.shared, lsn.ok_or(CompactionWait::Checkpoint)?)?;
+        Ok(Round::new(purpose, living, self.segments_within(first_segment, segments_end)))
+    }
+
+    /// The end of the segments that an erasure has to compact. `None` until all are sealed.
+    pub(super) fn erasure_segments_end(&self, end_lsn: Lsn) -> Option<Lsn> {
+        match self.shared.segments.find(Lsn::new(end_lsn.get().saturating_sub(1))) {
+            Some(segment) => segment.is_sealed().then(|| segment.extent().end_lsn),
+            None => Some(self.view.first_lsn()),
+        }
+    }
+
+    /// The round that is due by `undo_seconds` or a full disk, if any. `undo_lsn` is the LSN from
+    /// which deletions can still be undone.
+    pub(super) fn plan_routine(
+        &self,
+        history: &mut History,
+        undo_lsn: Lsn,
+    ) -> Result<Option<Round>, CompactionWait> {
+        let horizon_lsn = self.shared.horizon_lsn();
+        let usable = horizon_lsn..=undo_lsn.max(horizon_lsn);
+        let lsn = self.usable_checkpoints().into_iter().find(|lsn| usable.contains(lsn));
+        let lsn = lsn.ok_or(CompactionWait::UndoWindow)?;
+        if self.shared.lacks_space.load(Ordering::Acquire) {
+            if lsn == history.full_disk_lsn {
+                return Ok(None);
+            }
+            let living = read_living(&self.shared, lsn)?;
+            return Ok(Some(Round::new(Purpose::FullDisk, living, self.segments_within(0, lsn))));
+        }
+
+        let now_ms = self.shared.disk.elapsed_ms();
+        let recent = history.last.filter(|last| now_ms < last.started_ms + ROUND_INTERVAL_MS);
+        let is_known =
+            recent.is_some_and(|last| lsn == last.checkpoint_lsn.max(history.dismissed_lsn));
+        if !is_known {
+            let living = read_living(&self.shared, lsn)?;
+            if recent.is_none_or(|last| self.newly_dead_bytes(last, &living) >= living.bytes / 2) {
+                let living_bytes = living.bytes;
+                history.last =
+                    Some(LastRound { checkpoint_lsn: lsn, living_bytes, started_ms: now_ms });
+                // If the round fails, it is resumed.
+                history.obstacle = Some(Obstacle { segment: 0, wait: CompactionWait::Checkpoint });
+                return Ok(Some(Round::new(
+                    Purpose::Routine,
+                    living,
+                    self.segments_within(0, lsn),
+                )));
+            }
+            history.dismissed_lsn = lsn;
+        }
+        let Some(obstacle) = &history.obstacle else { return Ok(None) };
+        let segments = self.segments_within(self.resume(obstacle, Purpose::Routine)?, lsn);
+        Ok(Some(Round::new(Purpose::Routine, read_living(&self.shared, lsn)?, segments)))
+    }
+
+    /// The segment at which a round goes on. Fails if it is still held back.
+    fn resume(&self, obstacle: &Obstacle, purpose: Purpose) -> Result<u64, CompactionWait> {
+        let segment = self.shared.segments.get(obstacle.segment);
+        match segment.and_then(|segment| self.hold_on(&segment, purpose)) {
+            Some(wait) => Err(wait),
+            None => Ok(obstacle.segment),
+        }
+    }
+
+    /// An upper estimate of the bytes that have died between two checkpoints. Operations and
+    /// padding count as dead.
+    fn newly_dead_bytes(&self, last: LastRound, living: &LivingStreams) -> u64 {
+        let new_segments = self.segments_within(0, living.records.horizon_lsn());
+        let extents = new_segments.iter().map(|segment| segment.extent());
+        let appended_bytes: u64 = extents
+            .filter(|extent| extent.end_lsn > last.checkpoint_lsn)
+            .map(|extent| extent.end_offset)
+            .sum();
+        (last.living_bytes + appended_bytes).saturating_sub(living.bytes)
+    }
+
+    /// The intact checkpoints that have only committed records of this log, newest first.
+    fn usable_checkpoints(&self) -> Vec<Lsn> {
+        let usable = self.view.first_lsn()..=self.committed_lsn();
+        let maintenance = self.shared.lock_maintenance();
+        maintenance.intact_checkpoints().filter(|lsn| usable.contains(lsn)).collect()
+    }
+
+    /// The sealed segments from number `first_segment` on that end at or before `end_lsn`.
+    fn segments_within(&self, first_segment: u64, end_lsn: Lsn) -> Vec<Arc<Segment>> {
+        let segments = self.shared.segments.from(first_segment).into_iter();
+        segments.take_while(|one| one.is_sealed() && one.extent().end_lsn <= end_lsn).collect()
+    }
+
+    /// What keeps a segment from being compacted now, if anything.
+    pub(super) fn hold_on(
+        &self,
+        segment: &Arc<Segment>,
+        purpose: Purpose,
+    ) -> Option<CompactionWait> {
+        let number = segment.number();
+        if let Some(wait) = self.consumer_before(segment.extent().end_lsn) {
+            return Some(wait);
+        }
+        let holds = self.shared.compaction.holds.lock().clone();
+        let is_needed = |first: Option<u64>| first.is_some_and(|first| first <= number);
+        match holds {
+            Some(holds) if holds.disputed_segments.contains(&number) => {
+                return Some(CompactionWait::Disputed(number));
+            }
+            // A full disk and an erasure wait for neither the backup nor a replica.
+            _ if purpose != Purpose::Routine => {}
+            None => return Some(CompactionWait::Replica),
+            Some(holds) if is_needed(holds.backup_segment) => return Some(CompactionWait::Backup),
+            Some(holds) if is_needed(holds.replica_segment) => {
+                return Some(CompactionWait::Replica);
+            }
+            Some(_) => {}
+        }
+        if self.shared.digest_of_intact(segment).is_some() {
+            return None;
+        }
+        Some(match self.shared.scrub.fault_of(number) {
+            Some(_) => CompactionWait::Damage(number),
+            None => failure(format_args!("segment {number} could not be verified")),
+        })
+    }
+
+    /// A consumer of the whole log that has not read up to `lsn`. It must not miss a deletion.
+    fn consumer_before(&self, lsn: Lsn) -> Option<CompactionWait> {
+        if let Some((name, next_lsn)) = &self.inputs.lock().slowest_consumer
+            && *next_lsn < lsn
+        {
+            return Some(CompactionWait::Consumer(name.clone()));
+        }
+        let shared = &*self.shared;
+        let truncations = shared.lock_maintenance().superblock.current().truncations;
+        match consumer_files::slowest(&*shared.disk, shared.log_id, &truncations) {
+            Ok(Some((name, next_lsn))) if next_lsn < lsn => Some(CompactionWait::Consumer(name)),
+            Ok(_) => None,
+            Err(error) => Some(failure(format_args!("cannot read the consumers: {error}"))),
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! One *round* of compaction: goes through the segments before a checkpoint, and rewrites those
+//! that gain enough. Each step reads or rewrites one segment.
+//!
+//! Invariants
+//!  ROUND-1. The checkpoint is checked, and has become the horizon, before a record is removed.
+//!  ROUND-2. A routine round rewrites a file only if a third of it can go. So it writes at most two
+//!      bytes for each byte that it frees.
+
+use std::collections::VecDeque;
+use std::io::{self, BufReader};
+
+use super::check::TableCheck;
+use super::status::{CompactionStatus, CompactionWait};
+use super::{Compactor, failure};
+use crate::Lsn;
+use crate::checkpoint::CheckpointReader;
+use crate::error::is_full;
+use crate::events::event;
+use crate::format::checkpoint::Kind;
+use crate::log::shared::LogShared;
+use crate::segment::Segment;
+use crate::segment::compacting::Estimate;
+use crate::streams::living::LivingStreams;
+use crate::sync::Arc;
+
+/// Why a round runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Routine,
+    /// The segments with the fewest living bytes go first, because their new files are shortest.
+    FullDisk,
+    /// Every dead record goes. The value is the `end_lsn` of the erasure.
+    Erasure(Lsn),
+}
+
+/// Where and why a round has left out segments.
+#[derive(Clone, Debug)]
+pub(super) struct Obstacle {
+    pub(super) segment: u64,
+    pub(super) wait: CompactionWait,
+}
+
+#[derive(Debug)]
+pub(super) struct Round {
+    pub(super) purpose: Purpose,
+    pub(super) living: LivingStreams,
+    /// The segments that were not looked at yet, oldest first.
+    unread: VecDeque<Arc<Segment>>,
+    /// The segments to rewrite. The last one is next.
+    chosen: Vec<(Estimate, Arc<Segment>)>,
+    check: Option<TableCheck>,
+    /// The first segment that the round could not finish.
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+impl Round {
+    pub(super) fn new(
+        purpose: Purpose,
+        living: LivingStreams,
+        segments: Vec<Arc<Segment>>,
+    ) -> Round {
+        let unread = segments.into();
+        Round { purpose, living, unread, chosen: Vec::new(), check: None, obstacle: None }
+    }
+
+    pub(super) fn checkpoint_lsn(&self) -> Lsn {
+        self.living.records.horizon_lsn()
+    }
+
+    /// The number of segments that are not finished.
+    pub(super) fn segments_left(&self) -> u64 {
+        (self.unread.len() + self.chosen.len()) as u64
+    }
+
+    /// Does the next piece of work. Returns false if there was none left.
+    ///
+    /// # Errors
+    /// The round cannot go on.
+    pub(super) fn step(&mut self, compactor: &Compactor) -> Result<bool, CompactionWait> {
+        let shared = &*compactor.shared;
+        let reads_first = self.chosen.is_empty() || self.purpose == Purpose::FullDisk;
+        if reads_first && let Some(segment) = self.unread.pop_front() {
+            self.read(compactor, segment);
+            return Ok(true);
+        }
+        // An erasure also needs the horizon to remove the earlier checkpoints.
+        let is_erasure = matches!(self.purpose, Purpose::Erasure(_));
+        let needs_horizon = is_erasure || !self.chosen.is_empty();
+        if needs_horizon && shared.horizon_lsn() < self.checkpoint_lsn() {
+            self.advance_horizon(compactor)?;
+            return Ok(true);
+        }
+        let Some((estimate, segment)) = self.chosen.pop() else { return Ok(false) };
+        self.rewrite(compactor, &segment, estimate);
+        Ok(true)
+    }
+
+    /// Decides whether a segment is rewritten.
+    fn read(&mut self, compactor: &Compactor, segment: Arc<Segment>) {
+        let shared = &*compactor.shared;
+        if !self.may_compact(compactor, &segment) {
+            return;
+        }
+        if segment.extent().horizon_lsn >= self.checkpoint_lsn() && self.purpose == Purpose::Routine
+        {
+            // An interrupted round has compacted it by this checkpoint.
+            return;
+        }
+        match shared.estimate_compaction(&segment, &self.living.records) {
+            Ok(estimate) if self.is_worthwhile(estimate) => {
+                let is_longer =
+                    |(other, _): &(Estimate, _)| other.new_file_bytes > estimate.new_file_bytes;
+                self.chosen.insert(self.chosen.partition_point(is_longer), (estimate, segment));
+            }
+            Ok(_) => {}
+            Err(error) => self.handle_error(shared, &segment, &error),
+        }
+    }
+
+    fn is_worthwhile(&self, estimate: Estimate) -> bool {
+        let gains_enough = match self.purpose {
+            Purpose::Routine => estimate.new_file_bytes <= estimate.file_bytes / 3 * 2,
+            Purpose::FullDisk => estimate.new_file_bytes <= estimate.file_bytes / 10 * 9,
+            Purpose::Erasure(_) => true,
+        };
+        estimate.dead_records > 0 && gains_enough
+    }
+
+    /// Whether nothing holds a segment back. Otherwise notes the obstacle.
+    fn may_compact(&mut self, compactor: &Compactor, segment: &Arc<Segment>) -> bool {
+        if !compactor.shared.segments.has(segment) {
+            // It was dropped, or a repair has replaced it.
+            if let Some(current) = compactor.shared.segments.get(segment.number()) {
+                self.unread.push_front(current);
+            }
+            return false;
+        }
+        let Some(wait) = compactor.hold_on(segment, self.purpose) else { return true };
+        if !matches!(wait, CompactionWait::Damage(_) | CompactionWait::Disputed(_)) {
+            // The later segments are needed too.
+            self.unread.clear();
+        }
+        self.note_obstacle(segment, wait);
+        false
+    }
+
+    fn note_obstacle(&mut self, segment: &Segment, wait: CompactionWait) {
+        if self.obstacle.as_ref().is_none_or(|first| first.segment > segment.number()) {
+            self.obstacle = Some(Obstacle { segment: segment.number(), wait });
+        }
+    }
+
+    /// Takes one step toward making the checkpoint the horizon (ROUND-1).
+    fn advance_horizon(&mut self, compactor: &Compactor) -> Result<(), CompactionWait> {
+        let Compactor { shared, view, .. } = compactor;
+        let lsn = self.checkpoint_lsn();
+        let check = match &mut self.check {
+            Some(check) => check,
+            None => self.check.insert(TableCheck::begin(shared, view, lsn).map_err(failure)?),
+        };
+        if check.step(shared, view)? {
+            self.check = None;
+            shared.raise_horizon(lsn).map_err(failure)?;
+        }
+        Ok(())
+    }
+
+    fn rewrite(&mut self, compactor: &Compactor, segment: &Arc<Segment>, estimate: Estimate) {
+        let shared = &*compactor.shared;
+        if !self.may_compact(compactor, segment) {
+            return;
+        }
+        let old_bytes = segment.file_bytes();
+        match shared.compact_segment(segment, &self.living.records) {
+            Ok(()) => {
+                count(&mut compactor.status.lock(), old_bytes, segment.file_bytes());
+                let number = segment.number();
+                event!(DEBUG, shared.disk, "compacted a segment", segment = number);
+                // A log that was full can prepare its next segment now.
+                shared.threads.background.raise();
+            }
+            Err(error) if is_full(&error) => {
+                let reserve_bytes = shared.config.fork_reserve_bytes;
+                let missing_bytes = estimate.new_file_bytes.saturating_sub(reserve_bytes);
+                let bytes = if missing_bytes > 0 { missing_bytes } else { estimate.new_file_bytes };
+                self.note_obstacle(segment, CompactionWait::Space(bytes));
+                if self.purpose == Purpose::FullDisk {
+                    // The other new files would be longer.
+                    self.chosen.clear();
+                }
+            }
+            Err(error) => self.handle_error(shared, segment, &error),
+        }
+    }
+
+    fn handle_error(&mut self, shared: &LogShared, segment: &Arc<Segment>, error: &io::Error) {
+        if shared.segments.get(segment.number()).is_none() {
+            // The log has dropped the segment.
+            return;
+        }
+        if error.kind() != io::ErrorKind::Interrupted {
+            // The segment may have damage that parity can repair.
+            shared.scrub_segment(segment);
+        }
+        let wait = match shared.scrub.fault_of(segment.number()) {
+            Some(_) => CompactionWait::Damage(segment.number()),
+            None => failure(format_args!("segment {}: {error}", segment.number())),
+        };
+        self.note_obstacle(segment, wait);
+    }
+}
+
+fn count(status: &mut CompactionStatus, old_bytes: u64, new_bytes: u64) {
+    status.segments_compacted += 1;
+    status.written_bytes += new_bytes;
+    status.freed_bytes += old_bytes.saturating_sub(new_bytes);
+}
+
+/// Reads the living records from a checkpoint, and keeps that checkpoint from being pruned.
+pub(super) fn read_living(shared: &LogShared, lsn: Lsn) -> Result<LivingStreams, CompactionWait> {
+    shared.pin_checkpoint(lsn);
+    let living = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id)
+        .and_then(|reader| LivingStreams::read(&mut BufReader::new(reader)))
+        .map_err(|error| failure(format_args!("the checkpoint at LSN {lsn}: {error}")))?;
+    let living = living.ok_or(CompactionWait::LostRecords)?;
+    if living.records.horizon_lsn() != lsn {
+        return Err(CompactionWait::TableDiffers(lsn));
+    }
+    Ok(living)
+}

@@ -1,0 +1,109 @@
+//! Compaction and erasure in a [`StreamLog`], on request. `streams::compaction` does the work.
+
+use super::StreamLog;
+use crate::Lsn;
+use crate::log::Placement;
+use crate::streams::append::StreamAppend;
+use crate::streams::compaction::{CompactionStatus, CompactionWait, Erasure};
+use crate::streams::error::StreamError;
+
+/// How often an erasure tries to end the active segment. On a full disk, the first attempt only
+/// frees the space for the next segment.
+const ERASURE_ATTEMPTS_MAX: usize = 3;
+
+impl StreamLog {
+    /// The state of compaction; see [`Config::compact`](crate::Config::compact).
+    #[must_use]
+    pub fn compaction(&self) -> CompactionStatus {
+        self.streams.compaction()
+    }
+
+    /// Turns compaction on, and now removes the records that have been dead for
+    /// [`Config::undo_seconds`](crate::Config::undo_seconds). Returns when it is done.
+    ///
+    /// Compaction cannot be turned off again, and versions without it can no longer open the log.
+    ///
+    /// # Errors
+    /// [`StreamError::Append`] or [`StreamError::Change`]. What keeps a segment from being
+    /// compacted is no error: see [`CompactionStatus::waits_for`].
+    pub fn compact(&self) -> Result<CompactionStatus, StreamError> {
+        self.change(StreamAppend::to_log().compacting())?;
+        self.background.checkpoint()?;
+        self.log().shared().seal_now()?;
+        let undo_lsn = self.streams.reclaim_now()?;
+        self.checkpoint_segments_before(undo_lsn)?;
+        self.streams.reclaim_now()?;
+        self.streams.compact_now();
+        Ok(self.compaction())
+    }
+
+    /// Writes a checkpoint at the end of the last segment before `undo_lsn`, unless there is a
+    /// better one. A log that was not compacted so far keeps only its newest checkpoints.
+    fn checkpoint_segments_before(&self, undo_lsn: Lsn) -> Result<(), StreamError> {
+        let shared = self.log().shared();
+        let Some(segment) = shared.segments.find(undo_lsn) else { return Ok(()) };
+        let lsn = segment.header.base_lsn;
+        let start_lsn = self.log().first_lsn().max(shared.horizon_lsn());
+        let checkpoints = self.log().checkpoints();
+        let is_needed = !checkpoints.iter().any(|known| (lsn..=undo_lsn).contains(known));
+        let can_replay = start_lsn == Lsn::FIRST || checkpoints.iter().any(|known| *known < lsn);
+        if lsn > start_lsn && is_needed && can_replay {
+            let table = self.streams.table_at(lsn)?;
+            shared.checkpoint(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?;
+        }
+        Ok(())
+    }
+
+    /// Removes all deleted, expired and trimmed records from the files of the log, and the names of
+    /// deleted streams. Returns when it is done, or cannot go on: see [`Erasure::is_complete`].
+    ///
+    /// No earlier deletion can be undone afterwards. This turns compaction on, as
+    /// [`StreamLog::compact`] does. If the process ends meanwhile, the next open goes on.
+    ///
+    /// ```
+    /// # use cairnlog_engine::streams::{StreamError, StreamLog};
+    /// # fn example(log: &StreamLog) -> Result<(), StreamError> {
+    /// log.delete("customers/42")?;
+    /// let erasure = log.erase()?;
+    /// assert!(erasure.is_complete(), "{erasure:?}");
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`StreamLog::compact`].
+    pub fn erase(&self) -> Result<Erasure, StreamError> {
+        self.log().sync()?;
+        self.erase_before(self.log().durable_lsn())
+    }
+
+    /// Like [`StreamLog::erase`], for what was dead when the log ended at `end_lsn`.
+    ///
+    /// # Errors
+    /// As for [`StreamLog::compact`].
+    pub fn erase_before(&self, end_lsn: Lsn) -> Result<Erasure, StreamError> {
+        let shared = self.log().shared();
+        for _ in 0..ERASURE_ATTEMPTS_MAX {
+            // Without a next segment, the erasure reports that it waits for the active one.
+            let _ = shared.prepare_segment();
+            self.change(StreamAppend::to_log().erasing(end_lsn))?;
+            shared.seal_now()?;
+            self.background.checkpoint()?;
+            self.streams.reclaim_now()?;
+            self.streams.compact_now();
+            if self.compaction().waits_for != Some(CompactionWait::ActiveSegment) {
+                break;
+            }
+        }
+        self.streams.erasure(end_lsn)
+    }
+
+    /// Deletes the [copies](Erasure::copies) that an erasure has found, and returns its new state.
+    ///
+    /// # Errors
+    /// A file cannot be deleted.
+    pub fn delete_copies(&self, erasure: &Erasure) -> Result<Erasure, StreamError> {
+        self.streams.delete_copies(erasure.end_lsn)?;
+        self.streams.erasure(erasure.end_lsn)
+    }
+}
