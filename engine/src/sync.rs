@@ -2,15 +2,18 @@
 //! and the futex.
 //!
 //! A normal build uses locks from `parking_lot`, which have no lock poisoning, atomics and threads
-//! from `std`, and the futex of Linux or a portable replacement. A test build with `--cfg shuttle`
-//! uses the replacements of a model checker, which runs one thread at a time and picks the next one
-//! at each of these calls (see `log::interleavings`).
+//! from `std`, a condition variable that survives a fork, and the futex of Linux or a portable
+//! replacement. A test build with `--cfg shuttle` uses the replacements of a model checker, which
+//! runs one thread at a time and picks the next one at each of these calls (see
+//! `log::interleavings`).
 //!
 //! The model checker does not see the locks in [`plain`]. Use such a lock only if no thread calls
 //! another of these primitives while holding it. The buffer pool's lock is an example.
 //!
 //! Threads: any.
 
+#[cfg(not(all(test, shuttle)))]
+mod condvar;
 #[cfg(not(all(test, shuttle)))]
 #[cfg_attr(not(target_os = "linux"), path = "sync/portable_futex.rs")]
 mod futex;
@@ -40,8 +43,9 @@ pub(crate) use std::sync::{Arc, OnceLock, Weak};
 mod platform {
     use std::time::Duration;
 
+    pub(crate) use super::condvar::Condvar;
     pub(crate) use super::futex::Futex;
-    pub(crate) use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
+    pub(crate) use parking_lot::{Mutex, MutexGuard, RwLock};
     pub(crate) use std::sync::atomic;
     pub(crate) use std::thread;
     pub(crate) use std::time::Instant;

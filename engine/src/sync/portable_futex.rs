@@ -1,10 +1,11 @@
 //! A futex for macOS and Windows, made of a mutex and a condition variable.
+//!
+//! Both are those of `std`; `condvar` explains why no thread sleeps in `parking_lot`.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
-
-use parking_lot::{Condvar, Mutex};
 
 /// An atomic `u32` that threads of this process can block on.
 #[derive(Debug, Default)]
@@ -20,14 +21,17 @@ impl Futex {
     /// Sleeps while the value is `expected`. Returns true if the wait timed out. Spurious wake-ups
     /// are possible, so the caller must check the value again.
     pub(crate) fn wait(&self, expected: u32, timeout: Option<Duration>) -> bool {
-        let mut guard = self.lock.lock();
+        let guard = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
         if self.value.load(Ordering::SeqCst) != expected {
             return false;
         }
         match timeout {
-            Some(timeout) => self.changed.wait_for(&mut guard, timeout).timed_out(),
+            Some(timeout) => {
+                let waited = self.changed.wait_timeout(guard, timeout);
+                waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+            }
             None => {
-                self.changed.wait(&mut guard);
+                drop(self.changed.wait(guard));
                 false
             }
         }
