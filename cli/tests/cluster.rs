@@ -168,7 +168,8 @@ fn a_second_signal_does_not_wait_for_answers() {
     // After the first signal the server waits up to 3 s for the answers to its clients.
     let node = cluster.nodes.remove(&1).unwrap();
     node.signal(Signal::TERM);
-    // Two signals within 500 ms count as one.
+    // Two signals count as one within 500 ms, which begin when the server notices the first.
+    node.wait_for_log(&["stopping"]);
     std::thread::sleep(std::time::Duration::from_millis(700));
     node.signal(Signal::INT);
     assert_eq!(node.wait(), Some(2));

@@ -151,9 +151,15 @@ async fn a_stopping_node_finishes_appends() {
                 })
             })
             .collect();
+        // With more records than writers, at least one append was acknowledged.
+        let under_way = async {
+            while look(&streams, &name).await.sequences.end <= 4 * writers.len() as u64 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(Duration::from_secs(60), under_way).await.expect("the writers append");
         // It would keep the port of the node.
         drop(streams);
-        tokio::time::sleep(Duration::from_millis(100)).await;
         servers.remove(gone).shutdown().await.unwrap();
         let mut appended = 0;
         for writer in writers {

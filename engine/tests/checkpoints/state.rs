@@ -278,6 +278,10 @@ fn a_slow_state_machine_does_not_poison_the_log() {
             disk.pass_ms(8000);
             sleep(Duration::from_millis(50));
         }
+        // On a busy machine, `close` may have begun to wait only after these steps.
+        while !ends(&closing) {
+            disk.pass_ms(8000);
+        }
         closing.join().expect("no thread panicked").expect("all records are durable");
     });
     drop(goes_on);
