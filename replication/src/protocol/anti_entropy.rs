@@ -344,6 +344,11 @@ impl AntiEntropy {
         due_ms.unwrap_or(u64::MAX).min(self.repair.due_ms())
     }
 
+    /// The numbers of the segments in [`AntiEntropy::mismatches`].
+    pub(crate) fn disputed_segments(&self) -> Vec<u64> {
+        self.disputes.keys().copied().collect()
+    }
+
     /// Segments whose digest differs between replicas.
     pub(crate) fn mismatches(&self) -> Vec<Mismatch> {
         let mut mismatches = Vec::new();

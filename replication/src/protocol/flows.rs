@@ -246,6 +246,12 @@ impl Node {
         self.advance_commit();
     }
 
+    /// The first segment that a connected peer is still receiving from this node.
+    pub(crate) fn first_segment_in_flow(&self) -> Option<u64> {
+        let flows = self.peers.values().filter_map(|peer| peer.outbound.as_ref());
+        flows.map(Outbound::first_segment).min()
+    }
+
     fn outbound(&mut self, peer: NodeId) -> Option<&mut Outbound> {
         self.peers.get_mut(&peer)?.outbound.as_mut()
     }

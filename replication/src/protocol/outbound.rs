@@ -96,6 +96,11 @@ impl Outbound {
         self.is_ready.then_some(self.acked)
     }
 
+    /// The first segment that the receiver does not have completely.
+    pub(super) fn first_segment(&self) -> u64 {
+        self.acked.segment
+    }
+
     /// Starts the flow, because the receiver's log now ends at the flow's start position.
     pub(super) fn handle_ready(&mut self) {
         self.is_ready = true;

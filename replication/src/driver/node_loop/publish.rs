@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::replica::{CompactionHolds, LogPosition};
 use tokio::sync::{oneshot, watch};
 
 use super::NodeLoop;
@@ -84,10 +84,21 @@ impl NodeLoop {
         self.storage.replica().retain_dead_from(self.node.first_lsn_of_leader());
     }
 
+    /// Tells compaction which segments must stay as they are. Unlike retention, it does not wait
+    /// for an absent member, which can catch up from compacted segments.
+    fn hold_compaction(&self) {
+        let mut holds = CompactionHolds::default();
+        holds.backup_segment = Some(self.storage.backup_segment()).filter(|at| *at != u64::MAX);
+        holds.replica_segment = self.node.first_segment_in_flow();
+        holds.disputed_segments = self.anti_entropy.disputed_segments();
+        self.storage.replica().hold_compaction(holds);
+    }
+
     /// Updates what the log retains for the followers and the backup, notifies the followers if the
     /// start of the log has moved, and records which configured nodes are not voters yet.
     fn update_retention_and_followers(&mut self) {
         self.retain(self.retain_for_followers_bytes);
+        self.hold_compaction();
         let replica = self.storage.replica();
         let first_lsn = replica.log().first_lsn();
         if self.node.leads() && replica.log().has_streams() && first_lsn != self.announced_first_lsn

@@ -135,9 +135,10 @@ fn the_leader_knows_what_a_follower_needs() {
     let end = LogPosition { segment: 3, ..place(4096) };
     node.handle_sent(node_id(2), flow, Some(SentPiece { end, bytes: 100 }));
     node.handle_message(0, node_id(2), Message::Ack { flow, durable: end }, &mine);
-    assert_eq!(node.needed_segment(), 3);
+    assert_eq!((node.needed_segment(), node.first_segment_in_flow()), (3, Some(3)));
     node.handle_disconnected(node_id(2), &mine);
     assert_eq!(node.needed_segment(), 3);
+    assert_eq!(node.first_segment_in_flow(), None, "compaction waits for no absent member");
     node.stop_leading();
     assert_eq!(node.needed_segment(), u64::MAX);
 }
