@@ -140,6 +140,12 @@ pub(crate) struct ServeArgs {
     /// earlier.
     #[arg(long, value_name = "SECONDS", default_value = "1d", value_parser = seconds(0..=u64::MAX))]
     pub(crate) undo_seconds: u64,
+    /// Rewrite old segments without the records that have been deleted or expired for
+    /// --undo-seconds. With `on`, a leader turns compaction on for all nodes of its log, once they
+    /// all support it. There is no way back: older versions can no longer open or back up the log.
+    /// `off` pauses compaction and erasure on this node. [default: compact if it was turned on]
+    #[arg(long, value_enum)]
+    pub(crate) compact: Option<Switch>,
     /// Compress old segments, and new objects of --backup-to. Turn it on only when all nodes
     /// support compression: older versions cannot continue such a backup, and open the directory
     /// only after `cairnlog unpack`.

@@ -183,11 +183,12 @@ pub(crate) struct Limits {
     /// Write a parity file for each sealed segment, from which corrupt blocks can be rebuilt.
     #[arg(long, value_enum, default_value_t = Switch::On, env = "CAIRNLOG_PARITY")]
     parity: Switch,
-    /// Highest format level to which an append may raise the log: 4 or 5. Level 5 adds keys,
-    /// headers, timestamps, commands and stream options, and older versions cannot open it. With 4,
-    /// appends that need these are refused, so that you can still downgrade. Set it on all nodes:
-    /// a follower accepts the level of its leader. [default: no limit]
-    #[arg(long, value_name = "LEVEL", value_parser = value_parser!(u8).range(4..=5),
+    /// Highest format level to which an append may raise the log: 4 to 6. Level 5 adds keys,
+    /// headers, timestamps, commands and stream options, and level 6 compaction and erasure. Older
+    /// versions can open neither. Requests that need a higher level are refused, so that you can
+    /// still downgrade. Set it on all nodes: a follower accepts the level of its leader. [default:
+    /// no limit]
+    #[arg(long, value_name = "LEVEL", value_parser = value_parser!(u8).range(4..=6),
           env = "CAIRNLOG_LEVEL_MAX")]
     level_max: Option<u8>,
     #[command(flatten)]

@@ -36,8 +36,10 @@ pub(super) fn log_reader(directory: &Path) -> Result<LogReader, Failure> {
     LogReader::open(directory).map_err(|error| Failure::open(directory, &error))
 }
 
-/// Opens the streams in a directory for writing.
-pub(super) fn stream_log(directory: &Path, config: Config) -> Result<StreamLog, Failure> {
+/// Opens the streams in a directory for writing. Compaction is paused meanwhile, because the
+/// command does not know the undo window of the program that owns the log.
+pub(super) fn stream_log(directory: &Path, mut config: Config) -> Result<StreamLog, Failure> {
+    config.compact = Some(false);
     switch_to_owner_of(directory);
     StreamLog::open(directory, config).map_err(|error| to_failure(directory, error))
 }

@@ -100,7 +100,9 @@ impl LogShared {
 
     /// How long deletions can be undone. `None` if dead records are never removed.
     pub(crate) fn undo_seconds(&self) -> Option<u64> {
-        self.config.undo_seconds.or(self.is_compaction_on().then_some(UNDO_SECONDS_DEFAULT))
+        // A program that pauses compaction may not know the undo window of the log's owner.
+        let compacts = self.is_compaction_on() && self.config.compact != Some(false);
+        self.config.undo_seconds.or(compacts.then_some(UNDO_SECONDS_DEFAULT))
     }
 
     /// Whether sealed segments are replaced by shorter files, which can free a full disk.

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{AppendError, ChangeError, IoFailure, OpenError, ReadError};
 use crate::format::consumer::NAME_BYTES_MAX;
+use crate::format::version::LEVEL_COMPACTION;
 use crate::{Lsn, LsnRange};
 
 /// A message quotes this many characters of a name that exceeds the limit.
@@ -348,8 +349,9 @@ pub enum StreamError {
     /// The append needs a format level above [`Config::level_max`](crate::Config::level_max).
     /// Nothing was written.
     #[error(
-        "keys, headers, timestamps, commands and stream options need format level {needed}, but \
-         `level_max` is {level_max}: remove that setting when you no longer need to downgrade"
+        "{} need format level {needed}, but `level_max` is {level_max}: remove that setting when \
+         you no longer need to downgrade",
+        features_of_level(*needed)
     )]
     LevelMax {
         /// The level that the append needs.
@@ -363,6 +365,15 @@ pub enum StreamError {
     #[error("the append has to wait for the disk: try again")]
     #[serde(skip)]
     Unprepared(Prerequisite),
+}
+
+/// What a format level adds to the one before it.
+fn features_of_level(level: u8) -> &'static str {
+    if level >= LEVEL_COMPACTION {
+        "compaction and erasure"
+    } else {
+        "keys, headers, timestamps, commands and stream options"
+    }
 }
 
 /// What a writer has to do before it can accept an append:

@@ -69,6 +69,8 @@ pub(crate) struct Log {
     pub(super) claims: Mutex<LeaderClaims>,
     pub(super) worker_turns: Turns,
     pub(super) backup: Mutex<BackupState>,
+    /// Why this leader cannot turn compaction on, although its settings ask for it.
+    pub(super) compaction_refusal: Mutex<Option<String>>,
     /// The number of the newest request for a membership change.
     pub(super) newest_member_request: AtomicU64,
     /// The last epoch that this node won because an operator promoted it. 0 if that never happened.
@@ -93,6 +95,7 @@ impl Log {
             claims: Mutex::default(),
             worker_turns: Turns::default(),
             backup: Mutex::default(),
+            compaction_refusal: Mutex::default(),
             newest_member_request: AtomicU64::new(0),
             promoted_epoch: AtomicU64::new(0),
         });

@@ -14,13 +14,14 @@
 //!      that supports streams. See `Log::enable_streams`.
 //!  NODESTREAMS-2. A log creates a stream, or reports it as missing, only if no older log has it.
 //!      See `Log::redirect_to_other_log`.
-//!  NODESTREAMS-3. The log reaches the format level of envelopes only when every other node has
-//!      reported a version that supports them. See `Log::fulfill`.
+//!  NODESTREAMS-3. The log reaches the format level of envelopes, or of compaction, only when every
+//!      other node has reported a version that supports it. See `Log::fulfill`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairnlog_engine::Epoch;
+use cairnlog_engine::format::version::LEVEL_COMPACTION;
 use cairnlog_engine::internals::Prerequisite;
 use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError};
 
@@ -30,12 +31,13 @@ use super::{CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
 use crate::driver::node_status::list_of;
 use crate::protocol::node_id::NodeId;
-use crate::transport::STREAMS_VERSION;
+use crate::transport::{COMPACTION_VERSION, STREAMS_VERSION};
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, Response, Visibility};
+use crate::wire::streams::StreamRefusal;
 
-/// An upper bound for the memory that the append of a list of logs needs.
-const LIST_BYTES_MAX: usize = 16 << 10;
+/// An upper bound for the memory that the append of an operation needs, even of a list of logs.
+const OPERATION_BYTES_MAX: usize = 16 << 10;
 
 /// The table of streams.
 impl Log {
@@ -109,10 +111,15 @@ impl Log {
         self: &Arc<Self>,
         prerequisite: Prerequisite,
     ) -> Result<(), Failure> {
-        if let Prerequisite::Level(_) = prerequisite {
-            // A witness counts too: it serves clients, and would return records without envelopes.
-            let feature = "keys, headers, timestamps, commands or stream options";
-            self.require_version(ENVELOPES_VERSION, None, feature)?;
+        if let Prerequisite::Level(level) = prerequisite {
+            let (version, feature) = if level >= LEVEL_COMPACTION {
+                (COMPACTION_VERSION, "compaction or erasure")
+            } else {
+                (ENVELOPES_VERSION, "keys, headers, timestamps, commands or stream options")
+            };
+            // A witness counts too: it serves clients, and would return records without envelopes,
+            // which every later level allows.
+            self.require_version(version, None, feature)?;
         }
         self.with_streams(move |streams| streams.fulfill(prerequisite)).await?;
         if let Prerequisite::Level(_) = prerequisite {
@@ -242,16 +249,29 @@ impl Log {
 
     /// Stores the list of logs in this log.
     pub(crate) async fn set_logs(self: &Arc<Self>, list: &LogList) -> Result<(), Failure> {
-        let parts = [StreamAppend::set_logs(self.number(), list)];
+        self.append_operation(StreamAppend::set_logs(self.number(), list), Ack::Quorum).await
+    }
+
+    /// Appends an operation of this node's own, which concerns the whole log.
+    pub(super) async fn append_operation(
+        self: &Arc<Self>,
+        operation: StreamAppend<'_>,
+        ack: Ack,
+    ) -> Result<(), Failure> {
+        let parts = [operation];
         let append = Append {
-            ack: Ack::Quorum,
+            ack,
             sequence: None,
             content: Content::Streams(&parts),
-            bytes: LIST_BYTES_MAX,
+            bytes: OPERATION_BYTES_MAX,
         };
         match self.append(self.responder(), append).await.response {
             Response::Failed(failure) => Err(failure),
-            Response::StreamRefused(text) => Err(failure(Outcome::Final, Reason::Invalid, text)),
+            Response::StreamRefused(json) => {
+                let refusal = serde_json::from_str::<StreamRefusal>(&json);
+                let text = refusal.map_or(json, |refusal| refusal.message);
+                Err(failure(Outcome::Final, Reason::Invalid, text))
+            }
             _ => Ok(()),
         }
     }

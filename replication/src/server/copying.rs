@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairnlog_engine::format::version::LEVEL_COMPACTION;
 use cairnlog_engine::streams::ReplicaStreams;
 
 use super::memory::Client;
@@ -28,8 +29,15 @@ pub(super) async fn serve(
     sender: &mut LaneSender,
 ) -> Result<(), TransportError> {
     if form == RecordForm::Body && ReplicaStreams::have_envelopes(log.replica()) {
-        let text = "this log has records with keys, headers or timestamps (format level 5), which \
-                    this version of `backup` cannot copy: upgrade the program";
+        let content = if ReplicaStreams::format_level(log.replica()) >= LEVEL_COMPACTION {
+            "compacted records (format level 6)"
+        } else {
+            "records with keys, headers or timestamps (format level 5)"
+        };
+        let text = format!(
+            "this log has {content}, which this version of `backup` cannot copy: upgrade the \
+             program"
+        );
         let refusal = Response::Failed(failure(Outcome::Final, Reason::Invalid, text));
         return send_last_response(sender, &refusal).await;
     }

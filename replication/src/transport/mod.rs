@@ -42,7 +42,7 @@ pub use limits::Limits;
 #[cfg(feature = "etcd")]
 pub(crate) use names::Names;
 pub use peer::PeerConnection;
-pub(crate) use peer::{LINEAGES_VERSION, LOGS_VERSION, STREAMS_VERSION};
+pub(crate) use peer::{COMPACTION_VERSION, LINEAGES_VERSION, LOGS_VERSION, STREAMS_VERSION};
 pub(crate) use security::LOG_MAX;
 pub use security::Security;
 #[cfg(feature = "server")]

@@ -52,6 +52,8 @@ pub(crate) const STREAMS_VERSION: u8 = 7;
 pub(crate) const LOGS_VERSION: u8 = 8;
 /// The first version that supports [`Message::Pause`].
 const PAUSE_VERSION: u8 = 10;
+/// The first version that supports compaction and erasure, between nodes and for clients.
+pub(crate) const COMPACTION_VERSION: u8 = 12;
 
 /// Error code for closing a connection without a fault.
 const CLOSED: VarInt = VarInt::from_u32(0);

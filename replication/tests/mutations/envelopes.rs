@@ -7,8 +7,8 @@ pub(super) const ENVELOPES: &[Mutation] = &[
         what: "envelopes: the level rises although a node is missing",
         edits: &[(
             "node/streams.rs",
-            "self.require_version(ENVELOPES_VERSION, None, feature)?;",
-            "let _ = self.require_version(ENVELOPES_VERSION, None, feature);",
+            "self.require_version(version, None, feature)?;",
+            "let _ = self.require_version(version, None, feature);",
         )],
         test: "all::the_level_waits_for_every_node",
     },

@@ -62,6 +62,7 @@ fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
 fn engine_config(args: &ServeArgs) -> cairnlog_engine::Config {
     let mut config = args.limits.config();
     config.undo_seconds = Some(args.undo_seconds);
+    config.compact = args.compact.map(Switch::is_on);
     // Packing compresses old segments.
     config.pack = args.pack.is_on();
     if !args.reuse_files.is_on() {

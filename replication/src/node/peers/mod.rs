@@ -28,7 +28,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::format::version::{LEVEL_LOGS, LEVEL_STREAMS};
+use cairnlog_engine::format::version::{LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_STREAMS};
 use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
 use parking_lot::Mutex;
@@ -37,7 +37,9 @@ use super::config::ServerConfig;
 use crate::events::queue::EventSink;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
-use crate::transport::{CertificateStatus, LOGS_VERSION, PeerConnection, STREAMS_VERSION};
+use crate::transport::{
+    COMPACTION_VERSION, CertificateStatus, LOGS_VERSION, PeerConnection, STREAMS_VERSION,
+};
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use clocks::Clocks;
 use facts::{BACKUP, BACKUPS_MAX, Difference, Facts, ServerIdentity};
@@ -227,7 +229,8 @@ impl Peers {
             ..LEVEL_STREAMS => return,
             LEVEL_STREAMS => STREAMS_VERSION,
             LEVEL_LOGS => LOGS_VERSION,
-            _ => ENVELOPES_VERSION,
+            LEVEL_ENVELOPES => ENVELOPES_VERSION,
+            _ => COMPACTION_VERSION,
         };
         let mut state = self.state.lock();
         if state.version_min >= version {
