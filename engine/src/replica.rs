@@ -421,7 +421,7 @@ impl Replica {
 
     /// The digests of sealed segments from number `from` on, oldest first, at most `max`. Only
     /// segments that are followed by a committed record are included, and only if the scrub has
-    /// computed the digest. Does not wait for the disk.
+    /// computed the digest. Compacted segments are left out. Does not wait for the disk.
     #[must_use]
     pub fn digests(&self, from: u64, max: usize) -> Vec<SealedDigest> {
         let shared = self.shared();
@@ -432,6 +432,13 @@ impl Replica {
             if digests.len() == max || end_lsn >= commit_lsn {
                 break;
             }
+            let is_loading = segment.digest().is_none()
+                && shared.may_have_compacted(segment)
+                && shared.scrub.fault_of(segment.number()).is_none();
+            if is_loading {
+                // A peer would take a hole for a compacted segment, and never compare it.
+                break;
+            }
             // Replicas compact independently, so their compacted segments differ.
             if let Some(digest) = segment.digest()
                 && !segment.extent().is_compacted()
@@ -440,6 +447,12 @@ impl Replica {
             }
         }
         digests
+    }
+
+    /// Whether records are known to have been removed from a segment. Does not wait for the disk.
+    #[must_use]
+    pub fn has_compacted(&self, segment: u64) -> bool {
+        self.shared().segments.get(segment).is_some_and(|segment| segment.extent().is_compacted())
     }
 
     /// Damaged sealed segments that this node cannot repair itself, oldest first; see

@@ -8,7 +8,7 @@ use std::io;
 
 use super::shared::LogShared;
 use crate::Lsn;
-use crate::directory::file_names::{Name, classify};
+use crate::directory::file_names::{Name, SEGMENT_REPAIR_SUFFIX, classify};
 use crate::directory::files::remove_if_exists;
 
 impl LogShared {
@@ -47,7 +47,8 @@ impl LogShared {
         names.retain(|name| match classify(name) {
             Name::Fork(lsn, _) => lsn < end_lsn,
             Name::Replaced => true,
-            _ => false,
+            // A repair that is under way may have fetched them from a replica that has not erased.
+            _ => name.ends_with(SEGMENT_REPAIR_SUFFIX),
         });
         names.sort_unstable();
         Ok(names)

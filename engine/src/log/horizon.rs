@@ -55,6 +55,8 @@ pub(crate) struct CompactionControl {
     pinned_lsn: AtomicU64,
     /// `None` until the application has said what its replicas need.
     pub(crate) holds: Mutex<Option<CompactionHolds>>,
+    /// A damaged segment, and the horizon that its repair with compacted batches needs.
+    repair_request: Mutex<Option<(u64, Lsn)>>,
 }
 
 impl CompactionControl {
@@ -65,6 +67,7 @@ impl CompactionControl {
             erased_lsn: AtomicU64::new(0),
             pinned_lsn: AtomicU64::new(0),
             holds: Mutex::new((!awaits_holds).then(CompactionHolds::default)),
+            repair_request: Mutex::new(None),
         };
         control.refresh(store);
         control
@@ -118,6 +121,17 @@ impl LogShared {
     /// Keeps a checkpoint from being pruned, until the next call. 0 keeps none.
     pub(crate) fn pin_checkpoint(&self, lsn: Lsn) {
         self.compaction.pinned_lsn.store(lsn.get(), Ordering::SeqCst);
+    }
+
+    /// Asks compaction to advance the horizon to `lsn` or later, for the repair of a segment.
+    pub(crate) fn request_horizon(&self, segment: u64, lsn: Lsn) {
+        *self.compaction.repair_request.lock() = Some((segment, lsn));
+    }
+
+    /// The horizon that a repair still needs, if any.
+    pub(crate) fn requested_horizon(&self) -> Option<Lsn> {
+        let (segment, lsn) = (*self.compaction.repair_request.lock())?;
+        (lsn > self.horizon_lsn() && self.scrub.fault_of(segment).is_some()).then_some(lsn)
     }
 
     /// Moves the horizon to the checkpoint at `lsn`, which the caller has checked.

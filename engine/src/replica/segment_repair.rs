@@ -4,7 +4,7 @@
 //! fills the gaps with batches from other replicas. It does not use the network: the caller fetches
 //! the range that [`SegmentRepair::wanted`] returns. Two other modules also repair: `scrub` fixes
 //! the damage that parity can rebuild, and `offline::repair` works on logs that no process has
-//! open.
+//! open. `compacted` has what differs if a replica has compacted the segment.
 //!
 //! Terms:
 //! - A segment is *sealed* once it is complete and receives no more batches.
@@ -31,6 +31,8 @@
 //! Crash: a crash leaves the old or the new file, and a temporary file that the next open removes.
 //! Threads: the thread of the caller. Reads and appends continue.
 
+mod compacted;
+
 use std::sync::atomic::Ordering;
 
 use crate::Lsn;
@@ -44,6 +46,7 @@ use crate::format::version::Fault;
 use crate::format::{
     BatchHeader, Cut, DigestWriter, SegmentHeader, TableEntry, file_name, to_u64, to_usize,
 };
+use crate::log::maintenance::Maintenance;
 use crate::log::shared::LogShared;
 use crate::segment::batches::Window;
 use crate::segment::parity::rebuilt;
@@ -78,6 +81,10 @@ pub enum SegmentRepairError {
     /// The disk failed or is full. Try again later.
     #[error(transparent)]
     Io(#[from] IoFailure),
+    /// A replica has compacted the segment, and this one first needs a checkpoint at or after this
+    /// LSN as its horizon. Compaction sees to that. Try another replica, or again later.
+    #[error("cannot repair the compacted segment before this node has a checkpoint at LSN {0}")]
+    NeedsCheckpoint(Lsn),
 }
 
 /// The range that other replicas have to supply next.
@@ -106,7 +113,8 @@ pub enum RepairedSegment {
 pub struct SegmentRepair {
     shared: Arc<LogShared>,
     segment: Arc<Segment>,
-    /// A reader for the local copy. `None` if that copy is missing, or failed its digest check.
+    /// A reader for the local copy. `None` if that copy is missing, failed its digest check, or a
+    /// replica has compacted the segment.
     local: Option<Window>,
     /// The new file.
     rewriter: Rewriter,
@@ -213,6 +221,12 @@ impl SegmentRepair {
                 RawPiece::Batches(headers, bytes) => {
                     let start = headers.first().map_or(0, |first| first.offset);
                     for header in headers {
+                        if header.is_compacted() {
+                            self.require_horizon(header.horizon_lsn())?;
+                            if self.discard_local_batches() {
+                                return Ok(());
+                            }
+                        }
                         let from = to_usize(header.offset.saturating_sub(start));
                         let bytes = bytes.get(from..from + to_usize(header.length.into()));
                         self.accept_batch(&header, bytes.unwrap_or_default())?;
@@ -342,6 +356,9 @@ impl SegmentRepair {
         let header = self.header.take().expect("a missing header is a wanted range");
         let digest = std::mem::replace(&mut self.digest, DigestWriter::new()).finish();
         let extent = self.rewriter.extent;
+        if extent.is_compacted() || self.shared.may_have_compacted(&self.segment) {
+            return self.finish_compacted(header, digest);
+        }
         let (_, trailer) = footer(&header, &extent, &self.rewriter.index);
         let sealed_trailer = self.segment.table_entry().map(|entry| entry.trailer);
 
@@ -409,6 +426,10 @@ impl SegmentRepair {
         if shared.lock_state().closed || !shared.segments.has(&self.segment) {
             return Err(SegmentRepairError::NoSuchSegment(number));
         }
+        if self.segment.extent().is_compacted() {
+            // It was compacted meanwhile, and the new file has the records that were removed.
+            return Err(SegmentRepairError::Refused(Fault::Chain));
+        }
         shared.disk.rename(&temporary, &name).map_err(map_segment_error("replace", number))?;
         shared.sync_directory().map_err(map_segment_error("replace", number))?;
 
@@ -418,15 +439,21 @@ impl SegmentRepair {
             self.segment.handle_replaced();
             shared.segments.handle_new_file(&self.segment, self.segment.header.segment_bytes);
         }
+        self.handle_published(&maintenance);
+        Ok(())
+    }
+
+    /// Updates the open log after the new file has replaced the old one.
+    fn handle_published(&self, maintenance: &Maintenance) {
+        let shared = &self.shared;
         shared.find_older_epochs(maintenance.superblock.current().first_epoch);
-        shared.scrub.forget(number);
+        shared.scrub.forget(self.segment.number());
 
         let mut counters = shared.counters.lock();
         counters.segments_spliced += 1;
         counters.spliced_bytes += self.fetched_bytes;
         drop(counters);
         shared.threads.background.raise();
-        Ok(())
     }
 }
 
@@ -442,8 +469,11 @@ impl Drop for SegmentRepair {
 }
 
 /// Opens the local copy of a segment. Damaged blocks are rebuilt from parity, if there is any.
-/// `None` if the copy is missing, or failed its digest check.
+/// `None` if the copy is missing, may be compacted, or failed its digest check.
 fn open_local_copy(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn DiskFile>> {
+    if shared.may_have_compacted(segment) {
+        return None;
+    }
     let number = segment.number();
     if shared.scrub.fault_of(number) == Some(Fault::Digest) {
         return None;

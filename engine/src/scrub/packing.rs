@@ -241,7 +241,7 @@ impl LogShared {
     }
 
     /// The progress callback of a rewrite that is not paced, and is never interrupted.
-    fn report_rewrite_progress(&self) -> io::Result<()> {
+    pub(crate) fn report_rewrite_progress(&self) -> io::Result<()> {
         self.report_scrub_progress();
         Ok(())
     }

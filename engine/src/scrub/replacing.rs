@@ -47,7 +47,7 @@ impl LogShared {
 
     /// Renames the new file of a segment into place. Returns false, and changes nothing, if the log
     /// is closed or has dropped the segment.
-    pub(super) fn install_file(
+    pub(crate) fn install_file(
         &self,
         maintenance: &mut Maintenance,
         segment: &Arc<Segment>,

@@ -19,6 +19,7 @@
 
 mod check;
 mod planning;
+mod repairs;
 mod requests;
 mod round;
 mod status;
@@ -27,6 +28,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use self::planning::{History, ROUND_INTERVAL_MS};
+pub(crate) use self::repairs::living_at_horizon;
 use self::round::{Purpose, Round};
 pub use self::status::{CompactionStatus, CompactionWait, Erasure};
 use crate::Lsn;
@@ -67,6 +69,8 @@ struct Inputs {
     /// The newest checkpoint whose deletions can no longer be undone; 0 if there is none.
     undo_checkpoint_lsn: Lsn,
     is_disk_full: bool,
+    /// The LSN that the horizon has to reach before a segment can be repaired.
+    repair_lsn: Option<Lsn>,
     /// The name and the position of the slowest consumer of the whole log.
     slowest_consumer: Option<(String, Lsn)>,
 }
@@ -103,10 +107,12 @@ impl Compactor {
     /// Changes the inputs, and makes a step due if that may allow a round.
     fn change_inputs(&self, change: impl FnOnce(&mut Inputs)) {
         let mut inputs = self.inputs.lock();
-        let before = (inputs.erase_lsn, inputs.undo_checkpoint_lsn, inputs.is_disk_full);
+        let triggers = |inputs: &Inputs| {
+            (inputs.erase_lsn, inputs.undo_checkpoint_lsn, inputs.is_disk_full, inputs.repair_lsn)
+        };
+        let before = triggers(&inputs);
         change(&mut inputs);
-        let is_changed =
-            before != (inputs.erase_lsn, inputs.undo_checkpoint_lsn, inputs.is_disk_full);
+        let is_changed = before != triggers(&inputs);
         if is_changed && inputs.erase_lsn.is_some() {
             self.due_ms.store(0, Ordering::SeqCst);
             self.shared.threads.background.raise();
@@ -169,6 +175,13 @@ impl Compactor {
         work.erasure_wait = None;
         if inputs.erase_lsn.is_none() || self.shared.check_changes_allowed().is_err() {
             return Ok(false);
+        }
+        // This removes nothing, so it is done even if compaction is paused.
+        if let Some(lsn) = self.pending_repair()
+            && self.committed_lsn() >= self.shared.horizon_lsn()
+        {
+            work.round = Some(self.plan_repair(lsn)?);
+            return Ok(true);
         }
         if self.shared.config.compact == Some(false) {
             return Err(CompactionWait::Paused);

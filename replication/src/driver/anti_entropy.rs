@@ -88,7 +88,11 @@ impl RepairWorker {
             // If no range is missing any more, it does not matter whether these bytes were valid.
             (Ok(()) | Err(SegmentRepairError::Refused(_)), None) => RepairStep::Complete,
             (Ok(()), Some(wanted)) => RepairStep::Wants(wanted),
-            (Err(SegmentRepairError::Refused(_)), Some(wanted)) => RepairStep::Refused(wanted),
+            // Another peer may have the range without gaps, which needs no checkpoint.
+            (
+                Err(SegmentRepairError::Refused(_) | SegmentRepairError::NeedsCheckpoint(_)),
+                Some(wanted),
+            ) => RepairStep::Refused(wanted),
             (Err(_), _) => {
                 self.repair = None;
                 RepairStep::Failed

@@ -19,6 +19,8 @@
 //!   only the last one is kept. Test: `one_range_at_a_time`.
 //! - DIGEST-4. A node is blamed for a mismatch only if more than half of the members have the same
 //!   digest, and the digest of that node differs. Test: `a_majority_identifies_the_differing_node`.
+//! - DIGEST-5. A segment that either replica has compacted is passed over. Test:
+//!   `compacted_segments_are_passed_over`.
 //!
 //! Times are milliseconds of a monotonic clock.
 
@@ -113,6 +115,8 @@ pub(crate) enum OwnDigest {
     NotYet,
     /// The segment was trimmed.
     Trimmed,
+    /// Compaction has removed records from the segment, so its digest is this replica's own.
+    Compacted,
 }
 
 /// A segment whose digest differs between replicas.
@@ -270,7 +274,7 @@ impl AntiEntropy {
         for (peer_digest, own_digest) in compared {
             match own_digest {
                 OwnDigest::Known(own_digest) => self.compare(peer, peer_digest, own_digest),
-                OwnDigest::Trimmed => {}
+                OwnDigest::Trimmed | OwnDigest::Compacted => {}
                 OwnDigest::NotYet => {
                     has_more = false;
                     break;

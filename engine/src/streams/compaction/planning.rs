@@ -52,7 +52,7 @@ impl History {
         match round.purpose {
             Purpose::Routine => self.obstacle = obstacle,
             Purpose::FullDisk if obstacle.is_none() => self.full_disk_lsn = round.checkpoint_lsn(),
-            Purpose::FullDisk => {}
+            Purpose::FullDisk | Purpose::Repair => {}
             Purpose::Erasure(end_lsn) => {
                 self.erasure_obstacle = obstacle.map(|obstacle| (end_lsn, obstacle));
             }
@@ -156,7 +156,7 @@ impl Compactor {
     }
 
     /// The intact checkpoints that have only committed records of this log, newest first.
-    fn usable_checkpoints(&self) -> Vec<Lsn> {
+    pub(super) fn usable_checkpoints(&self) -> Vec<Lsn> {
         let usable = self.view.first_lsn()..=self.committed_lsn();
         let maintenance = self.shared.lock_maintenance();
         maintenance.intact_checkpoints().filter(|lsn| usable.contains(lsn)).collect()

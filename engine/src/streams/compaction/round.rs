@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::io::{self, BufReader};
 
 use super::check::TableCheck;
+use super::repairs::end_of_damage;
 use super::status::{CompactionStatus, CompactionWait};
 use super::{Compactor, failure};
 use crate::Lsn;
@@ -31,6 +32,8 @@ pub(super) enum Purpose {
     FullDisk,
     /// Every dead record goes. The value is the `end_lsn` of the erasure.
     Erasure(Lsn),
+    /// Only the horizon advances, so that a segment can be repaired with compacted batches.
+    Repair,
 }
 
 /// Where and why a round has left out segments.
@@ -84,8 +87,8 @@ impl Round {
             return Ok(true);
         }
         // An erasure also needs the horizon to remove the earlier checkpoints.
-        let is_erasure = matches!(self.purpose, Purpose::Erasure(_));
-        let needs_horizon = is_erasure || !self.chosen.is_empty();
+        let needs_horizon = matches!(self.purpose, Purpose::Erasure(_) | Purpose::Repair)
+            || !self.chosen.is_empty();
         if needs_horizon && shared.horizon_lsn() < self.checkpoint_lsn() {
             self.advance_horizon(compactor)?;
             return Ok(true);
@@ -122,6 +125,7 @@ impl Round {
             Purpose::Routine => estimate.new_file_bytes <= estimate.file_bytes / 3 * 2,
             Purpose::FullDisk => estimate.new_file_bytes <= estimate.file_bytes / 10 * 9,
             Purpose::Erasure(_) => true,
+            Purpose::Repair => false,
         };
         estimate.dead_records > 0 && gains_enough
     }
@@ -156,7 +160,13 @@ impl Round {
         let lsn = self.checkpoint_lsn();
         let check = match &mut self.check {
             Some(check) => check,
-            None => self.check.insert(TableCheck::begin(shared, view, lsn).map_err(failure)?),
+            None => {
+                // The damage that a repair is about cannot be replayed, like a lost range.
+                let is_repair = self.purpose == Purpose::Repair;
+                let from_lsn = if is_repair { end_of_damage(shared, lsn) } else { Lsn::NONE };
+                let check = TableCheck::begin(shared, view, from_lsn, lsn).map_err(failure)?;
+                self.check.insert(check)
+            }
         };
         if check.step(shared, view)? {
             self.check = None;

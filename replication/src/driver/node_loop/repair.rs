@@ -59,6 +59,7 @@ impl NodeLoop {
             let own = match own_digests.iter().find(|own| own.segment == peer_digest.segment) {
                 Some(own) => OwnDigest::Known(*own),
                 None if peer_digest.segment < first_retained_segment => OwnDigest::Trimmed,
+                None if replica.has_compacted(peer_digest.segment) => OwnDigest::Compacted,
                 None => OwnDigest::NotYet,
             };
             pairs.push((peer_digest, own));

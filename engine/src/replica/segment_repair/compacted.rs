@@ -1,0 +1,133 @@
+//! Repairs a segment that this replica or the supplier of its batches has compacted.
+//!
+//! Replicas compact independently, so the result need not equal the old file. All batches are
+//! fetched, and only their chain and the bounds of the segment are checked. The *horizon* is the LSN
+//! of the checkpoint by which dead records are removed.
+//!
+//! Invariants
+//!  COMPACTED-REPAIR-1. A compacted batch is accepted only if the horizon of this log is at or after
+//!     that of the batch, and the log has reached it. Otherwise a rollback could revive a stream
+//!     without its records. Test: `the_horizon_rises_before_a_compacted_batch_is_accepted`.
+//!  COMPACTED-REPAIR-2. A repair does not bring back what this replica has removed, although the
+//!     supplier may still have it. Test: `erased_records_do_not_come_back_from_a_slower_replica`.
+
+use std::io;
+
+use super::{RepairedSegment, SegmentRepair, SegmentRepairError, back_up_once, map_segment_error};
+use crate::Lsn;
+use crate::format::version::Fault;
+use crate::format::{Cut, Digest, DigestWriter, SegmentHeader, TableEntry, file_name};
+use crate::log::shared::LogShared;
+use crate::segment::compacting::write_compacted;
+use crate::segment::rewriter::{Rewriter, Rewritten, Sealing, Storage, rewrite};
+use crate::segment::{Segment, footer};
+use crate::streams::living_at_horizon;
+use crate::sync::Arc;
+
+impl LogShared {
+    /// Whether this replica may have compacted a segment. After an open, that is certain only once
+    /// the segment has its digest.
+    pub(in crate::replica) fn may_have_compacted(&self, segment: &Segment) -> bool {
+        let is_unknown = segment.digest().is_none() && segment.header.base_lsn < self.horizon_lsn();
+        is_unknown || segment.extent().is_compacted()
+    }
+}
+
+impl SegmentRepair {
+    /// Fails unless the log has reached its horizon, and that is at or after `lsn`. Compaction then
+    /// advances the horizon for a later attempt (COMPACTED-REPAIR-1).
+    pub(super) fn require_horizon(&self, lsn: Lsn) -> Result<(), SegmentRepairError> {
+        let horizon_lsn = self.shared.horizon_lsn();
+        if (lsn..=self.shared.progress.durable_lsn()).contains(&horizon_lsn) {
+            return Ok(());
+        }
+        self.shared.request_horizon(self.segment.number(), lsn);
+        Err(SegmentRepairError::NeedsCheckpoint(lsn.max(horizon_lsn)))
+    }
+
+    /// Stops using the local copy, because no digest could confirm its batches. Returns true if the
+    /// repair has to begin again at the first batch.
+    pub(super) fn discard_local_batches(&mut self) -> bool {
+        if self.local.take().is_none() || self.rewriter.extent.batch_count == 0 {
+            return false;
+        }
+        let file = Arc::clone(&self.rewriter.file);
+        self.rewriter = Rewriter::new(file, &self.segment.header, Cut::default());
+        self.digest = DigestWriter::new();
+        true
+    }
+
+    /// Replaces the damaged file by a packed one with the fetched batches, which have `digest`.
+    pub(super) fn finish_compacted(
+        &mut self,
+        header: SegmentHeader,
+        digest: Digest,
+    ) -> Result<RepairedSegment, SegmentRepairError> {
+        let number = self.segment.number();
+        let extent = self.rewriter.extent;
+        if !extent.has_bounds_of(&self.segment.extent()) {
+            return Err(SegmentRepairError::Refused(Fault::Chain));
+        }
+        self.require_horizon(extent.horizon_lsn)?;
+        let written = self.rewriter.finish(&header, Sealing::Sealed, &|_| ());
+        written.map_err(map_segment_error("make a copy of", number))?;
+        let (_, trailer) = footer(&header, &extent, &self.rewriter.index);
+        let fetched = Segment::sealed(TableEntry { header, trailer, digest: Some(digest) });
+
+        let shared = &*self.shared;
+        let backup = back_up_once(shared, &file_name(number));
+        backup.map_err(map_segment_error("keep a copy of", number))?;
+        // Neither the scrub nor compaction replaces the segment meanwhile.
+        let _turn = shared.take_scrub_turn()?;
+        let (rewritten, digest) =
+            self.write_packed(&fetched, digest).map_err(map_segment_error("pack", number))?;
+        self.install(rewritten, fetched.header, digest)?;
+        Ok(RepairedSegment::Mended)
+    }
+
+    /// Copies the fetched batches to a packed file. Returns it with its digest.
+    fn write_packed(
+        &self,
+        fetched: &Segment,
+        digest: Digest,
+    ) -> io::Result<(Rewritten<'_>, Digest)> {
+        let shared = &*self.shared;
+        let source = Arc::clone(&self.rewriter.file);
+        let progress = |_| shared.report_rewrite_progress();
+        // COMPACTED-REPAIR-2. An unfinished erasure does not return to a segment that it has passed.
+        let is_erased = self.segment.header.base_lsn < shared.erased_lsn();
+        if is_erased || self.segment.extent().is_compacted() {
+            let living = living_at_horizon(shared)?;
+            return write_compacted(&*shared.disk, fetched, source, digest, &living, &progress);
+        }
+        Ok((rewrite(&*shared.disk, fetched, source, Storage::Packed, &progress)?, digest))
+    }
+
+    /// Renames the packed file over the old one, and updates the open log.
+    fn install(
+        &self,
+        rewritten: Rewritten<'_>,
+        header: SegmentHeader,
+        digest: Digest,
+    ) -> Result<(), SegmentRepairError> {
+        let shared = &*self.shared;
+        let number = self.segment.number();
+        let summary = rewritten.summary.clone();
+        let mut maintenance = shared.lock_maintenance_with_timeout()?;
+        let installed = shared.install_file(&mut maintenance, &self.segment, rewritten);
+        if !installed.map_err(map_segment_error("replace", number))? {
+            return Err(SegmentRepairError::NoSuchSegment(number));
+        }
+        if self.segment.header_is_derived {
+            let entry = TableEntry { header, trailer: summary.trailer.clone(), digest: None };
+            shared.segments.replace(&self.segment, entry);
+        }
+        if let Some(segment) = shared.segments.get(number) {
+            segment.set_summary(summary);
+            shared.segments.handle_new_file(&segment, self.segment.file_bytes());
+            shared.segments.handle_protected(&segment, digest, false);
+        }
+        self.handle_published(&maintenance);
+        Ok(())
+    }
+}
