@@ -7,8 +7,8 @@
 //! segment that has both is *protected*. To *pack* a segment is to compress it.
 //!
 //! This file holds the *rounds* of the scrub, each of which checks all sealed segments. `thread`
-//! decides when to scrub, `segment` scrubs one segment, and `pace` limits the rate.
-//! `offline::repair` works on logs that no process has open.
+//! decides when to scrub, `segment` scrubs one segment, `checkpoints` those of a compacted log, and
+//! `pace` limits the rate. `offline::repair` works on logs that no process has open.
 //!
 //! Invariants
 //!  SCRUB-1. Parity is computed only from batches that were verified in the same pass, so parity
@@ -28,6 +28,7 @@
 //! lock `Scrub::turn`. A log without threads scrubs only on request.
 //! Crash: may leave temporary files, which the next open removes.
 
+mod checkpoints;
 mod compacting;
 mod pace;
 mod packing;
@@ -78,8 +79,9 @@ impl LogShared {
         }
     }
 
-    /// Runs one round: scrubs every sealed segment.
+    /// Runs one round: scrubs the checkpoints, and every sealed segment.
     pub(crate) fn scrub_all(&self) {
+        self.scrub_checkpoints();
         for segment in self.segments.all() {
             // A round can take days, so newly sealed segments must not wait for its end.
             self.protect_sealed_segments();

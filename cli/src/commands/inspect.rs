@@ -48,6 +48,12 @@ fn as_text(item: &Inspected) -> String {
         Inspected::Superblock { copy, content } => {
             line(format_args!("superblock copy {copy}"), content, superblock_text)
         }
+        Inspected::Compaction(state) => {
+            format!(
+                "compaction: horizon at LSN {}, erased below LSN {}",
+                state.horizon_lsn, state.erased_lsn
+            )
+        }
         Inspected::Watermark { block, content } => {
             line(format_args!("watermark block {block}"), content, |watermark| {
                 let Watermark { sequence, epoch, durable_lsn, .. } = watermark;
@@ -152,11 +158,30 @@ fn batch_text(header: &BatchHeader) -> String {
     let content = match header.kind {
         Kind::EpochStart => format!("epoch start before LSN {base_lsn}"),
         Kind::LostRange => format!("marks lost records {base_lsn}..{}", header.end_lsn()),
+        Kind::Compacted => compacted_text(header),
         _ => format!("{} records from LSN {base_lsn}", header.record_count),
     };
-    format!(
-        "  batch at {offset}: {length} bytes, epoch {epoch}, {content}, durable below {durable_lsn}"
-    )
+    let progress = if header.is_compacted() {
+        format!("horizon at LSN {}", header.horizon_lsn())
+    } else {
+        format!("durable below {durable_lsn}")
+    };
+    format!("  batch at {offset}: {length} bytes, epoch {epoch}, {content}, {progress}")
+}
+
+/// The records of a compacted batch, some of which may be removed, and the gap after them.
+fn compacted_text(header: &BatchHeader) -> String {
+    let first_lsn = header.base_lsn;
+    let gap_lsn = first_lsn.plus(header.record_count.into());
+    let mut text = "compacted".to_owned();
+    if first_lsn < gap_lsn {
+        text += &format!(", living records among {first_lsn}..{gap_lsn}");
+    }
+    if gap_lsn < header.end_lsn() {
+        text +=
+            &format!(", gap {gap_lsn}..{} up to offset {}", header.end_lsn(), header.end_offset());
+    }
+    text
 }
 
 /// A digest in hexadecimal.

@@ -135,6 +135,9 @@ fn step_as_json(step: &RepairStep) -> Value {
             step_with_range("give_up", segment, offset, lsns)
         }
         RepairStep::SetAside { name } => json!({ "kind": "set_aside", "name": name }),
+        RepairStep::DiscardCheckpoint { name } => {
+            json!({ "kind": "discard_checkpoint", "name": name })
+        }
         RepairStep::EndLog { segment, offset, lsns } => {
             step_with_range("end_log", segment, offset, lsns)
         }

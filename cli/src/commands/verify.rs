@@ -10,9 +10,9 @@
 
 use std::fmt::{Display, Write};
 
-use cairnlog_engine::Verdict;
 use cairnlog_engine::errors::{Corruption, OpenError};
 use cairnlog_engine::offline::VerifyReport;
+use cairnlog_engine::{Lsn, Verdict};
 use serde_json::{Value, json};
 
 use super::digest::compare::{Comparison, compare};
@@ -232,6 +232,13 @@ fn add_report(text: &mut String, report: &VerifyReport) {
     let first = report.first_lsn;
     let end = report.end_lsn;
     line("records", &format_args!("{} (LSN {first} up to, not including, {end})", report.records));
+    if report.horizon_lsn > Lsn::NONE {
+        let (removed, horizon) = (report.removed_records, report.horizon_lsn);
+        line(
+            "compacted",
+            &format_args!("{removed} records removed before LSN {horizon} (the horizon)"),
+        );
+    }
     line("batches", &report.batches);
     line("segments", &report.segments);
     line("bytes", &output::format_bytes(report.bytes));
@@ -293,6 +300,8 @@ fn as_json(report: &VerifyReport) -> Value {
         "segments": report.segments,
         "batches": report.batches,
         "records": report.records,
+        "removed_records": report.removed_records,
+        "horizon_lsn": report.horizon_lsn.get(),
         "bytes": report.bytes,
         "damage": damage,
         "checkpoints": report.checkpoints,

@@ -30,7 +30,7 @@ mod writer;
 use std::io;
 
 use crate::config::CHECKPOINTS_KEPT_MIN;
-use crate::directory::file_names::{Name, classify};
+use crate::directory::file_names::{Name, classify, horizon_name};
 use crate::directory::files::remove_if_exists;
 use crate::disk::{Disk, Entry, EntryKind};
 use crate::format::checkpoint::{Kind, file_name};
@@ -39,10 +39,10 @@ use crate::format::{Superblock, TableEntry};
 use crate::{EpochEntry, Lsn};
 
 pub use reader::CheckpointReader;
-pub(crate) use reader::{content, newest};
+pub(crate) use reader::{check_file, content, newest};
 pub use schedule::CheckpointSchedule;
 pub(crate) use transfer::{install, open_transfer, remove_transfers, transfer_exists};
-pub(crate) use writer::{ErrorLatchingWriter, PieceWriter, write, write_file};
+pub(crate) use writer::{ErrorLatchingWriter, PieceWriter, write, write_unnamed};
 
 /// The LSNs of all checkpoints of a kind, newest first, valid or not.
 pub(crate) fn list(disk: &dyn Disk, kind: Kind) -> io::Result<Vec<Lsn>> {
@@ -119,11 +119,22 @@ pub(crate) fn newest_table(
 fn lsns_of_kind(entries: &[Entry], kind: Kind) -> Vec<Lsn> {
     let lsn_of = |entry: &Entry| match (classify(&entry.name), entry.kind) {
         (Name::Checkpoint(entry_kind, lsn), EntryKind::File(_)) if entry_kind == kind => Some(lsn),
+        // The first file may be lost.
+        (Name::Horizon(lsn), EntryKind::File(_)) if kind == Kind::State => Some(lsn),
         _ => None,
     };
     let mut lsns: Vec<Lsn> = entries.iter().filter_map(lsn_of).collect();
     lsns.sort_unstable_by(|a, b| b.cmp(a));
+    lsns.dedup();
     lsns
+}
+
+/// Removes a checkpoint, with its second copy if it has one.
+pub(crate) fn remove(disk: &dyn Disk, kind: Kind, lsn: Lsn) -> io::Result<()> {
+    if kind == Kind::State {
+        remove_if_exists(disk, &horizon_name(lsn))?;
+    }
+    remove_if_exists(disk, &file_name(kind, lsn))
 }
 
 /// Removes old checkpoints of a kind, and returns those that remain, newest first.
@@ -153,7 +164,7 @@ pub(crate) fn prune(
         if index < kept || committed_index == Some(index) || pinned.contains(&lsn) {
             remaining.push(lsn);
         } else {
-            remove_if_exists(disk, &file_name(kind, lsn))?;
+            remove(disk, kind, lsn)?;
         }
     }
     Ok(remaining)

@@ -2,10 +2,14 @@
 //!
 //! A checkpoint is a snapshot of some state at one LSN. Its content is stored in *pieces* of 64
 //! KiB, each with its own checksum, so that it can be streamed without holding all of it in memory.
+//!
+//! The checkpoint at the horizon of compaction has a second file with the same bytes. What is
+//! damaged in the first file is read from the second.
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use crate::directory::file_names::{Name, classify, horizon_name};
 use crate::directory::files::read_blocks;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::fault_of;
@@ -23,6 +27,8 @@ const OPEN_ATTEMPTS_MAX: u32 = 4;
 #[derive(Debug)]
 pub struct CheckpointReader {
     file: Arc<dyn DiskFile>,
+    /// The second copy, if there is one with the same header.
+    copy: Option<Arc<dyn DiskFile>>,
     pub(crate) header: CheckpointHeader,
     /// The start value of the pieces' checksums.
     seed: u32,
@@ -42,10 +48,21 @@ impl CheckpointReader {
         lsn: Lsn,
         log_id: u128,
     ) -> io::Result<CheckpointReader> {
-        CheckpointReader::open_file(disk, &file_name(kind, lsn), kind, lsn, log_id)
+        let open = |name: String| CheckpointReader::open_file(disk, &name, kind, lsn, log_id);
+        let original = open(file_name(kind, lsn));
+        if kind != Kind::State {
+            return original;
+        }
+        match (original, open(horizon_name(lsn))) {
+            (Ok(original), Ok(copy)) if copy.header == original.header => {
+                Ok(CheckpointReader { copy: Some(copy.file), ..original })
+            }
+            (Err(_), Ok(copy)) => Ok(copy),
+            (original, _) => original,
+        }
     }
 
-    /// Like [`CheckpointReader::open`], for a file with any name.
+    /// Like [`CheckpointReader::open`], for a single file with any name.
     pub(crate) fn open_file(
         disk: &dyn Disk,
         name: &str,
@@ -77,6 +94,7 @@ impl CheckpointReader {
 
         Ok(CheckpointReader {
             file,
+            copy: None,
             seed: header.seed(),
             header,
             next_piece_number: 0,
@@ -129,8 +147,16 @@ impl CheckpointReader {
             return Ok(false);
         }
         let offset = piece_offset(self.next_piece_number);
-        let filled = self.file.read_direct_at(&mut self.piece, offset)?;
-        open_piece(&self.piece[..filled], content_bytes, self.next_piece_number, self.seed)?;
+        let mut load_from = |file: &dyn DiskFile| -> io::Result<()> {
+            let filled = file.read_direct_at(&mut self.piece, offset)?;
+            open_piece(&self.piece[..filled], content_bytes, self.next_piece_number, self.seed)?;
+            Ok(())
+        };
+        if let Err(error) = load_from(&*self.file)
+            && self.copy.as_deref().is_none_or(|copy| load_from(copy).is_err())
+        {
+            return Err(error);
+        }
         self.unread = 0..content_bytes;
         self.next_piece_number += 1;
         Ok(true)
@@ -160,6 +186,24 @@ impl Read for CheckpointReader {
         self.unread.start += copied;
         Ok(copied)
     }
+}
+
+/// Verifies one file of a checkpoint without the help of the other, and returns its header. Calls
+/// `progress` after each piece that was read.
+pub(crate) fn check_file(
+    disk: &dyn Disk,
+    name: &str,
+    log_id: u128,
+    progress: &dyn Fn(),
+) -> io::Result<CheckpointHeader> {
+    let (kind, lsn) = match classify(name) {
+        Name::Checkpoint(kind, lsn) => (kind, lsn),
+        Name::Horizon(lsn) => (Kind::State, lsn),
+        _ => return Err(Fault::Misplaced.into()),
+    };
+    let mut reader = CheckpointReader::open_file(disk, name, kind, lsn, log_id)?;
+    reader.check(progress)?;
+    Ok(reader.header)
 }
 
 /// The newest valid checkpoint among `lsns` (newest first), and why newer ones were skipped. Calls

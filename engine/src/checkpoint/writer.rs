@@ -16,8 +16,7 @@ use crate::format::checkpoint::{
 };
 use crate::format::{CheckpointHeader, to_u64};
 
-/// Writes a checkpoint, and makes it durable. Fills in `content_bytes` of the header. Returns the
-/// length of the file.
+/// Writes a checkpoint, and makes it durable. Fills in `content_bytes` of the header.
 ///
 /// # Errors
 /// If `save` or the disk fails. At most a temporary file is left behind. After a failed sync of the
@@ -26,26 +25,26 @@ pub(crate) fn write(
     disk: &dyn Disk,
     header: CheckpointHeader,
     save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
-) -> io::Result<u64> {
-    write_file(disk, &file_name(header.kind, header.lsn), header, save)
+) -> io::Result<()> {
+    let file = write_unnamed(disk, &file_name(header.kind, header.lsn), header, save)?;
+    file.rename()?;
+    disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))
 }
 
-/// Like [`write`], for a file with any name.
-pub(crate) fn write_file(
-    disk: &dyn Disk,
+/// Writes and syncs a checkpoint file. The caller renames it to `name`, and syncs the directory.
+pub(crate) fn write_unnamed<'a>(
+    disk: &'a dyn Disk,
     name: &str,
     mut header: CheckpointHeader,
     save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
-) -> io::Result<u64> {
+) -> io::Result<NewFile<'a>> {
     let file = NewFile::create(disk, name, to_u64(HEADER_BYTES))?;
     let mut writer = PieceWriter::new(Arc::clone(&file), &header);
     let mut out = ErrorLatchingWriter::new(&mut writer);
     let saved = save(&mut out);
     out.end(saved)?;
     writer.finish(&mut header)?;
-    file.rename()?;
-    disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))?;
-    Ok(header.file_bytes())
+    Ok(file)
 }
 
 /// A writer that remembers a failed write, because its caller may miss the error: a buffered writer

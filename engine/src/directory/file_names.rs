@@ -179,8 +179,11 @@ fn classify_derived(name: &str) -> Option<Name> {
         && nth.bytes().all(|b| b.is_ascii_digit())
     {
         let original = classify(replaced);
-        return matches!(original, Name::Superblock | Name::Segment(_) | Name::Checkpoint(..))
-            .then_some(Name::Replaced);
+        return matches!(
+            original,
+            Name::Superblock | Name::Segment(_) | Name::Checkpoint(..) | Name::Horizon(_)
+        )
+        .then_some(Name::Replaced);
     }
 
     let repaired_name =

@@ -147,6 +147,12 @@ impl SuperblockStore {
         Ok(compaction_in(&*file)?.effective_horizon_lsn(superblock))
     }
 
+    /// The state of compaction in a directory; the default if it cannot be read.
+    pub(crate) fn read_compaction(disk: &dyn Disk) -> CompactionState {
+        let file = disk.open(FILE_NAME, Access::Read);
+        file.and_then(|file| compaction_in(&*file)).unwrap_or_default()
+    }
+
     pub(crate) fn compaction(&self) -> CompactionState {
         self.compaction
     }

@@ -34,12 +34,11 @@ use super::maintenance::Maintenance;
 use super::shared::LogShared;
 use crate::checkpoint;
 use crate::config::CHECKPOINTS_KEPT_MIN;
-use crate::directory::file_names::horizon_name;
-use crate::directory::files::{DirectoryInDoubt, remove_if_exists};
+use crate::directory::files::DirectoryInDoubt;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::{CheckpointHeader, table};
 use crate::sync::Mutex;
-use crate::sync::atomic::{AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::{ChangeError, CheckpointReader, IoFailure, Lsn, ReadError};
 
 /// Number of segment tables kept.
@@ -64,6 +63,8 @@ pub(crate) struct CheckpointControl {
     /// Records were removed from streams below this LSN, and their space can be reclaimed as soon
     /// as a checkpoint covers it. 0 if the newest checkpoint covers all removals.
     pub(crate) unsaved_lsn: AtomicU64,
+    /// The scrub has found a damaged checkpoint, and no new one was taken since.
+    pub(crate) is_replacement_due: AtomicBool,
 }
 
 impl Default for CheckpointControl {
@@ -74,6 +75,7 @@ impl Default for CheckpointControl {
             undo_lsn: AtomicU64::new(0),
             due_lsn: AtomicU64::new(0),
             unsaved_lsn: AtomicU64::new(0),
+            is_replacement_due: AtomicBool::new(false),
         }
     }
 }
@@ -133,18 +135,24 @@ impl Log {
     /// [`CheckpointReader::lsn`] on. Without a checkpoint this returns `None`: apply all records.
     ///
     /// # Errors
-    /// [`ReadError::Io`] if every checkpoint is damaged and the log no longer has its first record.
+    /// [`ReadError::Io`] if every checkpoint is damaged, and the log was trimmed or compacted.
     /// Do not start with an empty state: restore the directory.
     pub fn newest_checkpoint(&self) -> Result<Option<CheckpointReader>, ReadError> {
         let shared = &self.shared;
         loop {
-            let lsns = self.checkpoints();
+            let all_lsns = self.checkpoints();
+            let horizon_lsn = shared.horizon_lsn();
+            // The records after an earlier checkpoint may lack operations.
+            let lsns = &all_lsns[..all_lsns.partition_point(|lsn| *lsn >= horizon_lsn)];
             let (reader, damage_notes) =
-                checkpoint::newest(&*shared.disk, Kind::State, &lsns, shared.log_id, &|| ());
+                checkpoint::newest(&*shared.disk, Kind::State, lsns, shared.log_id, &|| ());
             if reader.is_none() {
-                if self.checkpoints() != lsns {
+                if self.checkpoints() != all_lsns {
                     // Newer checkpoints have replaced these meanwhile.
                     continue;
+                }
+                if horizon_lsn > Lsn::NONE {
+                    return Err(no_checkpoint_since(horizon_lsn, damage_notes));
                 }
                 if !lsns.is_empty() && shared.front().lsn > Lsn::FIRST {
                     let error = io::Error::new(io::ErrorKind::InvalidData, damage_notes.join("; "));
@@ -162,6 +170,16 @@ impl Log {
             return Ok(reader);
         }
     }
+}
+
+/// The error for a compacted log that has no usable checkpoint. `notes` describe the damaged ones.
+fn no_checkpoint_since(horizon_lsn: Lsn, mut notes: Vec<String>) -> ReadError {
+    notes.push(format!(
+        "the records before LSN {horizon_lsn} were compacted, and no checkpoint from there on is \
+         usable. Restore the directory from a backup; `cairnlog read --dir` still prints its records"
+    ));
+    let error = io::Error::new(io::ErrorKind::InvalidData, notes.join("; "));
+    ReadError::Io(IoFailure::new("restore", "any checkpoint", error))
 }
 
 impl LogShared {
@@ -192,10 +210,7 @@ impl LogShared {
     pub(super) fn remove_checkpoints_before(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         while let Some(oldest) = maintenance.checkpoints.pop_if(|oldest| *oldest < lsn) {
             // If this fails, the file is removed when the next checkpoint is written.
-            let _ = remove_if_exists(&*self.disk, &file_name(Kind::State, oldest));
-            if oldest == self.horizon_lsn() {
-                let _ = remove_if_exists(&*self.disk, &horizon_name(oldest));
-            }
+            let _ = checkpoint::remove(&*self.disk, Kind::State, oldest);
         }
     }
 
@@ -205,7 +220,7 @@ impl LogShared {
         maintenance.checkpoints.retain(|known| {
             let stays = *known >= lsn || needed.contains(known);
             if !stays {
-                let _ = remove_if_exists(&*self.disk, &file_name(Kind::State, *known));
+                let _ = checkpoint::remove(&*self.disk, Kind::State, *known);
             }
             stays
         });
@@ -236,6 +251,7 @@ impl LogShared {
             }
             let is_taken = lsn == newest_lsn && !maintenance.damaged_checkpoints.contains(&lsn);
             if is_taken && placement == Placement::UnlessTaken {
+                self.checkpoints.is_replacement_due.store(false, Ordering::Release);
                 return Ok(());
             }
         }
@@ -261,6 +277,7 @@ impl LogShared {
         let mut maintenance =
             self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
         maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
+        self.checkpoints.is_replacement_due.store(false, Ordering::Release);
         self.end_reserve_loan(&mut maintenance);
         if placement == Placement::Earlier {
             maintenance.checkpoints.retain(|known| *known != lsn);
@@ -389,7 +406,7 @@ impl LogShared {
         // and the table is written again after more segments are sealed.
         maintenance.first_unlisted_segment = first_unlisted_segment;
         match written {
-            Ok(_) => {
+            Ok(()) => {
                 // If pruning fails, the surplus table is removed when the next table is written.
                 let committed_lsn = self.config.is_replica.then(|| self.commit_lsn());
                 let _ =

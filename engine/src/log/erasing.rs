@@ -1,15 +1,28 @@
 //! The last step of an erasure: removes the copies of dead records that are not in the batches of
-//! the log, and records that the directory has none left.
+//! the log, and records that the directory has none left. `stale_bytes` clears the unused parts of
+//! the files that stay.
 //!
 //! A *spare* is the file of a dropped segment, kept for reuse. A *fork* is a file in which a
-//! truncation has saved the records that it removed.
+//! truncation has saved the records that it removed. A *transfer* is a checkpoint that another
+//! replica has sent.
+//!
+//! Invariants
+//!  ERASING-1. While an erasure is pending, no file becomes a spare, and no spare is reused.
+//!  ERASING-2. The erased LSN is stored only after all removals and zeros are durable. Test:
+//!      `a_power_cut_at_every_operation_of_an_erasure`.
+//!
+//! Crash: the erased LSN keeps its old value, so the next open repeats the erasure.
+
+mod stale_bytes;
 
 use std::io;
 
+use super::maintenance::Maintenance;
 use super::shared::LogShared;
-use crate::Lsn;
-use crate::directory::file_names::{Name, SEGMENT_REPAIR_SUFFIX, classify};
+use crate::directory::file_names::{Name, SEGMENT_REPAIR_SUFFIX, TEMPORARY_SUFFIX, classify, spare_name};
 use crate::directory::files::remove_if_exists;
+use crate::segment::fork::{ForkError, ForkReader};
+use crate::{Epoch, Lsn};
 
 impl LogShared {
     /// Ends the active segment if it has records below `end_lsn`, so that it can be compacted. Does
@@ -21,17 +34,16 @@ impl LogShared {
         self.lock_state().writer.end_segment(last.number());
     }
 
-    /// Removes spare files and earlier checkpoints, and stores `end_lsn` as erased. The segments
-    /// with records below it must have been compacted.
+    /// Removes what is left of dead records outside the batches of the log, and stores `end_lsn` as
+    /// erased. The segments with records below it must have been compacted.
     pub(crate) fn finish_erasure(&self, end_lsn: Lsn) -> io::Result<()> {
+        // A file goes from spare to prepared, active and sealed. In this order, none is missed.
+        self.remove_leftovers()?;
+        self.clear_after_end()?;
+        self.clear_between_batches()?;
+
         let mut maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
-        self.remove_state_before(&mut maintenance, self.horizon_lsn())?;
-        maintenance.spares.clear();
-        for name in self.disk.names()? {
-            if matches!(classify(&name), Name::Spare(_)) {
-                remove_if_exists(&*self.disk, &name)?;
-            }
-        }
+        // ERASING-2. Retention may have deleted files meanwhile.
         self.sync_directory()?;
         let stored = maintenance.superblock.change_with_compaction(|_, state| {
             state.erased_lsn = state.erased_lsn.max(end_lsn);
@@ -41,11 +53,55 @@ impl LogShared {
         Ok(())
     }
 
+    /// Deletes the spare files.
+    pub(super) fn remove_spares(&self, maintenance: &mut Maintenance) -> io::Result<()> {
+        while let Some(number) = maintenance.spares.pop() {
+            remove_if_exists(&*self.disk, &spare_name(number))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the files that the log does not need, and that may have dead records or names.
+    fn remove_leftovers(&self) -> io::Result<()> {
+        // With these three locks, no thread is writing a checkpoint, a segment, parity or a fork.
+        let _no_checkpoint = self.checkpoints.turn.lock();
+        let _no_scrub = self.take_scrub_turn().map_err(io::Error::other)?;
+        let mut maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        let names = self.disk.names()?;
+
+        self.remove_state_before(&mut maintenance, self.horizon_lsn())?;
+        self.remove_spares(&mut maintenance)?;
+        let first_segment = maintenance.superblock.current().first_segment;
+        for name in names.iter().filter(|name| self.is_leftover(name, first_segment)) {
+            remove_if_exists(&*self.disk, name)?;
+        }
+        Ok(())
+    }
+
+    /// Whether a file should be gone already, but its removal has failed.
+    fn is_leftover(&self, name: &str, first_segment: u64) -> bool {
+        let final_name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
+        match classify(final_name) {
+            Name::Transfer(lsn) => lsn < self.horizon_lsn(),
+            // The index has neither records nor names, and another thread may be writing it.
+            Name::StreamIndex(..) => false,
+            // The file of a repair from another replica counts as a copy instead.
+            _ if classify(name) == Name::Temporary => !name.ends_with(SEGMENT_REPAIR_SUFFIX),
+            Name::Spare(_) => true,
+            Name::Segment(number) => number < first_segment,
+            // Parity can rebuild a part of the file that it was computed from.
+            Name::Parity(number) => {
+                self.segments.get(number).is_none_or(|segment| segment.packed_bytes().is_some())
+            }
+            _ => false,
+        }
+    }
+
     /// The names of the forks and replaced files that may have records below `end_lsn`.
     pub(crate) fn copies_before(&self, end_lsn: Lsn) -> io::Result<Vec<String>> {
         let mut names = self.disk.names()?;
         names.retain(|name| match classify(name) {
-            Name::Fork(lsn, _) => lsn < end_lsn,
+            Name::Fork(lsn, epoch) => lsn < end_lsn || !self.is_fork_later(lsn, epoch, end_lsn),
             Name::Replaced => true,
             // A repair that is under way may have fetched them from a replica that has not erased.
             _ => name.ends_with(SEGMENT_REPAIR_SUFFIX),
@@ -54,10 +110,34 @@ impl LogShared {
         Ok(names)
     }
 
+    /// Whether all records of a fork were certainly appended after those below `end_lsn`.
+    ///
+    /// Its name does not prove that. The first batch may begin earlier. And after a second
+    /// truncation, the log uses the LSNs before the fork again, in a later epoch.
+    fn is_fork_later(&self, lsn: Lsn, epoch: Epoch, end_lsn: Lsn) -> bool {
+        let epochs = self.epochs.lock().list();
+        let started_before = epochs.iter().rfind(|started| started.lsn < end_lsn);
+        let Some(epoch_min) = started_before.or(epochs.first()).map(|started| started.epoch) else {
+            return false;
+        };
+        let first_batch =
+            ForkReader::open_on(&*self.disk, lsn, epoch).and_then(|mut fork| fork.next_batch());
+        match first_batch {
+            Ok(Some((first, _))) => first.base_lsn >= end_lsn && first.epoch >= epoch_min,
+            Ok(None) => true,
+            Err(ForkError::Io(failure)) => failure.source.kind() == io::ErrorKind::NotFound,
+            Err(_) => false,
+        }
+    }
+
     /// Durably deletes the files of [`LogShared::copies_before`].
     pub(crate) fn delete_copies_before(&self, end_lsn: Lsn) -> io::Result<()> {
-        // A truncation that is under way still needs its fork.
-        let _maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        let maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        if maintenance.superblock.current().cut.is_pending() {
+            return Err(io::Error::other(
+                "a truncation is in progress, and may need its fork file",
+            ));
+        }
         for name in self.copies_before(end_lsn)? {
             remove_if_exists(&*self.disk, &name)?;
         }

@@ -20,7 +20,7 @@ use crate::directory::files::remove_if_exists;
 use crate::directory::superblock::SuperblockStore;
 use crate::error::is_full;
 use crate::events::event;
-use crate::format::checkpoint::Kind;
+use crate::format::checkpoint::{Kind, file_name};
 use crate::format::version::LEVEL_COMPACTION;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -47,6 +47,8 @@ pub struct CompactionHolds {
 pub(crate) struct CompactionControl {
     /// Whether the streams of the log have turned compaction on.
     pub(crate) is_on: AtomicBool,
+    /// The greatest `end_lsn` of a committed erasure.
+    pub(crate) erase_lsn: AtomicU64,
     /// Copies of the values in the superblock.
     horizon_lsn: AtomicU64,
     erased_lsn: AtomicU64,
@@ -63,6 +65,7 @@ impl CompactionControl {
     pub(super) fn new(store: &SuperblockStore, awaits_holds: bool) -> CompactionControl {
         let control = CompactionControl {
             is_on: AtomicBool::new(false),
+            erase_lsn: AtomicU64::new(0),
             horizon_lsn: AtomicU64::new(0),
             erased_lsn: AtomicU64::new(0),
             pinned_lsn: AtomicU64::new(0),
@@ -95,6 +98,10 @@ impl LogShared {
     /// No file of the directory has a record that was dead at this LSN.
     pub(crate) fn erased_lsn(&self) -> Lsn {
         Lsn::new(self.compaction.erased_lsn.load(Ordering::SeqCst))
+    }
+
+    pub(super) fn is_erasure_pending(&self) -> bool {
+        self.compaction.erase_lsn.load(Ordering::SeqCst) > self.erased_lsn().get()
     }
 
     pub(crate) fn is_compaction_on(&self) -> bool {
@@ -139,7 +146,7 @@ impl LogShared {
         self.raise_level(LEVEL_COMPACTION)?;
         let _one_at_a_time = self.checkpoints.turn.lock();
         self.check_changes_allowed()?;
-        match self.write_horizon_copy(lsn) {
+        match self.copy_checkpoint(lsn, &horizon_name(lsn)) {
             // Compaction frees the space for the copy, which then follows.
             Err(error) if is_full(&error) => {}
             written => written.map_err(|error| {
@@ -164,23 +171,38 @@ impl LogShared {
         Ok(())
     }
 
-    /// Writes the second copy of the checkpoint at the horizon, if it is missing.
+    /// Writes each file of the checkpoint at the horizon from the other one, if it is missing.
     pub(crate) fn ensure_horizon_copy(&self) -> io::Result<()> {
         let _one_at_a_time = self.checkpoints.turn.lock();
         let lsn = self.horizon_lsn();
-        let has_checkpoint = self.lock_maintenance().intact_checkpoints().any(|known| known == lsn);
-        if !has_checkpoint || self.disk.names()?.contains(&horizon_name(lsn)) {
+        if !self.lock_maintenance().intact_checkpoints().any(|known| known == lsn) {
             return Ok(());
         }
-        self.check_changes_allowed().map_err(io::Error::other)?;
-        self.write_horizon_copy(lsn)
+        let existing = self.disk.names()?;
+        for name in [file_name(Kind::State, lsn), horizon_name(lsn)] {
+            if !existing.contains(&name) {
+                self.check_changes_allowed().map_err(io::Error::other)?;
+                self.copy_checkpoint(lsn, &name)?;
+            }
+        }
+        Ok(())
     }
 
-    fn write_horizon_copy(&self, lsn: Lsn) -> io::Result<()> {
+    /// Writes the checkpoint at `lsn` to one of its two files. The caller holds the turn of
+    /// checkpoints.
+    pub(crate) fn copy_checkpoint(&self, lsn: Lsn, name: &str) -> io::Result<()> {
         let mut original = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id)?;
         let header = original.header.clone();
-        let mut copy = |out: &mut dyn io::Write| io::copy(&mut original, out).map(drop);
-        checkpoint::write_file(&*self.disk, &horizon_name(lsn), header, &mut copy).map(drop)
+        let file = checkpoint::write_unnamed(&*self.disk, name, header, &mut |out| {
+            io::copy(&mut original, out).map(drop)
+        })?;
+        let maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        if !maintenance.checkpoints.contains(&lsn) {
+            // Retention or a truncation has removed the checkpoint, and it must not come back.
+            return Ok(());
+        }
+        file.rename()?;
+        self.sync_directory()
     }
 
     /// Removes the checkpoints before `lsn`, and their second copies (HORIZON-2).

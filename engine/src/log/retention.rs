@@ -147,12 +147,12 @@ impl LogShared {
             Lsn::MAX
         };
 
-        // As long as nothing has been dropped, the state can be rebuilt from the records if a
+        // As long as nothing has been removed, the state can be rebuilt from the records if a
         // checkpoint is damaged. So dropping starts only when there is a second checkpoint to fall
         // back on.
-        let has_first_record =
-            self.segments.first().is_none_or(|first| first.header.base_lsn == Lsn::FIRST);
-        let checkpoints_needed = if has_first_record { CHECKPOINTS_KEPT_MIN } else { 1 };
+        let has_all_records = self.horizon_lsn() == Lsn::NONE
+            && self.segments.first().is_none_or(|first| first.header.base_lsn == Lsn::FIRST);
+        let checkpoints_needed = if has_all_records { CHECKPOINTS_KEPT_MIN } else { 1 };
         if self.config.trim_needs_checkpoint
             && maintenance.intact_checkpoints().count() < checkpoints_needed
         {
@@ -277,7 +277,8 @@ impl LogShared {
 
         let is_wanted = maintenance.spares.len() < self.config.spare_segments_max
             && segment.header.segment_bytes == self.config.segment_bytes
-            && segment.packed_bytes().is_none();
+            && segment.packed_bytes().is_none()
+            && !self.is_erasure_pending();
         let has_no_readers = segment.retire();
         // If the rename fails, the file is removed: a full disk may have no space for a new
         // directory entry, and dropping a segment must free space.

@@ -288,8 +288,9 @@ impl LogShared {
         let (removed, kept) = checkpoints.split_at(removed_count);
         // A truncation that removes no checkpoint leaves the application's state restorable.
         let Some(&oldest_lsn) = removed.last() else { return Ok(()) };
-        // If no record is removed, no checkpoint is removed either. If the log has its first
-        // record, the state can be rebuilt without checkpoints.
+        // If no record is removed, no checkpoint is removed either. If the log has all its
+        // records, the state can be rebuilt without checkpoints.
+        let first_lsn = first_lsn.max(self.horizon_lsn());
         if lsn == durable_lsn || first_lsn == Lsn::FIRST {
             return Ok(());
         }

@@ -27,7 +27,8 @@ use crate::format::checkpoint::HEADER_BYTES;
 use crate::format::fork::ForkHeader;
 use crate::format::parity::ParityHeader;
 use crate::format::{
-    BatchHeader, CheckpointHeader, SegmentHeader, Superblock, Trailer, Watermark, to_usize,
+    BatchHeader, CheckpointHeader, CompactionState, SegmentHeader, Superblock, Trailer, Watermark,
+    to_usize,
 };
 use crate::recovery::{open_existing, read_header};
 use crate::segment::batches::Window;
@@ -48,6 +49,9 @@ pub enum Inspected {
         /// Its content, or what is wrong with it.
         content: Result<Superblock, Fault>,
     },
+    /// How far the log is compacted and erased, according to the superblock. It is left out if no
+    /// record was ever removed.
+    Compaction(CompactionState),
     /// A block of the watermark.
     Watermark {
         /// 0 or 1.
@@ -76,7 +80,7 @@ pub enum Inspected {
     /// A damaged area before a valid batch. Its bytes are not a valid batch, or belong at another
     /// position.
     Damage(Corruption),
-    /// A checkpoint.
+    /// A checkpoint, or the second copy of the one at the horizon of compaction.
     Checkpoint {
         /// Name of the file.
         name: String,
@@ -175,6 +179,10 @@ fn inspect_superblock_and_watermark(disk: &dyn Disk, visitor: &mut Visitor<'_>) 
     for (copy, content) in (0..).zip(superblock_copies(disk)?) {
         visitor.emit(Inspected::Superblock { copy, content });
     }
+    let compaction = superblock::SuperblockStore::read_compaction(disk);
+    if compaction != CompactionState::default() {
+        visitor.emit(Inspected::Compaction(compaction));
+    }
     let blocks = match none_if_missing_or_damaged(disk.open(watermark::FILE_NAME, Access::Read))? {
         Some(file) => watermark::read_blocks(&*file)?,
         None => [Err(Fault::Missing), Err(Fault::Missing)],
@@ -205,7 +213,7 @@ fn inspect_entry(disk: &dyn Disk, entry: &Entry, visitor: &mut Visitor<'_>) -> i
         // These two files were shown first.
         Name::Superblock | Name::Watermark => return Ok(()),
         Name::Segment(number) => return inspect_segment(disk, number, bytes, visitor),
-        Name::Checkpoint(..) => {
+        Name::Checkpoint(..) | Name::Horizon(_) => {
             Inspected::Checkpoint { content: CheckpointHeader::decode(&read_header_block()?), name }
         }
         Name::Parity(_) => {

@@ -1,8 +1,8 @@
 //! Repair: makes a damaged log usable again, at an operator's request.
 //!
 //! This file holds the entry points and the report types. `survey` finds the valid parts of a log,
-//! and `salvage` reads them. `plan` decides what to do, and `rebuild` writes the new files. A torn
-//! tail needs no repair: the next open removes it.
+//! and `salvage` reads them. `checkpoints` finds the unusable checkpoints. `plan` decides what to
+//! do, and `rebuild` writes the new files. A torn tail needs no repair: the next open removes it.
 //!
 //! The *superblock* is the file with the log's identity and durable metadata. Its *user cell* is a
 //! small value that the application stores there. An *incarnation* is the random id of one
@@ -21,6 +21,7 @@
 //!
 //! Crash: running the repair again completes it.
 
+mod checkpoints;
 mod new_superblock;
 mod plan;
 mod rebuild;
@@ -71,6 +72,12 @@ pub enum RepairStep {
     /// can be recovered from an older checkpoint or from the log, or a file that occupies the name
     /// of the next segment.
     SetAside {
+        /// The file.
+        name: String,
+    },
+    /// Rename a checkpoint whose streams differ from what the records before it result in, or that
+    /// follows such a checkpoint. The next open rebuilds the streams from the records.
+    DiscardCheckpoint {
         /// The file.
         name: String,
     },
@@ -130,6 +137,11 @@ impl std::fmt::Display for RepairStep {
             RepairStep::SetAside { name } => {
                 write!(f, "rename {name} so that the log ignores it: the file is corrupt")
             }
+            RepairStep::DiscardCheckpoint { name } => write!(
+                f,
+                "rename {name} so that the log ignores it: this checkpoint or an earlier one does \
+                 not match the records; the next open rebuilds the streams from the records"
+            ),
             RepairStep::EndLog { segment, offset, lsns } => {
                 let start = lsns.start;
                 let end = lsns.end;
@@ -281,6 +293,7 @@ fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode) -> Result<RepairReport,
     if kind != DirectoryKind::Original {
         plan.end_before_loss(disk)?;
     }
+    plan.discard_mismatching_checkpoints(disk)?;
     // A copy of a replica fetches the lost records from the other replicas.
     plan.accepts_loss = kind != DirectoryKind::CopyOfReplica;
 

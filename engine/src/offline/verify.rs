@@ -22,7 +22,9 @@ use crate::directory::files::LenientFile;
 use crate::directory::superblock;
 use crate::disk::{Access, Disk, DiskFile, Entry};
 use crate::error::{fault_of, is_file_content_error};
-use crate::format::{BatchHeader, Cut, DigestWriter, Superblock, file_name, to_usize};
+use crate::format::batch::record_places;
+use crate::format::checkpoint::{Kind, file_name as checkpoint_name};
+use crate::format::{BatchHeader, Cut, DigestWriter, Superblock, file_name, to_u64, to_usize};
 use crate::recovery::{
     DirectoryState, observe, open_existing, read_header, read_superblock, read_trailer,
     segment_files,
@@ -30,9 +32,9 @@ use crate::recovery::{
 use crate::segment::batches::Window;
 use crate::segment::fork;
 use crate::segment::open_segment;
-use crate::segment::{Extent, Segment, read_index};
+use crate::segment::{Extent, Segment, read_index, read_summary};
 use crate::wal::scan::Chain;
-use crate::{CheckpointReader, Corruption, Fault, IoFailure, Lsn, LsnRange, OpenError, Verdict};
+use crate::{Corruption, Fault, IoFailure, Lsn, LsnRange, OpenError, Verdict, checkpoint};
 
 /// What [`verify`] found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,8 +51,12 @@ pub struct VerifyReport {
     pub segments: u64,
     /// Valid batches.
     pub batches: u64,
-    /// Records in the valid batches.
+    /// Records in the valid batches, without removed ones.
     pub records: u64,
+    /// Records that compaction has removed.
+    pub removed_records: u64,
+    /// Compaction may have removed records before this LSN; 0 if it has not.
+    pub horizon_lsn: Lsn,
     /// The total length of the valid batches, in bytes.
     pub bytes: u64,
     /// All damage except that in `verdict`. If parity can rebuild a damaged range, readers do not
@@ -123,6 +129,9 @@ pub fn verify_on(
         segments: found.segments.len() as u64,
         batches: 0,
         records: 0,
+        removed_records: 0,
+        horizon_lsn: read_horizon_lsn(disk)
+            .map_err(|error| IoFailure::new("read", superblock::FILE_NAME, error))?,
         bytes: 0,
         damage: Vec::new(),
         checkpoints: 0,
@@ -139,9 +148,17 @@ pub fn verify_on(
     let total_bytes: u64 = found.segments.iter().map(|s| s.extent().end_offset).sum();
     let mut done_bytes = 0;
     for segment in &found.segments {
-        let verified = verify_segment(disk, segment, superblock.cut, &mut report, &mut |bytes| {
-            progress(done_bytes + bytes, total_bytes);
-        });
+        let mut progress = |bytes| progress(done_bytes + bytes, total_bytes);
+        let before = writer_lives.then(|| report.clone());
+        let mut verified =
+            verify_segment(disk, segment, superblock.cut, &mut report, &mut progress);
+        if let Some(before) = before.filter(|before| before.damage.len() < report.damage.len()) {
+            // The writer may have compacted the segment between two of the reads.
+            report = before;
+            report.horizon_lsn = read_horizon_lsn(disk).unwrap_or(report.horizon_lsn);
+            segment.handle_replaced();
+            verified = verify_segment(disk, segment, superblock.cut, &mut report, &mut progress);
+        }
         if writer_lives && read_superblock(disk)?.first_segment > segment.number() {
             // The writer trimmed this segment meanwhile and may have recycled its file, so any
             // damage found in it is spurious.
@@ -162,9 +179,43 @@ pub fn verify_on(
     }
 
     verify_files(disk, &superblock, &entries, &found.segments, &mut report);
+    check_state_is_restorable(disk, &superblock, &mut report);
     report_records_after_damage(disk, &superblock, &entries, &mut report)
         .map_err(|error| IoFailure::new("verify", &disk.describe(), error))?;
     Ok(report)
+}
+
+/// The horizon that the superblock has now.
+fn read_horizon_lsn(disk: &dyn Disk) -> std::io::Result<Lsn> {
+    let superblock = read_superblock(disk).map_err(std::io::Error::other)?;
+    superblock::SuperblockStore::read_horizon_lsn(disk, &superblock)
+}
+
+/// Reports a compacted log that has no usable checkpoint, because its records cannot replace one.
+fn check_state_is_restorable(disk: &dyn Disk, superblock: &Superblock, report: &mut VerifyReport) {
+    let horizon_lsn = report.horizon_lsn;
+    if horizon_lsn == Lsn::NONE {
+        return;
+    }
+    let Ok(mut lsns) = checkpoint::list(disk, Kind::State) else { return };
+    lsns.retain(|lsn| *lsn >= horizon_lsn.max(superblock.first_lsn));
+    let (usable, _) = checkpoint::newest(disk, Kind::State, &lsns, superblock.log_id, &|| ());
+    // A writer may have replaced all checkpoints meanwhile.
+    let has_new = || {
+        checkpoint::list(disk, Kind::State)
+            .is_ok_and(|now| now.first() > lsns.first().max(Some(&horizon_lsn)))
+    };
+    if usable.is_some() || (report.writer_lives && has_new()) {
+        return;
+    }
+    if lsns.is_empty() {
+        let name = checkpoint_name(Kind::State, horizon_lsn);
+        report.damaged_files.push(DamagedFile { name, fault: Fault::Missing });
+    }
+    report.notes.push(format!(
+        "no checkpoint from the horizon (LSN {horizon_lsn}) on is usable, so the streams cannot be \
+         opened. Restore the directory from a backup; `read --dir` still prints its records"
+    ));
 }
 
 /// Adds a note for each damaged copy of the superblock.
@@ -196,6 +247,13 @@ fn verify_segment(
     let mut chain = Chain::at_segment(&segment.header, cut);
     let mut extent = Extent::empty(&segment.header);
     let mut digest = DigestWriter::new();
+    let is_before_horizon = segment.is_sealed() && segment.extent().end_lsn <= report.horizon_lsn;
+    if is_before_horizon
+        && let Some(own) = read_summary(&*file, &segment.header, &segment.extent())?
+    {
+        // The table of segments may describe the file that compaction has replaced.
+        segment.set_summary(own);
+    }
     let expected = segment.extent();
     let mut damage = Vec::new();
 
@@ -206,20 +264,34 @@ fn verify_segment(
         let _ = digest.add(batch, bytes);
         report.lost.extend(batch.is_lost_range().then(|| batch.base_lsn..batch.end_lsn()));
         report.batches += 1;
-        report.records += u64::from(batch.record_count);
+        let stored_records = count_stored_records(batch, bytes);
+        report.records += stored_records;
+        if batch.is_compacted() {
+            report.removed_records += batch.end_lsn().since(batch.base_lsn) - stored_records;
+        }
         report.bytes += u64::from(batch.length);
         progress(batch.end_offset());
     };
     let on_damage = |chain: &Chain, fault| damage.push(chain.damage(fault));
     window.scan_past_damage(&mut chain, expected.end_offset, on_batch, on_damage)?;
 
+    if extent.horizon_lsn > report.horizon_lsn {
+        // A rollback could now revive streams whose records are gone.
+        report.notes.push(format!(
+            "segment {} was compacted by the checkpoint at LSN {}, but the log's horizon is LSN {}: \
+             the files may come from different copies of the log",
+            segment.number(), extent.horizon_lsn, report.horizon_lsn
+        ));
+        damage.push(segment.damage(0, Fault::Field));
+    }
     if !damage.is_empty() {
         // The scanned extent is incomplete, so use the expected one. This keeps `check_footer` from
         // reporting the same damage again.
         extent = expected;
     } else if segment.is_sealed() {
         // The engine's checkpoint and the parity each store the digest from the time of sealing.
-        let stored_digests = [segment.digest(), segment.digest_in_parity(disk)?];
+        let listed_digest = segment.digest().filter(|_| !is_before_horizon);
+        let stored_digests = [listed_digest, segment.digest_in_parity(disk)?];
         let digest = digest.finish();
         if stored_digests.iter().flatten().any(|stored| *stored != digest) {
             damage.push(segment.damage(0, Fault::Digest));
@@ -239,6 +311,16 @@ fn verify_segment(
     Ok(())
 }
 
+/// The number of records in a batch that compaction has not removed.
+fn count_stored_records(header: &BatchHeader, batch: &[u8]) -> u64 {
+    if header.is_compacted()
+        && let Ok(places) = record_places(header, batch)
+    {
+        return to_u64(places.iter().filter(|place| !place.is_removed()).count());
+    }
+    header.record_count.into()
+}
+
 /// Reads checkpoints, parity files and forks.
 fn verify_files(
     disk: &dyn Disk,
@@ -249,10 +331,9 @@ fn verify_files(
 ) {
     for entry in entries {
         let checked = match classify(&entry.name) {
-            Name::Checkpoint(kind, lsn) => {
+            Name::Checkpoint(..) | Name::Horizon(_) => {
                 report.checkpoints += 1;
-                let opened = CheckpointReader::open(disk, kind, lsn, superblock.log_id);
-                opened.and_then(|mut reader| reader.check(&|| ()))
+                checkpoint::check_file(disk, &entry.name, superblock.log_id, &|| ()).map(drop)
             }
             Name::Parity(number) => {
                 report.parity_files += 1;
@@ -349,9 +430,9 @@ fn report_records_after_damage(
         let mut window = Window::direct(file);
         let mut records = 0;
         let mut lsns: Option<LsnRange> = None;
-        let on_batch = |batch: &BatchHeader, _: &[u8]| {
+        let on_batch = |batch: &BatchHeader, bytes: &[u8]| {
             if *number > damaged_segment || batch.offset > damaged_offset {
-                records += u64::from(batch.record_count);
+                records += count_stored_records(batch, bytes);
                 let first = lsns.as_ref().map_or(batch.base_lsn, |lsns| lsns.start);
                 lsns = Some(first..batch.end_lsn());
             }

@@ -116,7 +116,7 @@ fn set_aside_files_after_cut(
             Name::Segment(number) if number > last_segment => rename_aside(disk, name).map(drop),
             // The checkpoint of an installed snapshot keeps its name: it covers records that this
             // log does not have yet.
-            Name::Checkpoint(Kind::State, lsn)
+            Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn)
                 if lsn > superblock.cut.lsn && lsn != superblock.beginning.state_lsn =>
             {
                 rename_aside(disk, name).map(drop)
@@ -164,8 +164,14 @@ fn remove_files_after_cut(
             // numbers will be reused.
             Name::Checkpoint(Kind::Segments, lsn) => lsn >= superblock.cut.lsn || installs_snapshot,
             // This checkpoint came with an installed snapshot.
-            Name::Checkpoint(Kind::State, lsn) if lsn == superblock.beginning.state_lsn => false,
-            Name::Checkpoint(Kind::State, lsn) => lsn > kept_lsn || installs_snapshot,
+            Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn)
+                if lsn == superblock.beginning.state_lsn =>
+            {
+                false
+            }
+            Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn) => {
+                lsn > kept_lsn || installs_snapshot
+            }
             _ => false,
         };
         if is_void {

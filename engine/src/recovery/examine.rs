@@ -40,6 +40,7 @@ use unreadable::UnreadableBlocks;
 use super::{Examined, RejectedFile};
 use crate::checkpoint::{self, Table};
 use crate::directory::files::read_blocks;
+use crate::directory::superblock::SuperblockStore;
 use crate::disk::{Access, Disk, DiskFile, Entry, EntryKind};
 use crate::error::is_file_content_error;
 use crate::format::{
@@ -120,6 +121,10 @@ pub(crate) fn examine(
         .map_err(|error| IoFailure::new("read", "the checkpoints", error))?;
 
     let mut evidence_lsn = evidence(superblock, watermark).max(table.evidence_lsn);
+    if !superblock.is_replicated() && !superblock.cut.is_pending() {
+        // The records before the horizon were durable, even if the checkpoint there is lost.
+        evidence_lsn = evidence_lsn.max(SuperblockStore::read_compaction(disk).horizon_lsn);
+    }
     if superblock.restore.end_lsn > Lsn::NONE {
         // A truncation has split a batch, and the records that it keeps have not been appended
         // again yet. Until then, everything before the cut counts as durable.

@@ -142,6 +142,14 @@ impl Segments {
         }
     }
 
+    /// Records that a segment has lost its parity file. A sealed one gets a new file.
+    pub(crate) fn handle_parity_removed(&self, segment: &Segment) {
+        segment.set_has_parity(false);
+        if segment.is_sealed() {
+            self.unprotected.lock().insert(segment.number());
+        }
+    }
+
     /// Sealed segments that need a digest or parity, oldest first.
     pub(crate) fn unprotected(&self) -> Vec<Arc<Segment>> {
         let numbers = self.unprotected.lock().clone();

@@ -34,6 +34,7 @@ pub(crate) use self::writer::ParityWriter;
 use super::open::packed_parity_offset;
 use crate::directory::files::read_blocks;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
+use crate::error::fault_of;
 use crate::format::parity::{
     HEADER_BYTES, Layout, ParityHeader, SLAB_UNITS, UNIT_BYTES, UnitChecksums, file_name,
 };
@@ -84,7 +85,13 @@ impl Parity {
         segment_bytes: u64,
     ) -> io::Result<Parity> {
         let parity = match disk.open(&file_name(segment), Access::Read) {
-            Ok(file) => Parity::load(file, 0, segment_bytes)?,
+            // A crash may have left the parity file of a segment that is now packed. After a
+            // compaction, that file describes other records.
+            Ok(file) => match Parity::open_embedded(disk, segment) {
+                Ok(Some(embedded)) => embedded,
+                Err(error) if fault_of(&error).is_some() => return Err(error),
+                Ok(None) | Err(_) => Parity::load(file, 0, segment_bytes)?,
+            },
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Parity::open_embedded(disk, segment)?.ok_or(error)?
             }

@@ -46,6 +46,7 @@ mod background;
 mod batch;
 mod changes;
 mod checkpoint;
+pub(crate) mod checkpoint_audit;
 mod clock;
 mod compaction;
 mod copied_checkpoint;

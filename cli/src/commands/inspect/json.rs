@@ -21,6 +21,7 @@ pub(super) fn as_json(item: &Inspected) -> Value {
         Inspected::Superblock { copy, content } => {
             ("superblock", with_field("copy", copy, or_fault(content, superblock_json)))
         }
+        Inspected::Compaction(state) => ("compaction", to_json(state)),
         Inspected::Watermark { block, content } => {
             ("watermark", with_field("block", block, or_fault(content, to_json)))
         }
@@ -100,10 +101,17 @@ fn batch_json(header: &BatchHeader) -> Value {
         Kind::Records => "records",
         Kind::EpochStart => "epoch_start",
         Kind::LostRange => "lost_range",
+        Kind::Compacted => "compacted",
         _ => "unknown",
     };
     let hidden = ["body_checksum", "log_id", "producer_run_count"];
     let mut value = without_fields(&hidden, to_json(header));
+    if header.is_compacted() {
+        // A compacted batch uses the place of these two fields for other values.
+        value = without_fields(&["durable_lsn", "commit_lsn"], value);
+        value["horizon_lsn"] = json!(header.horizon_lsn());
+        value["last_time_ms"] = json!(header.last_time_ms());
+    }
     value["content"] = content.into();
     value["end_lsn"] = json!(header.end_lsn());
     value["checksum"] = header.checksum.into();

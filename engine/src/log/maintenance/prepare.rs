@@ -197,6 +197,10 @@ impl LogShared {
         wanted: UnusedSegment,
     ) -> io::Result<PreparedSegment> {
         let UnusedSegment { number, bytes } = wanted;
+        if self.is_erasure_pending() {
+            // ERASING-1. The new file may need their space.
+            self.remove_spares(maintenance)?;
+        }
         // All spares have the configured length.
         let can_recycle = bytes == self.config.segment_bytes;
 

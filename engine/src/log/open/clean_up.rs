@@ -43,6 +43,7 @@ impl Opening {
         }
         cleaned.spares.sort_unstable();
         cleaned.checkpoints.sort_unstable_by(|a, b| b.cmp(a));
+        cleaned.checkpoints.dedup();
         Ok(cleaned)
     }
 
@@ -90,7 +91,9 @@ impl Opening {
             {
                 disk.remove(name)?;
             }
-            Name::Checkpoint(Kind::State, lsn) => cleaned.checkpoints.push(lsn),
+            Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn) => {
+                cleaned.checkpoints.push(lsn)
+            }
             Name::Reserve => {
                 // Maintenance creates a missing reserve, and replaces one that is too short.
                 let lengths = 1..=self.config.fork_reserve_bytes;

@@ -23,11 +23,15 @@ use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
 
 impl Log {
-    /// Whether a checkpoint of all committed records is needed before segments can be dropped.
+    /// Whether a checkpoint of all committed records is needed before segments can be dropped, or in
+    /// place of a damaged one.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_checkpoint(&self) -> bool {
         let shared = &self.shared;
+        if shared.checkpoints.is_replacement_due.load(Ordering::Acquire) {
+            return true;
+        }
         let unsaved_lsn = Lsn::new(shared.checkpoints.unsaved_lsn.load(Ordering::Acquire));
         if unsaved_lsn == Lsn::NONE && !shared.has_due_segment() {
             return false;
@@ -53,7 +57,7 @@ impl Log {
         let lsn = shared.unblocking_checkpoint_lsn(&maintenance)?;
         let has_later = maintenance.intact_checkpoints().any(|known| known > lsn);
         let exists = maintenance.intact_checkpoints().any(|known| known == lsn);
-        (has_later && !exists).then_some(lsn)
+        (has_later && !exists && lsn >= shared.horizon_lsn()).then_some(lsn)
     }
 
     /// The newest intact checkpoint at or before an LSN, if the log has all records after it.
@@ -61,7 +65,7 @@ impl Log {
     #[must_use]
     pub fn checkpoint_at_or_before(&self, lsn: Lsn) -> Option<CheckpointReader> {
         let shared = &self.shared;
-        let usable = self.first_lsn()..=lsn;
+        let usable = self.first_lsn().max(shared.horizon_lsn())..=lsn;
         let mut lsns = self.checkpoints();
         lsns.retain(|known| usable.contains(known));
         let (reader, _) =

@@ -12,6 +12,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::RepairError;
+use super::survey::Surveyed;
 use crate::directory::file_names::{Name, classify};
 use crate::directory::files::{LenientFile, read_blocks};
 use crate::directory::watermark::WatermarkStore;
@@ -19,6 +20,7 @@ use crate::disk::DiskFile;
 use crate::disk::{Access, Disk, Entry};
 use crate::format::BLOCK_BYTES_MAX;
 use crate::format::to_usize;
+use crate::format::version::{LEVEL_COMPACTION, LEVEL_MIN};
 use crate::format::{Cut, SegmentHeader, Superblock, Trailer, file_name};
 use crate::log::first_superblock;
 use crate::recovery::{read_trailer, segment_files};
@@ -66,6 +68,20 @@ pub(super) fn derive(disk: &dyn Disk) -> Result<Superblock, RepairError> {
     // above every epoch that was found.
     let promised_epoch = epoch.next();
     Ok(Superblock { start_counter: 1, promised_epoch, first_lsn, first_segment, ..fresh })
+}
+
+/// The format level and the horizon of compaction that the files of a log need. Without the level,
+/// older versions would misread its batches. Without the horizon, a rollback could revive a stream
+/// whose records are gone.
+pub(super) fn level_and_horizon(segments: &[Surveyed], entries: &[Entry]) -> (u8, Lsn) {
+    let of_batches = segments.iter().map(|segment| segment.horizon_lsn);
+    let of_copies = entries.iter().filter_map(|entry| match classify(&entry.name) {
+        Name::Horizon(lsn) => Some(lsn),
+        _ => None,
+    });
+    let horizon_lsn = of_batches.chain(of_copies).max().unwrap_or(Lsn::NONE);
+    let level_min = if horizon_lsn > Lsn::NONE { LEVEL_COMPACTION } else { LEVEL_MIN };
+    (segments.iter().map(|segment| segment.level).fold(level_min, u8::max), horizon_lsn)
 }
 
 /// The newest epoch in the checkpoints and the watermark.

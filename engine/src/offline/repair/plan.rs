@@ -10,15 +10,15 @@
 //! (*cut*) before the first missing record.
 
 use super::survey::{Survey, Surveyed, Tail};
-use super::{RepairError, RepairReport, RepairStep, new_superblock};
+use super::{RepairError, RepairReport, RepairStep, checkpoints, new_superblock};
 
-use crate::directory::file_names::{Name, classify};
+use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
-use crate::disk::{Disk, Entry};
-use crate::format::checkpoint::file_name as checkpoint_name;
+use crate::disk::Disk;
+use crate::format::version::LEVEL_COMPACTION;
 use crate::format::{Cut, CutKind, Superblock, parse_file_name};
 use crate::recovery::{evidence, observe_idle, segment_files};
-use crate::{CheckpointReader, Corruption, IoFailure, Lsn, OpenError, Verdict, checkpoint};
+use crate::{Corruption, IoFailure, Lsn, OpenError, Verdict, checkpoint};
 
 /// The plan of a repair.
 pub(super) struct Plan {
@@ -27,6 +27,12 @@ pub(super) struct Plan {
     /// The superblock of the log, or a new one; see [`Plan::has_new_superblock`].
     pub(super) superblock: Superblock,
     pub(super) segments: Vec<Surveyed>,
+    /// The format level of the log.
+    pub(super) level: u8,
+    /// Compaction may have removed records before this LSN; 0 if it has not.
+    pub(super) horizon_lsn: Lsn,
+    /// The checkpoint files that do not match the records, newest first.
+    pub(super) mismatching_checkpoints: Vec<String>,
     /// Damaged checkpoints, and unusable segment files after the end of the log.
     pub(super) damaged_files: Vec<String>,
     /// Where to truncate the log, if the directory is a copy with missing records.
@@ -83,7 +89,7 @@ impl Plan {
             Err(error) => failed(error).into(),
         })?;
 
-        let mut damaged_files = damaged_checkpoints(disk, &entries, superblock.log_id);
+        let mut damaged_files = checkpoints::damaged(disk, &entries, superblock.log_id);
         if let Some(Verdict::Damaged(Corruption { segment, .. })) = &verdict {
             let last_number = segments.last().map_or(0, |last| last.header.segment);
             match segments.iter_mut().find(|surveyed| surveyed.header.segment == *segment) {
@@ -96,7 +102,17 @@ impl Plan {
                 }
             }
         }
+        let (level, horizon_lsn) = match verdict {
+            Some(_) => (
+                SuperblockStore::read_requirements(disk).level,
+                SuperblockStore::read_horizon_lsn(disk, &superblock).map_err(failed)?,
+            ),
+            None => new_superblock::level_and_horizon(&segments, &entries),
+        };
         Ok(Plan {
+            level,
+            horizon_lsn,
+            mismatching_checkpoints: Vec::new(),
             verdict,
             superblock,
             segments,
@@ -116,6 +132,18 @@ impl Plan {
         self.accepts_loss && self.superblock.missing.end_lsn > Lsn::NONE
     }
 
+    /// Replays a log that may be compacted, to find the checkpoints that compaction would refuse.
+    pub(super) fn discard_mismatching_checkpoints(
+        &mut self,
+        disk: &dyn Disk,
+    ) -> Result<(), IoFailure> {
+        if self.level >= LEVEL_COMPACTION {
+            self.mismatching_checkpoints = checkpoints::mismatching(disk, self)
+                .map_err(|error| IoFailure::new("check", "the checkpoints", error))?;
+        }
+        Ok(())
+    }
+
     /// Ends the log before the first lost record, instead of marking records as lost.
     pub(super) fn end_before_loss(&mut self, disk: &dyn Disk) -> Result<(), RepairError> {
         let mut segments = self.segments.iter().enumerate();
@@ -133,6 +161,14 @@ impl Plan {
             return Err(cannot_end_early(
                 "the copy lacks the log's first record, so --copy would discard all records",
             ));
+        }
+
+        if loss.base_lsn < self.horizon_lsn {
+            return Err(cannot_end_early(&format!(
+                "the copy lacks the record at LSN {}, and the log cannot end there, because the \
+                 records before LSN {} were compacted",
+                loss.base_lsn, self.horizon_lsn
+            )));
         }
 
         let mut reached_lsn = Lsn::NONE;
@@ -185,6 +221,9 @@ impl Plan {
         for name in &self.damaged_files {
             steps.push(RepairStep::SetAside { name: name.clone() });
         }
+        for name in &self.mismatching_checkpoints {
+            steps.push(RepairStep::DiscardCheckpoint { name: name.clone() });
+        }
         if let Some(EarlyEnd { cut, reached_lsn }) = self.early_end {
             let lsns = cut.lsn..reached_lsn;
             steps.push(RepairStep::EndLog { segment: cut.segment, offset: cut.offset, lsns });
@@ -202,17 +241,4 @@ fn cannot_end_early(reason: &str) -> RepairError {
         "{reason}. Copy the log again, or run `repair` without --copy, which marks the missing \
          records as lost and keeps the others"
     ))
-}
-
-/// The names of the damaged checkpoints.
-fn damaged_checkpoints(disk: &dyn Disk, entries: &[Entry], log_id: u128) -> Vec<String> {
-    let mut names = Vec::new();
-    for entry in entries {
-        let Name::Checkpoint(kind, lsn) = classify(&entry.name) else { continue };
-        let opened = CheckpointReader::open(disk, kind, lsn, log_id);
-        if opened.and_then(|mut reader| reader.check(&|| ())).is_err() {
-            names.push(checkpoint_name(kind, lsn));
-        }
-    }
-    names
 }

@@ -25,8 +25,9 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::none_if_missing_or_damaged;
 use crate::format::checkpoint::{Kind, file_name as checkpoint_name};
 use crate::format::superblock::Requirements;
-use crate::format::version::LEVEL_MIN;
-use crate::format::{Missing, SegmentHeader, Superblock, Truncations, file_name, parity};
+use crate::format::{
+    CompactionState, Missing, SegmentHeader, Superblock, Truncations, file_name, parity,
+};
 use crate::segment::batches::Window;
 use crate::segment::parity::Parity;
 use crate::segment::rewriter::{Rewriter, lost_range};
@@ -38,7 +39,7 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
     let mut kept = Vec::new();
     // This comes first, because rewriting a segment deletes all tables of segments, including
     // damaged ones that should be preserved.
-    for name in &plan.damaged_files {
+    for name in plan.damaged_files.iter().chain(&plan.mismatching_checkpoints) {
         let new_name =
             rename_aside(disk, name).map_err(|error| IoFailure::new("rename", name, error))?;
         kept.push(new_name);
@@ -56,10 +57,11 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
         let failed = |error| IoFailure::new("repair", FILE_NAME, error);
         keep(disk, FILE_NAME, &mut kept).map_err(failed)?;
         remove_if_exists(disk, FILE_NAME).map_err(failed)?;
-        // Without its level, older versions would open the log, and misread its batches.
-        let level = plan.segments.iter().map(|segment| segment.level).max().unwrap_or(LEVEL_MIN);
-        let requirements = Requirements { level, ..Requirements::NONE };
-        SuperblockStore::create_with(disk, plan.superblock.clone(), requirements)?;
+        let requirements = Requirements { level: plan.level, ..Requirements::NONE };
+        // Nothing counts as erased, so the next open repeats the last erasure.
+        let compaction =
+            CompactionState { horizon_lsn: plan.horizon_lsn, ..CompactionState::default() };
+        SuperblockStore::create_compacted(disk, plan.superblock.clone(), requirements, compaction)?;
     } else if plan.early_end.is_some() || plan.clears_data_loss() {
         let mut superblock = SuperblockStore::open(disk)?;
         superblock.repair_copies(disk)?;

@@ -88,6 +88,8 @@ pub(crate) struct Surveyed {
     pub(crate) end: Chain,
     /// The format level that the intact batches need.
     pub(crate) level: u8,
+    /// The greatest horizon of an intact compacted batch; 0 if there is none.
+    pub(crate) horizon_lsn: Lsn,
 }
 
 impl Surveyed {
@@ -407,6 +409,7 @@ impl Survey<'_> {
             sealing: if is_sealed { Sealing::Sealed } else { Sealing::Unsealed },
             end: walk.end(&header),
             level: walk.level(),
+            horizon_lsn: walk.horizon_lsn(),
             pieces: walk.into_pieces(),
             header,
         })

@@ -62,6 +62,7 @@ impl ReplicaStreams {
 
         shared.compaction.is_on.store(erase_lsn.is_some(), Ordering::Release);
         let repair_lsn = self.compactor.pending_repair();
+        shared.compaction.erase_lsn.store(erase_lsn.map_or(0, Lsn::get), Ordering::SeqCst);
         self.compactor.change_inputs(|inputs| {
             inputs.erase_lsn = erase_lsn;
             inputs.repair_lsn = repair_lsn;

@@ -231,6 +231,8 @@ pub(super) fn read_living(shared: &LogShared, lsn: Lsn) -> Result<LivingStreams,
     shared.pin_checkpoint(lsn);
     let living = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id)
         .and_then(|reader| LivingStreams::read(&mut BufReader::new(reader)))
+        // If the checkpoint is damaged, the next round has to use another one.
+        .inspect_err(|_| shared.scrub_checkpoint(lsn))
         .map_err(|error| failure(format_args!("the checkpoint at LSN {lsn}: {error}")))?;
     let living = living.ok_or(CompactionWait::LostRecords)?;
     if living.records.horizon_lsn() != lsn {

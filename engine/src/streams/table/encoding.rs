@@ -252,12 +252,17 @@ impl StreamTable {
         Ok(table.is_some_and(|table| !table.metadata.deleted.is_empty()))
     }
 
+    /// Whether `input` begins with a saved table. Consumes nothing.
+    pub(crate) fn is_at_start_of(input: &mut dyn BufRead) -> io::Result<bool> {
+        Ok(input.fill_buf()?.starts_with(&MAGIC[..SIGNATURE_BYTES]))
+    }
+
     /// Reads past a saved table, if `input` begins with one.
     ///
     /// # Errors
     /// As for [`StreamTable::read`].
     pub(crate) fn skip(input: &mut dyn BufRead) -> io::Result<()> {
-        if input.fill_buf()?.starts_with(&MAGIC[..SIGNATURE_BYTES]) {
+        if StreamTable::is_at_start_of(input)? {
             read_bytes(input, to_u32(MAGIC.len()))?;
             read_head(input)?;
             while EncodedStream::read(input)?.is_some() {}

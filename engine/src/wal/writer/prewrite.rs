@@ -46,6 +46,8 @@ pub(super) struct Prewriting {
     /// The blocks before this offset need no zeros.
     written_end: u64,
     in_flight: Option<ZerosInFlight>,
+    /// No write may start, because an erasure is writing zeros.
+    holds_writes: bool,
 }
 
 /// The range that is being filled with zeros.
@@ -73,8 +75,10 @@ impl Prewriting {
     /// Whether this write must wait for the zeros in flight (PREWRITE-1).
     pub(super) fn blocks(&self, assigned: &AssignedWrite) -> bool {
         let end_offset = assigned.write.offset + to_u64(assigned.write.bytes.len());
-        self.in_flight
-            .is_some_and(|zeros| zeros.segment == assigned.end.segment && end_offset > zeros.start)
+        self.holds_writes
+            || self.in_flight.is_some_and(|zeros| {
+                zeros.segment == assigned.end.segment && end_offset > zeros.start
+            })
     }
 }
 
@@ -87,6 +91,11 @@ impl Writer {
     /// Whether the next write must wait for zeros that are being written.
     pub(crate) fn awaits_zeros(&self) -> bool {
         self.ready.front().is_some_and(|next| self.prewriting.blocks(next))
+    }
+
+    /// Makes all writes that have not started wait as for zeros in their range, or ends that.
+    pub(crate) fn hold_writes(&mut self, holds_writes: bool) {
+        self.prewriting.holds_writes = holds_writes;
     }
 
     /// The next range of the active segment to fill with zeros, if one is due. The caller must

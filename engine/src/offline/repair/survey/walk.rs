@@ -37,11 +37,17 @@ pub(super) struct Walk {
     chain: Chain,
     pieces: Vec<Piece>,
     level: u8,
+    horizon_lsn: Lsn,
 }
 
 impl Walk {
     pub(super) fn at(header: &SegmentHeader, cut: Cut) -> Walk {
-        Walk { chain: Chain::at_segment(header, cut), pieces: Vec::new(), level: LEVEL_MIN }
+        Walk {
+            chain: Chain::at_segment(header, cut),
+            pieces: Vec::new(),
+            level: LEVEL_MIN,
+            horizon_lsn: Lsn::NONE,
+        }
     }
 
     /// The position that the walk has reached.
@@ -52,6 +58,11 @@ impl Walk {
     /// The format level that the batches found so far need.
     pub(super) fn level(&self) -> u8 {
         self.level
+    }
+
+    /// The greatest horizon of the compacted batches found so far.
+    pub(super) fn horizon_lsn(&self) -> Lsn {
+        self.horizon_lsn
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -66,6 +77,7 @@ impl Walk {
     pub(super) fn follow_chain(&mut self, window: &mut Window) -> io::Result<()> {
         while let Ok((header, batch)) = window.next_batch(&self.chain)? {
             self.level = self.level.max(level_needed(&header, batch));
+            self.horizon_lsn = self.horizon_lsn.max(header.horizon_lsn());
             let offset = self.chain.offset;
             self.chain.advance(&header);
             self.push_intact(offset..self.chain.offset);
@@ -109,6 +121,7 @@ impl Walk {
             sealing,
             end: self.end(&header),
             level: self.level,
+            horizon_lsn: self.horizon_lsn,
             pieces: self.pieces,
             header,
         }

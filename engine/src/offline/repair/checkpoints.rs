@@ -1,0 +1,117 @@
+//! Finds the checkpoints that a repair sets aside: damaged files, and checkpoints whose table of
+//! streams is not what the records before them result in.
+//!
+//! The *horizon* is the LSN before which compaction may have removed records. The checkpoint there
+//! has a second copy. The *survey* is the pass that divides each segment into intact and lost
+//! pieces.
+//!
+//! Bounds: one table of streams. The records from the oldest usable checkpoint on are read once.
+
+use std::io;
+use std::sync::Arc;
+
+use super::plan::Plan;
+use super::survey::{Piece, Surveyed};
+use crate::Lsn;
+use crate::checkpoint::{self, CheckpointReader};
+use crate::directory::file_names::{Name, classify, horizon_name};
+use crate::disk::{Disk, Entry};
+use crate::format::BatchHeader;
+use crate::format::checkpoint::{Kind, file_name};
+use crate::segment::batches::Window;
+use crate::streams::checkpoint_audit::CheckpointAudit;
+
+/// The names of the damaged checkpoint files. If both files of the checkpoint at the horizon are
+/// damaged, but in different places, they stay: the scrub repairs them from each other.
+pub(super) fn damaged(disk: &dyn Disk, entries: &[Entry], log_id: u128) -> Vec<String> {
+    let is_intact = |name: &str| checkpoint::check_file(disk, name, log_id, &|| ()).is_ok();
+    let is_needed = |lsn: Lsn, other_file: String| {
+        !is_intact(&other_file) && open_intact(disk, lsn, log_id).is_some()
+    };
+    let is_useless = |name: &&String| match classify(name) {
+        Name::Checkpoint(Kind::Segments, _) => !is_intact(name),
+        Name::Checkpoint(Kind::State, lsn) => {
+            !is_intact(name) && !is_needed(lsn, horizon_name(lsn))
+        }
+        Name::Horizon(lsn) => !is_intact(name) && !is_needed(lsn, file_name(Kind::State, lsn)),
+        _ => false,
+    };
+    entries.iter().map(|entry| &entry.name).filter(is_useless).cloned().collect()
+}
+
+fn open_intact(disk: &dyn Disk, lsn: Lsn, log_id: u128) -> Option<CheckpointReader> {
+    checkpoint::newest(disk, Kind::State, &[lsn], log_id, &|| ()).0
+}
+
+/// The files of the first checkpoint that does not match the records before it, and of all later
+/// ones, newest first. The next open then rebuilds the table from the records.
+pub(super) fn mismatching(disk: &dyn Disk, plan: &Plan) -> io::Result<Vec<String>> {
+    let Some(first_lsn) = first_mismatch(disk, plan)? else { return Ok(Vec::new()) };
+    let mut names = disk.names()?;
+    names.retain(|name| match classify(name) {
+        Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn) => {
+            lsn >= first_lsn && !plan.damaged_files.contains(name)
+        }
+        _ => false,
+    });
+    names.sort_unstable_by(|a, b| b.cmp(a));
+    Ok(names)
+}
+
+/// Replays the log from the first record, or else from the oldest usable checkpoint.
+fn first_mismatch(disk: &dyn Disk, plan: &Plan) -> io::Result<Option<Lsn>> {
+    let log_id = plan.superblock.log_id;
+    let start_lsn = plan.superblock.first_lsn.max(plan.horizon_lsn);
+    // Newest first, so the last one is next.
+    let mut lsns = checkpoint::list(disk, Kind::State)?;
+    lsns.retain(|lsn| *lsn >= start_lsn && open_intact(disk, *lsn, log_id).is_some());
+    let open = |lsn| CheckpointReader::open(disk, Kind::State, lsn, log_id);
+    let trusted = if start_lsn > Lsn::FIRST { lsns.pop().map(open).transpose()? } else { None };
+    if lsns.is_empty() {
+        return Ok(None);
+    }
+
+    let mut audit = CheckpointAudit::begin(trusted)?;
+    let mut mismatch_lsn = None;
+    for_each_batch(&plan.segments, audit.end_lsn(), |header, batch| {
+        // Lost records had an effect on the checkpoints after them.
+        let lacks_records = header.is_lost_range() && header.end_lsn() > audit.end_lsn();
+        if lacks_records || header.base_lsn > audit.end_lsn() {
+            return Ok(false);
+        }
+        while let Some(lsn) = lsns.pop_if(|lsn| *lsn <= header.end_lsn()) {
+            audit.apply(header, batch, lsn)?;
+            if !audit.matches(open(lsn)?)? {
+                mismatch_lsn = Some(lsn);
+                return Ok(false);
+            }
+        }
+        audit.apply(header, batch, Lsn::MAX)?;
+        Ok(!lsns.is_empty())
+    })?;
+    Ok(mismatch_lsn)
+}
+
+/// Visits the intact batches of the segments that end after `lsn`, while `visit` returns true.
+fn for_each_batch(
+    segments: &[Surveyed],
+    lsn: Lsn,
+    mut visit: impl FnMut(&BatchHeader, &[u8]) -> io::Result<bool>,
+) -> io::Result<()> {
+    for segment in segments.iter().filter(|segment| segment.end.lsn > lsn) {
+        let Some(source) = &segment.source else { continue };
+        let mut window = Window::direct(Arc::clone(source));
+        for piece in &segment.pieces {
+            let Piece::Intact(offsets) = piece else { continue };
+            let mut offset = offsets.start;
+            while offset < offsets.end {
+                let (header, batch) = window.intact_batch_at(offset, |_| Ok(()))??;
+                if !visit(&header, &batch)? {
+                    return Ok(());
+                }
+                offset = header.end_offset();
+            }
+        }
+    }
+    Ok(())
+}
