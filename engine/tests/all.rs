@@ -16,6 +16,7 @@ mod forged;
 mod fork;
 mod golden;
 mod growth;
+mod horizon;
 mod io_faults;
 mod lies;
 mod model;

@@ -19,7 +19,9 @@ use std::io;
 
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
-use crate::directory::file_names::{Name, SEGMENT_REPAIR_SUFFIX, TEMPORARY_SUFFIX, classify, spare_name};
+use crate::directory::file_names::{
+    Name, SEGMENT_REPAIR_SUFFIX, TEMPORARY_SUFFIX, classify, spare_name,
+};
 use crate::directory::files::remove_if_exists;
 use crate::segment::fork::{ForkError, ForkReader};
 use crate::{Epoch, Lsn};

@@ -248,6 +248,12 @@ impl SimDisk {
         self.shared.state().inject(kind, nth, Step::Failed(error));
     }
 
+    /// Whether a fault still waits for its `nth` operation.
+    #[must_use]
+    pub fn has_pending_faults(&self) -> bool {
+        self.shared.state().has_pending_faults()
+    }
+
     /// The `nth` write reports success but is not stored. The cache shows it until a restart; a
     /// direct read does not.
     ///

@@ -203,6 +203,10 @@ impl State {
         self.faults.push(Fault { kind, countdown: nth, step });
     }
 
+    pub(super) fn has_pending_faults(&self) -> bool {
+        !self.faults.is_empty()
+    }
+
     /// Counts an operation and returns the fault that is due.
     fn take_fault(&mut self, kind: OperationKind) -> Option<Step> {
         for fault in self.faults.iter_mut().filter(|fault| fault.kind == kind) {

@@ -23,8 +23,8 @@ use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
 
 impl Log {
-    /// Whether a checkpoint of all committed records is needed before segments can be dropped, or in
-    /// place of a damaged one.
+    /// Whether a checkpoint of all committed records is needed before segments can be dropped, or
+    /// in place of a damaged one.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_checkpoint(&self) -> bool {

@@ -1,0 +1,123 @@
+//! A full disk can still be compacted, although a living record keeps every segment.
+
+use cairnlog_engine::Config;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::streams::{
+    ReplicaStreams, StreamAppend, StreamError, StreamLog, StreamSettings, StreamSubmission,
+};
+
+use super::fixture::{DOOMED, MARKER, assert_intact, assert_unmarked, content_of, erase};
+use crate::common::replicas::{LOG, Node};
+use crate::common::{config_of, sim};
+
+fn config() -> Config {
+    let mut config = config_of(1 << 20);
+    config.compact = Some(true);
+    config
+}
+
+/// Appends to a doomed stream, and now and then to a living one, until the disk is full.
+fn fill(
+    disk: &SimDisk,
+    free_bytes: u64,
+    append: &dyn Fn(StreamAppend<'_>) -> Result<(), StreamError>,
+) {
+    let text = MARKER.repeat(1000);
+    let to = |name| StreamAppend::to(name).creating(StreamSettings::default());
+    for round in 0.. {
+        if round == 200 {
+            disk.set_free_bytes(Some(free_bytes));
+        }
+        let is_taken =
+            append(to("kept").record("living")).is_ok() && append(to(DOOMED).record(&text)).is_ok();
+        if !is_taken {
+            assert!(round > 200);
+            break;
+        }
+    }
+    while append(to("kept").record("living")).is_ok() {}
+}
+
+fn full_stream_log(free_bytes: u64) -> (SimDisk, StreamLog) {
+    let disk = SimDisk::new(1);
+    let log = StreamLog::open_on(sim(&disk), config()).unwrap();
+    fill(&disk, free_bytes, &|append| log.append_all(&[append]).map(drop));
+    log.delete(DOOMED).expect("it frees space");
+    (disk, log)
+}
+
+#[test]
+fn a_stream_log_takes_appends_again_after_one_deletion() {
+    for free_bytes in [200_000, 0] {
+        let (disk, log) = full_stream_log(free_bytes);
+        let content = content_of(&log).unwrap();
+        // Without threads, only an append drives the background work.
+        for _ in 0..6 {
+            disk.pass_ms(11_000);
+            log.set("kept", StreamSettings::default()).expect("it may free space");
+        }
+        assert!(content_of(&log).unwrap() == content);
+        for _ in 0..80 {
+            let appended = log.append("kept", &["x".repeat(16_000)]);
+            appended.unwrap_or_else(|error| panic!("{error}: {:?}", log.compaction()));
+        }
+        assert_intact(&disk);
+    }
+}
+
+#[test]
+fn a_full_disk_can_be_erased() {
+    let (disk, log) = full_stream_log(0);
+    let content = content_of(&log).unwrap();
+    erase(&log);
+    assert_unmarked(&disk);
+    assert!(content_of(&log).unwrap() == content);
+}
+
+#[test]
+fn a_replica_takes_appends_again_after_one_deletion() {
+    let mut config = config();
+    config.log_id = Some(LOG);
+    config.trim_needs_checkpoint = true;
+    let leader = Node::open_with(1, SimDisk::new(1), config);
+    leader.lead(1);
+    ReplicaStreams::switch_on(&leader.replica).unwrap();
+    let streams = ReplicaStreams::open(&leader.replica).unwrap();
+    let epoch = Epoch::new(1);
+    streams.lead(epoch).unwrap();
+    let append = |append: StreamAppend<'_>| {
+        let appends = [append];
+        let ticket = loop {
+            match streams.submit(epoch, &appends, None)? {
+                StreamSubmission::New(ticket, _) => break ticket,
+                StreamSubmission::NoRoom => leader.log().wait_for_room()?,
+                other => panic!("{other:?}"),
+            }
+        };
+        ticket.wait()?;
+        leader.replica.set_commit_lsn(leader.log().durable_lsn());
+        streams.follow()
+    };
+    append(StreamAppend::to_log().compacting()).unwrap();
+    fill(&leader.disk, 0, &append);
+    append(StreamAppend::to(DOOMED).deleting()).expect("it frees space");
+
+    // What a node does in the background.
+    for _ in 0..6 {
+        leader.disk.pass_ms(11_000);
+        let _ = streams.drop_dead();
+        if leader.log().needs_checkpoint() {
+            let saved = streams.begin_saving();
+            // The first attempt finds no space, and deletes the reserve.
+            let _ = leader.log().checkpoint(saved.lsn(), |out| saved.write(out));
+        }
+    }
+    let text = "x".repeat(16_000);
+    for _ in 0..80 {
+        let appended = append(StreamAppend::to("kept").record(&text));
+        appended.unwrap_or_else(|error| panic!("{error}: {:?}", streams.compaction()));
+    }
+    assert!(streams.read("kept", 0).unwrap().all(|record| record.is_ok()));
+    assert_intact(&leader.disk);
+}

@@ -1,0 +1,113 @@
+//! Damage in a segment before and after its compaction, and files that still describe the original.
+
+use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::offline::repair_on;
+use cairnlog_engine::streams::CompactionWait;
+
+use super::fixture::{
+    DOOMED, Fixture, assert_intact, assert_unmarked, content_of, erase, files_ending,
+    mixed_segment, open, positions, verify,
+};
+
+/// The generator of CRC-32. Adding it to any five bytes keeps their checksum.
+const GENERATOR: [u8; 5] = [0x41, 0x06, 0x71, 0xdb, 0x01];
+
+/// Changes a living record in a plain segment, so that only the digest can tell.
+fn forge_living_record(disk: &SimDisk, name: &str) {
+    let mut bytes = disk.read_file(name);
+    let start = positions(&bytes, b"living ").next().unwrap();
+    bytes[start..].iter_mut().zip(GENERATOR).for_each(|(byte, change)| *byte ^= change);
+    disk.write_file(name, &bytes);
+}
+
+#[test]
+fn a_changed_record_gets_no_fresh_checksum() {
+    let fixture = Fixture::new(1, 3);
+    let disk = &fixture.disk;
+    let log = open(disk);
+    log.log().scrub().unwrap();
+    forge_living_record(disk, &mixed_segment(disk));
+    log.delete(DOOMED).unwrap();
+    assert!(!log.erase().unwrap().is_complete());
+
+    // The failed attempt has repaired the segment from its parity.
+    erase(&log);
+    log.close().unwrap();
+    fixture.assert_living();
+}
+
+#[test]
+fn a_segment_with_known_damage_is_not_compacted() {
+    let fixture = Fixture::new(1, 3);
+    let disk = &fixture.disk;
+    let name = mixed_segment(disk);
+    disk.remove_file(&name.replace(".seg", ".parity"));
+    disk.flip_bit(&name, 8 * 9000);
+    let damaged = disk.read_file(&name);
+
+    let log = open(disk);
+    log.delete(DOOMED).unwrap();
+    let erasure = log.erase().unwrap();
+    let waits_for = &erasure.status.waits_for;
+    assert!(!erasure.is_complete() && waits_for.is_some(), "{erasure:?}");
+    assert!(matches!(waits_for, Some(CompactionWait::Damage(_) | CompactionWait::Failure(_))));
+    assert!(disk.read_file(&name) == damaged);
+}
+
+#[test]
+fn damage_in_a_compacted_segment_is_repaired_from_its_parity() {
+    let fixture = Fixture::erased(1, 3);
+    let disk = &fixture.disk;
+    let name = mixed_segment(disk);
+    let original = disk.read_file(&name);
+    assert!(original.len() < 64 << 10);
+    for offset in (40..original.len() as u64).step_by(4096) {
+        disk.flip_bit(&name, 8 * offset);
+        assert!(!verify(disk).is_whole(), "byte {offset}");
+        let log = open(disk);
+        assert!(content_of(&log).unwrap() == fixture.living, "byte {offset}");
+        log.log().scrub().unwrap();
+        assert_eq!(log.log().damage(), []);
+        assert!(disk.read_file(&name) == original, "byte {offset}");
+    }
+    assert_unmarked(disk);
+}
+
+#[test]
+fn the_table_of_segments_may_be_older_than_a_compaction() {
+    let fixture = Fixture::new(1, 5);
+    let disk = &fixture.disk;
+    let tables = files_ending(disk, ".segments");
+    let log = open(disk);
+    assert!(log.recovery().segments_listed >= 2, "{:?}", log.recovery());
+    log.delete(DOOMED).unwrap();
+    erase(&log);
+    disk.restart_keeping_all();
+    assert_eq!(files_ending(disk, ".segments"), tables);
+    assert_intact(disk);
+
+    let log = open(disk);
+    log.delete("kept/a").unwrap();
+    erase(&log);
+    log.log().scrub().unwrap();
+    assert_eq!((log.log().damage(), log.log().stats().scrub_failures), (Vec::new(), 0));
+    assert_intact(disk);
+}
+
+/// A power cut may bring back the parity file that the compaction has removed.
+#[test]
+fn the_parity_of_the_original_is_ignored() {
+    let fixture = Fixture::new(1, 3);
+    let disk = &fixture.disk;
+    let name = mixed_segment(disk).replace(".seg", ".parity");
+    let parity = disk.read_file(&name);
+    let log = open(disk);
+    log.delete(DOOMED).unwrap();
+    erase(&log);
+    log.close().unwrap();
+    assert!(!disk.files().contains(&name));
+
+    disk.write_file(&name, &parity);
+    assert_intact(disk);
+    assert_eq!(repair_on(disk, false).unwrap().steps, []);
+}
