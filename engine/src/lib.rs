@@ -176,6 +176,7 @@ pub mod internals {
     pub use crate::directory::file_names::leaves_directory_empty;
     pub use crate::disk::os::{free_bytes, sync_directory};
     pub use crate::disk::priority::set_thread_nice;
+    pub use crate::format::stream_runs::RecordOrigin;
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
         DueOperation, FolderRecord, LivingStreams, Prerequisite, ReplicaStreams, SavedStreams,

@@ -159,17 +159,29 @@ pub fn stream_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
     runs(header, batch).filter(is_stream_run).collect()
 }
 
-/// The ranges of records in an intact batch that belong to streams, each with the id of its stream,
-/// in the order of the log.
-pub(crate) fn streams_of(header: &BatchHeader, batch: &[u8]) -> Vec<(LsnRange, Lsn)> {
-    let stream_range = |run: ProducerRun| match StreamRun::of(&run)? {
-        StreamRun::Records { stream_id, .. } => {
-            let first = header.base_lsn.plus(run.first_record.into());
-            Some((first..first.plus(run.record_count.into()), stream_id))
-        }
-        _ => None,
+/// What a record of the log is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordOrigin {
+    /// A record that was appended without a stream.
+    Plain,
+    /// An operation on streams.
+    Operation,
+    /// A record of the stream with this id.
+    Stream(Lsn),
+}
+
+/// The ranges of records in an intact batch that are not plain, in the order of the log.
+pub(crate) fn origins_of(header: &BatchHeader, batch: &[u8]) -> Vec<(LsnRange, RecordOrigin)> {
+    let range_and_origin = |run: ProducerRun| {
+        let origin = match StreamRun::of(&run)? {
+            StreamRun::Records { stream_id, .. } => RecordOrigin::Stream(stream_id),
+            StreamRun::Operations => RecordOrigin::Operation,
+            StreamRun::Append => return None,
+        };
+        let first = header.base_lsn.plus(run.first_record.into());
+        Some((first..first.plus(run.record_count.into()), origin))
     };
-    runs(header, batch).filter_map(stream_range).collect()
+    runs(header, batch).filter_map(range_and_origin).collect()
 }
 
 /// Moves a truncation point back so that it splits no append: returns the start of the append that

@@ -18,7 +18,7 @@ use super::view::View;
 use crate::epoch::Epoch;
 use crate::error::{Corruption, ReadError};
 use crate::format::batch::{RecordPlace, producer_runs};
-use crate::format::stream_runs::streams_of;
+use crate::format::stream_runs::{RecordOrigin, origins_of};
 use crate::format::version::Fault;
 use crate::format::{BatchHeader, ProducerRun, to_u64};
 use crate::record::{BatchBytes, BatchRecords};
@@ -49,7 +49,7 @@ pub struct Records {
     pub(crate) batch_bytes: u64,
     /// The first readable LSN after the damage that ended the iteration, if it is known.
     damaged_to: Option<Lsn>,
-    /// Caches the streams of the current batch for [`Records::next_of_any`].
+    /// Caches the streams of the current batch for [`Records::next_with_origin`].
     batch_streams: BatchStreams,
     /// The number of removed records that were skipped; `None` if they are an error.
     skipped_records: Option<u64>,
@@ -61,20 +61,22 @@ struct BatchStreams {
     /// The epoch and the first LSN identify the batch.
     epoch: Epoch,
     base_lsn: Lsn,
-    /// The LSNs of each run of records, in order, and the id of its stream.
-    runs: Vec<(LsnRange, Lsn)>,
+    /// The LSNs of each run of records, in order, and what its records are.
+    runs: Vec<(LsnRange, RecordOrigin)>,
 }
 
 impl BatchStreams {
-    /// The id of the stream that has the record at `lsn` of `batch`.
-    fn stream_of(&mut self, batch: &BatchRecords, lsn: Lsn) -> Option<Lsn> {
+    /// What the record at `lsn` of `batch` is.
+    fn origin_of(&mut self, batch: &BatchRecords, lsn: Lsn) -> RecordOrigin {
         let BatchHeader { epoch, base_lsn, .. } = batch.header;
         if self.epoch != epoch || self.base_lsn != base_lsn {
-            *self = BatchStreams { epoch, base_lsn, runs: streams_of(&batch.header, &batch.bytes) };
+            *self = BatchStreams { epoch, base_lsn, runs: origins_of(&batch.header, &batch.bytes) };
         }
         let index = self.runs.partition_point(|(lsns, _)| lsns.end <= lsn);
-        let (lsns, stream_id) = self.runs.get(index)?;
-        lsns.contains(&lsn).then_some(*stream_id)
+        match self.runs.get(index) {
+            Some((lsns, origin)) if lsns.contains(&lsn) => *origin,
+            _ => RecordOrigin::Plain,
+        }
     }
 }
 
@@ -155,10 +157,22 @@ impl Records {
     /// As for [`Records::next_record`].
     #[doc(hidden)]
     pub fn next_of_any(&mut self) -> Result<Option<(RecordRef<'_>, Option<Lsn>)>, ReadError> {
+        Ok(self.next_with_origin()?.map(|(record, origin)| match origin {
+            RecordOrigin::Stream(id) => (record, Some(id)),
+            RecordOrigin::Plain | RecordOrigin::Operation => (record, None),
+        }))
+    }
+
+    /// Like [`Records::next_record`], and reports what the record is.
+    ///
+    /// # Errors
+    /// As for [`Records::next_record`].
+    #[doc(hidden)]
+    pub fn next_with_origin(&mut self) -> Result<Option<(RecordRef<'_>, RecordOrigin)>, ReadError> {
         let Some((lsn, place)) = self.advance()? else { return Ok(None) };
         let batch = self.batch.as_ref().expect("advanced into a batch");
-        let stream = self.batch_streams.stream_of(batch, lsn);
-        Ok(Some((batch.borrow(lsn, place), stream)))
+        let origin = self.batch_streams.origin_of(batch, lsn);
+        Ok(Some((batch.borrow(lsn, place), origin)))
     }
 
     /// The released name of [`Records::next_record`].
