@@ -9,11 +9,12 @@ mod directory;
 pub(super) mod format;
 mod printer;
 
+use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_replication::{Client, ReadOptions, Visibility};
+use cairnlog_replication::{Client, ReadOptions, Reader, Visibility};
 use tokio::time::timeout;
 
 use super::connecting;
@@ -51,6 +52,7 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), Failure> {
     };
     // Flush first, so that the records appear before any error message.
     printer.flush()?;
+    printer.report_removed();
     result
 }
 
@@ -126,7 +128,7 @@ async fn print_log_from_servers(
     let client = connecting::connect(cluster).await?;
     left_out::report_using_client(cluster, &client).await;
 
-    let mut options = ReadOptions::default().with_follow(printer.follows());
+    let mut options = ReadOptions::default().with_follow(printer.follows()).with_skip_removed(true);
     options.from = args.from;
     options.to = args.to;
     // The server would count commands, which the raw format skips.
@@ -146,13 +148,30 @@ async fn print_log_from_servers(
         options.count = None;
     }
 
-    let mut reader = client.read(options).await?;
-    forward_records(async || reader.next().await, |event| printer.handle(event)).await?;
+    print_records(client.read(options).await?, printer).await?;
     if printer.printed_records() == 0 && args.count != Some(0) && reads_committed && !args.follow {
         // The server responded a moment ago, so a short time limit is enough.
         let _ = timeout(STATUS_TIMEOUT, warn_without_leader(&client)).await;
     }
     Ok(())
+}
+
+async fn print_records(mut reader: Reader, printer: &mut Printer) -> Result<(), Failure> {
+    // The skipped records that the printer has not counted yet.
+    let removed = Cell::new(0);
+    let next = async || {
+        let skipped_before = reader.skipped_records();
+        let record = reader.next_record().await;
+        removed.set(reader.skipped_records() - skipped_before);
+        record
+    };
+    let result = forward_records(next, |event| {
+        printer.add_removed(removed.take());
+        printer.handle(event)
+    });
+    let result = result.await;
+    printer.add_removed(removed.take());
+    result
 }
 
 /// Explains an empty result if there is no leader: a restarted node does not know which records are

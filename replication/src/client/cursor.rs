@@ -2,7 +2,7 @@
 //! send. No I/O.
 //!
 //! Invariants
-//!  CLIENT-CURSOR-1. Records come in order, each once, without a gap. Tests:
+//!  CLIENT-CURSOR-1. Records come in order, each once, and none is missing. Tests:
 //!      `duplicates_are_left_out`, `a_gap_is_seen`.
 //!  CLIENT-CURSOR-2. After a change of server, the new server waits until it has the records that
 //!      were already returned. Test: `it_goes_on_behind`.
@@ -12,13 +12,15 @@
 //!      last record is requested again and compared. This does not apply to records that are only
 //!      durable, because uncommitted records may legitimately be truncated. Test:
 //!      `another_log_is_seen`.
+//!  CLIENT-CURSOR-5. Records that compaction has removed are skipped only on request, and counted
+//!      once, although each node has gaps of its own. Test: `gaps_differ_between_nodes`.
 //!
 //! Bounds: none; a cursor holds no records.
 
 use super::options::{ReadOptions, Visibility};
 use super::record::Record;
 use crate::wire::request::{Reason, Request};
-use crate::{Epoch, Lsn};
+use crate::{Epoch, Lsn, LsnRange};
 
 /// Which records a reader has returned, and which it still has to return.
 #[derive(Debug)]
@@ -29,6 +31,8 @@ pub(super) struct Cursor {
     /// The last record returned, if the next request includes it for comparison.
     last_record: Option<RecordIdentity>,
     is_at_end: bool,
+    /// The number of removed records that were skipped.
+    skipped_records: u64,
 }
 
 /// Epoch and LSN alone do not identify a record: after an operator forces one node to continue
@@ -47,6 +51,8 @@ pub(super) enum RecordMismatch {
     Gap,
     /// A different record was returned with this LSN.
     Replaced(Lsn),
+    /// Compaction has removed the next records, and the reader does not skip them.
+    Removed(LsnRange),
 }
 
 impl Cursor {
@@ -56,12 +62,17 @@ impl Cursor {
             has_returned_records: false,
             last_record: None,
             is_at_end: false,
+            skipped_records: 0,
         }
     }
 
     /// `None` if the reader starts at the oldest record and has returned none yet.
     pub(super) fn next_lsn(&self) -> Option<Lsn> {
         self.remaining.from
+    }
+
+    pub(super) fn skipped_records(&self) -> u64 {
+        self.skipped_records
     }
 
     /// Whether the reader waits for new records at the end of the log.
@@ -116,6 +127,28 @@ impl Cursor {
         self.has_returned_records = true;
         self.last_record = (self.remaining.visibility != Visibility::Durable).then_some(identity);
         Ok(Some(record))
+    }
+
+    /// Handles a server's report that compaction has removed these records.
+    pub(super) fn handle_removed(&mut self, removed: LsnRange) -> Result<(), RecordMismatch> {
+        let next = self.remaining.from.unwrap_or(removed.start);
+        if removed.start > next {
+            return Err(RecordMismatch::Gap);
+        }
+        // The range may begin with the record that was requested again for comparison.
+        if removed.end <= next || self.is_done() {
+            return Ok(());
+        }
+        if !self.remaining.skips_removed {
+            return Err(RecordMismatch::Removed(next..removed.end));
+        }
+
+        self.skipped_records += removed.end.since(next);
+        self.remaining.from = Some(removed.end);
+        self.has_returned_records = true;
+        // A node without this gap would send all of it after the last record, and count it.
+        self.last_record = None;
+        Ok(())
     }
 
     /// Handles a server's report that the records end before `lsn`. Returns false, and changes
@@ -280,6 +313,28 @@ mod tests {
             let request = cursor.request();
             assert!(matches!(request, Request::Read { from, .. } if from == Some(Lsn::new(8))));
         }
+    }
+
+    #[test]
+    fn gaps_differ_between_nodes() {
+        let lsns = |start, end| Lsn::new(start)..Lsn::new(end);
+        let mut strict = Cursor::new(ReadOptions::default());
+        strict.handle_record(record(7)).expect("the first");
+        assert_eq!(strict.handle_removed(lsns(7, 8)), Ok(()), "only the last record is gone");
+        assert_eq!(strict.handle_removed(lsns(7, 12)), Err(RecordMismatch::Removed(lsns(8, 12))));
+        assert_eq!(strict.next_lsn(), Some(Lsn::new(8)));
+
+        let mut skipping =
+            Cursor::new(ReadOptions::default().with_skip_removed(true).with_count(3));
+        skipping.handle_record(record(7)).expect("the first");
+        assert_eq!(skipping.handle_removed(lsns(9, 12)), Err(RecordMismatch::Gap));
+        assert_eq!(skipping.handle_removed(lsns(7, 12)), Ok(()));
+        let request = skipping.request();
+        let Request::Read { from, count, min_lsn, .. } = request else { panic!("{request:?}") };
+        assert_eq!((from, count, min_lsn), (Some(Lsn::new(12)), Some(2), Some(Lsn::new(12))));
+        assert_eq!(skipping.handle_removed(lsns(12, 14)), Ok(()));
+        assert_eq!(skipping.handle_record(record(14)), Ok(Some(record(14))));
+        assert_eq!(skipping.skipped_records(), 6);
     }
 
     #[test]

@@ -42,6 +42,8 @@ pub enum ErrorKind {
     /// The log does not have the record: it was trimmed, or is not there yet. Contains the range of
     /// records that can be read.
     OutOfRange(LsnRange),
+    /// Compaction has removed these records: see [`ClientError::Removed`].
+    Removed(LsnRange),
     /// The servers have a different log from the one that was read before. Contains the id of the
     /// servers' log. See [`ReadOptions::log_id`](crate::ReadOptions::log_id).
     AnotherLog(u128),
@@ -94,6 +96,19 @@ pub enum ClientError {
     /// and the same call would fail again.
     #[error("{0}")]
     Stream(StreamError),
+    /// A reader of the whole log has reached records that compaction has removed. They were
+    /// deleted, expired or trimmed in their streams, or were operations on streams. Start a reader
+    /// at `range.end`, or read with
+    /// [`ReadOptions::skips_removed`](crate::ReadOptions::skips_removed).
+    #[error(
+        "the records at LSNs {}..{} were removed by compaction: continue at LSN {}",
+        .range.start, .range.end, .range.end
+    )]
+    Removed {
+        /// The removed records, starting with the reader's next one. Nodes compact independently,
+        /// so the range may differ between nodes.
+        range: LsnRange,
+    },
 }
 
 impl ClientError {
@@ -102,7 +117,9 @@ impl ClientError {
     pub fn outcome(&self) -> Outcome {
         match self {
             ClientError::Retryable(_) | ClientError::Unreachable { .. } => Outcome::Retryable,
-            ClientError::Final(_) | ClientError::Stream(_) => Outcome::Final,
+            ClientError::Final(_) | ClientError::Stream(_) | ClientError::Removed { .. } => {
+                Outcome::Final
+            }
             ClientError::Unknown(_) => Outcome::Unknown,
         }
     }
@@ -113,6 +130,7 @@ impl ClientError {
         match self {
             ClientError::Unreachable { .. } => ErrorKind::Unreachable,
             ClientError::Stream(_) => ErrorKind::Stream,
+            ClientError::Removed { range } => ErrorKind::Removed(range.clone()),
             _ => self.reason().map_or(ErrorKind::Other, ErrorKind::from),
         }
     }
@@ -132,7 +150,9 @@ impl ClientError {
             ClientError::Retryable(why) | ClientError::Final(why) | ClientError::Unknown(why) => {
                 why.reason.as_ref()
             }
-            ClientError::Unreachable { .. } | ClientError::Stream(_) => None,
+            ClientError::Unreachable { .. }
+            | ClientError::Stream(_)
+            | ClientError::Removed { .. } => None,
         }
     }
 
@@ -143,10 +163,12 @@ impl ClientError {
                 why
             }
             ClientError::Unreachable { text, .. } => Why { reason: None, text },
-            ClientError::Stream(error) if outcome == Outcome::Final => {
-                return ClientError::Stream(error);
+            ClientError::Stream(_) | ClientError::Removed { .. } if outcome == Outcome::Final => {
+                return self;
             }
-            ClientError::Stream(error) => Why { reason: None, text: error.to_string() },
+            ClientError::Stream(_) | ClientError::Removed { .. } => {
+                Why { reason: None, text: self.to_string() }
+            }
         };
         match outcome {
             Outcome::Retryable => ClientError::Retryable(why),

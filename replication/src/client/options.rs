@@ -233,6 +233,10 @@ pub struct ReadOptions {
     /// with the LSN at which you will resume: if the log is wiped and created again, the same LSN
     /// refers to a different record. Default: `None`, any log.
     pub log_id: Option<u128>,
+    /// Skip the records that compaction has removed, instead of failing with
+    /// [`ClientError::Removed`](crate::ClientError::Removed). The reader may then miss operations,
+    /// such as the deletion of a stream. Default: false.
+    pub skips_removed: bool,
 }
 
 impl ReadOptions {
@@ -244,6 +248,7 @@ impl ReadOptions {
         with_visibility(visibility: Visibility),
         with_follow(follows: bool),
         with_log_id(log_id: u128 => Some(log_id)),
+        with_skip_removed(skips_removed: bool),
     }
 }
 

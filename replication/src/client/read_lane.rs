@@ -11,6 +11,7 @@ use super::error::ClientError;
 use super::net::Lane;
 use super::retry::Route;
 use crate::wire::envelopes::RecordForm;
+use crate::wire::gaps::AtGap;
 use crate::wire::request::{Outcome, Request, Response};
 use crate::wire::request_codec::encode_request;
 
@@ -64,7 +65,16 @@ impl ReadLane {
 
     /// The form of the records on the open lane.
     pub(super) fn form(&self) -> RecordForm {
-        RecordForm::for_server(self.open.as_ref().map_or(0, |open| open.lane.version()))
+        RecordForm::for_server(self.version())
+    }
+
+    /// How the server of the open lane reports gaps in a read of the log.
+    pub(super) fn at_gap(&self) -> AtGap {
+        AtGap::for_server(self.version())
+    }
+
+    fn version(&self) -> u8 {
+        self.open.as_ref().map_or(0, |open| open.lane.version())
     }
 
     /// Opens a lane. The caller then sends its request.
@@ -78,6 +88,7 @@ impl ReadLane {
         let mut frame = encode_request(request);
         self.cluster.check_version(self.route.target(), &frame)?;
         self.form().request_in(&mut frame);
+        self.at_gap().request_in(&mut frame);
         if let Some(open) = &self.open {
             open.lane.send(frame);
         }

@@ -32,13 +32,13 @@ use super::net::BoxFuture;
 use super::options::ReadOptions;
 use super::read_lane::{AtEnd, ReadLane};
 pub use super::record::Record;
-use crate::Lsn;
-use crate::wire::request::{Outcome, Reason, Response};
+use crate::wire::request::{Outcome, Reason, Response, WireRecord};
+use crate::{Lsn, LsnRange};
 
 /// Reads records in order. Continues at another server if the connection breaks.
 ///
-/// It is also a [`Stream`] of the same records, which ends after a [`ClientError::Final`]. For
-/// stream combinators, use a crate such as `futures`.
+/// It is also a [`Stream`] of the same records, which ends after a [`ClientError::Final`] or a
+/// [`ClientError::Removed`]. For stream combinators, use a crate such as `futures`.
 pub struct Reader {
     /// `None` while the [`Stream`] waits for the next record: then `pending` owns the fetcher.
     fetcher: Option<Box<Fetcher>>,
@@ -53,9 +53,18 @@ struct PendingFetch {
     future: Mutex<BoxFuture<'static, (Box<Fetcher>, FetchResult)>>,
     next_lsn: Option<Lsn>,
     log_id: Option<u128>,
+    skipped_records: u64,
 }
 
 type FetchResult = Result<Option<Record>, ClientError>;
+
+/// One entry of a response.
+#[derive(Debug)]
+enum Received {
+    Record(Record),
+    /// Records that compaction has removed.
+    Removed(LsnRange),
+}
 
 impl Reader {
     /// Opens a reader with its first lane.
@@ -86,7 +95,8 @@ impl Reader {
     /// After an error the next call continues at the same record. [`ClientError::Final`]: the
     /// record was trimmed, or the request is invalid, or the servers have another log, or an
     /// operator continued the log without records that this reader returned; then start another
-    /// reader. Other errors: no server sent the record before the deadline.
+    /// reader. [`ClientError::Removed`]: compaction has removed the record. Other errors: no server
+    /// sent the record before the deadline.
     pub async fn next_record(&mut self) -> Result<Option<Record>, ClientError> {
         match &mut self.fetcher {
             Some(fetcher) => fetcher.next().await,
@@ -122,16 +132,32 @@ impl Reader {
         }
     }
 
+    /// The number of removed records that the reader has skipped: see
+    /// [`ReadOptions::skips_removed`].
+    #[must_use]
+    pub fn skipped_records(&self) -> u64 {
+        match &self.fetcher {
+            Some(fetcher) => fetcher.cursor.skipped_records(),
+            None => self.pending.as_ref().map_or(0, |pending| pending.skipped_records),
+        }
+    }
+
     /// Polls the pending fetch, and starts one if there is none.
     fn poll_fetch(&mut self, context: &mut Context<'_>) -> Poll<FetchResult> {
         if let Some(mut fetcher) = self.fetcher.take() {
             let next_lsn = fetcher.cursor.next_lsn();
             let log_id = fetcher.log_id;
+            let skipped_records = fetcher.cursor.skipped_records();
             let future: BoxFuture<'static, _> = Box::pin(async move {
                 let next = fetcher.next().await;
                 (fetcher, next)
             });
-            self.pending = Some(PendingFetch { future: Mutex::new(future), next_lsn, log_id });
+            self.pending = Some(PendingFetch {
+                future: Mutex::new(future),
+                next_lsn,
+                log_id,
+                skipped_records,
+            });
         }
 
         let pending = self.pending.as_mut().expect("the pending fetch owns the fetcher");
@@ -160,7 +186,8 @@ impl Stream for Reader {
             Poll::Ready(next) => next,
             Poll::Pending => ready!(reader.poll_fetch(context)),
         };
-        reader.has_stream_ended = matches!(next, Ok(None) | Err(ClientError::Final(_)));
+        reader.has_stream_ended =
+            matches!(next, Ok(None) | Err(ClientError::Final(_) | ClientError::Removed { .. }));
         Poll::Ready(next.transpose())
     }
 }
@@ -179,8 +206,8 @@ struct Fetcher {
     cursor: Cursor,
     lane: ReadLane,
     /// Received records that were not returned yet.
-    received: VecDeque<Record>,
-    /// Number of consecutive nodes that have trimmed the next record.
+    received: VecDeque<Received>,
+    /// Number of consecutive nodes that have trimmed or compacted the next record.
     nodes_without_record: usize,
     /// The id of the log, if it is known.
     log_id: Option<u128>,
@@ -251,8 +278,12 @@ impl Fetcher {
     /// Returns the next buffered record. If there is none, receives one response and returns
     /// `None`; the caller then calls again, unless the cursor is done.
     async fn step(&mut self, deadline: Instant) -> FetchResult {
-        while let Some(record) = self.received.pop_front() {
-            if let Some(record) = self.cursor.handle_record(record).map_err(mismatch_error)? {
+        while let Some(received) = self.received.pop_front() {
+            let handled = match received {
+                Received::Record(record) => self.cursor.handle_record(record),
+                Received::Removed(range) => self.cursor.handle_removed(range).map(|()| None),
+            };
+            if let Some(record) = handled.map_err(|mismatch| self.mismatch_error(mismatch))? {
                 self.lane.reset_backoff();
                 self.nodes_without_record = 0;
                 return Ok(Some(record));
@@ -270,9 +301,7 @@ impl Fetcher {
 
         let deadline = if self.cursor.follows() { None } else { Some(deadline) };
         match self.lane.response(deadline).await {
-            Ok(Response::Records(records)) => {
-                self.received = Record::decode_all(records, self.lane.form())?
-            }
+            Ok(Response::Records(records)) => self.received = self.decode(records)?,
             Ok(Response::End(lsn)) if self.cursor.handle_end(lsn) => {}
             Ok(Response::End(_)) => {
                 return Err(ClientError::retryable(
@@ -289,18 +318,34 @@ impl Fetcher {
         Ok(None)
     }
 
+    fn decode(&self, records: Vec<WireRecord>) -> Result<VecDeque<Received>, ClientError> {
+        let form = self.lane.form();
+        let at_gap = self.lane.at_gap();
+        let mut received = VecDeque::with_capacity(records.len());
+        for record in records {
+            received.push_back(match at_gap.gap_of(&record) {
+                Some(range) => Received::Removed(range),
+                None => Received::Record(Record::decode(record, form)?),
+            });
+        }
+        Ok(received)
+    }
+
+    /// Counts a node that lacks the next record. Nodes trim and compact independently, so returns
+    /// whether there is another node that may still have it.
+    fn try_another_node(&mut self) -> bool {
+        self.nodes_without_record += 1;
+        self.nodes_without_record < self.lane.server_count()
+    }
+
     /// Makes an error retryable if another attempt may get the record.
     fn classify_refusal(&mut self, error: ClientError) -> ClientError {
         if self.cursor.is_node_lagging(error.reason()) {
             return error.with_outcome(Outcome::Retryable);
         }
 
-        // Nodes trim independently, so another node may still have the record.
-        if self.cursor.is_trimmed(error.reason()) {
-            self.nodes_without_record += 1;
-            if self.nodes_without_record < self.lane.server_count() {
-                return error.with_outcome(Outcome::Retryable);
-            }
+        if self.cursor.is_trimmed(error.reason()) && self.try_another_node() {
+            return error.with_outcome(Outcome::Retryable);
         }
 
         // This node may lack only the record that was requested again for comparison.
@@ -310,15 +355,21 @@ impl Fetcher {
         }
         error
     }
-}
 
-fn mismatch_error(mismatch: RecordMismatch) -> ClientError {
-    match mismatch {
-        RecordMismatch::Gap => ClientError::retryable("the server skipped records in its response"),
-        RecordMismatch::Replaced(lsn) => ClientError::permanent(format!(
-            "the record at LSN {lsn} was replaced after it was read: a failover or rollback \
+    fn mismatch_error(&mut self, mismatch: RecordMismatch) -> ClientError {
+        match mismatch {
+            RecordMismatch::Gap => {
+                ClientError::retryable("the server skipped records in its response")
+            }
+            RecordMismatch::Replaced(lsn) => ClientError::permanent(format!(
+                "the record at LSN {lsn} was replaced after it was read: a failover or rollback \
              truncated that record, and possibly earlier ones"
-        )),
+            )),
+            RecordMismatch::Removed(range) => {
+                let error = ClientError::Removed { range };
+                if self.try_another_node() { error.with_outcome(Outcome::Retryable) } else { error }
+            }
+        }
     }
 }
 

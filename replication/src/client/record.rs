@@ -52,17 +52,18 @@ impl Record {
         records: Vec<WireRecord>,
         form: RecordForm,
     ) -> Result<VecDeque<Record>, ClientError> {
-        let mut decoded = VecDeque::with_capacity(records.len());
-        for mut record in records {
-            let envelope = form.take_envelope(&mut record.data).map_err(|error| {
-                let lsn = record.lsn;
-                ClientError::retryable(format!(
-                    "the server sent an invalid record at LSN {lsn}: {error}"
-                ))
-            })?;
-            decoded.push_back(Record { envelope, ..record.into() });
-        }
-        Ok(decoded)
+        records.into_iter().map(|record| Record::decode(record, form)).collect()
+    }
+
+    /// Decodes one record of a response, whose bytes have this form.
+    pub(super) fn decode(mut record: WireRecord, form: RecordForm) -> Result<Record, ClientError> {
+        let envelope = form.take_envelope(&mut record.data).map_err(|error| {
+            let lsn = record.lsn;
+            ClientError::retryable(format!(
+                "the server sent an invalid record at LSN {lsn}: {error}"
+            ))
+        })?;
+        Ok(Record { envelope, ..record.into() })
     }
 }
 

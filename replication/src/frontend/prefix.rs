@@ -369,7 +369,8 @@ async fn fetch_group(
     let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(()) };
     let end = last.lsn.next();
     let options = ReadOptions::default().with_from(first.lsn).with_to(end).with_min_lsn(end);
-    let mut reader = client.read(options).await?;
+    // Compaction may have removed unrelated records between the wanted ones.
+    let mut reader = client.read(options.with_skip_removed(true)).await?;
 
     for wanted in group {
         let record = loop {

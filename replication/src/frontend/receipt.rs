@@ -340,8 +340,8 @@ impl LogHandle {
         time_of: TimeOf,
     ) -> Result<Option<RecordTimes>, ClientError> {
         match self.read_time(lsn, time_of).await {
-            // Retention or a repair has removed the record.
-            Err(ClientError::Final(_)) => Ok(None),
+            // Retention, compaction or a repair has removed the record.
+            Err(ClientError::Final(_) | ClientError::Removed { .. }) => Ok(None),
             result => result,
         }
     }

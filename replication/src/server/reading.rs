@@ -8,7 +8,8 @@
 //!
 //! Invariants
 //!  SERVER-READ-1. A response contains consecutive records from one stream, or from the log, in
-//!      order. Test: `a_reader_survives_failover` in `tests/streams.rs`.
+//!      order. Only a marker (`wire::gaps`) may take the place of records. Test:
+//!      `a_reader_survives_failover` in `tests/streams.rs`.
 //!
 //! Bounds: `memory` limits the size of responses. At most one response is read ahead, which keeps
 //! its segment open.
@@ -29,13 +30,14 @@ use crate::node::requests::json;
 use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::envelopes::RecordForm;
+use crate::wire::gaps::{AtGap, push_marker};
 use crate::wire::request::{Failure, Outcome, Reason, Response, Visibility};
 use crate::wire::request_codec::RecordsFrame;
 use crate::wire::streams::{StreamRead, StreamReadBegins, StreamStart};
 
 /// Maximum number of records in one response.
 const RESPONSE_RECORDS_MAX: usize = 16384;
-/// An upper bound for the metadata of one record in a response.
+/// An upper bound for the metadata of one record in a response, with the marker of a gap before it.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
 /// The requested records of the log.
@@ -48,6 +50,7 @@ pub(super) struct ReadRequest {
     pub(super) visibility: Visibility,
     pub(super) follows: bool,
     pub(super) form: RecordForm,
+    pub(super) at_gap: AtGap,
 }
 
 /// Why a read ends early.
@@ -109,6 +112,8 @@ pub(super) async fn read(
 
     let engine = log.engine();
     let mut next = from;
+    // The first LSN that this client can read, as far as it is known.
+    let mut oldest_lsn = Lsn::NONE;
     let mut records_left = count_max;
     let mut stall = StallDetector::new();
     loop {
@@ -126,7 +131,7 @@ pub(super) async fn read(
 
         let range = engine.first_lsn()..visible_lsn.max(engine.first_lsn());
         // Without a start LSN, begin at the oldest record that is still stored.
-        let start = next.unwrap_or(range.start);
+        let start = next.unwrap_or(oldest_lsn.clamp(range.start, range.end));
         if start > range.end && !follows && !has_committed {
             // This node's commit point may be stale. Only a leader that has committed in its own
             // epoch can say that the record does not exist, so redirect the client.
@@ -146,19 +151,22 @@ pub(super) async fn read(
             continue;
         }
 
-        let cursor = RecordCursor::of_log(start..end);
+        let cursor = match wanted.at_gap {
+            AtGap::Fail => RecordCursor::of_log(start..end),
+            AtGap::SendMarker => RecordCursor::of_log_skipping_gaps(start..end),
+        };
         match send_records(log, client, cursor, wanted.form, &mut records_left, sender).await {
             Ok((cursor, _)) if cursor.next_lsn() > Some(start) => next = cursor.next_lsn(),
             Ok(_) => {
                 let text = "the log was truncated during the read";
                 return Err(failure(Outcome::Retryable, Reason::Busy, text).into());
             }
-            // The client asked for the oldest record, and retention deleted it before anything was
-            // sent. Retry with the new oldest record.
+            // The client asked for the oldest record, and retention or compaction removed it before
+            // anything was sent. Retry with the new oldest record.
             Err(ReadError::Stopped(RequestError::Failed(Failure {
-                reason: Reason::OutOfRange(_),
+                reason: Reason::OutOfRange(kept),
                 ..
-            }))) if next.is_none() && records_left == count_max => {}
+            }))) if next.is_none() && records_left == count_max => oldest_lsn = kept.start,
             Err(ended) => return Err(ended),
         }
         // Restart the stall timer: time spent sending to a slow client is not a stall.
@@ -306,7 +314,7 @@ async fn send_records(
     let mut read = read_response(log, client, cursor, form, *records_left, &budget).await?;
     loop {
         let ReadStep { mut cursor, state: content, end: read_end } = read;
-        let frame = match content {
+        let (frame, record_count) = match content {
             Content::Empty => return Ok((cursor, read_end)),
             Content::TooLong { record_bytes } => {
                 // Release the old budget first: waiting for memory while holding some could
@@ -317,9 +325,9 @@ async fn send_records(
                 read = read_response(log, client, cursor, form, *records_left, &budget).await?;
                 continue;
             }
-            Content::Records(frame) => frame,
+            Content::Records { frame, record_count, .. } => (frame, record_count),
         };
-        *records_left = records_left.saturating_sub(frame.count() as u64);
+        *records_left = records_left.saturating_sub(record_count as u64);
 
         let sending = send_frame(client, &budget, frame.finish(), sender);
         let is_last =
@@ -360,11 +368,50 @@ async fn send_frame(
 /// The records of one response.
 enum Content {
     Empty,
-    Records(RecordsFrame),
+    Records {
+        frame: RecordsFrame,
+        /// The number of records in `frame`, without the markers of gaps.
+        record_count: usize,
+        /// The LSN after the last record or gap in `frame`. `None` in a read of a stream.
+        next_lsn: Option<Lsn>,
+    },
     /// The next record does not fit into the budget.
     TooLong {
         record_bytes: usize,
     },
+}
+
+impl Content {
+    fn starting_at(next_lsn: Option<Lsn>, capacity: usize) -> Content {
+        Content::Records { frame: RecordsFrame::with_capacity(capacity), record_count: 0, next_lsn }
+    }
+
+    /// Adds the marker of a gap, if the cursor of the log has skipped records before `lsn`.
+    fn mark_gap_before(&mut self, lsn: Lsn) {
+        if let Content::Records { frame, next_lsn: Some(next_lsn), .. } = self
+            && *next_lsn < lsn
+        {
+            push_marker(frame, &(*next_lsn..lsn));
+            *next_lsn = lsn;
+        }
+    }
+
+    fn push(&mut self, record: RecordRef<'_>, prefix: &[u8]) {
+        self.mark_gap_before(record.lsn);
+        if let Content::Records { frame, record_count, next_lsn } = self {
+            frame.push_prefixed(record.lsn, record.epoch, record.time_ms, prefix, record.bytes());
+            *record_count += 1;
+            *next_lsn = next_lsn.map(Lsn::next);
+        }
+    }
+
+    /// The number of records, and the length of the frame.
+    fn size(&self) -> (usize, usize) {
+        match self {
+            Content::Records { frame, record_count, .. } => (*record_count, frame.bytes()),
+            Content::Empty | Content::TooLong { .. } => (0, 0),
+        }
+    }
 }
 
 /// Reads the records of one response.
@@ -380,6 +427,7 @@ async fn read_response(
     let target_bytes = budget.response_bytes;
     let bytes_max = 2 * target_bytes;
     let read_budget = client.read_budget().await;
+    let first_lsn = cursor.next_lsn();
 
     let add_record = move |content: &mut Content, _, record: RecordRef<'_>| {
         // Capture the permit in this closure, so that it is held until the disk read ends, even if
@@ -394,16 +442,26 @@ async fn read_response(
             }
             // Allocate an eighth more, because the last record usually overshoots the target.
             let capacity = target_bytes + target_bytes / 8;
-            *content = Content::Records(RecordsFrame::with_capacity(capacity));
+            *content = Content::starting_at(first_lsn, capacity);
         }
 
-        let Content::Records(frame) = content else { return Visit::Decline };
-        if frame.bytes() + RECORD_OVERHEAD_BYTES + record_bytes > bytes_max {
+        let (_, frame_bytes) = content.size();
+        if frame_bytes + RECORD_OVERHEAD_BYTES + record_bytes > bytes_max {
             return Visit::Decline;
         }
-        frame.push_prefixed(record.lsn, record.epoch, record.time_ms, prefix, record.bytes());
-        let is_full = frame.count() >= records_max || frame.bytes() >= target_bytes;
+        content.push(record, prefix);
+        let (record_count, frame_bytes) = content.size();
+        let is_full = record_count >= records_max || frame_bytes >= target_bytes;
         if is_full { Visit::Stop } else { Visit::Continue }
     };
-    log.read(cursor, Content::Empty, add_record).await
+    let mut step = log.read(cursor, Content::Empty, add_record).await?;
+
+    // The range may end with a gap, or consist of one.
+    if let Some(end_lsn) = step.cursor.next_lsn() {
+        if matches!(step.state, Content::Empty) && first_lsn < Some(end_lsn) {
+            step.state = Content::starting_at(first_lsn, RECORD_OVERHEAD_BYTES);
+        }
+        step.state.mark_gap_before(end_lsn);
+    }
+    Ok(step)
 }

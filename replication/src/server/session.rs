@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::memory::{Client, Holds, PART_BYTES, RequestBudget};
+use super::reading::ReadRequest;
 use super::{Process, appending, copying, reading};
 use crate::events::{Event, EventKind};
 use crate::node::peers::dial::lifetime;
@@ -27,6 +28,7 @@ use crate::transport::{
 };
 use crate::wire::claims::ClaimRequest;
 use crate::wire::envelopes::{RecordForm, TimestampRequest};
+use crate::wire::gaps::AtGap;
 use crate::wire::listing::ListRequest;
 use crate::wire::prefix::PrefixRequest;
 use crate::wire::request::{Failure, Outcome, Reason, Request, Response};
@@ -207,6 +209,7 @@ async fn serve_lane(
         }
     };
     let format = take_response_format(&mut frame);
+    let at_gap = AtGap::take_from(&mut frame);
     let form = RecordForm::take_from(&mut frame);
     let request = decode_request(&frame).map_err(TransportError::Frame)?;
     drop(frame);
@@ -224,7 +227,7 @@ async fn serve_lane(
         }
         Request::Read { from, to, count, min_lsn, visibility, follows } => {
             let wanted =
-                reading::ReadRequest { from, to, count, min_lsn, visibility, follows, form };
+                ReadRequest { from, to, count, min_lsn, visibility, follows, form, at_gap };
             drop(budget);
             reading::response(reading::read(log, client, wanted, &mut sender).await)?
         }

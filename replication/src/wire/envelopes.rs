@@ -23,7 +23,7 @@ pub(crate) const ENVELOPES_VERSION: u8 = 11;
 const READ_KIND: u32 = 34;
 const COPY_KIND: u32 = 41;
 const STREAMS_KIND: u32 = 43;
-const WHOLE_READ_KIND: u32 = 45;
+pub(super) const WHOLE_READ_KIND: u32 = 45;
 const WHOLE_STREAM_READ_KIND: u32 = 46;
 const WHOLE_COPY_KIND: u32 = 47;
 /// Takes the place of the envelope of a plain record: a length of 0.

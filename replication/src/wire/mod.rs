@@ -9,6 +9,7 @@
 pub(crate) mod claims;
 pub(crate) mod envelopes;
 pub mod frame;
+pub(crate) mod gaps;
 pub(crate) mod listing;
 pub(crate) mod prefix;
 pub mod request;

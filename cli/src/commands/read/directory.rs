@@ -9,6 +9,7 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::internals::RecordOrigin;
 use cairnlog_engine::offline::{RepairError, Salvage, Salvaged};
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_engine::{LogReader, Lsn, LsnRange, Records, Verdict};
@@ -53,11 +54,21 @@ pub(super) fn print(
     // If the readable log ends at corruption, `from` may refer to an intact record beyond it. Such
     // records are found by starting at the corruption.
     let start = if from > range.end && is_damage(reader.verdict()) { range.end } else { from };
-    let records = reader.iter(start..to)?;
+    let records = reader.iter(start..to)?.skipping_removed();
 
     let names = StreamNames::default();
-    let mut read =
-        DirectoryRead { args, directory, reader, records, names, printer, from, to, skipped: None };
+    let mut read = DirectoryRead {
+        args,
+        directory,
+        reader,
+        records,
+        names,
+        printer,
+        from,
+        to,
+        skipped: None,
+        counted_removed: 0,
+    };
     let result = read.run();
     if let Some(skipped) = &read.skipped {
         read.printer.flush()?;
@@ -86,6 +97,8 @@ struct DirectoryRead<'a> {
     to: Lsn,
     /// The latest range of skipped records. It is reported once it can no longer grow.
     skipped: Option<LsnRange>,
+    /// How many of the removed records that `records` has skipped the printer has counted.
+    counted_removed: u64,
 }
 
 impl DirectoryRead<'_> {
@@ -96,6 +109,7 @@ impl DirectoryRead<'_> {
         loop {
             let result = self.print_known_records(&mut progress);
             progress.clear();
+            self.count_removed();
             result?;
             if self.printer.is_done() || self.records.next_lsn() >= self.to {
                 return Ok(());
@@ -127,18 +141,19 @@ impl DirectoryRead<'_> {
         let end = self.reader.range().end.min(self.to);
         let total = end.since(self.records.next_lsn()).min(self.printer.remaining_records());
         while !self.printer.is_done() {
-            match self.records.next_of_any() {
+            match self.records.next_with_origin() {
                 Ok(None) => break,
-                Ok(Some((record, stream_id))) => {
-                    let name = match stream_id {
+                Ok(Some((record, origin))) => {
+                    let name = match origin {
                         // Only JSON shows the name.
-                        Some(id) if self.args.format == RecordFormat::Json => {
+                        RecordOrigin::Stream(id) if self.args.format == RecordFormat::Json => {
                             Some(self.names.get(self.directory, id, self.reader.range().end))
                         }
                         _ => None,
                     };
-                    self.printer
-                        .print(&OutputRecord { stream: name.as_deref(), ..record.into() })?;
+                    let is_plain = origin == RecordOrigin::Plain;
+                    let stream = name.as_deref();
+                    self.printer.print(&OutputRecord { stream, is_plain, ..record.into() })?;
                     if self.printer.printed_records().is_multiple_of(PROGRESS_RECORDS) {
                         progress.show(self.printer.printed_records(), total);
                     }
@@ -150,8 +165,16 @@ impl DirectoryRead<'_> {
         Ok(())
     }
 
+    fn count_removed(&mut self) {
+        let skipped_records = self.records.skipped_records();
+        self.printer.add_removed(skipped_records - self.counted_removed);
+        self.counted_removed = skipped_records;
+    }
+
     fn continue_at(&mut self, lsn: Lsn) -> Result<(), Failure> {
-        self.records = self.reader.iter(lsn..self.to)?;
+        self.count_removed();
+        self.records = self.reader.iter(lsn..self.to)?.skipping_removed();
+        self.counted_removed = 0;
         Ok(())
     }
 

@@ -20,6 +20,9 @@ pub(in crate::commands) struct OutputRecord<'a> {
     pub(in crate::commands) sequence: Option<u64>,
     /// The name of its stream, if the whole log is read. Empty if the name is no longer known.
     pub(super) stream: Option<&'a str>,
+    /// Whether the record is known to be no operation, whatever its body looks like. Servers do not
+    /// report that.
+    pub(super) is_plain: bool,
     pub(in crate::commands) lsn: Lsn,
     pub(super) epoch: Epoch,
     pub(in crate::commands) time_ms: u64,
@@ -34,6 +37,7 @@ impl<'a> From<RecordRef<'a>> for OutputRecord<'a> {
         OutputRecord {
             sequence: None,
             stream: None,
+            is_plain: false,
             lsn,
             epoch,
             time_ms,
@@ -49,6 +53,7 @@ impl<'a> From<&'a cairnlog_replication::Record> for OutputRecord<'a> {
         OutputRecord {
             sequence: None,
             stream: None,
+            is_plain: false,
             lsn,
             epoch,
             time_ms,
@@ -122,7 +127,7 @@ fn write_json(output: &mut impl Write, record: &OutputRecord<'_>) -> io::Result<
         let name = if stream.is_empty() { None } else { Some(stream) };
         serde_json::to_writer(&mut *output, &name)?;
         output.write_all(b",")?;
-    } else if record.sequence.is_none() && is_operation(record.data) {
+    } else if record.sequence.is_none() && !record.is_plain && is_operation(record.data) {
         // The record is stream metadata, such as a creation or a deletion, not user data.
         output.write_all(br#""operation":true,"#)?;
     }

@@ -8,7 +8,7 @@ use super::format::{OutputRecord, RecordWriter};
 use crate::args::ReadArgs;
 use crate::commands::streams::{HandlerResult, ReadEvent};
 use crate::exit::Failure;
-use crate::output;
+use crate::output::{self, print_message};
 
 pub(super) struct Printer {
     writer: RecordWriter,
@@ -19,6 +19,8 @@ pub(super) struct Printer {
     has_follow_flag: bool,
     remaining_records: u64,
     printed_records: u64,
+    /// The skipped records that compaction has removed, since the last message about them.
+    unreported_removed: u64,
 }
 
 impl Printer {
@@ -30,6 +32,7 @@ impl Printer {
             has_follow_flag: args.follow,
             remaining_records: args.count.unwrap_or(u64::MAX),
             printed_records: 0,
+            unreported_removed: 0,
         })
     }
 
@@ -43,6 +46,10 @@ impl Printer {
             }
             ReadEvent::Idle => {
                 self.flush()?;
+                // A read that follows may never reach its end.
+                if self.has_follow_flag {
+                    self.report_removed();
+                }
                 output::is_stdout_closed()
             }
         };
@@ -64,6 +71,22 @@ impl Printer {
 
     pub(super) fn flush(&mut self) -> Result<(), Failure> {
         self.writer.flush()
+    }
+
+    /// Counts records that were skipped because compaction has removed them.
+    pub(super) fn add_removed(&mut self, records: u64) {
+        self.unreported_removed += records;
+    }
+
+    /// Prints how many removed records were skipped since the last such message, if any.
+    pub(super) fn report_removed(&mut self) {
+        match std::mem::take(&mut self.unreported_removed) {
+            0 => {}
+            1 => print_message("skipped 1 record that compaction has removed"),
+            count => {
+                print_message(format_args!("skipped {count} records that compaction has removed"))
+            }
+        }
     }
 
     /// Whether to wait for more records at the end of the log.

@@ -59,7 +59,11 @@ pub struct RecordCursor {
 #[derive(Debug)]
 enum CursorPosition {
     /// The records of the log that are left to read.
-    Log(LsnRange),
+    Log {
+        range: LsnRange,
+        /// Whether records that compaction has removed are skipped. Otherwise they end the read.
+        skips_gaps: bool,
+    },
     Stream {
         name: String,
         id: Lsn,
@@ -76,7 +80,12 @@ enum RecordSource {
 
 impl RecordCursor {
     pub(crate) fn of_log(range: LsnRange) -> RecordCursor {
-        RecordCursor { position: CursorPosition::Log(range), source: None }
+        RecordCursor { position: CursorPosition::Log { range, skips_gaps: false }, source: None }
+    }
+
+    /// Like [`RecordCursor::of_log`], but skips the records that compaction has removed.
+    pub(crate) fn of_log_skipping_gaps(range: LsnRange) -> RecordCursor {
+        RecordCursor { position: CursorPosition::Log { range, skips_gaps: true }, source: None }
     }
 
     pub(crate) fn of_stream(name: &str, id: Lsn, next_sequence: u64) -> RecordCursor {
@@ -87,7 +96,7 @@ impl RecordCursor {
     /// The LSN of the next record. `None` for the cursor of a stream.
     pub(crate) fn next_lsn(&self) -> Option<Lsn> {
         match &self.position {
-            CursorPosition::Log(range) => Some(range.start),
+            CursorPosition::Log { range, .. } => Some(range.start),
             CursorPosition::Stream { .. } => None,
         }
     }
@@ -123,9 +132,15 @@ impl RecordCursor {
         let end = loop {
             let (sequence, record) = match source.next(&mut buffer) {
                 Ok(Some(next)) => next,
-                Ok(None) => break ReadEnd::Exhausted { closed_at: source.closed_at() },
+                Ok(None) => {
+                    self.position.advance_to_end_of(&source);
+                    break ReadEnd::Exhausted { closed_at: source.closed_at() };
+                }
                 // The visitor keeps its records, and the next read returns the error.
                 Err(_) if has_read => return Ok(ReadEnd::Paused),
+                Err(StreamError::Read(ReadError::Removed { range })) => {
+                    return Err(ReadError::Removed { range: log.whole_gap(range) }.into());
+                }
                 Err(error) => return Err(error),
             };
             let lsn = record.lsn;
@@ -149,8 +164,10 @@ impl RecordCursor {
 impl CursorPosition {
     fn open(&self, log: &Log) -> Result<RecordSource, StreamError> {
         match self {
-            CursorPosition::Log(range) => {
-                Ok(RecordSource::Log(Box::new(log.engine().iter(range.clone())?)))
+            CursorPosition::Log { range, skips_gaps } => {
+                let records = log.engine().iter(range.clone())?;
+                let records = if *skips_gaps { records.skipping_removed() } else { records };
+                Ok(RecordSource::Log(Box::new(records)))
             }
             CursorPosition::Stream { name, id, next_sequence } => {
                 let streams =
@@ -166,8 +183,15 @@ impl CursorPosition {
     /// Moves to the position after a record.
     fn advance_past(&mut self, lsn: Lsn, sequence: u64) {
         match self {
-            CursorPosition::Log(range) => range.start = lsn.next(),
+            CursorPosition::Log { range, .. } => range.start = lsn.next(),
             CursorPosition::Stream { next_sequence, .. } => *next_sequence = sequence + 1,
+        }
+    }
+
+    /// Moves past a gap that `source` has skipped after its last record.
+    fn advance_to_end_of(&mut self, source: &RecordSource) {
+        if let (CursorPosition::Log { range, .. }, RecordSource::Log(records)) = (self, source) {
+            range.start = records.next_lsn();
         }
     }
 }
@@ -228,8 +252,23 @@ impl Log {
         })
     }
 
+    /// Extends a range of removed records to the next record that the log has. The engine reports
+    /// a long gap in several parts. May wait for the disk.
+    fn whole_gap(&self, removed: LsnRange) -> LsnRange {
+        let Ok(records) = self.engine().iter(removed.end..) else { return removed };
+        let mut records = records.skipping_removed();
+        // After an error, the gap ends at the record that cannot be read.
+        let _ = records.next_record();
+        removed.start..removed.end.plus(records.skipped_records())
+    }
+
     fn read_failure(&self, error: &ReadError) -> Failure {
         match error {
+            // To a reader that does not support gaps, the log begins after the gap.
+            ReadError::Removed { range } => {
+                let cause = format!(": compaction has removed the records up to LSN {}", range.end);
+                out_of_range(range.start, range.end..self.committed_lsn().max(range.end), &cause)
+            }
             ReadError::OutOfRange { lsn, range } => out_of_range(*lsn, range.clone(), ""),
             // No other node has the record, so a retry cannot succeed.
             ReadError::Lost { .. } | ReadError::Corrupt(_) if self.is_only_replica() => {
