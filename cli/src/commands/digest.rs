@@ -30,7 +30,7 @@ use crate::args::{DigestArgs, Location};
 use crate::exit::{Context, Failure};
 use crate::output::{self, print_message};
 use file::{DigestFile, LineHasher};
-use subject::Subject;
+use subject::{Covered, Subject};
 
 /// How many digits of the last digest go into the object name for `--copy-to`.
 const NAME_DIGITS: usize = 8;
@@ -86,6 +86,14 @@ fn add_line(args: &DigestArgs, streams: &Streams<'_>, locked: &mut File) -> Resu
             .map_err(|text| Failure::no(format!("{path}: {text}")))?
     };
 
+    if file.covers_operations() && subject.may_be_compacted()? {
+        return Err(Failure::no(format!(
+            "{path}: the digest file has version {}, which covers operations on streams, and \
+             compaction removes those: use a new --file for future digests",
+            file.version() as u8
+        )));
+    }
+
     let mut addition = if content.is_empty() { file.header().to_owned() } else { String::new() };
     // The committed records that no line covers yet, except those that were already trimmed.
     let numbers = file.end().max(subject.numbers().start)..subject.committed_end()?;
@@ -140,9 +148,11 @@ fn new_line(
     let fields = format!("{} {} {time} ", numbers.start, numbers.end);
     let mut hasher = LineHasher::new(file.version(), file.text_before(file.lines().len()), &fields);
     let mut is_bodies_only = false;
-    let lost = subject.for_each_record(numbers, |number, record| {
-        is_bodies_only |= file.version().omits_part_of(record);
-        hasher.add(number, record);
+    let lost = subject.for_each_record(file.version(), numbers, |covered| {
+        if let Covered::Record(number, record) = covered {
+            is_bodies_only |= file.version().omits_part_of(record);
+            hasher.add(number, record);
+        }
     })?;
     if is_bodies_only {
         print_message(

@@ -20,3 +20,12 @@ for file in payments.txt whole.txt; do
     equal "$verdicts" whole
 done
 grep -q '^cairnlog-digests 2 ' whole.txt
+
+# Version 3 leaves out operations, but not a record that looks like one.
+echo '{"operation":"delete","stream":"payments"}' | cairnlog append --dir log
+cairnlog digest --dir log --file plain.txt
+grep -q '^cairnlog-digests 3 ' plain.txt
+cairnlog read --dir log --format json >records.json
+equal "$(python3 check_digests.py plain.txt <records.json | cut -d ' ' -f 4)" whole
+equal "$(grep -v '"operation":true' records.json | python3 check_digests.py plain.txt | cut -d ' ' -f 4)" whole
+equal "$(sed 's/delete/create/' records.json | python3 check_digests.py plain.txt | cut -d ' ' -f 4)" changed

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::file::{DigestFile, Line, LineHasher};
 use super::format_ranges;
-use super::subject::Subject;
+use super::subject::{Covered, Subject};
 use crate::args::{Location, Moment};
 use crate::commands::server_logs::ServerLog;
 use crate::commands::streams::{Access, Streams};
@@ -111,7 +111,8 @@ impl Comparison {
 enum LineState {
     Intact,
     Changed,
-    /// Retention or a trim has removed some of the records, so the digest cannot be checked.
+    /// Retention, a trim or compaction has removed some of the records, so the digest cannot be
+    /// checked.
     PartlyRemoved,
     Removed,
 }
@@ -170,23 +171,33 @@ fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Fai
     let start = lines.first().map_or(retained.end, |line| line.numbers.start.max(retained.start));
     let end = file.end().min(retained.end);
     let mut is_bodies_only = false;
-    let lost = subject.for_each_record(start..end, |number, record| {
-        // Find the line that covers this record. There may be gaps between lines.
-        let index = lines.partition_point(|line| line.numbers.end <= number);
-        if lines.get(index).is_some_and(|line| line.numbers.contains(&number)) {
-            is_bodies_only |= file.version().omits_part_of(record);
-            hashers[index].add(number, record);
+    let mut is_compacted = vec![false; lines.len()];
+    // The first line that ends after a record. There may be records between two lines.
+    let index_of = |number| lines.partition_point(|line| line.numbers.end <= number);
+    let lost = subject.for_each_record(file.version(), start..end, |covered| match covered {
+        Covered::Record(number, record) => {
+            let index = index_of(number);
+            if lines.get(index).is_some_and(|line| line.numbers.contains(&number)) {
+                is_bodies_only |= file.version().omits_part_of(record);
+                hashers[index].add(number, record);
+            }
+        }
+        Covered::Removed(lsns) => {
+            let end_index = lines.partition_point(|line| line.numbers.start < lsns.end);
+            is_compacted[index_of(lsns.start)..end_index].fill(true);
         }
     })?;
 
     let mut states = Vec::new();
-    for (line, hasher) in lines.iter().zip(hashers) {
+    for ((line, hasher), is_compacted) in lines.iter().zip(hashers).zip(is_compacted) {
         states.push(if line.numbers.end <= retained.start {
             LineState::Removed
         } else if line.numbers.start < retained.start {
             LineState::PartlyRemoved
         } else if hasher.finish() == line.digest {
             LineState::Intact
+        } else if is_compacted && line.numbers.end <= retained.end {
+            LineState::PartlyRemoved
         } else {
             LineState::Changed
         });
@@ -219,7 +230,7 @@ fn describe_problem(
             must_be_kept.then(|| {
                 format!(
                     "cannot be checked against the digest that was taken at {written_at}: \
-                     retention or a trim has deleted records in this range (state: {})",
+                     retention, a trim or compaction has deleted records in this range (state: {})",
                     state.name()
                 )
             })

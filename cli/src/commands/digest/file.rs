@@ -25,9 +25,17 @@ pub(super) enum Version {
     Bodies = 1,
     /// Also the envelopes: keys, headers and timestamps.
     WholeRecords = 2,
+    /// As `WholeRecords`, but without the operations on streams, which compaction removes. Only
+    /// files for the records without a stream get this version.
+    WithoutOperations = 3,
 }
 
 impl Version {
+    /// Whether the hashes of the records without a stream include the operations on streams.
+    pub(super) fn covers_operations(self) -> bool {
+        self != Version::WithoutOperations
+    }
+
     /// Whether the hash leaves out a part of this record.
     pub(super) fn omits_part_of(self, record: &OutputRecord<'_>) -> bool {
         self == Version::Bodies && !record.envelope.is_empty()
@@ -92,10 +100,11 @@ impl DigestFile {
         let (version, fields) = match fields.split_once(' ') {
             Some(("1", fields)) => (Version::Bodies, fields),
             Some(("2", fields)) => (Version::WholeRecords, fields),
+            Some(("3", fields)) => (Version::WithoutOperations, fields),
             _ => {
                 return Err(
                     "line 1 has an unsupported version: this program reads digest files of \
-                            versions 1 and 2"
+                            versions 1 to 3"
                         .to_owned(),
                 );
             }
@@ -145,6 +154,11 @@ impl DigestFile {
     /// The exclusive end of the records that the file covers, or 0 if the file has no lines.
     pub(super) fn end(&self) -> u64 {
         self.lines.last().map_or(0, |last| last.numbers.end)
+    }
+
+    /// Whether compaction may remove records that the file covers, although no one deleted them.
+    pub(super) fn covers_operations(&self) -> bool {
+        self.stream.is_none() && self.version.covers_operations()
     }
 
     /// The text that precedes the line with this index: the previous line, or the header.
@@ -203,7 +217,7 @@ impl LineHasher {
     pub(super) fn add(&mut self, number: u64, record: &OutputRecord<'_>) {
         let envelope = match self.version {
             Version::Bodies => &[],
-            Version::WholeRecords => record.envelope.encoded(),
+            Version::WholeRecords | Version::WithoutOperations => record.envelope.encoded(),
         };
         let envelope_bytes = envelope.len() as u64;
         let body_bytes = record.data.len() as u64;

@@ -9,6 +9,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_STREAMS};
+use cairnlog_engine::internals::RecordOrigin;
 use cairnlog_replication::backup::{DirectorySource, Source, SourceError};
 
 use super::file::{DigestFile, Version};
@@ -21,6 +23,14 @@ use crate::health::replicas_of;
 
 /// How long to wait for a committed record that a lagging server does not have yet.
 const LAG_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a read of the subject passes to its caller.
+pub(super) enum Covered<'a> {
+    /// A record, with its number.
+    Record(u64, &'a OutputRecord<'a>),
+    /// LSNs whose records compaction has removed, if some of those may have been covered.
+    Removed(Range<u64>),
+}
 
 /// The records that a digest file covers, as of the time when the log was opened.
 pub(super) struct Subject<'a> {
@@ -104,9 +114,26 @@ impl<'a> Subject<'a> {
         })
     }
 
-    /// The version of a file that is created now. Version 2 is used only for a log that may have
-    /// envelopes, because older programs cannot read such a file.
+    /// The version of a file that is created now. Older programs read only version 1, so a later
+    /// one is used only for a log that may have operations or envelopes.
     pub(super) fn version_of_new_file(&self) -> Result<Version, Failure> {
+        let level = self.level()?;
+        Ok(if self.stream.is_none() && level >= Some(LEVEL_STREAMS.into()) {
+            Version::WithoutOperations
+        } else if level >= Some(LEVEL_ENVELOPES) {
+            Version::WholeRecords
+        } else {
+            Version::Bodies
+        })
+    }
+
+    /// Whether compaction may remove records from the log.
+    pub(super) fn may_be_compacted(&self) -> Result<bool, Failure> {
+        Ok(self.level()? >= Some(LEVEL_COMPACTION.into()))
+    }
+
+    /// The format level of the log, if it is known.
+    fn level(&self) -> Result<Option<u64>, Failure> {
         let level = match self.streams {
             // The records outside of streams can be readable although the streams are not.
             Streams::Directory(directory) => {
@@ -127,7 +154,7 @@ impl<'a> Subject<'a> {
                 replica.and_then(|replica| replica.status["format_level"].as_u64())
             }
         };
-        Ok(if level >= Some(LEVEL_ENVELOPES) { Version::WholeRecords } else { Version::Bodies })
+        Ok(level)
     }
 
     pub(super) fn check_log_id(&self, file: &DigestFile) -> Result<(), String> {
@@ -146,12 +173,13 @@ impl<'a> Subject<'a> {
     /// lost, for example because a repair has marked them as lost.
     pub(super) fn for_each_record(
         &self,
+        version: Version,
         mut numbers: Range<u64>,
-        mut visit: impl FnMut(u64, &OutputRecord<'_>),
+        mut visit: impl FnMut(Covered<'_>),
     ) -> Result<Vec<Range<u64>>, Failure> {
         let mut lost = Vec::new();
         while !numbers.is_empty() {
-            let missing = match self.read(numbers.clone(), &mut visit) {
+            let missing = match self.read(version, numbers.clone(), &mut visit) {
                 Ok(end) if end >= numbers.end => break,
                 Ok(end) => end..numbers.end,
                 // A gap is a loss only if retention has not removed the records meanwhile.
@@ -178,12 +206,15 @@ impl<'a> Subject<'a> {
     /// that was not read.
     fn read(
         &self,
+        version: Version,
         numbers: Range<u64>,
-        visit: &mut impl FnMut(u64, &OutputRecord<'_>),
+        visit: &mut impl FnMut(Covered<'_>),
     ) -> Result<u64, Failure> {
         match (self.streams, self.stream) {
             (_, Some(name)) => self.read_stream(name, numbers, visit),
-            (Streams::Directory(directory), None) => read_without_stream(directory, numbers, visit),
+            (Streams::Directory(directory), None) => {
+                read_without_stream(directory, version, numbers, visit)
+            }
             // Unreachable: `open` rejects servers without a stream.
             (Streams::Servers { .. }, None) => Ok(numbers.end),
         }
@@ -193,7 +224,7 @@ impl<'a> Subject<'a> {
         &self,
         name: &str,
         numbers: Range<u64>,
-        visit: &mut impl FnMut(u64, &OutputRecord<'_>),
+        visit: &mut impl FnMut(Covered<'_>),
     ) -> Result<u64, Failure> {
         // A server that lags will have the last records soon, so the read waits for them.
         let follows = matches!(self.streams, Streams::Servers { .. });
@@ -217,7 +248,7 @@ impl<'a> Subject<'a> {
             next = number + 1;
             last_record_at = Instant::now();
             if number < numbers.end {
-                visit(number, record);
+                visit(Covered::Record(number, record));
             }
             Ok(if next < numbers.end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         })?;
@@ -227,15 +258,33 @@ impl<'a> Subject<'a> {
 
 fn read_without_stream(
     directory: &Path,
+    version: Version,
     lsns: Range<u64>,
-    visit: &mut impl FnMut(u64, &OutputRecord<'_>),
+    visit: &mut impl FnMut(Covered<'_>),
 ) -> Result<u64, Failure> {
     let reader = open::log_reader(directory)?;
-    let mut records = reader.iter(Lsn::new(lsns.start)..Lsn::new(lsns.end))?;
-    while let Some((record, stream_id)) = records.next_of_any()? {
-        if stream_id.is_none() {
-            visit(record.lsn.get(), &record.into());
+    let mut records = reader.iter(Lsn::new(lsns.start)..Lsn::new(lsns.end))?.skipping_removed();
+    // Compaction never removes plain records, so a gap matters only if operations are covered.
+    let covers_operations = version.covers_operations();
+    let mut next = lsns.start;
+    while let Some((record, origin)) = records.next_with_origin()? {
+        let lsn = record.lsn.get();
+        if covers_operations && next < lsn {
+            visit(Covered::Removed(next..lsn));
         }
+        next = lsn + 1;
+        let is_covered = match origin {
+            RecordOrigin::Plain => true,
+            RecordOrigin::Operation => covers_operations,
+            RecordOrigin::Stream(_) => false,
+        };
+        if is_covered {
+            visit(Covered::Record(lsn, &record.into()));
+        }
+    }
+    let end = records.next_lsn().get();
+    if covers_operations && next < end {
+        visit(Covered::Removed(next..end));
     }
     Ok(lsns.end)
 }
