@@ -6,7 +6,7 @@ use crate::common::serving::eventually;
 use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, feed};
 use crate::replicas::{Cluster, Loopback};
 use cairnlog_engine::answers::Archive;
-use cairnlog_engine::streams::StreamsSummary;
+use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamsSummary};
 use cairnlog_replication::events::EventKind;
 use cairnlog_replication::{BackupStatus, CertificateStatus, MismatchStatus, Role, Status};
 use serde_json::Value;
@@ -94,6 +94,10 @@ fn with_mismatches() -> Value {
     streams.expiry_paused = true;
     streams.held_back = Some("stream audit keeps the oldest segment".to_owned());
     status.streams = Some(streams);
+    let mut compaction = CompactionStatus::default();
+    compaction.waits_for = Some(CompactionWait::Backup);
+    status.compaction = Some(compaction);
+    status.compaction_refused_because = Some("node 3 is too old".to_owned());
     // It has ended long ago.
     status.certificates = vec![CertificateStatus::default()];
     status.to_json()

@@ -4,6 +4,7 @@
 //! The default table has one row per log and cluster member, even if the user specified only one
 //! server. The exit code, JSON and `--verbose` cover only the given servers.
 
+mod compaction;
 pub(super) mod left_out;
 mod nodes;
 pub(crate) mod ready;
@@ -15,6 +16,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
+use cairnlog_engine::format::version::LEVEL_COMPACTION;
 use futures_util::future::join_all;
 use serde_json::Value;
 
@@ -62,6 +64,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
             if health.logs().len() > 1 {
                 output::print(&format!("\n{}", log::to_text(&health)))?;
             }
+            output::print(&compaction::to_text(&health))?;
             output::print(&describe_format_levels(&responses))?;
         }
     }
@@ -82,11 +85,14 @@ fn describe_format_levels(responses: &[Response]) -> String {
     if levels.is_empty() {
         return String::new();
     }
+    let is_compacted = levels.values().any(|level| *level >= u64::from(LEVEL_COMPACTION));
+    let features = if is_compacted { "compaction" } else { "keys and headers" };
+    let gaps = if is_compacted { ", and cannot read the whole log across a gap" } else { "" };
     let levels: Vec<String> =
         levels.iter().map(|(log, level)| format!("log {log} has format level {level}")).collect();
     format!(
-        "\n{}. Versions without support for keys and headers are locked out: they cannot run a \
-         node, open the directory or write a backup. Older clients read only the bodies.\n",
+        "\n{}. Versions without support for {features} are locked out: they cannot run a node, \
+         open the directory or write a backup. Older clients read only the bodies{gaps}.\n",
         levels.join(", ")
     )
 }

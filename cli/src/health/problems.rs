@@ -20,6 +20,8 @@ pub(crate) enum Kind {
     Mismatch,
     BackupFails,
     PackingFails,
+    /// Compaction cannot continue without an operator.
+    CompactionFails,
     /// Streams do not expire, for example after a restore.
     ExpiryPaused,
     /// The log's retention removes records that a stream's settings would keep.
@@ -43,6 +45,7 @@ impl Kind {
         Kind::Mismatch,
         Kind::BackupFails,
         Kind::PackingFails,
+        Kind::CompactionFails,
         Kind::ExpiryPaused,
         Kind::RetentionOverrules,
         Kind::DeletionHeldBack,
@@ -61,6 +64,7 @@ impl Kind {
             Kind::Mismatch => "mismatch",
             Kind::BackupFails => "backup_fails",
             Kind::PackingFails => "packing_fails",
+            Kind::CompactionFails => "compaction_fails",
             Kind::ExpiryPaused => "expiry_paused",
             Kind::RetentionOverrules => "retention_overrules",
             Kind::DeletionHeldBack => "deletion_held_back",
@@ -111,6 +115,7 @@ impl NodeHealth {
             let mut checker = Checker { replica, problems: &mut problems };
             checker.check_availability();
             checker.check_storage();
+            checker.check_compaction();
             checker.check_streams();
             checker.check_followers();
             if replica.log == 1 {
@@ -195,6 +200,19 @@ impl Checker<'_> {
         }
     }
 
+    fn check_compaction(&mut self) {
+        let status = self.replica.status;
+        if let Some(reason) = status["compaction_refused_because"].as_str() {
+            self.add(Kind::CompactionFails, &format!("cannot turn compaction on: {reason}"));
+        }
+        let compaction = &status["compaction"];
+        if let Some("table_differs" | "space" | "failure") = compaction["waits_for"].as_str()
+            && let Some(reason) = compaction["waits_because"].as_str()
+        {
+            self.add(Kind::CompactionFails, &format!("cannot compact the log: {reason}"));
+        }
+    }
+
     fn check_streams(&mut self) {
         let streams = &self.replica.status["streams"];
         // Every replica knows about the pause, so only the leader's report is used.
@@ -274,6 +292,7 @@ mod tests {
             "refuses_because": "full", "degraded_because": "alone", "damaged_segments": [4],
             "mismatches": [{"segment": 3}], "backup": {"error": "no bucket"},
             "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
+            "compaction": {"waits_for": "space", "waits_because": "the disk is full"},
             "streams": {"expiry_paused_because": "restored", "overruled": ["too short"],
                 "held_back_because": "an old record"}})
     }

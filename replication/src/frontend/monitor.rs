@@ -23,6 +23,8 @@ const REDACTED_OVERRULED: &str =
 /// Replaces the status field `streams.held_back_because`, a warning that contains a stream name.
 const REDACTED_HELD_BACK: &str =
     "the disk space of deleted records cannot be freed, because an older record is still retained";
+/// Replaces the status field `compaction.waits_because` if it contains the name of a consumer.
+const REDACTED_CONSUMER: &str = "a consumer of the whole log has not read these records";
 
 /// Reports the state of a node and of its cluster, for health checks and metrics.
 /// [`Server::monitor`] returns it.
@@ -83,6 +85,12 @@ fn hide_stream_names(status: &mut Value) {
         for log in logs {
             hide_stream_names(log);
         }
+    }
+
+    if let Some(compaction) = status.get_mut("compaction")
+        && compaction["waits_for"] == "consumer"
+    {
+        compaction["waits_because"] = REDACTED_CONSUMER.into();
     }
 
     let Some(Value::Object(streams)) = status.get_mut("streams") else { return };

@@ -5,7 +5,7 @@
 //! logs, numbered from 1.
 
 use cairnlog_engine::answers::Archive;
-use cairnlog_engine::streams::{LogEntry, StreamsSummary};
+use cairnlog_engine::streams::{CompactionStatus, CompactionWait, LogEntry, StreamsSummary};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -129,7 +129,8 @@ pub struct Status {
     /// The total size of the log's segments, in bytes.
     pub log_bytes: u64,
     /// The format level of the log. From level 5 on, versions that do not support keys and headers
-    /// can neither open the log nor join its cluster. `None` while the node has no open log.
+    /// can neither open the log nor join its cluster. From level 6 on, the same holds for versions
+    /// without compaction. `None` while the node has no open log.
     pub format_level: Option<u8>,
     /// The longest record that the log accepts, in bytes. `None` on a witness.
     pub record_bytes_max: Option<usize>,
@@ -157,6 +158,10 @@ pub struct Status {
     pub backup: Option<BackupStatus>,
     /// The streams of the log, if it has any.
     pub streams: Option<StreamsSummary>,
+    /// The compaction of the log on this node, if the log has streams.
+    pub compaction: Option<CompactionStatus>,
+    /// On a leader: why it cannot turn compaction on, although its settings ask for that.
+    pub compaction_refused_because: Option<String>,
     /// The logs of this node besides log 1.
     pub logs: Vec<LogStatus>,
     /// Metrics: name, help, value.
@@ -231,6 +236,8 @@ impl Status {
         });
         status["build_commit"] = json!(self.build_commit);
         status["format_level"] = json!(self.format_level);
+        status["compaction"] = json!(self.compaction.as_ref().map(compaction_to_json));
+        status["compaction_refused_because"] = json!(self.compaction_refused_because);
         if !self.logs.is_empty() {
             status["logs"] = self.logs.iter().map(LogStatus::to_json).collect();
         }
@@ -259,6 +266,22 @@ fn certificate_to_json(status: &CertificateStatus) -> Value {
         "certificate": status.certificate,
         "ends_ms": status.ends_ms,
         "warning": status.warning(),
+    })
+}
+
+fn compaction_to_json(compaction: &CompactionStatus) -> Value {
+    json!({
+        "on": compaction.is_on,
+        "horizon_lsn": compaction.horizon_lsn.get(),
+        "erase_lsn": compaction.erase_lsn.get(),
+        "erased_lsn": compaction.erased_lsn.get(),
+        "segments_done": compaction.segments_done,
+        "segments_total": compaction.segments_total,
+        "segments_compacted": compaction.segments_compacted,
+        "written_bytes": compaction.written_bytes,
+        "freed_bytes": compaction.freed_bytes,
+        "waits_for": compaction.waits_for.as_ref().map(CompactionWait::name),
+        "waits_because": compaction.waits_for.as_ref().map(ToString::to_string),
     })
 }
 

@@ -1,6 +1,6 @@
 // The cluster: its problems and figures, charts of the last minutes, each log on each node, and recent events.
 
-/** @import { Archive, Cluster, Log, NodeEvent, NodeStatus, Replica } from "./responses.d.ts" */
+/** @import { Archive, Cluster, Compaction, Log, NodeEvent, NodeStatus, Replica } from "./responses.d.ts" */
 
 import { Chart, roundBytesMax, roundMax } from "./chart.js";
 import { byId, element, fact, numberCell, render, setText, timeElement } from "./dom.js";
@@ -132,7 +132,7 @@ function showReplicas(logs, replicas, ownId) {
 }
 
 /** @param {Replica} replica */
-function replicaCell({ node_id, state, ready, problems, behind_bytes, behind_ms, durable_lsn }) {
+function replicaCell({ node_id, state, ready, problems, behind_bytes, behind_ms, durable_lsn, compaction }) {
     const isLeader = state === "leader";
     const tone = ready ? (isLeader ? "leader" : "") : "bad";
     const progress = [];
@@ -144,8 +144,27 @@ function replicaCell({ node_id, state, ready, problems, behind_bytes, behind_ms,
         { "data-node": `Node ${node_id}` },
         element("span", { class: `badge ${tone}` }, state),
         element("small", {}, progress.join(" · ")),
+        ...describeCompaction(compaction).map((line) => element("small", {}, plainText(line))),
         ...problems.map((problem) => element("small", { class: "bad" }, plainText(problem))),
     );
+}
+
+/**
+ * The state of compaction in one replica, as lines of text. None for a log without streams.
+ * @param {Compaction | null} compaction
+ */
+function describeCompaction(compaction) {
+    if (!compaction) return [];
+    if (!compaction.on) return ["compaction off"];
+    const { horizon_lsn, erase_lsn, erased_lsn, segments_done, segments_total, waits_because } = compaction;
+    const work = erased_lsn < erase_lsn ? "erasure" : "compaction";
+    const lines = [
+        horizon_lsn ? `compaction on · horizon at LSN ${number(horizon_lsn)}` : "compaction on",
+        `${bytes(compaction.freed_bytes)} freed · ${bytes(compaction.written_bytes)} written`,
+    ];
+    if (segments_total) lines.push(`${work}: ${number(segments_done)} of ${plural(segments_total, "segment")} done`);
+    if (waits_because) lines.push(`${work} waits: ${waits_because}`);
+    return lines;
 }
 
 /** @param {Log} log */
@@ -162,6 +181,8 @@ function logRow({ log, folder, leader, epoch, commit_lsn, streams, log_bytes }) 
         numberCell(number(epoch ?? 0), "optional"),
         numberCell(number(commit_lsn ?? 0), "optional"),
         numberCell(number(streams?.streams ?? 0)),
+        numberCell(bytes(streams?.bytes ?? 0), "optional"),
+        numberCell(bytes(streams?.dead_bytes ?? 0), "optional"),
         numberCell(bytes(log_bytes ?? 0)),
     );
 }

@@ -148,5 +148,6 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         "behind_bytes": progress.map(|progress| progress.behind_bytes),
         "behind_ms": progress.map(|progress| progress.behind_ms),
         "durable_lsn": own_durable_lsn.or(durable_lsn_at_leader),
+        "compaction": replica.map(|replica| &replica.status["compaction"]),
     })
 }

@@ -58,6 +58,19 @@ export interface Replica {
     behind_bytes: number | null;
     behind_ms: number | null;
     durable_lsn: number | null;
+    compaction: Compaction | null;
+}
+
+export interface Compaction {
+    on: boolean;
+    horizon_lsn: number;
+    erase_lsn: number;
+    erased_lsn: number;
+    segments_done: number;
+    segments_total: number;
+    written_bytes: number;
+    freed_bytes: number;
+    waits_because: string | null;
 }
 
 /** Oldest first. `null` is a moment without a value. */

@@ -150,6 +150,8 @@ impl Log {
             archive: Some(self.engine().archive()),
             backup: self.backup_status(),
             streams: self.streams.get().map(ReplicaStreams::summary),
+            compaction: self.streams.get().map(ReplicaStreams::compaction),
+            compaction_refused_because: self.compaction_refusal.lock().clone(),
             logs: Vec::new(),
             counters: counters(&stats, &protocol),
             events: self.site.event_sink.counts(),

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::streams::{CompactionWait, StreamError};
 use cairnlog_engine::{CheckpointSchedule, Epoch, Lsn};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -22,11 +22,15 @@ use crate::events::{Event, EventKind};
 use crate::node::Log;
 use crate::producers::{encode, replayed_table};
 
+/// The shortest time between two warnings that compaction is stuck for the same reason.
+const COMPACTION_WARNING_INTERVAL_MS: u64 = 3600 * 1000;
+
 /// Runs the background maintenance of the tables, one round at a time.
 #[derive(Default)]
 pub(super) struct Upkeep {
     round: Option<JoinHandle<()>>,
     earlier_checkpoints: Arc<Mutex<EarlierCheckpoints>>,
+    compaction_warnings: CompactionWarnings,
 }
 
 impl Upkeep {
@@ -34,6 +38,7 @@ impl Upkeep {
         if self.round.as_ref().is_some_and(|round| !round.is_finished()) {
             return;
         }
+        self.compaction_warnings.warn_if_stuck(log);
         let log = Arc::clone(log);
         let earlier_checkpoints = Arc::clone(&self.earlier_checkpoints);
         self.round = Some(tokio::task::spawn_blocking(move || {
@@ -41,6 +46,36 @@ impl Upkeep {
             // After an error, the next round tries again.
             let _ = maintain_streams(&log);
         }));
+    }
+}
+
+/// Warns when compaction cannot continue without an operator.
+#[derive(Default)]
+struct CompactionWarnings {
+    /// The name of the reason in the last warning, and the time since that warning.
+    last: Option<(&'static str, Clock)>,
+}
+
+impl CompactionWarnings {
+    fn warn_if_stuck(&mut self, log: &Log) {
+        let wait = log.streams.get().and_then(|streams| streams.compaction().waits_for);
+        let Some(
+            wait @ (CompactionWait::TableDiffers(_)
+            | CompactionWait::Space(_)
+            | CompactionWait::Failure(_)),
+        ) = wait
+        else {
+            return;
+        };
+        // Each new attempt clears the reason for a moment, so only time ends the silence.
+        let is_repeated = self.last.as_ref().is_some_and(|(name, since)| {
+            *name == wait.name() && since.now_ms() < COMPACTION_WARNING_INTERVAL_MS
+        });
+        if !is_repeated {
+            self.last = Some((wait.name(), Clock::start()));
+            let warning = format!("cannot compact the log: {wait}");
+            log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
+        }
     }
 }
 

@@ -190,6 +190,51 @@ pub(super) const LOG_METRICS: &[Metric] = &[
                contain live records.",
     },
     Metric {
+        name: "compaction_on",
+        source: Field("/compaction/on"),
+        help: "Whether compaction is turned on for the log.",
+    },
+    Metric {
+        name: "compaction_horizon_lsn",
+        source: Field("/compaction/horizon_lsn"),
+        help: "Compaction may have removed records below this LSN; 0 before it has.",
+    },
+    Metric {
+        name: "compaction_erase_lsn",
+        source: Field("/compaction/erase_lsn"),
+        help: "What was deleted before this LSN is to be erased; 0 without an erasure.",
+    },
+    Metric {
+        name: "compaction_erased_lsn",
+        source: Field("/compaction/erased_lsn"),
+        help: "What was deleted before this LSN is erased on this node.",
+    },
+    Metric {
+        name: "compaction_round_segments",
+        source: Field("/compaction/segments_total"),
+        help: "Number of segments in the current round of compaction.",
+    },
+    Metric {
+        name: "compaction_round_segments_done",
+        source: Field("/compaction/segments_done"),
+        help: "Number of segments that the current round of compaction has finished.",
+    },
+    Metric {
+        name: "compaction_segments_total",
+        source: Field("/compaction/segments_compacted"),
+        help: "Segment files that compaction has rewritten.",
+    },
+    Metric {
+        name: "compaction_written_bytes_total",
+        source: Field("/compaction/written_bytes"),
+        help: "Bytes that compaction has written.",
+    },
+    Metric {
+        name: "compaction_freed_bytes_total",
+        source: Field("/compaction/freed_bytes"),
+        help: "Disk space that compaction has freed.",
+    },
+    Metric {
         name: "stream_expiry_paused",
         source: IsSet("/streams/expiry_paused_because"),
         help: "Whether stream expiry is paused, for example after a restore. `cairnlog stream \

@@ -101,6 +101,13 @@ impl<'a> SampleWriter<'a> {
             }
         }
 
+        let compaction = &status["compaction"];
+        if compaction.is_object() {
+            let help = "1 for what compaction waits for, which is `nothing` if it does not wait.";
+            let reason = compaction["waits_for"].as_str().unwrap_or("nothing");
+            self.add("compaction_waits", help, &[Label::new("reason", reason)], 1);
+        }
+
         for follower in elements(status, "/followers") {
             let node_id = follower["node_id"].to_string();
             self.add_fields(FOLLOWER_METRICS, follower, &[Label::new("node", &node_id)]);
