@@ -18,6 +18,7 @@ mod demo;
 mod etcd;
 mod failover;
 mod filesystems;
+mod gaps;
 mod health;
 mod http;
 mod install;

@@ -5,6 +5,7 @@
 //! program is missing is skipped, and says so.
 
 mod basins;
+mod compaction;
 mod envelopes;
 
 use std::io::{Read, Write};

@@ -15,6 +15,7 @@ mod envelopes;
 mod event_loop;
 mod failover;
 mod follower;
+mod gaps;
 #[path = "../../../engine/tests/mutations/mutation/mod.rs"]
 mod mutation;
 mod peer_repair;
@@ -55,7 +56,7 @@ static PROGRAM: Subject = Subject {
     made_of: &["engine", "replication"],
     without: &[],
     env: &[],
-    mutations: &[digests::DIGESTS, sessions::SESSIONS, tokens::TOKENS],
+    mutations: &[digests::DIGESTS, gaps::GAPS, sessions::SESSIONS, tokens::TOKENS],
 };
 
 /// The simulated clusters.

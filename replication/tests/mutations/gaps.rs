@@ -1,0 +1,41 @@
+//! Mutations of what readers of the whole log and digest files do at the gaps of a compacted log.
+
+use super::Mutation;
+
+const CLIENT_CURSOR: &str = "../../replication/src/client/cursor.rs";
+const CLIENT_READER: &str = "../../replication/src/client/reader.rs";
+const READING: &str = "../../replication/src/server/reading.rs";
+const COMPARE: &str = "commands/digest/compare.rs";
+const SUBJECT: &str = "commands/digest/subject.rs";
+
+pub(super) const GAPS: &[Mutation] = &[
+    Mutation {
+        what: "gaps: a client skips a gap without being asked to",
+        edits: &[(CLIENT_CURSOR, "if !self.remaining.skips_removed {", "if false {")],
+        test: "all::a_client_fails_at_a_gap_unless_it_skips",
+    },
+    Mutation {
+        what: "gaps: a gap at the end of a read is not reported",
+        edits: &[(READING, "step.state.mark_gap_before(end_lsn);", "")],
+        test: "all::a_client_fails_at_a_gap_unless_it_skips",
+    },
+    Mutation {
+        what: "gaps: a client asks no other node for removed records",
+        edits: &[(CLIENT_READER, "if self.try_another_node() {", "if false {")],
+        test: "all::a_client_gets_removed_records_from_a_node_that_still_has_them",
+    },
+    Mutation {
+        what: "gaps: a new digest file covers operations",
+        edits: &[(
+            SUBJECT,
+            "RecordOrigin::Operation => covers_operations,",
+            "RecordOrigin::Operation => true,",
+        )],
+        test: "all::a_new_file_leaves_out_operations",
+    },
+    Mutation {
+        what: "gaps: a compacted line of an older digest file counts as changed",
+        edits: &[(COMPARE, "..end_index].fill(true);", "..end_index].fill(false);")],
+        test: "all::a_line_of_an_older_file_is_partly_kept",
+    },
+];
