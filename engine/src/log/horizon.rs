@@ -21,6 +21,7 @@ use crate::directory::superblock::SuperblockStore;
 use crate::error::is_full;
 use crate::events::event;
 use crate::format::checkpoint::{Kind, file_name};
+use crate::format::living::LivingRecords;
 use crate::format::version::LEVEL_COMPACTION;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -59,7 +60,12 @@ pub(crate) struct CompactionControl {
     pub(crate) holds: Mutex<Option<CompactionHolds>>,
     /// A damaged segment, and the horizon that its repair with compacted batches needs.
     repair_request: Mutex<Option<(u64, Lsn)>>,
+    /// `None` until the streams of the log are opened: only they can decode a checkpoint.
+    pub(crate) read_living: Mutex<Option<ReadLiving>>,
 }
+
+/// Reads which records are alive in the checkpoint at the horizon.
+type ReadLiving = fn(&LogShared) -> io::Result<LivingRecords>;
 
 impl CompactionControl {
     pub(super) fn new(store: &SuperblockStore, awaits_holds: bool) -> CompactionControl {
@@ -71,6 +77,7 @@ impl CompactionControl {
             pinned_lsn: AtomicU64::new(0),
             holds: Mutex::new((!awaits_holds).then(CompactionHolds::default)),
             repair_request: Mutex::new(None),
+            read_living: Mutex::new(None),
         };
         control.refresh(store);
         control
@@ -133,6 +140,12 @@ impl LogShared {
     /// Asks compaction to advance the horizon to `lsn` or later, for the repair of a segment.
     pub(crate) fn request_horizon(&self, segment: u64, lsn: Lsn) {
         *self.compaction.repair_request.lock() = Some((segment, lsn));
+    }
+
+    /// The records that are alive in the checkpoint at the horizon.
+    pub(crate) fn living_at_horizon(&self) -> io::Result<LivingRecords> {
+        let read_living = *self.compaction.read_living.lock();
+        read_living.ok_or_else(|| io::Error::other("the streams of the log are not open"))?(self)
     }
 
     /// The horizon that a repair still needs, if any.

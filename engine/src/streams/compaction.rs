@@ -28,7 +28,6 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use self::planning::{History, ROUND_INTERVAL_MS};
-pub(crate) use self::repairs::living_at_horizon;
 use self::round::{Purpose, Round};
 pub use self::status::{CompactionStatus, CompactionWait, Erasure};
 use crate::Lsn;
@@ -101,6 +100,7 @@ impl Compactor {
         });
         let job: Weak<Compactor> = Arc::downgrade(&compactor);
         *shared.scrub.job.lock() = Some(job);
+        *shared.compaction.read_living.lock() = Some(repairs::living_at_horizon);
         compactor
     }
 

@@ -78,7 +78,6 @@ mod table;
 mod timestamp_search;
 
 pub use append::{StreamAppend, StreamPlace};
-pub(crate) use compaction::living_at_horizon;
 pub use compaction::{CompactionStatus, CompactionWait, Erasure};
 pub use error::StreamError;
 pub use logs::{LogEntry, LogList};

@@ -8,6 +8,7 @@
 //!
 //! The run takes minutes, so the test is ignored by default and is a part of `.ci/deep`.
 
+mod compacted_repair;
 mod enveloping;
 mod handing;
 mod keeping;
@@ -35,6 +36,7 @@ static ENGINE: Subject = Subject {
         truncating::TRUNCATING,
         replicating::REPLICATING,
         splicing::SPLICING,
+        compacted_repair::COMPACTED_REPAIR,
         packing::PACKING,
         raft::RAFT,
         handing::HANDING,

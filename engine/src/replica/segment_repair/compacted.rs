@@ -1,13 +1,13 @@
 //! Repairs a segment that this replica or the supplier of its batches has compacted.
 //!
 //! Replicas compact independently, so the result need not equal the old file. All batches are
-//! fetched, and only their chain and the bounds of the segment are checked. The *horizon* is the LSN
-//! of the checkpoint by which dead records are removed.
+//! fetched, and only their chain and the bounds of the segment are checked. The *horizon* is the
+//! LSN of the checkpoint by which dead records are removed.
 //!
 //! Invariants
-//!  COMPACTED-REPAIR-1. A compacted batch is accepted only if the horizon of this log is at or after
-//!     that of the batch, and the log has reached it. Otherwise a rollback could revive a stream
-//!     without its records. Test: `the_horizon_rises_before_a_compacted_batch_is_accepted`.
+//!  COMPACTED-REPAIR-1. A compacted batch is accepted only if the horizon of this log is at or
+//!     after that of the batch, and the log has reached it. Otherwise a rollback could revive a
+//!     stream without its records. Test: `the_horizon_rises_before_a_compacted_batch_is_accepted`.
 //!  COMPACTED-REPAIR-2. A repair does not bring back what this replica has removed, although the
 //!     supplier may still have it. Test: `erased_records_do_not_come_back_from_a_slower_replica`.
 
@@ -21,7 +21,6 @@ use crate::log::shared::LogShared;
 use crate::segment::compacting::write_compacted;
 use crate::segment::rewriter::{Rewriter, Rewritten, Sealing, Storage, rewrite};
 use crate::segment::{Segment, footer};
-use crate::streams::living_at_horizon;
 use crate::sync::Arc;
 
 impl LogShared {
@@ -94,10 +93,10 @@ impl SegmentRepair {
         let shared = &*self.shared;
         let source = Arc::clone(&self.rewriter.file);
         let progress = |_| shared.report_rewrite_progress();
-        // COMPACTED-REPAIR-2. An unfinished erasure does not return to a segment that it has passed.
+        // COMPACTED-REPAIR-2. An unfinished erasure never returns to a segment that it has passed.
         let is_erased = self.segment.header.base_lsn < shared.erased_lsn();
         if is_erased || self.segment.extent().is_compacted() {
-            let living = living_at_horizon(shared)?;
+            let living = shared.living_at_horizon()?;
             return write_compacted(&*shared.disk, fetched, source, digest, &living, &progress);
         }
         Ok((rewrite(&*shared.disk, fetched, source, Storage::Packed, &progress)?, digest))

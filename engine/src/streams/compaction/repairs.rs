@@ -1,5 +1,5 @@
-//! What compaction does for the repair of a segment with the batches of another replica: it advances
-//! the horizon to that of these batches, and says which of their records are alive.
+//! What compaction does for the repair of a segment with the batches of another replica: it
+//! advances the horizon to that of these batches, and says which of their records are alive.
 
 use std::io::{self, BufReader};
 
@@ -37,7 +37,7 @@ pub(super) fn end_of_damage(shared: &LogShared, end_lsn: Lsn) -> Lsn {
 }
 
 /// The records that are alive in the checkpoint at the horizon.
-pub(crate) fn living_at_horizon(shared: &LogShared) -> io::Result<LivingRecords> {
+pub(super) fn living_at_horizon(shared: &LogShared) -> io::Result<LivingRecords> {
     let lsn = shared.horizon_lsn();
     let reader = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id)?;
     match LivingStreams::read(&mut BufReader::new(reader))? {

@@ -236,6 +236,23 @@ fn digests_are_compared_in_order() {
     assert!(anti_entropy.mismatches().is_empty());
 }
 
+/// Invariant DIGEST-5. The peer has compacted segments 2 and 4, and this replica 1 and 5.
+#[test]
+fn compacted_segments_are_passed_over() {
+    let mut anti_entropy = anti_entropy(1);
+    let compared = [
+        (digest(1, 1), OwnDigest::Compacted),
+        (digest(3, 1), OwnDigest::Known(digest(3, 1))),
+        (digest(5, 1), OwnDigest::Compacted),
+        (digest(6, 1), OwnDigest::Known(digest(6, 2))),
+    ];
+    anti_entropy.handle_compared(10, node(2), 0, &compared);
+    assert_eq!(anti_entropy.disputed_segments(), [6]);
+    anti_entropy.handle_timeout(1010);
+    let next_request = RepairTask::Send(node(2), Message::AskDigests { from: 7 });
+    assert!(tasks(&mut anti_entropy).contains(&next_request));
+}
+
 /// Invariant DIGEST-4.
 #[test]
 fn a_majority_identifies_the_differing_node() {

@@ -1,0 +1,56 @@
+//! Mutations of repairs and digests between replicas that compact.
+
+use super::Mutation;
+
+pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
+    Mutation {
+        what: "compacted repair: the result must have the old digest",
+        edits: &[(
+            "replica/segment_repair.rs",
+            "if extent.is_compacted() || self.shared.may_have_compacted(&self.segment) {",
+            "if extent.is_compacted() && extent.batch_count == 0 {",
+        )],
+        test: "segment_repair::compacted::the_horizon_rises",
+    },
+    Mutation {
+        what: "compacted repair: the horizon stays behind that of the batches",
+        edits: &[(
+            "replica/segment_repair/compacted.rs",
+            "if (lsn..=self.shared.progress.durable_lsn()).contains(&horizon_lsn) {",
+            "if horizon_lsn <= self.shared.progress.durable_lsn() {",
+        )],
+        test: "segment_repair::compacted::the_horizon_rises",
+    },
+    Mutation {
+        what: "compacted repair: the check of the checkpoint reads the damaged segment",
+        edits: &[(
+            "streams/compaction/round.rs",
+            "let is_repair = self.purpose == Purpose::Repair;",
+            "let is_repair = false;",
+        )],
+        test: "segment_repair::compacted::the_horizon_rises",
+    },
+    Mutation {
+        what: "compacted repair: erased records come back",
+        edits: &[(
+            "replica/segment_repair/compacted.rs",
+            "if is_erased || self.segment.extent().is_compacted() {",
+            "if is_erased && self.segment.extent().is_compacted() {",
+        )],
+        test: "segment_repair::compacted::erased_records_do_not_come_back",
+    },
+    Mutation {
+        what: "compacted repair: replicas compare the digests of compacted segments",
+        edits: &[("replica.rs", "                && !segment.extent().is_compacted()\n", "")],
+        test: "segment_repair::compacted::compacted_segments_have_no_digest",
+    },
+    Mutation {
+        what: "compacted repair: a segment is compacted although its digest is disputed",
+        edits: &[(
+            "streams/compaction/planning.rs",
+            "holds.disputed_segments.contains(&number)",
+            "holds.disputed_segments.contains(&0)",
+        )],
+        test: "segment_repair::compacted::an_erasure_waits_only",
+    },
+];

@@ -1,0 +1,205 @@
+//! Repairs between replicas of which one has compacted the segment.
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::format::segment::file_name;
+use cairnlog_engine::replica::{CompactionHolds, RepairedSegment, SegmentRepairError};
+use cairnlog_engine::sim::read_segment;
+use cairnlog_engine::streams::{
+    CompactionWait, ReplicaStreams, StreamAppend, StreamError, StreamSettings, StreamSubmission,
+};
+
+use super::pair::{Node, mend, replica_config};
+use crate::common::Parity;
+
+const MARKER: &str = "a record of the deleted stream ";
+const RECORDS: usize = 60;
+/// The segment that the tests damage.
+const SEGMENT: u64 = 2;
+
+fn kept_record(sequence: usize) -> String {
+    format!("kept record {sequence}")
+}
+
+fn streams_of(node: &Node) -> ReplicaStreams {
+    ReplicaStreams::open(&node.replica).expect("the log has a table of streams")
+}
+
+fn checkpoint(node: &Node) {
+    let streams = streams_of(node);
+    let saved = streams.begin_saving();
+    let written = node.log().checkpoint_unless_taken(saved.lsn(), |out| saved.write(out));
+    written.expect("the disk works");
+}
+
+/// Lets a node do the compaction that is due.
+fn run_compaction(node: &Node) -> ReplicaStreams {
+    let streams = streams_of(node);
+    node.disk.pass_ms(61_000);
+    let _ = streams.drop_dead();
+    streams
+}
+
+/// Two replicas whose log has a living stream, a deleted one, and a request to erase. Neither has
+/// compacted yet, and the second one is paused. Also returns the LSN of the erasure.
+fn pair_with_erasure() -> ([Node; 2], Lsn) {
+    let config = replica_config(Parity::Off);
+    let mut paused_config = config.clone();
+    paused_config.compact = Some(false);
+    let nodes = [Node::open(SimDisk::new(1), &config), Node::open(SimDisk::new(2), &paused_config)];
+    let leader = &nodes[0];
+    let epoch = Epoch::new(1);
+    leader.lead(1);
+    ReplicaStreams::switch_on(&leader.replica).expect("the disk works");
+    let streams = streams_of(leader);
+    streams.lead(epoch).expect("it leads");
+    let submit = |append: StreamAppend<'_>| {
+        let append = [append];
+        loop {
+            match streams.submit(epoch, &append, None) {
+                Ok(StreamSubmission::New(ticket, _)) => {
+                    break ticket.wait().expect("it is written");
+                }
+                Ok(StreamSubmission::NoRoom) => leader.log().wait_for_room().expect("it has room"),
+                Err(StreamError::Unprepared(prerequisite)) => {
+                    streams.fulfill(prerequisite).expect("the disk works");
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+    };
+    let to = |name| StreamAppend::to(name).creating(StreamSettings::default());
+    let doomed_record = MARKER.repeat(60);
+    for sequence in 0..RECORDS {
+        submit(to("kept").record(&kept_record(sequence)));
+        submit(to("doomed").record(&doomed_record));
+        submit(to("doomed").record(&doomed_record));
+    }
+    submit(StreamAppend::to("doomed").deleting());
+    let end_lsn = leader.log().durable_lsn();
+    submit(StreamAppend::to_log().erasing(end_lsn));
+    // These records end the segment of the deletion.
+    for _ in 0..10 {
+        submit(to("later").record(&[7; 9000]));
+    }
+    leader.replica.set_commit_lsn(leader.log().durable_lsn());
+    nodes[1].catch_up(leader);
+    for node in &nodes {
+        node.scrub();
+        checkpoint(node);
+    }
+    (nodes, end_lsn)
+}
+
+fn erase(node: &Node, end_lsn: Lsn) {
+    let erasure = run_compaction(node).erasure(end_lsn).expect("the disk works");
+    assert!(erasure.is_complete(), "{erasure:?}");
+    assert!(node.replica.has_compacted(SEGMENT) && !has_marker(node));
+}
+
+fn has_marker(node: &Node) -> bool {
+    let bytes = read_segment(&node.disk, SEGMENT);
+    bytes.windows(MARKER.len()).any(|window| window == MARKER.as_bytes())
+}
+
+/// Checks that the segment is packed and intact, and has the living records and no others.
+fn assert_repaired(node: &Node) {
+    node.scrub();
+    assert_eq!(node.log().damage(), []);
+    assert!(node.segment(SEGMENT).starts_with(b"CLpk"));
+    assert!(node.replica.has_compacted(SEGMENT) && !has_marker(node));
+    let records = streams_of(node).read("kept", 0).expect("the stream exists");
+    let found: Vec<Vec<u8>> =
+        records.map(|next| next.expect("it is intact").record.bytes().to_vec()).collect();
+    let expected: Vec<Vec<u8>> = (0..RECORDS).map(|index| kept_record(index).into()).collect();
+    assert_eq!(found, expected);
+}
+
+/// COMPACTED-REPAIR-1. More damage is in the header, the first batch, or a later one.
+#[test]
+fn the_horizon_rises_before_a_compacted_batch_is_accepted() {
+    for offset in [20, 600, 30_000] {
+        let ([compacted, slower], end_lsn) = pair_with_erasure();
+        erase(&compacted, end_lsn);
+        slower.flip(SEGMENT, slower.batches(SEGMENT)[10] + 8);
+        slower.flip(SEGMENT, offset);
+        let slower = slower.reopened();
+        slower.scrub();
+        assert_eq!(slower.replica.damaged_segments(), [SEGMENT]);
+
+        let horizon_lsn = compacted.replica.horizon_lsn();
+        let refused = mend(&slower, &compacted, SEGMENT);
+        assert!(
+            matches!(refused, Err(SegmentRepairError::NeedsCheckpoint(lsn)) if lsn == horizon_lsn),
+            "{refused:?}"
+        );
+        assert_eq!(slower.replica.horizon_lsn(), Lsn::NONE);
+        run_compaction(&slower);
+        assert_eq!(slower.replica.horizon_lsn(), horizon_lsn);
+        assert!(!slower.replica.has_compacted(1), "compaction is still paused");
+
+        let repaired = mend(&slower, &compacted, SEGMENT).expect("the horizon has risen");
+        assert_eq!(repaired, RepairedSegment::Mended);
+        assert_repaired(&slower);
+        assert_repaired(&slower.reopened());
+    }
+}
+
+/// COMPACTED-REPAIR-2.
+#[test]
+fn erased_records_do_not_come_back_from_a_slower_replica() {
+    for restarts in [false, true] {
+        let ([mut erased, slower], end_lsn) = pair_with_erasure();
+        erase(&erased, end_lsn);
+        if restarts {
+            erased = erased.reopened();
+        }
+        let length = erased.segment(SEGMENT).len();
+        erased.disk.write_file(&file_name(SEGMENT), &vec![0xee; length]);
+        erased.scrub();
+        assert_eq!(erased.replica.damaged_segments(), [SEGMENT]);
+        assert!(has_marker(&slower));
+
+        let streams = streams_of(&erased);
+        let copies = || streams.erasure(end_lsn).expect("the disk works").copies;
+        let unfinished = erased.replica.repair_segment(SEGMENT).expect("it is sealed");
+        assert_eq!(copies().len(), 1, "the file of the repair may get erased records");
+        drop(unfinished);
+
+        mend(&erased, &slower, SEGMENT).expect("the batches are those of this log");
+        assert!(matches!(&copies()[..], [name] if name.contains(".replaced")), "{:?}", copies());
+        assert_repaired(&erased);
+        assert_repaired(&erased.reopened());
+    }
+}
+
+#[test]
+fn compacted_segments_have_no_digest_to_compare() {
+    let ([compacted, slower], end_lsn) = pair_with_erasure();
+    let own_digests = slower.replica.digests(0, usize::MAX);
+    erase(&compacted, end_lsn);
+    let restarted = compacted.reopened();
+    for _ in 0..2 {
+        let digests = restarted.replica.digests(0, usize::MAX);
+        assert!(digests.iter().all(|digest| own_digests.contains(digest)), "{digests:?}");
+        restarted.scrub();
+    }
+}
+
+#[test]
+fn an_erasure_waits_only_for_a_disputed_segment() {
+    let ([node, _], end_lsn) = pair_with_erasure();
+    let mut holds = CompactionHolds::default();
+    holds.backup_segment = Some(1);
+    holds.replica_segment = Some(1);
+    holds.disputed_segments = vec![SEGMENT];
+    node.replica.hold_compaction(holds.clone());
+    let status = run_compaction(&node).compaction();
+    assert_eq!(status.waits_for, Some(CompactionWait::Disputed(SEGMENT)));
+    assert!(has_marker(&node) && node.replica.has_compacted(SEGMENT + 1));
+
+    holds.disputed_segments.clear();
+    node.replica.hold_compaction(holds);
+    erase(&node, end_lsn);
+}
