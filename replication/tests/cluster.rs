@@ -17,7 +17,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairnlog_replication::sim::{AppendReport, Report, World};
+use cairnlog_replication::sim::{AppendReport, CompactionReport, Report, World};
 
 fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
@@ -64,11 +64,11 @@ fn run_alone(seed: u64) -> Statistics {
 
 /// Runs the seeds in parallel, one on each processor, and adds up the reports. Fails with the
 /// lowest seed that failed.
-fn run_all(seeds: u64) -> Statistics {
+fn run_all<T: Default + Send>(seeds: u64, run: fn(u64) -> T, add: fn(&mut T, &T)) -> T {
     let first = variable("CAIRNLOG_FIRST_SEED").unwrap_or(1);
     let next = AtomicU64::new(first);
     let failed = AtomicU64::new(u64::MAX);
-    let all = Mutex::new(Statistics::default());
+    let all = Mutex::new(T::default());
     let work = || {
         // Seeds are taken in order, so all below a failed one are finished too.
         while failed.load(Ordering::Relaxed) == u64::MAX {
@@ -77,7 +77,7 @@ fn run_all(seeds: u64) -> Statistics {
                 return;
             }
             match catch_unwind(AssertUnwindSafe(|| run(seed))) {
-                Ok(report) => all.lock().expect("no panic while the lock is held").add(&report),
+                Ok(report) => add(&mut all.lock().expect("no panic while it is held"), &report),
                 Err(_) => _ = failed.fetch_min(seed, Ordering::Relaxed),
             }
         }
@@ -101,7 +101,7 @@ fn no_promise_is_broken() {
         return;
     }
     let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(if cfg!(debug_assertions) { 12 } else { 200 });
-    let Statistics { cluster, appends } = run_all(seeds);
+    let Statistics { cluster, appends } = run_all(seeds, run, Statistics::add);
     println!("{seeds} seeds: {cluster:?} {appends:?}");
     assert!(cluster.acknowledged > seeds * 20 && cluster.epochs > seeds, "too little progress");
     assert!(cluster.given > seeds, "nodes campaign by themselves in half of the clusters");
@@ -122,6 +122,47 @@ fn no_promise_is_broken() {
     }
     // Few clusters have lulls, and their faults often keep them from becoming idle.
     assert!(appends.lanes_in_pauses >= seeds / 30, "too few appends have reached an idle log");
+}
+
+/// Runs a cluster that compacts its log. Every third one restores directories from older copies.
+fn run_compacting(seed: u64) -> CompactionReport {
+    let mut world = World::compacting(seed, nodes_of(seed));
+    if seed.is_multiple_of(3) {
+        world = world.with_older_copies();
+    }
+    if variable("CAIRNLOG_TRACE").is_some() {
+        world = world.with_listener(|line| println!("{line}"));
+    }
+    let run = world.run_with_compaction_report();
+    run.unwrap_or_else(|broken| panic!("seed {seed}: {broken}; CAIRNLOG_SEED={seed} runs it again"))
+}
+
+/// The same faults and promises, while clients delete streams, and nodes compact and erase.
+#[test]
+#[ignore = "needs the catch-up through gaps"]
+fn compaction_loses_no_living_record() {
+    if let Some(seed) = variable("CAIRNLOG_SEED") {
+        println!("{:?}", run_compacting(seed));
+        return;
+    }
+    let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(if cfg!(debug_assertions) { 8 } else { 100 });
+    let report = run_all(seeds, run_compacting, CompactionReport::add);
+    println!("{seeds} seeds: {report:?}");
+    let cases = [
+        ("routine compactions", report.compacted_routinely),
+        ("compactions for an erasure", report.compacted_to_erase),
+        ("power cuts in a compaction", report.power_cuts),
+        ("erased records", report.erased_records),
+        ("catch-ups through gaps", report.received_with_gaps),
+        ("repairs of compacted segments", report.repaired_with_gaps),
+        ("forced promotions", report.forced_promotions),
+        ("rollbacks", report.rollbacks),
+        ("refused rollbacks", report.refused_rollbacks),
+    ];
+    for (case, count) in cases {
+        assert!(count >= seeds / 8, "{seeds} clusters had only {count} {case}");
+    }
+    assert!(report.disasters_in_catch_up >= seeds / 50, "too few disasters during a catch-up");
 }
 
 /// WORLD-1.

@@ -7,7 +7,10 @@
 //! - P6. All replicas have the same records.
 //! - P7. Every LSN that was ever committed, or shown to a client as committed, has one value.
 //! - P10. The log contains no refused record, and no record twice. `history` checks that.
+//!
+//! Compaction may remove operations, and the records that were dead at a node's horizon (`deaths`).
 
+mod deaths;
 mod history;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +21,7 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::Replica;
 
 pub(super) use self::history::History;
+use super::record::RecordHeader;
 pub use super::report::Report;
 use crate::protocol::divergence::EPOCHS_MAX;
 use crate::protocol::node_id::NodeId;
@@ -104,31 +108,67 @@ impl Checker {
     ) -> Result<(), Broken> {
         let log = replica.log();
         let checked_lsn = self.checked_lsns.get(&node).copied().unwrap_or(Lsn::FIRST);
-        let mut lsn = checked_lsn.max(log.first_lsn());
+        let start_lsn = checked_lsn.max(log.first_lsn());
         // Committed records that are not durable on this node yet are checked later.
-        let end_lsn = commit_lsn.min(log.durable_lsn()).max(lsn);
-        let read_failure = |lsn, error| Broken(format!("node {node}, LSN {lsn}: {error}"));
+        let end_lsn = commit_lsn.min(log.durable_lsn()).max(start_lsn);
+        // After damage, the check continues there once it is repaired.
+        let lsn = self.check_records(node, replica, disk, start_lsn..end_lsn)?;
+        self.checked_lsns.insert(node, lsn);
 
-        for result in log.iter(lsn..end_lsn).map_err(|error| read_failure(lsn, error))? {
+        // Compaction may remove the records behind the damage before that.
+        let unknown_lsn = self.history.end_lsn();
+        if lsn < unknown_lsn && unknown_lsn < end_lsn {
+            self.check_records(node, replica, disk, unknown_lsn..end_lsn)?;
+        }
+        Ok(())
+    }
+
+    /// Checks committed records of a node. Returns the end of `lsns`, or where damage begins.
+    fn check_records(
+        &mut self,
+        node: NodeId,
+        replica: &Replica,
+        disk: DiskState,
+        lsns: Range<Lsn>,
+    ) -> Result<Lsn, Broken> {
+        let read_failure = |lsn, error| Broken(format!("node {node}, LSN {lsn}: {error}"));
+        let mut lsn = lsns.start;
+        let records = replica.log().iter(lsns.clone()).map_err(|error| read_failure(lsn, error))?;
+        for result in records.skipping_removed() {
             let record = match result {
                 Ok(record) => record,
-                Err(_) if disk == DiskState::Damaged => {
-                    // The check continues here after the repair.
-                    self.checked_lsns.insert(node, lsn);
-                    return Ok(());
-                }
+                Err(_) if disk == DiskState::Damaged => return Ok(lsn),
                 Err(error) => return Err(read_failure(lsn, error)),
             };
-            if record.lsn != lsn {
+            if record.lsn < lsn {
                 return Err(Broken(format!("node {node} reads LSN {} for {lsn}", record.lsn)));
             }
-            self.handle_committed_record(node, lsn, record.bytes())?;
-            lsn = lsn.next();
+            self.check_removed(node, replica, lsn..record.lsn)?;
+            self.handle_committed_record(node, record.lsn, record.bytes())?;
+            lsn = record.lsn.next();
         }
-        if lsn < end_lsn {
-            return Err(Broken(format!("node {node} does not have LSN {lsn}, which is durable")));
+        self.check_removed(node, replica, lsn..lsns.end)?;
+        Ok(lsns.end)
+    }
+
+    /// Checks that compaction may have removed the durable records that a node lacks.
+    pub(super) fn check_removed(
+        &self,
+        node: NodeId,
+        replica: &Replica,
+        lsns: Range<Lsn>,
+    ) -> Result<(), Broken> {
+        let horizon_lsn = replica.horizon_lsn();
+        for lsn in (lsns.start.get()..lsns.end.get()).map(Lsn::new) {
+            let is_operation =
+                self.committed(lsn).is_some_and(|record| RecordHeader::decode(record).is_none());
+            let is_dead = is_operation || self.history.deaths().was_dead_at(lsn, horizon_lsn);
+            if lsn >= horizon_lsn || !is_dead {
+                return Err(Broken(format!(
+                    "node {node} lacks LSN {lsn}, which is alive at its horizon {horizon_lsn}"
+                )));
+            }
         }
-        self.checked_lsns.insert(node, lsn);
         Ok(())
     }
 
@@ -251,9 +291,9 @@ impl Checker {
         let mut records = BTreeMap::new();
         let Some((oldest, _)) = self.local.first_key_value() else { return Ok(records) };
         let log = replica.log();
-        let first_kept_lsn = oldest.lsn.max(log.first_lsn());
+        let first_kept_lsn = oldest.lsn.max(log.first_lsn()).max(replica.horizon_lsn());
 
-        // Trimmed records were committed.
+        // Trimmed and compacted records were committed.
         for (lsn, record) in self.committed.range(oldest.lsn..first_kept_lsn) {
             records.insert(*lsn, record.clone());
         }
@@ -270,13 +310,15 @@ impl Checker {
     }
 
     /// Checks a log at the end of a run, when all nodes have recovered. It must have every
-    /// acknowledged and every committed record that it has not trimmed.
+    /// acknowledged and every committed record that it has not trimmed, or removed as dead.
     pub(super) fn check_final_log(&self, node: NodeId, replica: &Replica) -> Result<(), Broken> {
         let promises = [("acknowledged", &self.acknowledged), ("committed", &self.committed)];
         let read_failure = |error| Broken(format!("in the end node {node}: {error}"));
         let mut lsn = replica.log().first_lsn();
-        for result in replica.log().iter(..).map_err(read_failure)? {
+        for result in replica.log().iter(..).map_err(read_failure)?.skipping_removed() {
             let record = result.map_err(read_failure)?;
+            self.check_removed(node, replica, lsn..record.lsn)?;
+            lsn = record.lsn;
             for (kind, records) in promises {
                 if records.get(&lsn).is_some_and(|promised| promised != record.bytes()) {
                     return Err(Broken(format!("{kind} record {lsn} differs on node {node}")));

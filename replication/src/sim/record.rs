@@ -1,10 +1,19 @@
 //! The records of simulated clients. Each describes its own append, so that the checker can verify
 //! a log by reading it.
 
+use std::io::BufRead;
+
 use cairnlog_engine::Lsn;
 
 /// The header has this many numbers of 8 bytes each.
 const HEADER_FIELDS: usize = 5;
+/// The streams that get records without conditions, and are deleted at times.
+pub(super) const SCRATCH_STREAMS: [&str; 5] = ["s0", "s1", "s2", "s3", "s4"];
+/// The fourth field of a record in one of these streams. It is distinctive, so that a search of raw
+/// files finds such records.
+const IN_STREAM: u64 = u64::from_le_bytes(*b"\xffscratch");
+/// The offset of that field.
+const KIND_OFFSET: usize = 24;
 
 /// What a record says about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +44,8 @@ pub(super) enum Condition {
     /// The record is the result of this job. Its append moves the position of the workers past the
     /// job, and requires that position to be at the job.
     Result(u64),
+    /// No condition. The record is in the one of [`SCRATCH_STREAMS`] with this index.
+    InStream(usize),
 }
 
 impl RecordHeader {
@@ -46,6 +57,7 @@ impl RecordHeader {
             Condition::Lsn(lsn) => (1, lsn.get()),
             Condition::Job(job) => (2, job),
             Condition::Result(job) => (3, job),
+            Condition::InStream(index) => (IN_STREAM, index as u64),
         };
         let fields: [u64; HEADER_FIELDS] =
             [self.number, origin.producer_id, origin.sequence, kind, value];
@@ -64,10 +76,25 @@ impl RecordHeader {
             1 => Condition::Lsn(Lsn::new(value)),
             2 => Condition::Job(value),
             3 => Condition::Result(value),
+            IN_STREAM => Condition::InStream(usize::try_from(value).ok()?),
             // Operations are JSON, so they have no zero bytes.
             _ => return None,
         };
         let origin = (producer_id != 0).then_some(Origin { producer_id, sequence });
         Some(RecordHeader { number, origin, condition })
     }
+}
+
+/// The numbers of all records of [`SCRATCH_STREAMS`] whose headers occur anywhere in `content`.
+pub(super) fn numbers_in_streams(content: &[u8]) -> Vec<u64> {
+    let mut numbers = Vec::new();
+    let mut rest = content;
+    // This search for the first byte of the field is fast in an unoptimized build too.
+    while rest.skip_until(IN_STREAM.to_le_bytes()[0]).is_ok_and(|skipped| skipped > 0) {
+        let start = (content.len() - rest.len()).checked_sub(KIND_OFFSET + 1);
+        let header = start.and_then(|start| RecordHeader::decode(&content[start..]));
+        let in_stream = header.filter(|header| matches!(header.condition, Condition::InStream(_)));
+        numbers.extend(in_stream.map(|header| header.number));
+    }
+    numbers
 }

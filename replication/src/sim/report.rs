@@ -108,3 +108,48 @@ impl AppendReport {
         self.lanes_in_pauses += other.lanes_in_pauses;
     }
 }
+
+/// Statistics of compaction in one or more runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CompactionReport {
+    /// The statistics that every run has.
+    pub cluster: Report,
+    /// Segments that nodes have compacted after the undo window, or on a full disk.
+    pub compacted_routinely: u64,
+    /// Segments that nodes have compacted while an erasure was due.
+    pub compacted_to_erase: u64,
+    /// Power cuts in the middle of compaction.
+    pub power_cuts: u64,
+    /// Records that were searched for in the files of a node that had erased them.
+    pub erased_records: u64,
+    /// Compacted segments that nodes have received while they caught up.
+    pub received_with_gaps: u64,
+    /// Repairs with data of peers that have left a compacted segment.
+    pub repaired_with_gaps: u64,
+    /// Copies of a directory that have continued alone.
+    pub forced_promotions: u64,
+    /// Copies of a directory that were rolled back.
+    pub rollbacks: u64,
+    /// Rollbacks that were refused because of the horizon.
+    pub refused_rollbacks: u64,
+    /// Forced promotions and rollbacks of a node that had not reached a received checkpoint.
+    pub disasters_in_catch_up: u64,
+}
+
+impl CompactionReport {
+    /// Adds the statistics of another run. The order does not matter.
+    pub fn add(&mut self, other: &CompactionReport) {
+        self.cluster.add(&other.cluster);
+        self.compacted_routinely += other.compacted_routinely;
+        self.compacted_to_erase += other.compacted_to_erase;
+        self.power_cuts += other.power_cuts;
+        self.erased_records += other.erased_records;
+        self.received_with_gaps += other.received_with_gaps;
+        self.repaired_with_gaps += other.repaired_with_gaps;
+        self.forced_promotions += other.forced_promotions;
+        self.rollbacks += other.rollbacks;
+        self.refused_rollbacks += other.refused_rollbacks;
+        self.disasters_in_catch_up += other.disasters_in_catch_up;
+    }
+}

@@ -11,6 +11,7 @@
 //! | `appends`, `tables` | append admission, and the stream and producer tables |
 //! | `clients`, `request` | the clients |
 //! | `faults`, `damage`, `lineages` | crashes, partitions, bad disks, and operators |
+//! | `compaction`, `disasters` | compaction and erasure, and recovery from a compacted log |
 //! | `responses`, `notices`, `streams`, `recovered` | nothing: these modules check guarantees |
 //!
 //! Invariant WORLD-1. The same seed gives the same run. Test: `the_same_seed_gives_the_same_run`.
@@ -19,8 +20,10 @@
 
 mod appends;
 mod clients;
+mod compaction;
 mod connections;
 mod damage;
+mod disasters;
 mod disk_thread;
 mod event_loop;
 mod faults;
@@ -47,7 +50,7 @@ use self::request::Request;
 use super::check::{Broken, Checker};
 use super::network::{Network, Weather};
 use super::random::Random;
-use super::report::{AppendReport, Report};
+use super::report::{AppendReport, CompactionReport, Report};
 use crate::driver::event::Event as NodeEvent;
 use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
@@ -151,6 +154,8 @@ enum Work {
     FinishRepair,
     /// The node verifies its sealed segments.
     Scrub,
+    /// The node compacts its segments, if that is due.
+    Upkeep,
 }
 
 /// Orders the events: by time, and at the same time in the order in which they were scheduled.
@@ -175,6 +180,7 @@ pub struct World {
     checker: Checker,
     report: Report,
     append_report: AppendReport,
+    compaction_report: CompactionReport,
     /// Receives a line of text for each event.
     listener: Option<fn(&str)>,
 
@@ -229,17 +235,31 @@ impl World {
     pub fn new(seed: u64, nodes: u64) -> World {
         let mut random = Random::new(seed);
         let log_settings = LogSettings::pick(&mut random);
+        World::with_settings(seed, nodes, log_settings, random)
+    }
+
+    /// Like [`World::new`], for a cluster that compacts its log. Clients often delete streams, and
+    /// sometimes have them erased.
+    #[must_use]
+    pub fn compacting(seed: u64, nodes: u64) -> World {
+        let mut random = Random::new(seed);
+        let log_settings = LogSettings::pick_with_compaction(&mut random);
+        World::with_settings(seed, nodes, log_settings, random)
+    }
+
+    fn with_settings(
+        seed: u64,
+        nodes: u64,
+        log_settings: LogSettings,
+        mut random: Random,
+    ) -> World {
         let machines: BTreeMap<NodeId, Machine> = (1..=nodes)
             .filter_map(NodeId::new)
             .map(|id| (id, Machine::new(seed ^ id.get(), log_settings)))
             .collect();
         // Frequent appends get a large window, so that followers keep up.
         let (window_bytes, append_interval_ms_max) = random.pick(&[(8 << 10, 30), (128 << 10, 10)]);
-        let clients = if seed.is_multiple_of(2) {
-            Clients::with_streams(&mut random)
-        } else {
-            Clients::without_streams(&mut random)
-        };
+        let clients = Clients::pick(seed, log_settings.undo_seconds.is_some(), &mut random);
         let has_lulls = seed % SEEDS_PER_RUN_WITH_LULLS == SEED_WITH_LULLS;
         let mut weather = Weather::pick(&mut random);
         if has_lulls && random.per_mille(CALM_PER_MILLE) {
@@ -257,6 +277,7 @@ impl World {
             checker: Checker::default(),
             report: Report::default(),
             append_report: AppendReport::default(),
+            compaction_report: CompactionReport::default(),
             listener: None,
             fault_interval_ms_max: random.pick(&[800, 300, 100]),
             append_interval_ms_max,
@@ -323,6 +344,11 @@ impl World {
     /// # Errors
     /// Returns the first guarantee that was violated.
     pub fn run_with_append_report(mut self) -> Result<(Report, AppendReport), Broken> {
+        self.run_to_end()?;
+        Ok((self.report, self.append_report))
+    }
+
+    fn run_to_end(&mut self) -> Result<(), Broken> {
         while let Some((key, event)) = self.events.pop_first() {
             self.now_ms = key.time_ms;
             self.report.events += 1;
@@ -340,7 +366,7 @@ impl World {
         self.report.local = self.checker.local_count();
         // The trace is a fingerprint of the run. A final draw makes it depend on all earlier draws.
         self.report.trace ^= self.random.number();
-        Ok((self.report, self.append_report))
+        Ok(())
     }
 
     fn handle(&mut self, event: Event) -> Result<(), Broken> {
@@ -396,10 +422,8 @@ impl World {
             Work::FinishDiskJob => self.finish_disk_job(id),
             Work::FinishLookup => self.finish_lookup(id),
             Work::FinishRepair => self.finish_repair(id),
-            Work::Scrub => {
-                self.scrub(id);
-                Ok(())
-            }
+            Work::Scrub => self.scrub(id),
+            Work::Upkeep => self.run_upkeep(id),
         }
     }
 

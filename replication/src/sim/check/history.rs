@@ -13,8 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairnlog_engine::Lsn;
 
 use super::Broken;
+use super::deaths::Deaths;
 use crate::producers::ProducerTable;
-use crate::sim::record::{Condition, RecordHeader};
+use crate::sim::record::{Condition, RecordHeader, SCRATCH_STREAMS};
 
 /// The state after the committed records before `end_lsn`.
 #[derive(Debug)]
@@ -28,6 +29,7 @@ pub(in crate::sim) struct History {
     producers: BTreeMap<u64, Vec<Lsn>>,
     jobs: u64,
     results: u64,
+    deaths: Deaths,
 }
 
 impl Default for History {
@@ -39,6 +41,7 @@ impl Default for History {
             producers: BTreeMap::new(),
             jobs: 0,
             results: 0,
+            deaths: Deaths::default(),
         }
     }
 }
@@ -59,11 +62,18 @@ impl History {
         self.results
     }
 
+    pub(in crate::sim) fn deaths(&self) -> &Deaths {
+        &self.deaths
+    }
+
     /// Applies the committed record at [`History::end_lsn`].
     pub(super) fn apply(&mut self, record: &[u8]) -> Result<(), Broken> {
         let lsn = self.end_lsn;
         self.end_lsn = lsn.next();
-        let Some(header) = RecordHeader::decode(record) else { return Ok(()) };
+        let Some(header) = RecordHeader::decode(record) else {
+            self.deaths.handle_operation(lsn, record);
+            return Ok(());
+        };
         let broken = |what: &str| Err(Broken(format!("{header:?} at LSN {lsn} {what}")));
 
         if !self.stored.insert(header.number) {
@@ -83,6 +93,7 @@ impl History {
 
         match header.condition {
             Condition::None => {}
+            Condition::InStream(index) => self.deaths.handle_record(lsn, SCRATCH_STREAMS[index]),
             Condition::Lsn(expected) if expected == lsn => {}
             Condition::Job(job) if job == self.jobs => self.jobs += 1,
             Condition::Result(job) if job == self.results && job < self.jobs => self.results += 1,

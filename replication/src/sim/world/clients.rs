@@ -10,16 +10,17 @@
 mod producer;
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::errors::ReadError;
 
 pub(super) use self::producer::Response;
 use self::producer::{Producer, Workload};
-use super::request::{Acknowledged, Attempt, Change, Request, SCRATCH_STREAMS};
+use super::request::{Acknowledged, Attempt, Change, Request};
 use super::{APPENDS_END_MS, Event, LULL_WITHOUT_APPENDS_MS, Process, Work, World};
 use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
 use crate::sim::random::Random;
-use crate::sim::record::{Origin, RecordHeader};
+use crate::sim::record::{Origin, RecordHeader, SCRATCH_STREAMS};
 use crate::wire::request::Ack;
 
 /// The levels of anonymous appends, each as often as it should be picked.
@@ -36,6 +37,15 @@ const STREAM_PER_MILLE: u64 = 660;
 /// The share of anonymous stream appends that delete the stream.
 const DELETE_PER_MILLE: u64 = 25;
 const PADDING_BYTES_MAX: u64 = 3000;
+
+/// If the log is compacted: the share of anonymous requests that delete a stream in addition, and
+/// that turn compaction on.
+const MORE_DELETES_PER_MILLE: u64 = 30;
+const COMPACT_PER_MILLE: u64 = 20;
+/// The share that requests an erasure is one of these.
+const ERASE_PER_MILLE: [u64; 3] = [0, 2, 6];
+/// Records without a stream never die, so they are short in such a run.
+const LASTING_PADDING_BYTES_MAX: u64 = 100;
 
 /// Clients avoid a leader with more uncommitted records, or more waiting lanes, than this.
 const BACKLOG_MAX: u64 = 70;
@@ -57,6 +67,8 @@ const READ_INTERVAL_MS_MAX: u64 = 60;
 pub(super) struct Clients {
     records: RecordFactory,
     has_streams: bool,
+    /// The share of anonymous requests that erase; `None` if the log is not compacted.
+    erase_per_mille: Option<u64>,
     producers: Vec<Producer>,
     /// The last anonymous append with an expected LSN.
     last_conditional: Option<Request>,
@@ -87,11 +99,24 @@ impl RecordFactory {
 }
 
 impl Clients {
+    /// The clients of the run with this seed.
+    pub(super) fn pick(seed: u64, compacts: bool, random: &mut Random) -> Clients {
+        if compacts {
+            let erase_per_mille = Some(random.pick(&ERASE_PER_MILLE));
+            Clients { erase_per_mille, ..Clients::with_streams(random) }
+        } else if seed.is_multiple_of(2) {
+            Clients::with_streams(random)
+        } else {
+            Clients::without_streams(random)
+        }
+    }
+
     /// Clients that append to the log only.
-    pub(super) fn without_streams(random: &mut Random) -> Clients {
+    fn without_streams(random: &mut Random) -> Clients {
         let mut clients = Clients {
             records: RecordFactory::default(),
             has_streams: false,
+            erase_per_mille: None,
             producers: Vec::new(),
             last_conditional: None,
             acknowledged: Acknowledged::default(),
@@ -105,7 +130,7 @@ impl Clients {
     }
 
     /// Clients that also append to streams, with and without conditions, and commit positions.
-    pub(super) fn with_streams(random: &mut Random) -> Clients {
+    fn with_streams(random: &mut Random) -> Clients {
         let mut clients = Clients { has_streams: true, ..Clients::without_streams(random) };
         clients.add_producer(Workload::Streams, random.pick(&[Ack::Local, Ack::Quorum, Ack::All]));
         // Two of each, so that they compete.
@@ -126,8 +151,24 @@ impl Clients {
         self.producers.push(producer);
     }
 
+    /// If the log is compacted, sometimes a change that gives compaction work.
+    fn change_for_compaction(&self, end_lsn: Lsn, random: &mut Random) -> Option<Change> {
+        if random.per_mille(self.erase_per_mille?) {
+            Some(Change::Erase(end_lsn))
+        } else if random.per_mille(COMPACT_PER_MILLE) {
+            Some(Change::Erase(Lsn::NONE))
+        } else if random.per_mille(MORE_DELETES_PER_MILLE) {
+            Some(Change::DeleteStream(random.pick(&SCRATCH_STREAMS)))
+        } else {
+            None
+        }
+    }
+
     /// The next anonymous request for a leader whose log ends at `end_lsn`.
     fn anonymous_request(&mut self, end_lsn: Lsn, random: &mut Random) -> Request {
+        if let Some(change) = self.change_for_compaction(end_lsn, random) {
+            return Request::without_records(random.pick(&ANONYMOUS_LEVELS), change);
+        }
         let is_conditional = random.per_mille(EXPECTED_LSN_PER_MILLE);
         if is_conditional
             && random.per_mille(RESEND_PER_MILLE)
@@ -147,6 +188,9 @@ impl Clients {
         };
         let records = match change {
             Change::DeleteStream(_) => Vec::new(),
+            Change::Log { .. } if self.erase_per_mille.is_some() => {
+                vec![self.records.record(change, None, random.below(LASTING_PADDING_BYTES_MAX))]
+            }
             _ => vec![self.records.record(change, None, random.below(PADDING_BYTES_MAX))],
         };
         let request = Request {
@@ -268,6 +312,9 @@ impl World {
         for lsn in [newest_lsn, random_lsn] {
             match replica.log().read(lsn) {
                 Ok(record) => self.checker.handle_committed_record(id, lsn, record.bytes())?,
+                Err(ReadError::Removed { .. }) => {
+                    self.checker.check_removed(id, replica, lsn..lsn.next())?;
+                }
                 // Damage may cause an error, but never a wrong record.
                 Err(_) if disk == DiskState::Damaged => {}
                 Err(error) => return Err(Broken(format!("node {id} cannot read {lsn}: {error}"))),

@@ -99,17 +99,26 @@ impl World {
 
         // Only sealed copies can repair a segment. A quorum has sealed it if a later record is
         // committed.
-        let mut candidates = replica.digests(first_segment, usize::MAX);
-        candidates.retain(|sealed| {
-            sealed.end_lsn < commit_lsn
-                && !damaged.is_some_and(|damaged| damaged.contains(&sealed.segment))
+        let digests = replica.digests(first_segment, usize::MAX).into_iter();
+        let mut candidates: Vec<(u64, Lsn)> =
+            digests.map(|sealed| (sealed.segment, sealed.end_lsn)).collect();
+        // A compacted segment has no digest, and ends at or before the horizon.
+        let compacted = (1..replica.durable_place().segment).filter(|n| replica.has_compacted(*n));
+        candidates.extend(compacted.map(|segment| (segment, replica.horizon_lsn())));
+        candidates.retain(|(segment, end_lsn)| {
+            *end_lsn < commit_lsn && !damaged.is_some_and(|damaged| damaged.contains(segment))
         });
         if candidates.is_empty() {
             return;
         }
-        let SealedDigest { segment, end_lsn, .. } = self.random.pick(&candidates);
+        let storage = Arc::clone(&process.storage);
+        let (segment, end_lsn) = self.random.pick(&candidates);
 
-        let damage = self.random.pick_weighted(&DAMAGES);
+        let mut damage = self.random.pick_weighted(&DAMAGES);
+        if damage == Damage::Batches && storage.replica().has_compacted(segment) {
+            // The file contains parity, which would repair a few bits without a peer.
+            damage = Damage::RemovedFile;
+        }
         let disk = self.machines[&id].disk.clone();
         if damage == Damage::RemovedFile && has_table_of_segments(&disk, end_lsn..commit_lsn.next())
         {
@@ -239,6 +248,10 @@ impl World {
     /// Makes a node retain the segments that its peers need, up to the configured limit. While any
     /// node has a damaged segment, it keeps that one and all later ones, as it would for a backup.
     pub(super) fn update_retention(&mut self, id: NodeId) {
+        if self.compacts() {
+            // Such a log is not trimmed, and compaction shall not wait for a repair.
+            return;
+        }
         let first_damaged = self.damaged_segments.values().flatten().min().copied();
         let bytes_max = match first_damaged {
             Some(_) => u64::MAX,
@@ -257,7 +270,7 @@ impl World {
 
     /// Verifies the sealed segments of a node, and schedules the next scrub. The engine repairs
     /// what its parity can.
-    pub(super) fn scrub(&mut self, id: NodeId) {
+    pub(super) fn scrub(&mut self, id: NodeId) -> Result<(), Broken> {
         let log = self.running(id).storage.replica().log();
         let failures_before = log.stats().scrub_failures;
         let has_scrubbed = log.scrub().is_ok();
@@ -271,6 +284,7 @@ impl World {
         }
         let next_ms = self.now_ms + 1 + self.random.below(SCRUB_INTERVAL_MS_MAX);
         self.schedule_work(id, next_ms, Work::Scrub);
+        if self.compacts() { self.check_reported_damage(id) } else { Ok(()) }
     }
 
     pub(super) fn queue_repair(&mut self, id: NodeId, job: Job) {
@@ -292,10 +306,14 @@ impl World {
         let job = process.repair_jobs.pop_front().expect("the end of a job was scheduled");
         let log = process.storage.replica().log();
         let repaired_before = log.stats().segments_spliced;
+        let damaged_before = process.storage.replica().damaged_segments();
         let result = process.repairer.run(&process.storage, job);
         let repaired = log.stats().segments_spliced - repaired_before;
 
         self.report.spliced += repaired;
+        if repaired > 0 {
+            self.handle_repaired(id, &damaged_before);
+        }
         self.trace(id, || "has finished a repair job".to_owned());
         if !self.running(id).repair_jobs.is_empty() {
             self.schedule_repair(id);

@@ -129,6 +129,7 @@ impl World {
         }
         self.trace(id, || format!("ends {done:?}"));
 
+        self.count_received_gaps(id);
         match &done {
             Done::Truncated { outcome: Outcome::Completed, .. } if installs_snapshot => {
                 let is_candidate = self.running(id).node().role() == RoleKind::Candidate;

@@ -43,8 +43,8 @@ const OLDER_COPY_PER_MILLE: u64 = 700;
 /// The power fails within this many operations of the disk.
 const POWER_CUT_OPERATIONS_MAX: u64 = 12;
 const DOWNTIME_MS_MAX: u64 = 1500;
-/// If logs are trimmed: the share of crashed nodes that stay down until the others have trimmed
-/// what they need, and the bounds of that additional time.
+/// If logs are trimmed or compacted: the share of crashed nodes that stay down until the others
+/// have removed what they need, and the bounds of that additional time.
 const LONG_DOWNTIME_PER_MILLE: u64 = 300;
 const LONG_DOWNTIME_MS_MIN: u64 = 2000;
 const LONG_DOWNTIME_MS_MAX: u64 = 8000;
@@ -345,7 +345,7 @@ impl World {
             self.schedule(notice_ms, Event::CloseIfStale { node: peer, peer: id });
         }
         let mut start_ms = self.now_ms + 50 + self.random.below(DOWNTIME_MS_MAX);
-        if self.log_settings.retain_bytes.is_some()
+        if (self.log_settings.retain_bytes.is_some() || self.compacts())
             && self.random.per_mille(LONG_DOWNTIME_PER_MILLE)
         {
             start_ms += LONG_DOWNTIME_MS_MIN

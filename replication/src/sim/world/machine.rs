@@ -11,7 +11,9 @@ use crate::protocol::lineages::Lineages;
 use crate::sim::random::Random;
 
 /// Segments are small, so that a short run has many.
-pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
+const SEGMENT_BYTES: u64 = 64 << 10;
+/// A routine round compacts only segments that are much longer than an empty packed file.
+const COMPACTED_SEGMENT_BYTES: u64 = 128 << 10;
 pub(super) const BLOCK_BYTES: u32 = 512;
 /// The id of the cluster's log.
 const LOG_ID: u128 = 0xca1;
@@ -28,6 +30,8 @@ pub(super) struct Machine {
     pub(super) first_segment: u64,
     /// An earlier copy of the disk, from which an operator may restore it.
     pub(super) older_copy: Option<SimDisk>,
+    /// The simulated time that the clocks of the disk have been advanced by.
+    clock_ms: u64,
     /// `None` while the node is down.
     pub(super) process: Option<Process>,
 }
@@ -45,8 +49,14 @@ impl Machine {
             lineages: Lineages::default(),
             first_segment: 0,
             older_copy: None,
+            clock_ms: 0,
             process: None,
         }
+    }
+
+    /// Lets the time since the last call pass on the clocks of the disk.
+    pub(super) fn advance_clock(&mut self, now_ms: u64) {
+        self.disk.pass_ms(now_ms - std::mem::replace(&mut self.clock_ms, now_ms));
     }
 
     /// Records how far the node has trimmed its log, so that this is known while the node is down.
@@ -66,6 +76,8 @@ pub(super) struct LogSettings {
     pub(super) has_parity: bool,
     /// Whether a scrub packs (compresses) old segments.
     pub(super) packs: bool,
+    /// The undo window; `None` if the run does not compact.
+    pub(super) undo_seconds: Option<u64>,
 }
 
 impl LogSettings {
@@ -77,11 +89,23 @@ impl LogSettings {
             retain_for_followers_bytes: random.pick(&[0, 2, 8]) * SEGMENT_BYTES,
             has_parity: random.per_mille(500),
             packs: false,
+            undo_seconds: None,
         }
     }
 
+    /// Such a run keeps all living records.
+    pub(super) fn pick_with_compaction(random: &mut Random) -> LogSettings {
+        let undo_seconds = Some(random.pick(&[0, 1, 4]));
+        LogSettings { retain_bytes: None, undo_seconds, ..LogSettings::pick(random) }
+    }
+
+    pub(super) fn segment_bytes(self) -> u64 {
+        if self.undo_seconds.is_some() { COMPACTED_SEGMENT_BYTES } else { SEGMENT_BYTES }
+    }
+
     pub(super) fn config(self) -> Config {
-        let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
+        let mut config = Config::with_segment_bytes(self.segment_bytes());
+        config.undo_seconds = self.undo_seconds;
         config.retain_bytes = self.retain_bytes;
         config.trim_needs_checkpoint = true;
         config.block_bytes = BLOCK_BYTES;

@@ -17,7 +17,6 @@ use super::appends::Appends;
 use super::connections::SentMessage;
 use super::damage::SCRUB_INTERVAL_MS_MAX;
 use super::disk_thread::DiskJob;
-use super::machine::SEGMENT_BYTES;
 use super::register::{RegisterRequest, SimRegisterClient};
 use super::tables::Tables;
 use super::{Event, HEARTBEAT_MS, IDLE_HEARTBEAT_MS, LEASE_MS, NodeEvent, Work, World};
@@ -72,6 +71,10 @@ pub(super) struct Process {
     /// When the node last started to lead, and where its log ended then.
     pub(super) leads_since_ms: u64,
     pub(super) epoch_start_lsn: Lsn,
+    /// The files were searched for the records that were dead at this LSN.
+    pub(super) searched_lsn: Lsn,
+    /// The newest compacted segment that the node has received.
+    pub(super) last_segment_with_gaps: u64,
 }
 
 /// The receiving ends of the [`Outputs`] and links of an event loop.
@@ -117,6 +120,7 @@ impl World {
 
         let scrub_ms = self.now_ms + self.random.below(SCRUB_INTERVAL_MS_MAX);
         self.schedule_work(id, scrub_ms, Work::Scrub);
+        self.schedule_upkeep(id);
         self.update_retention(id);
         for peer in self.node_ids().into_iter().filter(|peer| *peer != id) {
             let connect_ms = self.now_ms + 1 + self.random.below(CONNECT_DELAY_MS_MAX);
@@ -149,6 +153,8 @@ impl World {
             checked_lsn: storage.replica().commit_lsn(),
             leads_since_ms: 0,
             epoch_start_lsn: Lsn::NONE,
+            searched_lsn: Lsn::NONE,
+            last_segment_with_gaps: 0,
             storage,
         })
     }
@@ -216,7 +222,7 @@ impl World {
             storage: Arc::clone(storage),
             directory: PathBuf::new(),
             configured: self.machines.keys().copied().collect(),
-            segment_lengths: SegmentLengths::constant(SEGMENT_BYTES),
+            segment_lengths: SegmentLengths::constant(self.log_settings.segment_bytes()),
             retain_for_followers_bytes: self.log_settings.retain_for_followers_bytes,
             out_of_service_ms: self.out_of_service_ms,
             degrade_after_ms: self.degrade_after_ms,

@@ -4,7 +4,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{NewRecord, StreamAppend, StreamSettings};
 
 use crate::admission::{Append, Content};
-use crate::sim::record::{Condition, RecordHeader};
+use crate::sim::record::{Condition, RecordHeader, SCRATCH_STREAMS};
 use crate::wire::request::{Ack, Sequence};
 
 /// The stream to which writers append under the condition of a sequence number.
@@ -13,8 +13,6 @@ pub(super) const JOBS: &str = "jobs";
 pub(super) const RESULTS: &str = "results";
 /// The consumer of [`JOBS`] that the workers share.
 const WORKERS: &str = "workers";
-/// The streams that get records without conditions, and are deleted at times.
-pub(super) const SCRATCH_STREAMS: [&str; 5] = ["s0", "s1", "s2", "s3", "s4"];
 /// The scratch streams whose records have a key and a timestamp.
 pub(super) const STREAMS_WITH_ENVELOPES: [&str; 2] = ["s3", "s4"];
 /// The key of every record in [`STREAMS_WITH_ENVELOPES`].
@@ -27,7 +25,7 @@ pub(super) struct Request {
     pub(super) change: Change,
     /// `None` if the append is not idempotent.
     pub(super) sequence: Option<Sequence>,
-    /// Exactly one, except for [`Change::Log`] and [`Change::DeleteStream`].
+    /// Exactly one, except for [`Change::Log`], [`Change::DeleteStream`] and [`Change::Erase`].
     pub(super) records: Vec<Vec<u8>>,
     /// Where the response goes. `None` for a client that does not wait for it.
     pub(super) reply_to: Option<Attempt>,
@@ -47,6 +45,8 @@ pub(super) enum Change {
     /// Adds a record to a stream, and creates the stream if necessary.
     Stream(&'static str),
     DeleteStream(&'static str),
+    /// Turns compaction on, and erases what was dead at this LSN, which may be 0.
+    Erase(Lsn),
     /// Adds a job if it gets this sequence number.
     Job(u64),
     /// Adds the result of a job, and commits the position after that job.
@@ -78,12 +78,29 @@ impl Change {
             Change::Log { expected_lsn: Some(lsn) } => Condition::Lsn(lsn),
             Change::Job(job) => Condition::Job(job),
             Change::Result(job) => Condition::Result(job),
-            Change::Log { .. } | Change::Stream(_) | Change::DeleteStream(_) => Condition::None,
+            Change::Stream(stream) => {
+                let index = SCRATCH_STREAMS.iter().position(|name| *name == stream);
+                Condition::InStream(index.expect("clients pick one of these streams"))
+            }
+            Change::Log { .. } | Change::DeleteStream(_) | Change::Erase(_) => Condition::None,
         }
     }
 }
 
 impl Request {
+    /// A request of a client that does not wait for the response.
+    pub(super) fn without_records(ack: Ack, change: Change) -> Request {
+        Request {
+            ack,
+            change,
+            sequence: None,
+            records: Vec::new(),
+            reply_to: None,
+            known: Acknowledged::default(),
+            follows_committed: false,
+        }
+    }
+
     /// The parts of an append to streams; none for an append to the log. The part with the record
     /// comes first.
     pub(super) fn parts(&self) -> Vec<StreamAppend<'_>> {
@@ -98,6 +115,8 @@ impl Request {
             }
             Change::Stream(stream) => vec![with_records(stream)],
             Change::DeleteStream(stream) => vec![StreamAppend::to(stream).deleting()],
+            Change::Erase(Lsn::NONE) => vec![StreamAppend::to_log().compacting()],
+            Change::Erase(end_lsn) => vec![StreamAppend::to_log().erasing(end_lsn)],
             Change::Job(job) => vec![with_records(JOBS).expecting(job)],
             Change::Result(job) => {
                 let commit = StreamAppend::to(JOBS).committing_from(WORKERS, job..job + 1);

@@ -12,6 +12,7 @@
 //!  RESPONSES-4. A record whose only attempt was refused is never stored.
 
 use cairnlog_engine::Lsn;
+use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::streams::StreamError;
 
 use super::appends::{Admitted, NodeView};
@@ -112,7 +113,7 @@ impl World {
             match request.change {
                 Change::Job(job) => acknowledged.jobs = acknowledged.jobs.max(job + 1),
                 Change::Result(job) => acknowledged.results = acknowledged.results.max(job + 1),
-                Change::Log { .. } | Change::Stream(_) | Change::DeleteStream(_) => {}
+                _ => {}
             }
         }
         self.count_acknowledgement(id, caller, acknowledgement);
@@ -127,12 +128,19 @@ impl World {
         record: &[u8],
         acknowledgement: &Acknowledgement,
     ) -> Result<(), Broken> {
-        let log = self.running(id).storage.replica().log();
+        let replica = self.running(id).storage.replica();
+        let log = replica.log();
+        let is_removed =
+            lsn < replica.horizon_lsn() && matches!(log.read(lsn), Err(ReadError::Removed { .. }));
+        if is_removed {
+            self.checker.check_removed(id, replica, lsn..lsn.next())?;
+        }
         let is_readable = self.disk_state(id) == DiskState::Intact && lsn >= log.first_lsn();
         if lsn >= log.durable_lsn() {
             return Err(Broken(format!("LSN {lsn} is not durable")));
         }
-        if is_readable && !log.read(lsn).is_ok_and(|stored| stored.bytes() == record) {
+        if is_readable && !is_removed && !log.read(lsn).is_ok_and(|stored| stored.bytes() == record)
+        {
             return Err(Broken(format!("the leader has another record at LSN {lsn}")));
         }
 
@@ -281,7 +289,7 @@ fn first_record_lsn(request: &Request, acknowledgement: &Acknowledgement) -> Res
         {
             Ok(lsns.start)
         }
-        (Change::DeleteStream(_), Some(_)) => Ok(lsns.start),
+        (Change::DeleteStream(_) | Change::Erase(_), Some(_)) => Ok(lsns.start),
         (Change::Stream(_), Some(part)) if lsns.contains(&part.last_lsn) => Ok(part.last_lsn),
         (Change::Job(job) | Change::Result(job), Some(part))
             if part.sequences == (job..job + 1) && lsns.contains(&part.last_lsn) =>

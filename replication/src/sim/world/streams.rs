@@ -67,13 +67,19 @@ impl World {
             }
         }
         if keeps_whole_log {
-            for state in &states {
-                check_records(&reread, state)
-                    .map_err(|text| Broken(format!("node {id}, stream {}: {text}", state.name)))?;
-            }
+            check_all_records(&reread).map_err(|text| Broken(format!("node {id}, {text}")))?;
         }
+        self.check_table_of_streams(&reread).map_err(|text| Broken(format!("node {id} {text}")))?;
         Ok(states)
     }
+}
+
+/// SIM-STREAMS-2 and SIM-STREAMS-4, in a log that was never trimmed.
+pub(super) fn check_all_records(streams: &ReplicaStreams) -> Result<(), String> {
+    for state in states_of(streams).map_err(|error| error.to_string())? {
+        check_records(streams, &state).map_err(|text| format!("stream {}: {text}", state.name))?;
+    }
+    Ok(())
 }
 
 fn states_of(streams: &ReplicaStreams) -> Result<Vec<StreamState>, StreamError> {

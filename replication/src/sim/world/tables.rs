@@ -47,6 +47,11 @@ impl Tables {
         replica.durable_place().segment != self.checkpoint_segment
     }
 
+    /// Makes a checkpoint due, although the log has not started a segment.
+    pub(super) fn request_checkpoint(&mut self) {
+        self.checkpoint_segment = 0;
+    }
+
     /// Applies the committed records to the table of streams. On a damaged disk that may fail. The
     /// table is then read again later.
     pub(super) fn update_streams(&mut self, replica: &Replica) {

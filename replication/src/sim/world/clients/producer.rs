@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 
 use super::RecordFactory;
 use crate::sim::random::Random;
-use crate::sim::record::Origin;
-use crate::sim::world::request::{Acknowledged, Attempt, Change, Request, SCRATCH_STREAMS};
+use crate::sim::record::{Origin, SCRATCH_STREAMS};
+use crate::sim::world::request::{Acknowledged, Attempt, Change, Request};
 use crate::wire::request::{Ack, Sequence};
 
 /// The most appends in a lane, and the most records in an append to the log.
