@@ -19,9 +19,9 @@ use std::process::ExitCode;
 
 use args::Command;
 use commands::{
-    append, backup, bench, cert, completions, config, demo, digest, doctor, fork, inspect, leading,
-    log, man, read, repair, restore, rollback, serve, status, stream, token, trim, unpack, verify,
-    work,
+    append, backup, bench, cert, compact, completions, config, demo, digest, doctor, fork, inspect,
+    leading, log, man, read, repair, restore, rollback, serve, status, stream, token, trim, unpack,
+    verify, work,
 };
 use exit::{Exit, Failure};
 
@@ -73,6 +73,7 @@ fn run() -> Result<(), Failure> {
         Command::Inspect(directory) => inspect::run(directory),
         Command::Repair(args) => repair::run(args),
         Command::Trim(args) => trim::run(args),
+        Command::Compact(args) => compact::run(args),
         Command::Unpack(directory) => unpack::run(directory),
         Command::Backup(args) => backup::run(args),
         Command::Restore(args) => restore::run(args),

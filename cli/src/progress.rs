@@ -41,6 +41,11 @@ impl Progress {
         Progress::with_bar("{bar:40} {human_pos}/{human_len} records, {eta} left")
     }
 
+    /// Shows a bar that counts segments, if standard error is a terminal.
+    pub(crate) fn of_segments() -> Progress {
+        Progress::with_bar("{bar:40} {human_pos}/{human_len} segments, {eta} left")
+    }
+
     /// Shows a bar that counts bytes. Without a terminal, prints a line that begins with `verb`
     /// every [`LINE_INTERVAL`].
     pub(crate) fn of_job(verb: &'static str) -> Progress {

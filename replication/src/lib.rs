@@ -188,6 +188,9 @@ pub use transport::{CertificateStatus, TransportError, certificates_in};
 pub use transport::{
     development_hosts, make_development_certificates, make_development_certificates_for,
 };
+pub use wire::erasure::{
+    BackupErasure, Copies, ErasureProgress, ErasureState, LogErasure, NodeErasure,
+};
 pub use wire::request::{APPENDS_IN_FLIGHT_MAX, Outcome};
 pub use wire::streams::{Claim, ClaimOptions, LogChange, LogLimits, NewLogs};
 

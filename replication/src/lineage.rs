@@ -236,25 +236,38 @@ fn clear_directory(directory: &Path) -> io::Result<()> {
 /// if the log cannot be opened.
 #[must_use]
 pub fn others_of(directory: &Path) -> usize {
+    let Some((members, incarnation)) = stored_members(directory) else { return 0 };
+    members.directories.values().filter(|member| !is_same_directory(**member, incarnation)).count()
+}
+
+/// The node to which the directory belongs, if that node is the only voting member and takes part
+/// in no election. It can then append without any other node.
+#[must_use]
+pub fn only_member_of(directory: &Path) -> Option<NodeId> {
+    let (members, incarnation) = stored_members(directory)?;
+    let votes = std::fs::read_dir(directory.join(CONTROL_DIRECTORY));
+    let has_votes = votes.is_ok_and(|mut files| files.next().is_some());
+    members.node_of(incarnation).filter(|_| members.directories.len() == 1 && !has_votes)
+}
+
+/// The members in the newest superblock, and the incarnation of the directory. `None` if no
+/// superblock can be read.
+fn stored_members(directory: &Path) -> Option<(Members, u128)> {
     let mut newest_sequence = 0;
-    let mut others = 0;
-    // If the superblock cannot be read, no other member is known.
+    let mut stored = None;
     let _ = inspect(directory, &mut |found| match found {
         Inspected::Superblock { content: Ok(superblock), .. }
             if superblock.sequence > newest_sequence =>
         {
             newest_sequence = superblock.sequence;
             let state = cluster_state::decode(&superblock.cell).unwrap_or_default();
-            let directories = state.members.directories.values();
-            others = directories
-                .filter(|member| !is_same_directory(**member, superblock.incarnation))
-                .count();
+            stored = Some((state.members, superblock.incarnation));
             ControlFlow::Continue(())
         }
         Inspected::Superblock { .. } => ControlFlow::Continue(()),
         _ => ControlFlow::Break(()),
     });
-    others
+    stored
 }
 
 /// Whether other replicas remain that could supply a missing segment.

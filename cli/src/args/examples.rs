@@ -56,6 +56,11 @@ pub(super) const STREAM_TRIM: &str = "Example:
 pub(super) const STREAM_DELETE: &str = "Example:
   cairnlog stream delete clicks --server 127.0.0.1:7400";
 
+pub(super) const STREAM_ERASE: &str = "Example:
+  # Delete a stream, and remove all deleted records from the disk
+  echo 'Ann Smith' | cairnlog append --dir shop --create --stream customers/42
+  cairnlog stream erase customers/42 --dir shop --confirm";
+
 pub(super) const STREAM_COMMIT: &str = "Example:
   # Store that the consumer has processed offset 0, and read the records after it
   cairnlog stream commit orders/eu --server 127.0.0.1:7400 --consumer mailer --next 1
@@ -186,6 +191,10 @@ pub(super) const REPAIR: &str = "Examples:
 
 pub(super) const TRIM: &str = "Example:
   cairnlog trim --dir numbers --before 50000";
+
+pub(super) const COMPACT: &str = "Example:
+  # Remove the records that were deleted more than a week ago
+  cairnlog compact --dir shop --undo-seconds 7d";
 
 pub(super) const DOCTOR: &str = "Example:
   cairnlog doctor --dir my-log";

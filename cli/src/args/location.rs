@@ -181,16 +181,16 @@ impl WhichLog {
     }
 }
 
-/// Whether the user gave `--log`. The [`Location`] of a directory is the same for `--log 1` and for
+/// The value of `--log`, if any. The [`Location`] of a directory is the same for `--log 1` and for
 /// no flag.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChosenLog {
-    is_given: bool,
+    pub(crate) number: Option<u32>,
 }
 
 impl ChosenLog {
     pub(crate) fn is_given(self) -> bool {
-        self.is_given
+        self.number.is_some()
     }
 }
 
@@ -207,7 +207,7 @@ impl ClapArgs for ChosenLog {
 
 impl FromArgMatches for ChosenLog {
     fn from_arg_matches(matches: &ArgMatches) -> Result<ChosenLog, Error> {
-        WhichLog::from_arg_matches(matches).map(|log| ChosenLog { is_given: log.number.is_some() })
+        WhichLog::from_arg_matches(matches).map(|log| ChosenLog { number: log.number })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {

@@ -9,6 +9,7 @@
 
 mod backup;
 mod cluster;
+mod compaction;
 mod directory;
 mod examples;
 mod location;
@@ -42,6 +43,7 @@ pub(crate) use backup::{
 pub(crate) use cluster::{
     CertCommand, HandoverArgs, MemberArgs, MemberChange, PromoteArgs, StatusArgs, TokenArgs,
 };
+pub(crate) use compaction::{CompactArgs, EraseArgs};
 pub(crate) use directory::{
     DigestArgs, ForkArgs, RepairArgs, RollbackArgs, RollbackTarget, TrimArgs, VerifyArgs,
 };
@@ -129,6 +131,7 @@ pub(crate) enum Command {
     Inspect(Directory),
     Repair(RepairArgs),
     Trim(TrimArgs),
+    Compact(CompactArgs),
     /// Decompress the segments of a stopped server, before a downgrade.
     ///
     /// Versions without compression can then open the log. If the command is interrupted, run it

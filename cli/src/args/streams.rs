@@ -4,6 +4,7 @@ use cairnlog_replication::StreamSettings;
 use cairnlog_replication::events::now_ms;
 use clap::{Args as ClapArgs, Subcommand};
 
+use super::compaction::EraseArgs;
 use super::examples;
 use super::location::Target;
 use super::moment::parse_moment;
@@ -61,6 +62,7 @@ pub(crate) enum StreamCommand {
     /// Delete a stream with its records and consumer offsets. The name can be reused.
     #[command(verbatim_doc_comment, after_help = examples::STREAM_DELETE)]
     Delete(Stream),
+    Erase(EraseArgs),
     /// Commit or reset the offset of a consumer.
     ///
     /// `stream info` shows the offset and the lag of each consumer. If the offset moves backward,
@@ -133,6 +135,7 @@ impl StreamCommand {
             | StreamCommand::ResumeExpiry(target)
             | StreamCommand::AcceptLoss(target) => (target, None),
             StreamCommand::RemoveConsumer { stream, target, .. } => (target, stream.as_deref()),
+            StreamCommand::Erase(args) => (&args.target, args.stream.as_deref()),
             StreamCommand::Create { stream, .. }
             | StreamCommand::Set { stream, .. }
             | StreamCommand::Trim { stream, .. }

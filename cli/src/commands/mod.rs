@@ -4,6 +4,7 @@ pub(crate) mod append;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod cert;
+pub(crate) mod compact;
 pub(crate) mod completions;
 pub(crate) mod config;
 pub(crate) mod demo;
@@ -28,6 +29,7 @@ pub(crate) mod verify;
 pub(crate) mod work;
 
 mod connecting;
+mod erase;
 mod facts;
 mod location;
 mod open;

@@ -2,11 +2,14 @@
 
 use std::path::Path;
 
+use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::streams::{StreamLog, StreamReader};
 use cairnlog_engine::{Config, Log, LogReader, RecoveryReport, Verdict};
 use cairnlog_replication::StreamError;
 
 use super::ownership::switch_to_owner_of;
+use super::trim::segment_bytes;
+use crate::args::config_for;
 use crate::exit::Failure;
 use crate::output::print_message;
 
@@ -42,6 +45,30 @@ pub(super) fn stream_log(directory: &Path, mut config: Config) -> Result<StreamL
     config.compact = Some(false);
     switch_to_owner_of(directory);
     StreamLog::open(directory, config).map_err(|error| to_failure(directory, error))
+}
+
+/// Opens the streams in a directory in order to compact them, with this undo window. `None` if the
+/// directory belongs to a server.
+pub(super) fn stream_log_to_compact(
+    directory: &Path,
+    undo_seconds: u64,
+) -> Result<Option<StreamLog>, Failure> {
+    switch_to_owner_of(directory);
+    match StreamLog::open(directory, config_to_compact(directory, undo_seconds)) {
+        Ok(log) => Ok(Some(log)),
+        Err(StreamError::Open(error)) if matches!(*error, OpenError::Replica(_)) => Ok(None),
+        Err(error) => Err(to_failure(directory, error)),
+    }
+}
+
+/// The configuration with which a command compacts an existing log.
+pub(super) fn config_to_compact(directory: &Path, undo_seconds: u64) -> Config {
+    let mut config = config_for(segment_bytes(directory));
+    config.create = false;
+    config.undo_seconds = Some(undo_seconds);
+    // The user wants the records gone, and the space back.
+    config.spare_segments_max = 0;
+    config
 }
 
 /// Opens the streams in a directory for reading, also while another process writes to them.

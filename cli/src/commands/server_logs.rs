@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::offline::{Inspected, inspect};
-use cairnlog_engine::streams::StreamReader;
+use cairnlog_engine::streams::{LogList, StreamReader};
 use cairnlog_replication::backup::{directories, directory_of};
 
 use crate::args::{ChosenLog, Location};
@@ -52,9 +52,8 @@ impl ServerLog {
 pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
     // If log 1 is damaged, the directories below it still reveal the other logs.
     let list = StreamReader::logs_in(directory).unwrap_or_default();
-    // Every log has a copy of the list. If this log is listed, it is itself an additional log, and
-    // has no others below it.
-    if list.logs.iter().any(|entry| Some(entry.log_id) == read_log_id(directory)) {
+    if is_listed(directory, &list) {
+        // An additional log has no others below it.
         return vec![ServerLog::alone(directory)];
     }
     let found = directories(directory).into_iter();
@@ -71,6 +70,16 @@ pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
         logs.push(ServerLog { number, directory: directory_of(directory, number), listed_id });
     }
     logs
+}
+
+/// Whether the directory holds an additional log of a server, instead of log 1.
+pub(super) fn is_additional_log(directory: &Path) -> bool {
+    is_listed(directory, &StreamReader::logs_in(directory).unwrap_or_default())
+}
+
+/// Every log has a copy of the list, which names all logs but log 1.
+fn is_listed(directory: &Path, list: &LogList) -> bool {
+    list.logs.iter().any(|entry| Some(entry.log_id) == read_log_id(directory))
 }
 
 /// Reads the id of the log in a directory from its superblock, even if the log cannot be opened.

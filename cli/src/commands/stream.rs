@@ -16,7 +16,7 @@ use super::location::of_all_logs;
 use super::server_logs::{LeftOut, location_of_stream, report_uncovered_logs};
 use super::status::left_out;
 use super::streams::{Access, ReadEvent, ReadRange, Streams};
-use super::{connecting, facts};
+use super::{connecting, erase, facts};
 use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
 use crate::health::format_log_numbers;
@@ -26,6 +26,9 @@ use crate::output::{escape_controls, print, print_message};
 const LISTED_CONSUMERS_MAX: usize = 100;
 
 pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
+    if let StreamCommand::Erase(args) = command {
+        return erase::run(args);
+    }
     let (target, stream) = command.target_and_stream();
     let location = &target.location;
     if let (StreamCommand::List { prefix, .. }, Location::Servers(cluster)) = (command, location) {
@@ -151,6 +154,7 @@ fn execute(
         StreamCommand::Close(_) => streams.append(append.closing()),
         StreamCommand::Trim { before, .. } => streams.append(append.trimming(*before)),
         StreamCommand::Delete(_) => streams.append(append.deleting()),
+        StreamCommand::Erase(_) => unreachable!("an erasure covers several logs, so `run` does it"),
         StreamCommand::Commit { consumer, next, forward, .. }
         | StreamCommand::CommitLog { consumer, next, forward, .. } => {
             let known = streams.consumers(name)?;

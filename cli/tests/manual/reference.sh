@@ -64,6 +64,10 @@ run cairnlog-stream-set
 equal "$(stream_field clicks '.settings | [.retain_seconds, .retain_bytes]')" '[null,10485760]'
 run cairnlog-stream-close
 equal "$(cairnlog stream list "${server[@]}" --prefix clicks)" 'clicks 0..0 0 closed'
+run cairnlog-stream-erase
+prints cairnlog-stream-erase '^dir +erased$'
+run cairnlog-compact
+prints cairnlog-compact '^rewrote 0 segments'
 run cairnlog-stream-delete
 equal "$(cairnlog stream list "${server[@]}" --prefix clicks)" ''
 

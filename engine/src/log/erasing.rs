@@ -16,6 +16,7 @@
 mod stale_bytes;
 
 use std::io;
+use std::time::Duration;
 
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
@@ -23,8 +24,21 @@ use crate::directory::file_names::{
     Name, SEGMENT_REPAIR_SUFFIX, TEMPORARY_SUFFIX, classify, spare_name,
 };
 use crate::directory::files::remove_if_exists;
+use crate::error::ReadError;
 use crate::segment::fork::{ForkError, ForkReader};
-use crate::{Epoch, Lsn};
+use crate::{Epoch, Log, Lsn};
+
+impl Log {
+    /// The first record that is at most this old, or else the end of the log. As for retention, a
+    /// wall clock that has jumped ahead is not trusted.
+    ///
+    /// # Errors
+    /// As for [`Log::lsn_at_time`].
+    pub fn lsn_at_age(&self, age: Duration) -> Result<Lsn, ReadError> {
+        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        self.lsn_at_time(self.shared().trusted_time_ms().saturating_sub(age_ms))
+    }
+}
 
 impl LogShared {
     /// Ends the active segment if it has records below `end_lsn`, so that it can be compacted. Does

@@ -49,6 +49,16 @@ impl BackupPlace {
         load_known_backups(directory).map(|known| known.contains(&self.0))
     }
 
+    /// The URLs of the backups that a log's directory has recorded for this lineage.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn urls_in(directory: &Path, lineage_id: u128) -> Result<Vec<String>, StoreError> {
+        let prefix = format!("{} ", hex(lineage_id));
+        let known = load_known_backups(directory)?;
+        Ok(known.iter().filter_map(|entry| entry.strip_prefix(&prefix)).map(Into::into).collect())
+    }
+
     /// Records in the log's directory that this backup exists.
     ///
     /// # Errors

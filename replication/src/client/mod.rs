@@ -11,6 +11,7 @@
 //! | `append`, `appender` | single appends, and pipelines of appends |
 //! | `reader`, `read_lane`, `time_search` | reads of a log, by LSN or by time |
 //! | `streams`, `stream_reader`, `claims` | calls about streams |
+//! | `erasure` | erases dead records on all nodes |
 //! | `logs` | finds the log that has a stream |
 //! | `retry`, `window`, `cursor` | decisions without I/O: retries, appends in flight, reading |
 //! | `producers` | the sequence numbers that make appends idempotent |
@@ -30,6 +31,7 @@ pub(crate) mod appender;
 pub(crate) mod claims;
 mod cluster;
 mod cursor;
+mod erasure;
 pub(crate) mod error;
 pub(crate) mod handle;
 pub(crate) mod leader_watch;

@@ -15,6 +15,7 @@ use cairnlog_engine::streams::StreamError;
 
 use super::LocalNode;
 use crate::wire::claims::ClaimsPage;
+use crate::wire::erasure::{ErasureRequest, NodeErasure};
 use crate::wire::request::Outcome;
 
 /// The response to a request to another node.
@@ -38,6 +39,14 @@ pub(crate) trait OtherNodes: Any + Send + Sync {
         epoch: Epoch,
         skip: usize,
     ) -> Reply<'a, ClaimsPage>;
+
+    /// Sends an [`ErasureRequest::NodeErasure`] to the node at this address.
+    fn erasure_of<'a>(
+        &self,
+        node: &'a Arc<LocalNode>,
+        address: &'a str,
+        request: ErasureRequest,
+    ) -> Reply<'a, NodeErasure>;
 }
 
 /// Why a request to another node has no result.

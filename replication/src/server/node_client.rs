@@ -24,6 +24,7 @@ use crate::client::options::ClientConfig;
 use crate::node::other_nodes::{OtherNodes, RemoteError, Reply};
 use crate::node::{CommittedLogs, LocalNode};
 use crate::wire::claims::ClaimsPage;
+use crate::wire::erasure::{ErasureRequest, NodeErasure};
 use crate::wire::streams::StreamRequest;
 
 /// The time limit for a request to other nodes, including changes of the leader.
@@ -64,6 +65,15 @@ impl OtherNodes for NodeClient {
         skip: usize,
     ) -> Reply<'a, ClaimsPage> {
         Box::pin(async move { Ok(node.client().fetch_claims(address, epoch, skip).await?) })
+    }
+
+    fn erasure_of<'a>(
+        &self,
+        node: &'a Arc<LocalNode>,
+        address: &'a str,
+        request: ErasureRequest,
+    ) -> Reply<'a, NodeErasure> {
+        Box::pin(async move { Ok(node.client().request_node_erasure(address, &request).await?) })
     }
 }
 

@@ -28,6 +28,7 @@ use crate::transport::{
 };
 use crate::wire::claims::ClaimRequest;
 use crate::wire::envelopes::{RecordForm, TimestampRequest};
+use crate::wire::erasure::ErasureRequest;
 use crate::wire::gaps::AtGap;
 use crate::wire::listing::ListRequest;
 use crate::wire::prefix::PrefixRequest;
@@ -275,7 +276,7 @@ fn status(process: &Process) -> Response {
     Response::Json(process.status().to_json().to_string())
 }
 
-/// Serves a [`Request::Streams`], whose JSON is one of five types. Returns the last response,
+/// Serves a [`Request::Streams`], whose JSON is one of several types. Returns the last response,
 /// which the caller sends.
 async fn serve_json_request(
     process: &Arc<Process>,
@@ -312,6 +313,11 @@ async fn serve_json_request(
     if let Ok(ListRequest::ListPage { prefix, after, max }) = serde_json::from_str(request) {
         let page = until_disconnect(sender, log.list_page(prefix, after, max)).await?;
         return Ok(page.map_or_else(Response::Failed, |page| Response::Json(json(&page))));
+    }
+
+    if let Ok(request) = serde_json::from_str::<ErasureRequest>(request) {
+        let response = log.respond_about_erasure(&process.node, request);
+        return Ok(until_disconnect(sender, response).await?.unwrap_or_else(Response::from));
     }
 
     let text = format!("this version does not know the request: {error}");

@@ -8,6 +8,7 @@
 
 pub(crate) mod claims;
 pub(crate) mod envelopes;
+pub(crate) mod erasure;
 pub mod frame;
 pub(crate) mod gaps;
 pub(crate) mod listing;

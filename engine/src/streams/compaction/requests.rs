@@ -45,6 +45,13 @@ impl ReplicaStreams {
         Ok(deleted.map_err(|error| IoFailure::new("delete", "a copy of records", error))?)
     }
 
+    /// Like [`StreamLog::branches_keeping`](crate::streams::StreamLog::branches_keeping). Also
+    /// returns an LSN, as [`ReplicaStreams::info`] does.
+    #[must_use]
+    pub fn branches_keeping(&self, stream: &str, max: usize) -> (Vec<String>, Lsn) {
+        self.streams.with_table_and_lsn(|table| table.branches_keeping(stream, max))
+    }
+
     /// Tells compaction what the table says now. Returns the LSN that a checkpoint has to reach for
     /// an erasure or a repair, or 0.
     pub(in crate::streams) fn feed_compaction(&self) -> Lsn {

@@ -98,6 +98,15 @@ impl StreamLog {
         self.streams.erasure(end_lsn)
     }
 
+    /// The names of up to `max` branches that keep the name and records of a deleted stream. An
+    /// erasure removes these only after the branches are deleted too.
+    ///
+    /// # Errors
+    /// [`StreamError::Append`] if the log has failed.
+    pub fn branches_keeping(&self, stream: &str, max: usize) -> Result<Vec<String>, StreamError> {
+        self.query_durable(|streams| streams.branches_keeping(stream, max))
+    }
+
     /// Deletes the [copies](Erasure::copies) that an erasure has found, and returns its new state.
     ///
     /// # Errors

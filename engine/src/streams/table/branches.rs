@@ -12,6 +12,8 @@
 //!
 //! Bounds: a branch has records of at most [`EXTENTS_MAX`] streams.
 
+use std::collections::HashSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::StreamTable;
@@ -162,6 +164,30 @@ impl Stream {
 impl StreamTable {
     pub(super) fn has_branches(&self, stream: &Stream) -> bool {
         self.branch_counts.contains_key(&stream.id)
+    }
+
+    /// The names of up to `max` streams that keep the deleted stream `name` in the table: its
+    /// branches, their branches, and so on. Visits all streams if there is one.
+    pub(in crate::streams) fn branches_keeping(&self, name: &str, max: usize) -> Vec<String> {
+        let source = self.slots_by_name.get(name).map(|slot| self.at(*slot));
+        let Some(source) = source.filter(|source| source.is_left_to_branches()) else {
+            return Vec::new();
+        };
+        let streams = self.sorted_slots.iter().map(|(name, slot)| (name, self.at(*slot)));
+        let mut branches: Vec<_> = streams.filter(|(_, one)| one.source_id().is_some()).collect();
+        // A source has a lower id than its branches.
+        branches.sort_unstable_by_key(|(_, branch)| branch.id);
+        let mut source_ids = HashSet::from([source.id]);
+        let mut names = Vec::new();
+        for (name, branch) in branches {
+            if branch.source_id().is_some_and(|id| source_ids.contains(&id)) {
+                source_ids.insert(branch.id);
+                if !branch.is_left_to_branches() && names.len() < max {
+                    names.push(name.to_string());
+                }
+            }
+        }
+        names
     }
 
     /// Counts a stream as a branch of its source, if it is a branch.

@@ -215,6 +215,9 @@ pub(in crate::client) fn explain_old_version(address: &str, error: ClientError) 
         Some("configure" | "configure_new" | "reserved") => {
             too_old_error(address, "does not support the options of streams")
         }
+        Some("erase" | "start_erasure" | "log_erasure" | "node_erasure" | "branches_keeping") => {
+            too_old_error(address, "does not support compaction or erasure")
+        }
         Some(part) => too_old_error(address, &format!("does not support `{part}`")),
         None => error,
     }

@@ -1,0 +1,77 @@
+//! Flags of `compact` and `stream erase`.
+
+use cairnlog_replication::backup::BackupUrl;
+use clap::Args as ClapArgs;
+
+use super::backup::UrlParser;
+use super::examples;
+use super::location::{Directory, Target};
+use super::units::seconds;
+
+/// Free the disk space of deleted records anywhere in a log directory.
+///
+/// Rewrites old segments without the records of streams that were deleted, expired or trimmed at
+/// least --undo-seconds ago. A segment is rewritten if that frees a third of its file. For the
+/// directory of a server, use `serve --compact on`.
+///
+/// There is no way back: compaction stays on for this log, older versions can no longer open or
+/// back up the log, and `rollback` cannot go back to the compacted records.
+#[derive(Debug, ClapArgs)]
+#[command(verbatim_doc_comment, after_help = examples::COMPACT)]
+pub(crate) struct CompactArgs {
+    #[command(flatten)]
+    pub(crate) directory: Directory,
+    /// How long deleted and expired records stay on disk, so that `rollback` can bring them back.
+    /// Use the value of the program that owns the log.
+    #[arg(long, value_name = "SECONDS", default_value = "1d", value_parser = seconds(0..=u64::MAX))]
+    pub(crate) undo_seconds: u64,
+}
+
+/// Remove all deleted records from the files of every node and the backup.
+///
+/// Erases every record that was deleted, has expired or was trimmed, in all logs or that of --log,
+/// and the names of deleted streams. These deletions can then no longer be undone, and the backup
+/// loses all earlier restore points. The command turns compaction on, and there is no way back:
+/// older versions can no longer open or back up the log. Without --confirm, it changes nothing.
+///
+/// It prints one line for each node and backup. The exit code is 0 only if the backup and every
+/// member, configured node and connected standby have erased, and no branch keeps STREAM. A node
+/// that is down erases by itself when it returns. With --dir, the log must not be in use, and a
+/// server must be the only member of its cluster.
+///
+/// The command cannot reach:
+///   - deleted blocks of the device, and snapshots of the file system
+///   - other backups, and old objects in a bucket with versions or locks
+///   - digest files
+///   - removed members, and a standby that is not configured, until it connects
+///   - directories that `serve --adopt` has renamed
+///   - with --dead-for, the names of deleted streams in newer checkpoints
+///
+/// One checksum stays for each gap in the log. It can confirm a guess of a whole erased batch.
+#[derive(Debug, ClapArgs)]
+#[command(verbatim_doc_comment, after_help = examples::STREAM_ERASE)]
+pub(crate) struct EraseArgs {
+    /// Stream to delete first. If that fails, nothing is erased. [default: none]
+    #[arg(value_name = "STREAM")]
+    pub(crate) stream: Option<String>,
+    #[command(flatten)]
+    pub(crate) target: Target,
+    /// Erase only what has been dead for this long, for example 25d, and keep the later restore
+    /// points. Records that died later may go too. [default: erase all dead records]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 1000),
+          conflicts_with = "stream")]
+    pub(crate) dead_for: Option<u64>,
+    /// Erase in this backup too. The backup of `serve --backup-to` always counts.
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
+    pub(crate) backup: Option<BackupUrl>,
+    /// Delete the forks and `.replaced` files that may have erased records. A fork may be the only
+    /// copy of records that were acknowledged at `local`.
+    #[arg(long)]
+    pub(crate) delete_copies: bool,
+    /// How long to wait for a node or a consumer that makes no progress.
+    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds(1..=86_400))]
+    pub(crate) timeout: u64,
+    /// Erase. Without this flag, the command only explains what it would do, and exits with code 1.
+    #[arg(long)]
+    pub(crate) confirm: bool,
+}

@@ -1,0 +1,99 @@
+//! `compact`: rewrite the old segments of a directory without their dead records.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamLog};
+use indicatif::BinaryBytes;
+use serde_json::json;
+
+use super::open;
+use super::server_logs::{LeftOut, report_uncovered_logs};
+use crate::args::CompactArgs;
+use crate::exit::Failure;
+use crate::output::{self, escape_controls, print_message};
+use crate::progress::Progress;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) fn run(args: &CompactArgs) -> Result<(), Failure> {
+    let directory = &*args.directory.path;
+    let Some(log) = open::stream_log_to_compact(directory, args.undo_seconds)? else {
+        return Err(format!(
+            "cannot compact {}: the directory belongs to a server, which compacts while it runs. \
+             Start it with `--compact on`",
+            directory.display()
+        )
+        .into());
+    };
+    report_uncovered_logs(directory, LeftOut::UseDirectory);
+    if !log.log().has_streams() {
+        log.close()?;
+        let text =
+            "nothing to compact: the log has no streams. `cairnlog trim` deletes old records";
+        return Err(Failure::no(text));
+    }
+
+    let was_on = log.compaction().is_on;
+    let first_bytes = log.log().stats().segment_bytes;
+    let result = with_progress(&log, || log.compact());
+    let last_bytes = log.log().stats().segment_bytes;
+    log.close()?;
+    let status = result?;
+    if !was_on {
+        print_message(
+            "compaction is now on for this log, and there is no way back: older versions can no \
+             longer open or back up the log",
+        );
+    }
+    // Segments without a living record are deleted instead of rewritten.
+    let freed_bytes = first_bytes.saturating_sub(last_bytes).max(status.freed_bytes);
+    print_result(args, &status, freed_bytes)?;
+    match status.waits_for {
+        None | Some(CompactionWait::UndoWindow) => Ok(()),
+        Some(_) => Err(Failure::no("some segments could not be compacted")),
+    }
+}
+
+fn print_result(
+    args: &CompactArgs,
+    status: &CompactionStatus,
+    freed_bytes: u64,
+) -> Result<(), Failure> {
+    let wait = status.waits_for.as_ref();
+    let mut text = format!(
+        "rewrote {} segments, and freed {}\n",
+        status.segments_compacted,
+        BinaryBytes(freed_bytes)
+    );
+    if let Some(wait) = wait {
+        text += &format!("waiting: {wait}\n");
+    }
+    let json = json!({
+        "segments": status.segments_compacted,
+        "freed_bytes": freed_bytes,
+        "written_bytes": status.written_bytes,
+        "horizon_lsn": status.horizon_lsn,
+        "waits_for": wait.map(CompactionWait::name),
+        "waits_because": wait.map(ToString::to_string),
+    });
+    output::print_as(args.directory.format, &escape_controls(&text), &json)
+}
+
+/// Runs `work`, and meanwhile shows how many segments of the log are compacted.
+pub(super) fn with_progress<T>(log: &StreamLog, work: impl FnOnce() -> T) -> T {
+    let (is_running, ended) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let mut progress = Progress::of_segments();
+            while ended.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let status = log.compaction();
+                progress.show(status.segments_done, status.segments_total);
+            }
+            progress.clear();
+        });
+        let result = work();
+        drop(is_running);
+        result
+    })
+}

@@ -1,0 +1,120 @@
+//! `stream erase`: remove the dead records from the files of all nodes and backups. A record is
+//! *dead* if it was deleted, has expired or was trimmed.
+//!
+//! | module | does |
+//! | --- | --- |
+//! | `servers` | erases on running servers, and waits for them |
+//! | `directory` | erases in the directory of a program, or of a stopped server |
+//! | `backup` | erases in the backup of `--backup` |
+//! | `report` | collects the results, and prints them |
+//!
+//! Invariants, with tests in tests/erasure.rs
+//!  ERASE-1. The exit code is 0 only if everything is erased. Tests: all of them.
+//!  ERASE-2. Nothing is erased unless the named stream was deleted by this run, in a log that the
+//!           erasure covers. Test: `a_mistyped_name_erases_nothing`.
+
+mod backup;
+mod directory;
+mod report;
+mod servers;
+
+use serde_json::{Value, json};
+
+use super::connecting;
+use crate::args::{EraseArgs, Location};
+use crate::exit::Failure;
+use crate::output::{escape_controls, print_as};
+
+pub(super) fn run(args: &EraseArgs) -> Result<(), Failure> {
+    // Errors of the output are ignored before a failure: a closed pipe would give exit code 0.
+    if !args.confirm {
+        let text = explanation(args);
+        let _ = print(args, &text, &json!({"erased": false, "explanation": text}));
+        return Err(Failure::no("nothing was changed: run the command again with --confirm"));
+    }
+    let report = match &args.target.location {
+        Location::Directory(path) => directory::erase(args, path)?,
+        Location::Servers(cluster) => {
+            connecting::run_with_network_thread(servers::erase(args, cluster))?
+        }
+    };
+    if report.is_erased() {
+        return print(args, &report.to_text(None), &report.to_json(None));
+    }
+    let next = next_command(args);
+    let _ = print(args, &report.to_text(Some(&next)), &report.to_json(Some(&next)));
+    Err(Failure::no("not everything is erased"))
+}
+
+fn print(args: &EraseArgs, text: &str, json: &Value) -> Result<(), Failure> {
+    print_as(args.target.format, &escape_controls(text), json)
+}
+
+/// What the command would do with `--confirm`.
+fn explanation(args: &EraseArgs) -> String {
+    let mut effects = Vec::new();
+    if let Some(name) = &args.stream {
+        effects.push(format!("deletes the stream {name:?}"));
+    }
+    let logs = args.target.log.number.map_or("all logs".to_owned(), |log| format!("log {log}"));
+    let age = args.dead_for.map(|seconds| format!(" at least {seconds} s ago")).unwrap_or_default();
+    effects.push(format!(
+        "erases the records of all streams that were deleted, expired or trimmed{age}: in {logs}, \
+         on all nodes, and in the backup"
+    ));
+    effects.push("gives up the undo window: `rollback` cannot bring these records back".to_owned());
+    effects.push("gives up all earlier restore points of the backup".to_owned());
+    if args.delete_copies {
+        effects.push("deletes forks, which may have the only copy of some records".to_owned());
+    }
+    effects.push("turns compaction on for good: older versions cannot open the log".to_owned());
+    format!("With --confirm, this command:\n- {}\n", effects.join("\n- "))
+}
+
+/// The command that continues an unfinished erasure. It has no name, because a new stream may have
+/// taken that name.
+fn next_command(args: &EraseArgs) -> String {
+    let mut flags: Vec<(&str, String)> = Vec::new();
+    match &args.target.location {
+        Location::Directory(path) => {
+            flags.push(("dir", directory::root_of(args, path).display().to_string()));
+        }
+        Location::Servers(cluster) => {
+            flags.push(("server", cluster.servers.join(",")));
+            flags.extend(cluster.tls_dir.iter().map(|dir| ("tls-dir", dir.display().to_string())));
+            flags.extend(cluster.round_trip_ms.map(|time| ("round-trip-ms", time.to_string())));
+        }
+    }
+    flags.extend(args.target.log.number.map(|log| ("log", log.to_string())));
+    flags.extend(args.dead_for.map(|seconds| ("dead-for", seconds.to_string())));
+    flags.extend(args.backup.iter().map(|url| ("backup", url.to_string())));
+
+    let mut command = "cairnlog stream erase --confirm".to_owned();
+    for (flag, value) in flags {
+        command += &format!(" --{flag} {}", quoted(&value));
+    }
+    if args.delete_copies {
+        command += " --delete-copies";
+    }
+    command
+}
+
+/// The text as one word of a shell.
+fn quoted(text: &str) -> String {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:/".contains(c)) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// The failure for a stream that `--log` excludes (ERASE-2).
+fn not_in_log(stream: &str, log: u32) -> Failure {
+    Failure::no(format!("log {log} has no stream {stream:?}, so nothing was erased"))
+}
+
+/// The failure of the deletion that precedes the erasure (ERASE-2).
+fn not_deleted(failure: impl Into<Failure>) -> Failure {
+    failure.into().with_note(
+        "nothing was erased. If the stream was deleted before, run the command without its name",
+    )
+}

@@ -1,0 +1,160 @@
+//! Erases in a directory that is not in use.
+//!
+//! The log of a program is opened as a `StreamLog`. The logs of a server accept records only from
+//! their leader, so the command runs that server for the time of the erasure, in this process. That
+//! is safe only if the server is the only member of its cluster.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{StreamError, StreamLog};
+use cairnlog_replication::backup::{BackupPlace, DirectorySource, Source, directories};
+use cairnlog_replication::lineage::only_member_of;
+use cairnlog_replication::{
+    ErasureProgress, ErasureState, NodeId, Server, ServerConfig, ServerError,
+    make_development_certificates,
+};
+
+use super::report::{Report, Subject};
+use super::{backup, not_deleted, servers};
+use crate::args::{Cluster, EraseArgs};
+use crate::commands::compact::with_progress;
+use crate::commands::ownership::switch_to_owner_of;
+use crate::commands::server_logs::is_additional_log;
+use crate::commands::{connecting, open};
+use crate::exit::{Context, Failure};
+
+/// The command does not know the undo window of the log's owner, so it removes nothing that the
+/// erasure does not cover.
+const UNDO_SECONDS: u64 = u64::MAX;
+/// The maximum number of branches that are named.
+const BRANCHES_MAX: usize = 100;
+
+/// The directory of log 1. With `--log`, `path` is that of the chosen log.
+pub(super) fn root_of<'a>(args: &EraseArgs, path: &'a Path) -> &'a Path {
+    match args.target.log.number {
+        Some(2..) => path.ancestors().nth(2).unwrap_or(path),
+        _ => path,
+    }
+}
+
+pub(super) fn erase(args: &EraseArgs, path: &Path) -> Result<Report, Failure> {
+    let root = root_of(args, path);
+    // Only a server has several logs.
+    if directories(root).len() == 1
+        && let Some(log) = open::stream_log_to_compact(root, UNDO_SECONDS)?
+    {
+        return erase_stream_log(args, root, log);
+    }
+    let mut report = erase_stopped_server(args, root)?;
+    if args.backup.is_none() {
+        report_known_backups(args, root, &mut report)?;
+    }
+    Ok(report)
+}
+
+fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Result<Report, Failure> {
+    let mut report = Report::new(args);
+    let end_lsn = delete(args, &log, &mut report)
+        .and_then(|()| Ok(erase_dead_records(args, &log, &mut report)?));
+    log.close()?;
+    if let (Some(end_lsn), Some(url)) = (end_lsn?, &args.backup) {
+        let mut source = DirectorySource::open(directory).context(directory.display())?;
+        backup::erase(url, 1, &mut source, end_lsn, &mut report);
+    }
+    Ok(report)
+}
+
+fn delete(args: &EraseArgs, log: &StreamLog, report: &mut Report) -> Result<(), Failure> {
+    let Some(stream) = &args.stream else { return Ok(()) };
+    log.delete(stream).map_err(not_deleted)?;
+    report.branches = log.branches_keeping(stream, BRANCHES_MAX)?;
+    Ok(())
+}
+
+/// Returns the `end_lsn` of the erasure, or `None` if there is nothing to erase.
+fn erase_dead_records(
+    args: &EraseArgs,
+    log: &StreamLog,
+    report: &mut Report,
+) -> Result<Option<Lsn>, StreamError> {
+    let mut erasure = match args.dead_for {
+        None => with_progress(log, || log.erase())?,
+        Some(seconds) => {
+            let end_lsn = log.log().lsn_at_age(Duration::from_secs(seconds))?;
+            if end_lsn <= Lsn::FIRST {
+                report.set_nothing_to_erase(1);
+                return Ok(None);
+            }
+            with_progress(log, || log.erase_before(end_lsn))?
+        }
+    };
+    if args.delete_copies {
+        erasure = log.delete_copies(&erasure)?;
+    }
+    let end_lsn = erasure.end_lsn;
+    report.set(Subject::Directory, 1, erasure.into());
+    Ok(Some(end_lsn))
+}
+
+fn erase_stopped_server(args: &EraseArgs, root: &Path) -> Result<Report, Failure> {
+    let node = sole_node(root)?;
+    switch_to_owner_of(root);
+    // Without certificates, other users of this machine could connect to the server.
+    let certificates = tempfile::Builder::new().prefix("cairnlog-erase-").tempdir();
+    let certificates = certificates.context("cannot create a directory in TMPDIR")?;
+    make_development_certificates(certificates.path(), node.get())
+        .context("cannot create temporary certificates in TMPDIR")?;
+    let config = ServerConfig::new(root)
+        .with_node(node)
+        .with_listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
+        .with_tls_folder(certificates.path().join(format!("node-{node}")))
+        .with_engine(open::config_to_compact(root, UNDO_SECONDS));
+
+    connecting::run_with_network_thread(async {
+        let server = Server::start(config).await.map_err(|error| match error {
+            ServerError::Open(error) => Failure::open(root, &error),
+            error => error.into(),
+        })?;
+        let cluster = Cluster {
+            servers: vec![server.local_addr().to_string()],
+            tls_dir: Some(certificates.path().join("client")),
+            round_trip_ms: None,
+            log: None,
+        };
+        let report = servers::erase(args, &cluster).await;
+        server.shutdown().await?;
+        report
+    })
+}
+
+/// The node to which the directory of a server belongs. Fails if another node may have appended to
+/// one of its logs, or may still do so.
+fn sole_node(root: &Path) -> Result<NodeId, Failure> {
+    let refuse = |why: &str| Failure::from(format!("cannot erase in {}: {why}", root.display()));
+    if is_additional_log(root) {
+        return Err(refuse("it is one log of a server. Use the server's directory, and --log"));
+    }
+    let mut nodes = directories(root).into_iter().map(|(_, path)| only_member_of(&path));
+    match nodes.next().flatten() {
+        Some(node) if nodes.all(|other| other == Some(node)) => Ok(node),
+        _ => Err(refuse(
+            "it belongs to a cluster with other nodes, from which it would diverge. Start the \
+             cluster, and use --server. A node that is down erases when it returns",
+        )),
+    }
+}
+
+/// Reports the backups of `--backup-to`, which a stopped server cannot erase.
+fn report_known_backups(args: &EraseArgs, root: &Path, report: &mut Report) -> Result<(), Failure> {
+    let state = DirectorySource::open(root).and_then(|mut source| source.state());
+    let lineage_id = state.context(root.display())?.lineage_id;
+    for url in BackupPlace::urls_in(root, lineage_id).context(root.display())? {
+        let reason = format!("the server has copied the log there: add --backup {url}");
+        let progress = ErasureProgress::because(ErasureState::Blocked, reason);
+        report.set(Subject::Backup(url), args.target.log.number.unwrap_or(1), progress);
+    }
+    Ok(())
+}

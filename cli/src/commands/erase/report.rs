@@ -1,0 +1,240 @@
+//! Collects how far each node and backup has come in each log, and prints one line for each.
+
+use std::collections::BTreeMap;
+
+use cairnlog_engine::Lsn;
+use cairnlog_replication::{ErasureProgress, ErasureState};
+use indicatif::BinaryBytes;
+use serde_json::{Value, json};
+
+use crate::args::EraseArgs;
+
+/// What a line is about. The lines are printed in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Subject {
+    /// A log whose nodes could not be asked, or had no need to.
+    Log(u32),
+    /// The directory of a program that embeds the log.
+    Directory,
+    Node(u64),
+    /// The backup with this URL.
+    Backup(String),
+}
+
+struct Entry {
+    progress: ErasureProgress,
+    /// Only for a backup that has erased.
+    restorable_from_lsn: Option<Lsn>,
+}
+
+impl Entry {
+    fn is(&self, state: ErasureState) -> bool {
+        self.progress.state == state
+    }
+}
+
+/// The results so far.
+pub(super) struct Report {
+    /// For each subject, its result in each log.
+    entries: BTreeMap<Subject, BTreeMap<u32, Entry>>,
+    stream: Option<String>,
+    /// The branches that keep `stream`.
+    pub(super) branches: Vec<String>,
+}
+
+impl Report {
+    pub(super) fn new(args: &EraseArgs) -> Report {
+        Report { entries: BTreeMap::new(), stream: args.stream.clone(), branches: Vec::new() }
+    }
+
+    pub(super) fn set(&mut self, subject: Subject, log: u32, progress: ErasureProgress) {
+        let entry = Entry { progress, restorable_from_lsn: None };
+        self.entries.entry(subject).or_default().insert(log, entry);
+    }
+
+    pub(super) fn set_backup(
+        &mut self,
+        url: String,
+        log: u32,
+        progress: ErasureProgress,
+        restorable_from_lsn: Option<Lsn>,
+    ) {
+        let logs = self.entries.entry(Subject::Backup(url)).or_default();
+        // The leader retries after each failure. Such an attempt must not hide the reason.
+        let has_failed = logs.get(&log).is_some_and(|entry| entry.is(ErasureState::Blocked));
+        if !has_failed || progress.state == ErasureState::Erased {
+            logs.insert(log, Entry { progress, restorable_from_lsn });
+        }
+    }
+
+    /// Notes that a whole log has no result.
+    pub(super) fn set_log_failure(&mut self, log: u32, reason: impl Into<String>) {
+        self.set(Subject::Log(log), log, ErasureProgress::because(ErasureState::Blocked, reason));
+    }
+
+    /// Notes that a log is younger than `--dead-for`.
+    pub(super) fn set_nothing_to_erase(&mut self, log: u32) {
+        let progress = ErasureProgress::because(ErasureState::Erased, "no record is old enough");
+        self.set(Subject::Log(log), log, progress);
+    }
+
+    /// Marks the nodes of a log that have not erased as absent, before the next responses arrive.
+    /// So a standby that disconnects stays in the report.
+    pub(super) fn forget_progress(&mut self, log: u32) {
+        for (subject, logs) in &mut self.entries {
+            if let (Subject::Node(_), Some(entry)) = (subject, logs.get_mut(&log))
+                && !entry.is(ErasureState::Erased)
+            {
+                entry.progress = ErasureProgress::because(ErasureState::Waiting, "not connected");
+            }
+        }
+    }
+
+    /// Whether a node or backup of this log may still erase without an operator.
+    pub(super) fn is_open(&self, log: u32) -> bool {
+        let mut entries = self.entries.values().filter_map(|logs| logs.get(&log));
+        entries.any(|entry| entry.is(ErasureState::Working) || entry.is(ErasureState::Waiting))
+    }
+
+    /// Whether a node or backup of this log is rewriting files. One step of that may take long.
+    pub(super) fn is_working(&self, log: u32) -> bool {
+        self.entries.iter().any(|(subject, logs)| {
+            // A backup also reports work while it only looks for a checkpoint.
+            let has_work = |entry: &Entry| !subject.is_backup() || entry.progress.total > 0;
+            logs.get(&log).is_some_and(|entry| entry.is(ErasureState::Working) && has_work(entry))
+        })
+    }
+
+    /// A number that changes while nodes catch up, and when one has erased.
+    pub(super) fn advance(&self) -> u64 {
+        let steps = |entry: &Entry| entry.progress.done + u64::from(entry.is(ErasureState::Erased));
+        self.entries.values().flat_map(BTreeMap::values).map(steps).sum()
+    }
+
+    pub(super) fn is_erased(&self) -> bool {
+        let mut entries = self.entries.values().flat_map(BTreeMap::values);
+        !self.entries.is_empty()
+            && self.branches.is_empty()
+            && entries.all(|entry| entry.is(ErasureState::Erased))
+    }
+
+    /// One line about the subjects that have not erased.
+    pub(super) fn summary(&self) -> String {
+        let is_erased = |entry: &Entry| entry.is(ErasureState::Erased);
+        let open = self.entries.iter().filter(|(_, logs)| !logs.values().all(is_erased));
+        let texts: Vec<String> = open
+            .map(|(subject, logs)| format!("{}: {}", subject.label(), subject.describe(logs)))
+            .collect();
+        texts.join("; ")
+    }
+
+    /// `next` is the command that continues the erasure.
+    pub(super) fn to_text(&self, next: Option<&str>) -> String {
+        let mut lines = Vec::new();
+        let backups = self.entries.keys().filter(|subject| subject.is_backup()).count();
+        for (subject, logs) in &self.entries {
+            let text = match subject {
+                Subject::Backup(url) if backups > 1 => format!("{url}: {}", subject.describe(logs)),
+                _ => subject.describe(logs),
+            };
+            lines.push((subject.label(), text));
+        }
+        let stream = self.stream.as_deref().unwrap_or_default();
+        for branch in &self.branches {
+            let text = format!("{branch} keeps the name and records of {stream}: delete it");
+            lines.push(("branch".to_owned(), text));
+        }
+        lines.extend(next.map(|command| ("next".to_owned(), command.to_owned())));
+        lines.iter().map(|(label, text)| format!("{label:8} {text}\n")).collect()
+    }
+
+    pub(super) fn to_json(&self, next: Option<&str>) -> Value {
+        let mut results = Vec::new();
+        for (subject, logs) in &self.entries {
+            for (log, entry) in logs {
+                let mut result = json!(entry.progress);
+                result["log"] = json!(log);
+                match subject {
+                    Subject::Node(node_id) => result["node_id"] = json!(node_id),
+                    Subject::Backup(url) => {
+                        result["backup"] = json!(url);
+                        result["restorable_from_lsn"] = json!(entry.restorable_from_lsn);
+                    }
+                    Subject::Log(_) | Subject::Directory => {}
+                }
+                results.push(result);
+            }
+        }
+        json!({
+            "erased": self.is_erased(),
+            "results": results,
+            "branches": self.branches,
+            "next": next,
+        })
+    }
+}
+
+impl Subject {
+    fn is_backup(&self) -> bool {
+        matches!(self, Subject::Backup(_))
+    }
+
+    fn label(&self) -> String {
+        match self {
+            Subject::Log(log) => format!("log {log}"),
+            Subject::Directory => "dir".to_owned(),
+            Subject::Node(node_id) => format!("node {node_id}"),
+            Subject::Backup(_) => "backup".to_owned(),
+        }
+    }
+
+    /// Describes the results in all logs. It names the logs only if their results differ.
+    fn describe(&self, logs: &BTreeMap<u32, Entry>) -> String {
+        let texts: Vec<(u32, String)> =
+            logs.iter().map(|(log, entry)| (*log, self.describe_one(&entry.progress))).collect();
+        let mut text = match &texts[..] {
+            [(_, first), others @ ..] if others.iter().all(|(_, other)| other == first) => {
+                first.clone()
+            }
+            _ => join(texts.iter().map(|(log, text)| format!("log {log}: {text}")), "; "),
+        };
+        let starts = logs.iter().filter_map(|(log, entry)| match entry.restorable_from_lsn? {
+            lsn if logs.len() == 1 => Some(format!("LSN {lsn}")),
+            lsn => Some(format!("LSN {lsn} in log {log}")),
+        });
+        let starts = join(starts, ", ");
+        if !starts.is_empty() {
+            text += &format!(
+                "; restorable from {starts}. A bucket with versions or locks keeps old objects"
+            );
+        }
+        text
+    }
+
+    fn describe_one(&self, progress: &ErasureProgress) -> String {
+        let ErasureProgress { state, reason, done, total, copies, .. } = progress;
+        let mut parts = Vec::new();
+        match (state, reason) {
+            (ErasureState::Erased, None) => parts.push("erased".to_owned()),
+            (ErasureState::Erased, Some(reason)) => parts.push(reason.clone()),
+            (ErasureState::Working, _) if *total == 0 => parts.push("erasing".to_owned()),
+            (ErasureState::Working, _) if self.is_backup() => {
+                parts.push(format!("erasing: {} of {}", BinaryBytes(*done), BinaryBytes(*total)));
+            }
+            (ErasureState::Working, _) => {
+                parts.push(format!("erasing: {done} of {total} segments"));
+            }
+            (ErasureState::Blocked, Some(reason)) => parts.push(format!("not erased: {reason}")),
+            (_, Some(reason)) => parts.push(format!("waiting: {reason}")),
+            (_, None) => {}
+        }
+        if !copies.is_empty() {
+            parts.push(format!("{} may have records: add --delete-copies", copies.join(", ")));
+        }
+        parts.join("; ")
+    }
+}
+
+fn join(texts: impl Iterator<Item = String>, separator: &str) -> String {
+    texts.collect::<Vec<_>>().join(separator)
+}

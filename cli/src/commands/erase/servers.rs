@@ -1,0 +1,161 @@
+//! Erases on running servers: starts the erasure in each log, and asks its leader until every node
+//! has erased, needs an operator, or has made no progress for `--timeout`.
+
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::Lsn;
+use cairnlog_replication::{Ack, AppendOptions, Client, ClientError, Copies, StreamAppend};
+use tokio::time::sleep;
+
+use super::report::{Report, Subject};
+use super::{backup, not_deleted, not_in_log};
+use crate::args::{Cluster, EraseArgs};
+use crate::commands::connecting;
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// The pause between two requests doubles from the first value up to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The shortest time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A log in which the erasure has started.
+struct StartedLog {
+    number: u32,
+    client: Client,
+    end_lsn: Lsn,
+}
+
+pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report, Failure> {
+    let client = connecting::connect(&Cluster { log: None, ..cluster.clone() }).await?;
+    // Only the leader of log 1 knows all logs for certain.
+    let numbers = match args.target.log.number {
+        Some(number) => vec![number],
+        None => client.logs().await?,
+    };
+    if let Some(stream) = &args.stream {
+        delete(&client, stream, args.target.log.number).await?;
+    }
+
+    let mut report = Report::new(args);
+    let mut logs = Vec::new();
+    for number in numbers {
+        let cluster = Cluster { log: Some(number), ..cluster.clone() };
+        match start(args, &cluster, number, &mut report).await {
+            Ok(Some(log)) => logs.push(log),
+            Ok(None) => report.set_nothing_to_erase(number),
+            Err(failure) => report.set_log_failure(number, failure.message.unwrap_or_default()),
+        }
+    }
+    wait(args, &logs, &mut report).await;
+
+    if let Some(url) = &args.backup {
+        for log in &logs {
+            let mut source = log.client.log_source();
+            tokio::task::block_in_place(|| {
+                backup::erase(url, log.number, &mut *source, log.end_lsn, &mut report);
+            });
+        }
+    }
+    for log in logs {
+        log.client.close().await;
+    }
+    client.close().await;
+    Ok(report)
+}
+
+async fn delete(client: &Client, stream: &str, log: Option<u32>) -> Result<(), Failure> {
+    if let Some(log) = log {
+        // The deletion would follow a redirect to a log that is not erased.
+        let found = client.list_streams_in_log(log, stream, None, 1).await?;
+        if found.first().is_none_or(|first| first.name != stream) {
+            return Err(not_in_log(stream, log));
+        }
+    }
+    let deletion = [StreamAppend::to(stream).deleting()];
+    let deleted = client.append_to_streams(&deletion, AppendOptions::default()).await;
+    if deleted.map_err(not_deleted)?.ack < Ack::Quorum {
+        let text = "only the leader has stored the deletion, so a failover could undo it";
+        return Err(not_deleted(Failure::no(text)));
+    }
+    Ok(())
+}
+
+/// Starts the erasure in one log. `None` if the log has nothing to erase.
+async fn start(
+    args: &EraseArgs,
+    cluster: &Cluster,
+    number: u32,
+    report: &mut Report,
+) -> Result<Option<StartedLog>, Failure> {
+    let client = connecting::connect(cluster).await?;
+    // This comes first: a branch that is deleted after the start still keeps its records.
+    if let Some(stream) = &args.stream {
+        report.branches.extend(client.branches_keeping(stream).await?);
+    }
+    let end_lsn = client.start_erasure(Duration::from_secs(args.dead_for.unwrap_or(0))).await?;
+    Ok(end_lsn.map(|end_lsn| StartedLog { number, client, end_lsn }))
+}
+
+/// Asks the leaders until no further progress can be expected.
+async fn wait(args: &EraseArgs, logs: &[StartedLog], report: &mut Report) {
+    let copies = if args.delete_copies { Copies::Delete } else { Copies::Keep };
+    let mut open: Vec<&StartedLog> = logs.iter().collect();
+    let mut pause = PAUSE_MIN;
+    let mut progressed_at = Instant::now();
+    let mut printed_at = Instant::now();
+    let mut printed = String::new();
+    loop {
+        let advance_before = report.advance();
+        let mut still_open = Vec::new();
+        for log in open {
+            match update(log, copies, report).await {
+                Ok(()) if report.is_open(log.number) => still_open.push(log),
+                Ok(()) => {}
+                Err(error) => {
+                    report.forget_progress(log.number);
+                    report.set_log_failure(log.number, error.to_string());
+                }
+            }
+        }
+        open = still_open;
+        if open.is_empty() {
+            return;
+        }
+
+        if open.iter().any(|log| report.is_working(log.number))
+            || report.advance() != advance_before
+        {
+            progressed_at = Instant::now();
+        } else if progressed_at.elapsed().as_secs() >= args.timeout {
+            print_message(format_args!(
+                "stopped waiting after {} s without progress. Each node continues by itself when \
+                 it can",
+                args.timeout
+            ));
+            return;
+        }
+        let summary = report.summary();
+        if summary != printed && printed_at.elapsed() >= PROGRESS_INTERVAL {
+            print_message(&summary);
+            printed = summary;
+            printed_at = Instant::now();
+        }
+        sleep(pause).await;
+        pause = PAUSE_MAX.min(2 * pause);
+    }
+}
+
+/// Enters the present progress of a log into the report. The client follows a change of the leader.
+async fn update(log: &StartedLog, copies: Copies, report: &mut Report) -> Result<(), ClientError> {
+    let erasure = log.client.erasure(log.end_lsn, copies).await?;
+    report.forget_progress(log.number);
+    for node in erasure.nodes {
+        report.set(Subject::Node(node.node_id), log.number, node.progress);
+    }
+    if let Some(backup) = erasure.backup {
+        report.set_backup(backup.url, log.number, backup.progress, backup.restorable_from_lsn);
+    }
+    Ok(())
+}

@@ -1,0 +1,92 @@
+//! Erases the dead records of a log: those that were deleted, have expired or were trimmed.
+
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+
+use super::error::ClientError;
+use super::handle::Client;
+use super::retry::Idempotence;
+use super::streams::{decode_json, json_request};
+use crate::Lsn;
+use crate::wire::erasure::{Copies, ErasureRequest, LogErasure, NodeErasure};
+
+impl Client {
+    /// Makes every node of this client's log, and the leader's backup, erase the records that have
+    /// been deleted, expired or trimmed for at least `dead_for`. Returns the `end_lsn` for
+    /// [`erasure`](Self::erasure), or `None` if the log has no record of that age.
+    ///
+    /// These deletions can then no longer be undone, and the backup loses its earlier restore
+    /// points. The call turns compaction on, so older versions can no longer open the log.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # use cairnlog_replication::{Client, ClientError, Copies};
+    /// # async fn example(client: &Client) -> Result<(), ClientError> {
+    /// if let Some(end_lsn) = client.start_erasure(Duration::ZERO).await? {
+    ///     for node in client.erasure(end_lsn, Copies::Keep).await?.nodes {
+    ///         println!("node {}: {:?}", node.node_id, node.progress.state);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// There is no leader, or compaction is not on yet and a node may not support it.
+    pub async fn start_erasure(&self, dead_for: Duration) -> Result<Option<Lsn>, ClientError> {
+        let dead_for_ms = u64::try_from(dead_for.as_millis()).unwrap_or(u64::MAX);
+        self.request_about_erasure(&ErasureRequest::StartErasure { dead_for_ms }).await
+    }
+
+    /// How far each node and the backup have come with an erasure. The leader asks them. Call this
+    /// about once a second until all have erased: each call also helps an erasure that a full disk
+    /// has held up.
+    ///
+    /// # Errors
+    /// There is no leader. A node that does not respond is no error: its progress has the reason.
+    pub async fn erasure(&self, end_lsn: Lsn, copies: Copies) -> Result<LogErasure, ClientError> {
+        self.request_about_erasure(&ErasureRequest::LogErasure { end_lsn, copies }).await
+    }
+
+    /// How far the node at this address has come with an erasure. Does not retry.
+    ///
+    /// # Errors
+    /// The server did not respond before the deadline, or has no open log.
+    pub async fn erasure_of(
+        &self,
+        server: &str,
+        end_lsn: Lsn,
+        copies: Copies,
+    ) -> Result<NodeErasure, ClientError> {
+        let request = ErasureRequest::NodeErasure { node_id: None, end_lsn, copies };
+        self.request_node_erasure(server, &request).await
+    }
+
+    /// The names of up to 100 branches in this client's log that keep the name and records of a
+    /// deleted stream. An erasure removes these only after the branches are deleted too.
+    ///
+    /// # Errors
+    /// There is no leader, or it has an older version.
+    pub async fn branches_keeping(&self, stream: &str) -> Result<Vec<String>, ClientError> {
+        let request = ErasureRequest::BranchesKeeping { stream: stream.to_owned() };
+        self.request_about_erasure(&request).await
+    }
+
+    pub(crate) async fn request_node_erasure(
+        &self,
+        server: &str,
+        request: &ErasureRequest,
+    ) -> Result<NodeErasure, ClientError> {
+        let response = self.cluster.request_from_server(server, &json_request(request)).await;
+        response.and_then(decode_json).map_err(ClientError::into_not_done)
+    }
+
+    async fn request_about_erasure<T: DeserializeOwned>(
+        &self,
+        request: &ErasureRequest,
+    ) -> Result<T, ClientError> {
+        let request = json_request(request);
+        self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json).await
+    }
+}

@@ -1,0 +1,188 @@
+//! Starts an erasure, and collects from the nodes how far they have come.
+//!
+//! An *erasure* removes everything that was dead at its `end_lsn` from the files. The leader only
+//! appends the operation. Each node acts on it when it is committed, also a node that returns
+//! later. A *copy* is a fork or a replaced file, which the log no longer uses.
+//!
+//! Invariants
+//!  ERASURE-1. The leader reports on every member, configured node and connected standby, and only
+//!      that node's own response counts as "erased". Test: `a_node_that_is_down_erases_later` in
+//!      cli/tests/erasure.rs.
+//!  ERASURE-2. A node deletes copies only for an erasure that it knows to be committed. Test:
+//!      `copies_stay_without_an_erasure` in cli/tests/erasure.rs.
+//!
+//! Bounds: the leader waits [`RESPONSE_TIMEOUT`] and ten round trips for the other nodes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{StreamAppend, StreamError};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::node::error::RequestError;
+use crate::node::requests::json;
+use crate::node::{LocalNode, Log, failure};
+use crate::protocol::node_id::NodeId;
+use crate::wire::erasure::ErasureState::Waiting;
+use crate::wire::erasure::{
+    BackupErasure, Copies, ErasureProgress, ErasureRequest, LogErasure, NAMES_MAX, NodeErasure,
+};
+use crate::wire::request::{Ack, Failure, Outcome, Reason, Response};
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Log {
+    /// Serves a request about an erasure. `node` is the owner of this log.
+    pub(crate) async fn respond_about_erasure(
+        self: &Arc<Self>,
+        node: &Arc<LocalNode>,
+        request: ErasureRequest,
+    ) -> Result<Response, RequestError> {
+        let text = match request {
+            ErasureRequest::StartErasure { dead_for_ms } => {
+                json(&self.start_erasure(Duration::from_millis(dead_for_ms)).await?)
+            }
+            ErasureRequest::LogErasure { end_lsn, copies } => {
+                json(&self.log_erasure(node, end_lsn, copies).await?)
+            }
+            ErasureRequest::NodeErasure { node_id, end_lsn, copies } => {
+                let own_id = self.site.config.node.get();
+                if let Some(other_id) = node_id.filter(|node_id| *node_id != own_id) {
+                    let text = format!("node {own_id} has the address of node {other_id}");
+                    return Err(failure(Outcome::Final, Reason::Invalid, text).into());
+                }
+                let progress = self.own_erasure(end_lsn, copies).await?;
+                json(&NodeErasure { node_id: own_id, progress })
+            }
+            ErasureRequest::BranchesKeeping { stream } => {
+                let names =
+                    self.leader_view(move |streams| streams.branches_keeping(&stream, NAMES_MAX));
+                json(&names.await?.unwrap_or_default())
+            }
+        };
+        Ok(Response::Json(text))
+    }
+
+    /// On the leader: appends the operation, and returns its `end_lsn`. That LSN is committed, so
+    /// it means the same under later leaders.
+    async fn start_erasure(self: &Arc<Self>, dead_for: Duration) -> Result<Option<Lsn>, Failure> {
+        let mut end_lsn = self.wait_until_all_committed().await?;
+        if !dead_for.is_zero() {
+            let search = self.run_blocking(move |log| log.engine().lsn_at_age(dead_for)).await?;
+            end_lsn = end_lsn.min(search.map_err(|error| self.stream_failure(&error.into()))?);
+            if end_lsn <= Lsn::FIRST {
+                return Ok(None);
+            }
+        }
+        self.append_operation(StreamAppend::to_log().erasing(end_lsn), Ack::Quorum).await?;
+        Ok(Some(end_lsn))
+    }
+
+    /// On the leader: the progress of all nodes and of the backup.
+    async fn log_erasure(
+        self: &Arc<Self>,
+        node: &Arc<LocalNode>,
+        end_lsn: Lsn,
+        copies: Copies,
+    ) -> Result<LogErasure, Failure> {
+        // A deposed leader may not know all members.
+        self.confirm_leadership().await?;
+        if self.knows_erasure(end_lsn) && self.replica().newest_segment_lsn() < end_lsn {
+            // The operation could not end the segment, because no next one was prepared. If this
+            // attempt fails too, the nodes report that they wait for the segment.
+            let again = StreamAppend::to_log().erasing(end_lsn);
+            let _ = self.append_operation(again, Ack::Local).await;
+        }
+
+        let mut responses = JoinSet::new();
+        for node_id in self.nodes_with_records() {
+            let log = Arc::clone(self);
+            let node = Arc::clone(node);
+            responses.spawn(async move {
+                let progress = log.erasure_of(&node, node_id, end_lsn, copies).await;
+                let progress =
+                    progress.unwrap_or_else(|why| ErasureProgress::because(Waiting, why));
+                NodeErasure { node_id: node_id.get(), progress }
+            });
+        }
+        let mut nodes = responses.join_all().await;
+        nodes.sort_unstable_by_key(|node| node.node_id);
+        let backup = self.site.config.backup.as_ref().map(|url| BackupErasure {
+            url: url.to_string(),
+            progress: ErasureProgress::because(Waiting, "it still has the records"),
+            restorable_from_lsn: None,
+        });
+        Ok(LogErasure { nodes, backup })
+    }
+
+    /// This node, the members, the configured nodes and the connected standbys (ERASURE-1).
+    fn nodes_with_records(&self) -> BTreeSet<NodeId> {
+        let config = &self.site.config;
+        let status = self.protocol_status();
+        let mut nodes = BTreeSet::from([config.node]);
+        nodes.extend(status.members);
+        nodes.extend(config.peers.keys());
+        nodes.extend(status.connected);
+        nodes.retain(|node| Some(*node) != config.witness);
+        nodes
+    }
+
+    /// The progress of any node, or why it is unknown.
+    async fn erasure_of(
+        self: &Arc<Self>,
+        own: &Arc<LocalNode>,
+        node: NodeId,
+        end_lsn: Lsn,
+        copies: Copies,
+    ) -> Result<ErasureProgress, String> {
+        if node == self.site.config.node {
+            return self.own_erasure(end_lsn, copies).await.map_err(|failure| failure.text);
+        }
+        if self.protocol_status().foreign.contains(&node) {
+            // Its LSNs are those of other records.
+            return Err("it has another log, or another history of this log".to_owned());
+        }
+        if !self.site.is_connected(node) {
+            return Err("not connected".to_owned());
+        }
+        let address = self.site.address_of(node).ok_or("its address is unknown")?;
+        let request = ErasureRequest::NodeErasure { node_id: Some(node.get()), end_lsn, copies };
+        let response = own.other_nodes().erasure_of(own, &address, request);
+        match timeout(RESPONSE_TIMEOUT + 10 * self.site.config.round_trip, response).await {
+            Ok(Ok(response)) => Ok(response.progress),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_elapsed) => Err(format!("no response from {address}")),
+        }
+    }
+
+    /// The progress of this node. Each call looks for copies again.
+    async fn own_erasure(
+        self: &Arc<Self>,
+        end_lsn: Lsn,
+        copies: Copies,
+    ) -> Result<ErasureProgress, Failure> {
+        if !self.knows_erasure(end_lsn) {
+            return Ok(ErasureProgress {
+                done: self.committed_lsn().min(end_lsn).get(),
+                total: end_lsn.get(),
+                ..ErasureProgress::because(Waiting, "it has not received the erasure yet")
+            });
+        }
+        let erasure = self.with_streams(move |streams| -> Result<_, StreamError> {
+            if copies == Copies::Delete {
+                streams.delete_copies(end_lsn)?;
+            }
+            streams.erasure(end_lsn)
+        });
+        Ok(erasure.await?.into())
+    }
+
+    /// Whether this node has a committed erasure that covers `end_lsn`.
+    fn knows_erasure(&self, end_lsn: Lsn) -> bool {
+        let erase_lsn = self.streams.get().map(|streams| streams.compaction().erase_lsn);
+        end_lsn > Lsn::NONE && erase_lsn >= Some(end_lsn)
+    }
+}

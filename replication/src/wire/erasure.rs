@@ -1,0 +1,176 @@
+//! Requests that erase dead records, and their responses. All are JSON in their frames.
+//!
+//! A record is *dead* if it was deleted, has expired or was trimmed. An *erasure* removes
+//! everything that was dead at one LSN, its `end_lsn`, from the files of all nodes and the backup.
+//!
+//! Bounds: a response lists at most [`NAMES_MAX`] copies of each node, or branches.
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{CompactionWait, Erasure};
+use serde::{Deserialize, Serialize};
+
+/// The maximum length of a list of names.
+pub(crate) const NAMES_MAX: usize = 100;
+
+/// An idempotent request in a `Request::Streams`. Nodes before protocol version 12 refuse it as
+/// invalid.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum ErasureRequest {
+    /// To the leader: erases what has been dead for this long. The response is the `end_lsn`, or
+    /// null if the log has no record of that age.
+    StartErasure { dead_for_ms: u64 },
+    /// To the leader, which asks the other nodes. The response is a [`LogErasure`].
+    LogErasure { end_lsn: Lsn, copies: Copies },
+    /// To any node. It refuses the request if `node_id` is that of another node. The response is a
+    /// [`NodeErasure`].
+    NodeErasure { node_id: Option<u64>, end_lsn: Lsn, copies: Copies },
+    /// To the leader. The response is a list of the branches that keep this deleted stream.
+    BranchesKeeping { stream: String },
+}
+
+/// What a node does with its [copies](ErasureProgress::copies) of erased records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Copies {
+    /// It only reports them.
+    Keep,
+    /// It deletes them. A fork may be the only copy of records that were acknowledged at
+    /// [`Ack::Local`](crate::Ack::Local).
+    Delete,
+}
+
+/// Whether a node or a backup has erased the records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ErasureState {
+    /// None of its files has them.
+    Erased,
+    /// It is rewriting files.
+    Working,
+    /// An operator has to act.
+    Blocked,
+    /// It waits for something that may happen by itself.
+    #[serde(other)]
+    Waiting,
+}
+
+/// How far a node or a backup has come with an erasure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ErasureProgress {
+    /// The summary.
+    pub state: ErasureState,
+    /// What the erasure waits for.
+    pub reason: Option<String>,
+    /// The part of `total` that is finished.
+    pub done: u64,
+    /// The size of the current step: in segments on a node, in records while a node catches up, and
+    /// in bytes in a backup. 0 if it is not known.
+    pub total: u64,
+    /// The names of up to 100 forks and replaced files of a node that may have the records.
+    pub copies: Vec<String>,
+}
+
+impl ErasureProgress {
+    /// A state without further details.
+    #[must_use]
+    pub fn new(state: ErasureState) -> ErasureProgress {
+        ErasureProgress { state, reason: None, done: 0, total: 0, copies: Vec::new() }
+    }
+
+    /// A state with its reason.
+    #[must_use]
+    pub fn because(state: ErasureState, reason: impl Into<String>) -> ErasureProgress {
+        ErasureProgress { reason: Some(reason.into()), ..ErasureProgress::new(state) }
+    }
+}
+
+impl From<Erasure> for ErasureProgress {
+    fn from(erasure: Erasure) -> ErasureProgress {
+        use CompactionWait::{Backup, LostRecords, Paused, Replica, TableDiffers, UndoWindow};
+
+        let status = &erasure.status;
+        let mut progress = match &status.waits_for {
+            _ if erasure.is_complete() => ErasureProgress::new(ErasureState::Erased),
+            // Only the copies are left.
+            _ if status.erased_lsn >= erasure.end_lsn => {
+                ErasureProgress::new(ErasureState::Blocked)
+            }
+            // These concern an earlier round of compaction: an erasure waits for none of them.
+            None | Some(UndoWindow | Backup | Replica) => ErasureProgress {
+                done: status.segments_done,
+                total: status.segments_total,
+                ..ErasureProgress::new(ErasureState::Working)
+            },
+            Some(wait @ (Paused | LostRecords | TableDiffers(_))) => {
+                ErasureProgress::because(ErasureState::Blocked, wait.to_string())
+            }
+            Some(wait) => ErasureProgress::because(ErasureState::Waiting, wait.to_string()),
+        };
+        progress.copies = erasure.copies.into_iter().take(NAMES_MAX).collect();
+        progress
+    }
+}
+
+/// How far a node has come with an erasure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeErasure {
+    /// The number of the node.
+    pub node_id: u64,
+    /// Its progress.
+    pub progress: ErasureProgress,
+}
+
+/// How far the backup of a log has come with an erasure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BackupErasure {
+    /// The address of the backup.
+    pub url: String,
+    /// Its progress.
+    pub progress: ErasureProgress,
+    /// Once the backup has erased: the lowest LSN to which it can restore the log.
+    pub restorable_from_lsn: Option<Lsn>,
+}
+
+/// How far the nodes and the backup of a log have come with an erasure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LogErasure {
+    /// Every member, configured node and connected standby, but no witness.
+    pub nodes: Vec<NodeErasure>,
+    /// The backup to which the leader copies the log, if it has one.
+    pub backup: Option<BackupErasure>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden_tests::assert_kept;
+
+    #[test]
+    fn erasure_bytes_stay() {
+        let end_lsn = Lsn::new(7);
+        let requests = [
+            ErasureRequest::StartErasure { dead_for_ms: 5 },
+            ErasureRequest::LogErasure { end_lsn, copies: Copies::Keep },
+            ErasureRequest::NodeErasure { node_id: Some(2), end_lsn, copies: Copies::Delete },
+            ErasureRequest::BranchesKeeping { stream: "a".to_owned() },
+        ];
+        let requests =
+            requests.map(|request| (format!("{request:?}"), serde_json::to_vec(&request).unwrap()));
+
+        let progress = ErasureProgress::because(ErasureState::Waiting, "why");
+        let backup = BackupErasure {
+            url: "b".to_owned(),
+            progress: ErasureProgress::new(ErasureState::Erased),
+            restorable_from_lsn: Some(end_lsn),
+        };
+        let nodes = vec![NodeErasure { node_id: 2, progress }];
+        let response = serde_json::to_vec(&LogErasure { nodes, backup: Some(backup) }).unwrap();
+        assert_kept("erasure", requests.into_iter().chain([("Response".to_owned(), response)]));
+    }
+}
