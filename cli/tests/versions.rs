@@ -6,6 +6,7 @@
 
 mod basins;
 mod compaction;
+mod compaction_gate;
 mod envelopes;
 
 use std::io::{Read, Write};

@@ -12,6 +12,7 @@ mod digests;
 mod durability;
 mod election;
 mod envelopes;
+mod erase;
 mod event_loop;
 mod failover;
 mod follower;
@@ -56,7 +57,7 @@ static PROGRAM: Subject = Subject {
     made_of: &["engine", "replication"],
     without: &[],
     env: &[],
-    mutations: &[digests::DIGESTS, gaps::GAPS, sessions::SESSIONS, tokens::TOKENS],
+    mutations: &[digests::DIGESTS, erase::ERASE, gaps::GAPS, sessions::SESSIONS, tokens::TOKENS],
 };
 
 /// The simulated clusters.

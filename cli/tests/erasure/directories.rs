@@ -1,0 +1,131 @@
+//! `stream erase --dir`, in the directory of a program and in that of a stopped server.
+
+use std::path::Path;
+use std::process::Command;
+
+use super::search::search;
+use super::{
+    ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, client, interleave, printed, read,
+    start_server,
+};
+use crate::common::serving::eventually;
+use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint};
+use crate::replicas::{Cluster, Loopback};
+
+pub(super) fn append(directory: &Path) -> Command {
+    let mut append = cairnlog("append", directory);
+    append.args(SEGMENT);
+    append
+}
+
+fn erase(directory: &Path) -> Command {
+    let mut erase = cairnlog("stream erase", directory);
+    erase.args(PATIENT);
+    erase
+}
+
+#[test]
+fn a_directory_and_its_backup_are_erased() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    let backup = &*scratch.path().join("backup");
+    let orders = interleave(|| append(log), CUSTOMER, "orders");
+    answer(cairnlog("backup", log).arg("--to").arg(backup));
+    assert_code(&erase(log).arg("ann-smiht").output().unwrap(), 1);
+
+    // A mistyped address must not count as an erased backup.
+    let mistyped = scratch.path().join("bakcup");
+    let lines = printed(erase(log).arg(CUSTOMER).arg("--backup").arg(&mistyped), 1);
+    assert!(lines.starts_with("dir      erased\nbackup   not erased: "), "{lines}");
+    assert_erased(log);
+    assert_ne!(search(backup, MARKER), []);
+
+    let lines = printed(erase(log).arg("--backup").arg(backup), 0);
+    assert!(lines.starts_with("dir      erased\nbackup   erased; restorable from "), "{lines}");
+    let restored = scratch.path().join("restored");
+    answer(cairnlog("restore", &restored).arg("--from").arg(backup));
+    assert_erased(scratch.path());
+    assert!(read(cairnlog("read", log), "orders") == orders);
+    assert!(read(cairnlog("read", &restored), "orders") == orders);
+}
+
+#[test]
+fn a_consumer_of_a_directory_is_named() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    append_to(append(log), CUSTOMER, MARKER);
+    answer(cairnlog("stream commit-log", log).args(["--consumer", "audit", "--next", "1"]));
+    let lines = printed(erase(log).arg(CUSTOMER), 1);
+    assert!(lines.starts_with("dir      waiting: consumer audit has not read"), "{lines}");
+    assert_ne!(search(log, MARKER), []);
+
+    answer(cairnlog("stream remove-consumer", log).args(["--consumer", "audit"]));
+    assert_eq!(printed(&mut erase(log), 0), "dir      erased\n");
+    assert_erased(log);
+}
+
+#[test]
+fn dead_for_erases_only_after_that_time() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    interleave(|| append(log), CUSTOMER, "orders");
+    answer(cairnlog("stream delete", log).arg(CUSTOMER));
+    let lines = printed(erase(log).args(["--dead-for", "1h"]), 0);
+    assert_eq!(lines, "log 1    no record is old enough\n");
+    assert_ne!(search(log, MARKER), []);
+
+    eventually("records that have been dead for a second", || {
+        answer(erase(log).args(["--dead-for", "1s"]));
+        let hits = search(log, MARKER);
+        if hits.is_empty() { Ok(()) } else { Err(format!("{hits:?}")) }
+    });
+}
+
+#[test]
+fn a_stopped_server_is_erased_in_all_logs() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    let backup = scratch.path().join("backup");
+    let flags = ["--node-id", "2", "--backup-to", backup.to_str().unwrap()];
+    let node = start_server(log, &flags);
+    answer(client("log add", &node).args(["--prefix", "eu/", "--confirm", "2"]));
+    let customer = format!("eu/{CUSTOMER}");
+    let orders = interleave(|| client("append", &node), &customer, "eu/orders");
+    append_to(client("append", &node), CUSTOMER, MARKER);
+    answer(client("stream delete", &node).arg(CUSTOMER));
+    eventually("a backup of both logs", || {
+        let paths = [log.join("backups.json"), backup.join("logs/2/manifest.json")];
+        if paths.iter().all(|path| path.exists()) { Ok(()) } else { Err(format!("{paths:?}")) }
+    });
+    assert_code(&erase(log).output().unwrap(), 2);
+    node.stop();
+
+    let refused = erase(&log.join("logs/2")).output().unwrap();
+    assert!(complaint(&refused).contains("Use the server's directory, and --log"), "{refused:?}");
+    let lines = printed(erase(log).args([&customer, "--log", "2"]), 1);
+    assert!(lines.starts_with("node 2   erased\nbackup   not erased: "), "{lines}");
+    assert!(lines.ends_with(&format!("--dir {} --log 2\n", log.display())), "{lines}");
+    assert_erased(&log.join("logs/2"));
+    assert_ne!(search(log, MARKER), []);
+
+    answer(erase(log).arg("--backup").arg(&backup));
+    assert_erased(scratch.path());
+    let node = start_server(log, &flags);
+    assert!(read(client("read", &node), "eu/orders") == orders);
+    append_to(client("append", &node), "eu/orders", "one more");
+}
+
+#[test]
+fn a_replica_is_not_erased_without_its_cluster() {
+    let mut cluster = Cluster::new(Loopback, &[]);
+    append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);
+    cluster.wait_until_equal(1);
+    for number in [2, 1] {
+        cluster.nodes.remove(&number).unwrap().stop();
+        let directory = cluster.directory(number);
+        let refused = erase(&directory).arg(CUSTOMER).output().unwrap();
+        assert_code(&refused, 2);
+        assert!(complaint(&refused).contains("from which it would diverge"), "{refused:?}");
+        assert_ne!(search(&directory, MARKER), []);
+    }
+}

@@ -1,0 +1,54 @@
+//! Mutations of `stream erase`, and of the gate before compaction.
+
+use super::Mutation;
+
+const NODE: &str = "../../replication/src/node/operator/erasure.rs";
+
+pub(super) const ERASE: &[Mutation] = &[
+    Mutation {
+        what: "erase: the level of compaction needs no newer node",
+        edits: &[(
+            "../../replication/src/node/streams.rs",
+            "(COMPACTION_VERSION, \"compaction or erasure\")",
+            "(STREAMS_VERSION, \"compaction or erasure\")",
+        )],
+        test: "all::compaction_waits_until_the_last_old_node_is_upgraded",
+    },
+    Mutation {
+        what: "erase: a node that is down is left out",
+        edits: &[(
+            NODE,
+            "nodes.retain(|node| Some(*node) != config.witness);",
+            "nodes.retain(|node| *node != NodeId::new(3).unwrap());",
+        )],
+        test: "all::a_node_that_is_down_erases_later",
+    },
+    Mutation {
+        what: "erase: copies are deleted without an erasure",
+        edits: &[(NODE, "if !self.knows_erasure(end_lsn) {", "if false {")],
+        test: "all::copies_stay_without_an_erasure",
+    },
+    Mutation {
+        what: "erase: a stream in another log counts as erased",
+        edits: &[(
+            "commands/erase/servers.rs",
+            "if found.first().is_none_or(|first| first.name != stream) {",
+            "if found.len() > 1 {",
+        )],
+        test: "all::a_mistyped_name_erases_nothing",
+    },
+    Mutation {
+        what: "erase: a stream that a branch keeps counts as erased",
+        edits: &[("commands/erase/report.rs", "&& self.branches.is_empty()", "")],
+        test: "all::a_branch_is_named_until_it_is_deleted",
+    },
+    Mutation {
+        what: "erase: a replica appends without its cluster",
+        edits: &[(
+            "../../replication/src/lineage.rs",
+            "members.directories.len() == 1 && !has_votes",
+            "!has_votes",
+        )],
+        test: "all::a_replica_is_not_erased_without_its_cluster",
+    },
+];
