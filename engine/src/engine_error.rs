@@ -166,6 +166,7 @@ fn kind_of_change(error: &ChangeError) -> ErrorKind {
         | ChangeError::CellTooLarge { .. }
         | ChangeError::Outdated { .. }
         | ChangeError::Trimmed { .. }
+        | ChangeError::Compacted { .. }
         | ChangeError::BeforeCheckpoints { .. }
         | ChangeError::ForkTooLarge { .. }
         | ChangeError::Committed { .. }

@@ -423,6 +423,18 @@ pub enum ChangeError {
         /// The limit.
         first_lsn: Lsn,
     },
+    /// Compaction may have removed records that were alive at this LSN. Truncate to `horizon_lsn`
+    /// or later, or restore a backup.
+    #[error(
+        "records before LSN {horizon_lsn} were compacted, so the log cannot go back there. Restore \
+         a backup"
+    )]
+    Compacted {
+        /// The requested LSN.
+        lsn: Lsn,
+        /// The limit.
+        horizon_lsn: Lsn,
+    },
     /// Every intact checkpoint is after this LSN, and the log was trimmed, so no state could be
     /// restored after the truncation. Truncate to `oldest_lsn` or later.
     #[error(

@@ -179,9 +179,9 @@ pub mod internals {
     pub use crate::format::stream_runs::RecordOrigin;
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
-        DueOperation, FolderRecord, LivingStreams, Prerequisite, ReplicaStreams, SavedStreams,
-        StreamChange, StreamPage, StreamSubmission, StreamTime, StreamUse, has_deletion,
-        is_server_stream, skip_streams,
+        DueOperation, FolderRecord, LivingCheck, LivingStreams, MissingRecords, Prerequisite,
+        ReplicaStreams, SavedStreams, StreamChange, StreamPage, StreamSubmission, StreamTime,
+        StreamUse, has_deletion, is_server_stream, skip_streams,
     };
 }
 

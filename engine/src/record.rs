@@ -12,9 +12,9 @@ use crate::Lsn;
 use crate::disk::{Aligned, Shared};
 use crate::epoch::Epoch;
 use crate::error::Corruption;
-use crate::format::BatchHeader;
-use crate::format::batch::{RecordPlace, Records as RecordPlaces};
+use crate::format::batch::{RecordPlace, Records as RecordPlaces, record_places};
 use crate::format::envelope::Envelope;
+use crate::format::{BatchHeader, to_u64};
 
 /// Small records are copied out of a write buffer in chunks of this size, and share the copy.
 const COPY_BYTES: usize = 32 << 10;
@@ -205,6 +205,8 @@ impl KeptBytes {
 pub(crate) struct BatchRecords {
     pub(crate) header: BatchHeader,
     pub(crate) bytes: BatchBytes,
+    /// The LSN after the last record that compaction has not removed.
+    pub(crate) stored_end: Lsn,
     places: RecordPlaces,
     next: Lsn,
     /// The memory that the last owned record shares. The next records may share it too.
@@ -215,7 +217,15 @@ impl BatchRecords {
     pub(crate) fn new(header: BatchHeader, bytes: BatchBytes) -> BatchRecords {
         let places = RecordPlaces::new(&header);
         let next = header.base_lsn;
-        BatchRecords { header, bytes, places, next, kept: None }
+        let mut stored_end = header.end_lsn();
+        // Invalid lengths are reported when the reader gets to them.
+        if header.is_compacted()
+            && let Ok(all) = record_places(&header, &bytes)
+        {
+            let last = all.iter().rposition(|place| !place.is_removed());
+            stored_end = next.plus(last.map_or(0, |index| to_u64(index) + 1));
+        }
+        BatchRecords { header, bytes, stored_end, places, next, kept: None }
     }
 
     /// The LSN of the next record, and its place in the batch. Skips removed records.

@@ -120,8 +120,18 @@ fn check_rollback_is_possible(
             Err(Failure::from(verdict.to_string()).with_repair_hint(directory))
         }
         _ if lsn > reader.range().end => Err(past_end_failure(lsn, reader.range().end)),
-        _ => Ok(()),
+        _ => check_horizon(reader, lsn),
     }
+}
+
+/// Fails if compaction may have removed records that were alive at `lsn`.
+fn check_horizon(reader: &LogReader, lsn: Lsn) -> Result<(), Failure> {
+    let horizon_lsn = reader.horizon_lsn()?;
+    // A replica that has not reached its horizon may still go back.
+    if lsn < horizon_lsn && horizon_lsn <= reader.range().end {
+        return Err(ChangeError::Compacted { lsn, horizon_lsn }.into());
+    }
+    Ok(())
 }
 
 fn past_end_failure(lsn: Lsn, end_lsn: Lsn) -> Failure {

@@ -97,6 +97,9 @@ pub enum Fault {
     /// discarded.
     #[error("the data is stale: an unfinished truncation left it behind")]
     Void,
+    /// A compacted batch lacks a record that its stream still has. Restore a backup.
+    #[error("compaction has removed a record that its stream still has")]
+    LivingRecord,
 }
 
 impl From<Malformed> for Fault {

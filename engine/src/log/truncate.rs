@@ -28,6 +28,8 @@
 //!      `kept_records_stay_readable_during_a_truncation`.
 //!  TRUNCATE-6. An append to streams is kept or removed atomically. Test:
 //!      `a_truncation_splits_no_append_to_streams`.
+//!  TRUNCATE-7. No truncation goes before the *horizon*: the LSN of the checkpoint by which
+//!      compaction removes records. Test: `no_rollback_goes_before_the_horizon`.
 //!
 //! A crash leaves either the old log, perhaps with a temporary file, or the truncated log.
 //!
@@ -92,7 +94,7 @@ impl LogShared {
         change: impl FnOnce(&mut Superblock),
     ) -> Result<Truncated, ChangeError> {
         let _changes_stopped = self.stop_changes()?;
-        self.repair_and_unpack_cut_segment(lsn)?;
+        self.prepare_cut_segment(lsn)?;
         let maintenance = self.lock_maintenance_when_idle()?;
         let end_lsn = self.progress.durable_lsn();
         self.check_truncation(&maintenance, lsn, end_lsn)?;
@@ -137,7 +139,7 @@ impl LogShared {
             return Ok(Truncated::nothing(kept.lsn));
         }
 
-        self.repair_and_unpack_cut_segment(kept.lsn)?;
+        self.prepare_cut_segment(kept.lsn)?;
         let maintenance = self.lock_maintenance_when_idle()?;
         let lsn = kept.lsn.max(Lsn::FIRST);
         self.check_truncation(&maintenance, lsn, end.lsn)?;
@@ -267,6 +269,33 @@ impl LogShared {
         Ok(())
     }
 
+    /// Makes the segment of a truncation at `lsn` writable, unless that LSN is before the horizon:
+    /// unpacking a compacted segment would give it its full length again.
+    fn prepare_cut_segment(&self, lsn: Lsn) -> Result<(), ChangeError> {
+        let maintenance = self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
+        self.check_horizon(&maintenance, lsn, self.progress.durable_lsn())?;
+        drop(maintenance);
+        self.repair_and_unpack_cut_segment(lsn)
+    }
+
+    /// Checks that a truncation at `lsn` removes no record before the horizon (TRUNCATE-7), and
+    /// returns the horizon. That of a received checkpoint counts once the log has reached it.
+    fn check_horizon(
+        &self,
+        maintenance: &Maintenance,
+        lsn: Lsn,
+        durable_lsn: Lsn,
+    ) -> Result<Lsn, ChangeError> {
+        let mut horizon_lsn = self.horizon_lsn();
+        if durable_lsn < horizon_lsn {
+            horizon_lsn = maintenance.superblock.compaction().horizon_lsn;
+        }
+        if lsn < horizon_lsn.min(durable_lsn) {
+            return Err(ChangeError::Compacted { lsn, horizon_lsn });
+        }
+        Ok(horizon_lsn)
+    }
+
     /// Checks that `lsn` is within the log, and that the application's state can be rebuilt after a
     /// truncation there.
     fn check_truncation(
@@ -282,6 +311,8 @@ impl LogShared {
         if lsn < first_lsn {
             return Err(ChangeError::Trimmed { lsn, first_lsn });
         }
+        // No state can be rebuilt from the records before the horizon.
+        let first_lsn = first_lsn.max(self.check_horizon(maintenance, lsn, durable_lsn)?);
 
         let checkpoints = &maintenance.checkpoints;
         let removed_count = checkpoints.iter().take_while(|checkpoint| **checkpoint > lsn).count();

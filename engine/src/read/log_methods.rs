@@ -30,7 +30,8 @@ impl Log {
     /// The record with this LSN.
     ///
     /// # Errors
-    /// [`ReadError::OutOfRange`] if it was trimmed or is not durable yet, or another [`ReadError`].
+    /// [`ReadError::OutOfRange`] if it was trimmed or is not durable yet, [`ReadError::Removed`] if
+    /// compaction has removed it, or another [`ReadError`].
     pub fn read(&self, lsn: Lsn) -> Result<Record, ReadError> {
         let view = View::Live(Arc::clone(&self.shared));
         let range = view.range();
@@ -82,7 +83,7 @@ impl Log {
     /// The newest durable record; `None` if the log has no records.
     ///
     /// # Errors
-    /// The record cannot be read, or a repair has discarded it.
+    /// The record cannot be read, or a repair or compaction has removed it.
     pub fn last_record(&self) -> Result<Option<Record>, ReadError> {
         loop {
             match self.iter_rev(..)?.next().transpose() {

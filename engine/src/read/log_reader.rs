@@ -26,6 +26,7 @@ use super::log_methods::range_of;
 use super::records::Records;
 use super::reverse::ReverseRecords;
 use super::view::View;
+use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
 use crate::error::{IoFailure, OpenError, ReadError};
@@ -190,6 +191,15 @@ impl LogReader {
         View::Snapshot(Arc::clone(&self.snapshot)).range()
     }
 
+    /// Compaction may have removed records before this LSN; 0 if the log was never compacted. The
+    /// value is read from the disk, and may be later than the end of [`LogReader::range`].
+    ///
+    /// # Errors
+    /// The superblock cannot be read.
+    pub fn horizon_lsn(&self) -> Result<Lsn, ReadError> {
+        View::Snapshot(Arc::clone(&self.snapshot)).horizon_lsn()
+    }
+
     /// What recovery would have found at the last `open` or `refresh`.
     #[must_use]
     pub fn verdict(&self) -> &Verdict {
@@ -291,6 +301,11 @@ fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
         observe_and_lock_unsealed(&*disk)?;
 
     let proven_lsn = found.facts.evidence_lsn.max(found.newest_durable_lsn);
+    // A directory moves its own horizon only past durable records. Readers of streams need these,
+    // because no earlier checkpoint is left.
+    let horizon_lsn = SuperblockStore::read_horizon_lsn(&*disk, &superblock).ok();
+    let own_horizon_lsn = horizon_lsn.filter(|lsn| *lsn > superblock.beginning.state_lsn);
+    let proven_lsn = proven_lsn.max(own_horizon_lsn.unwrap_or(Lsn::NONE));
     let proven_lsn = proven_lsn.max(superblock.first_lsn);
     let written_lsn = found.end.lsn.max(superblock.first_lsn);
     let mut end_lsn = written_lsn.min(proven_lsn);

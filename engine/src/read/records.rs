@@ -105,8 +105,12 @@ impl Records {
     /// [`ReadError::Removed`]. The reader may then miss operations, such as the deletion of a stream.
     #[must_use]
     pub fn skipping_removed(mut self) -> Records {
-        self.skipped_records.get_or_insert(0);
+        self.skip_removed();
         self
+    }
+
+    pub(super) fn skip_removed(&mut self) {
+        self.skipped_records.get_or_insert(0);
     }
 
     /// The number of removed records that the reader has skipped.

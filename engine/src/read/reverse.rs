@@ -13,16 +13,19 @@ use super::log_methods::range_of;
 use super::records::Records;
 use super::view::View;
 use crate::error::ReadError;
+use crate::format::batch::record_places;
+use crate::format::to_usize;
 use crate::{Lsn, LsnRange, Record};
 
 const WINDOW_RECORDS_MAX: u64 = 4096;
 const WINDOW_BYTES_MAX: u64 = 4 << 20;
 
-/// The records of a range, in descending order of their LSNs, without gaps.
+/// The records of a range, in descending order of their LSNs. Records that compaction has removed
+/// are an error, unless the reader [skips them](ReverseRecords::skipping_removed).
 ///
 /// The iteration ends at the start of the range, and after an error. To continue before records
 /// that are damaged or lost, start a new iteration that ends at the LSN of the
-/// [`Corruption`](crate::errors::Corruption), or at the start of the lost range.
+/// [`Corruption`](crate::errors::Corruption), or at the start of the lost or removed range.
 #[derive(Debug)]
 pub struct ReverseRecords {
     view: View,
@@ -38,6 +41,10 @@ pub struct ReverseRecords {
     window_records: u64,
     /// The number of truncations that the reader has taken into account.
     truncations: u64,
+    skips_removed: bool,
+    /// The records from this LSN on were returned or skipped.
+    passed_lsn: Lsn,
+    skipped_records: u64,
 }
 
 /// Consecutive records, oldest first.
@@ -70,11 +77,33 @@ impl ReverseRecords {
             window: Vec::new(),
             window_records: 1,
             truncations,
+            skips_removed: false,
+            passed_lsn: end,
+            skipped_records: 0,
         })
     }
 
+    /// Skips the records that compaction has removed, as [`Records::skipping_removed`] does.
+    #[must_use]
+    pub fn skipping_removed(mut self) -> ReverseRecords {
+        self.skips_removed = true;
+        self
+    }
+
+    /// The number of removed records that the reader has skipped.
+    #[must_use]
+    pub fn skipped_records(&self) -> u64 {
+        self.skipped_records
+    }
+
+    /// Counts the records from `lsn` on as skipped, unless they were returned.
+    fn skip_to(&mut self, lsn: Lsn) {
+        self.skipped_records += self.passed_lsn.since(lsn);
+        self.passed_lsn = lsn;
+    }
+
     /// Reads the records before `end` into the window. It stays empty at the start of the range.
-    fn fill_window(&mut self, end: Lsn) -> Result<(), ReadError> {
+    fn fill_window(&mut self, mut end: Lsn) -> Result<(), ReadError> {
         let mut range_start = self.start.unwrap_or_else(|| self.view.first_lsn());
         while range_start < end {
             let count = self.window_records.min(end.since(range_start));
@@ -83,12 +112,19 @@ impl ReverseRecords {
             self.check_truncation(end)?;
 
             let error = match read {
+                Ok(Some(Window { records, .. })) if records.is_empty() => {
+                    // A gap may have millions of records, so it is not passed window by window.
+                    end = self.start_of_removed(start).max(range_start);
+                    self.skip_to(end);
+                    continue;
+                }
                 Ok(Some(Window { records, bytes })) => {
                     if bytes < WINDOW_BYTES_MAX / 4 {
                         self.window_records = (2 * count).min(WINDOW_RECORDS_MAX);
                     }
+                    // Removed records at the start of the window are counted with the next one.
+                    self.unread_end = Some(records[0].lsn);
                     self.window = records;
-                    self.unread_end = Some(start);
                     return Ok(());
                 }
                 Ok(None) => None,
@@ -102,6 +138,10 @@ impl ReverseRecords {
                 Some(ReadError::Lost { range }) if count == 1 => {
                     return Err(ReadError::Lost { range: self.start_of_gap(&range)..range.end });
                 }
+                Some(ReadError::Removed { range }) if count == 1 => {
+                    let range = self.start_of_removed(range.start)..range.end;
+                    return Err(ReadError::Removed { range });
+                }
                 Some(error) if count == 1 => return Err(error),
                 _ => self.window_records = count / 2,
             }
@@ -113,18 +153,37 @@ impl ReverseRecords {
     /// which a single record never does.
     fn read(&self, start: Lsn, end: Lsn) -> Result<Option<Window>, ReadError> {
         let mut reader = Records::new(self.view.clone(), start..end)?;
+        if self.skips_removed {
+            reader.skip_removed();
+        }
         let mut window = Window { records: Vec::new(), bytes: 0 };
         let mut first_batch_bytes = None;
         while reader.next_lsn() < end {
             if window.bytes > WINDOW_BYTES_MAX {
                 return Ok(None);
             }
-            let missing = || ReadError::OutOfRange { lsn: start, range: self.view.range() };
-            window.records.push(reader.next().ok_or_else(missing)??);
+            match reader.next() {
+                Some(record) => window.records.push(record?),
+                // The window ends with removed records.
+                None if reader.next_lsn() >= end => break,
+                None => return Err(ReadError::OutOfRange { lsn: start, range: self.view.range() }),
+            }
             window.bytes =
                 reader.batch_bytes - *first_batch_bytes.get_or_insert(reader.batch_bytes);
         }
         Ok(Some(window))
+    }
+
+    /// The first of the removed records that lead up to the one at `lsn`, within its batch. Returns
+    /// `lsn` after an error, which the next read reports.
+    fn start_of_removed(&self, lsn: Lsn) -> Lsn {
+        let batch = Records::new(self.view.clone(), lsn..Lsn::MAX)
+            .and_then(|mut records| records.next_batch());
+        let Ok(Some((header, bytes))) = batch else { return lsn };
+        let Ok(places) = record_places(&header, &bytes) else { return lsn };
+        let earlier = places.iter().take(to_usize(lsn.since(header.base_lsn)));
+        let stored = (1..).zip(earlier).filter(|(_, place)| !place.is_removed());
+        header.base_lsn.plus(stored.last().map_or(0, |(count, _)| count))
     }
 
     /// The first LSN of a gap that a repair has left. `known` is a part of it, up to its end.
@@ -169,7 +228,10 @@ impl Iterator for ReverseRecords {
                 return Some(Err(error));
             }
         }
-        self.window.pop().map(Ok)
+        let record = self.window.pop()?;
+        self.skip_to(record.lsn.next());
+        self.passed_lsn = record.lsn;
+        Some(Ok(record))
     }
 }
 

@@ -179,6 +179,13 @@ impl<R: Reader> Drop for Waiter<R> {
 pub struct Tail(pub(super) Waiter<Records>);
 
 impl Tail {
+    /// Skips the records that compaction has removed, as [`Records::skipping_removed`] does.
+    #[must_use]
+    pub fn skipping_removed(mut self) -> Tail {
+        self.0.records.change(Records::skip_removed);
+        self
+    }
+
     /// LSN of the next record.
     #[must_use]
     pub fn next_lsn(&self) -> Lsn {

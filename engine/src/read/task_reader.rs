@@ -63,6 +63,8 @@ struct Lent<R: Reader> {
     /// The position of the reader. Reading ahead does not change it.
     position: u64,
     work: Offloaded<Returned<R>>,
+    /// Is applied to the reader when it comes back.
+    change: Option<fn(&mut R)>,
 }
 
 /// What a worker hands back.
@@ -88,6 +90,15 @@ impl<R: Reader> TaskReader<R> {
     /// ready or [`TaskReader::wait_for_worker`] returned.
     pub(crate) fn reader(&mut self) -> &mut R {
         self.reader.as_mut().expect("the reader is not lent")
+    }
+
+    /// Changes the reader before its next read, without waiting for a worker. Replaces a change
+    /// that is still pending.
+    pub(crate) fn change(&mut self, change: fn(&mut R)) {
+        match &mut self.lent {
+            Some(lent) => lent.change = Some(change),
+            None => change(self.reader()),
+        }
     }
 
     /// Ready with true if the next record is in memory, and with false if there is none.
@@ -123,12 +134,14 @@ impl<R: Reader> TaskReader<R> {
             let result = reader.read_ahead();
             Returned { reader, result }
         });
-        self.lent = Some(Lent { position, work });
+        self.lent = Some(Lent { position, work, change: None });
     }
 
     fn take_back(&mut self, returned: Returned<R>) -> Result<(), R::Error> {
-        self.lent = None;
-        self.reader = Some(returned.reader);
+        let reader = self.reader.insert(returned.reader);
+        if let Some(change) = self.lent.take().and_then(|lent| lent.change) {
+            change(reader);
+        }
         returned.result
     }
 }

@@ -13,8 +13,9 @@ use std::sync::Arc;
 
 use super::log_reader::Snapshot;
 use super::records::Records;
+use crate::directory::superblock::SuperblockStore;
 use crate::disk::Disk;
-use crate::error::ReadError;
+use crate::error::{IoFailure, ReadError};
 use crate::format::BatchHeader;
 use crate::format::batch::producer_runs;
 use crate::log::shared::LogShared;
@@ -148,6 +149,18 @@ impl View {
             range.end = range.end.max(range.start);
         }
         range
+    }
+
+    /// The present horizon of compaction, before which records may have been removed; 0 if none can
+    /// have been. A snapshot reads it from the disk, because the writer may have moved it.
+    pub(crate) fn horizon_lsn(&self) -> Result<Lsn, ReadError> {
+        match self {
+            View::Live(shared) => Ok(shared.horizon_lsn()),
+            View::Snapshot(snapshot) => {
+                SuperblockStore::read_horizon_lsn(&*snapshot.disk, &snapshot.superblock)
+                    .map_err(|error| ReadError::Io(IoFailure::new("read", "the superblock", error)))
+            }
+        }
     }
 
     /// Visits each batch that lies completely in a range, and each range of lost records.

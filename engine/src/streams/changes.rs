@@ -44,7 +44,7 @@ impl ReplicaStreams {
     /// for the next call. It may be before the end of the log, because a call scans about 16 MiB.
     ///
     /// # Errors
-    /// The log cannot be read.
+    /// The log cannot be read. After [`ReadError::Removed`], any stream may have changed.
     pub fn changes(
         &self,
         from_lsn: Lsn,
@@ -62,6 +62,11 @@ impl ReplicaStreams {
             let Some((header, batch)) = records.next_batch()? else {
                 return Ok(end_lsn);
             };
+            if header.is_compacted() {
+                // The batch may lack a deletion, which readers would then wait for in vain.
+                let range = header.base_lsn.max(from_lsn)..header.end_lsn();
+                return Err(ReadError::Removed { range }.into());
+            }
             scanned_bytes += batch.len();
             report_batch(&header, &batch, &mut report)?;
         }

@@ -32,6 +32,7 @@ use self::round::{Purpose, Round};
 pub use self::status::{CompactionStatus, CompactionWait, Erasure};
 use crate::Lsn;
 use crate::events::event;
+use crate::format::living::LivingRecords;
 use crate::log::scrub_state::ScrubJob;
 use crate::log::shared::LogShared;
 use crate::read::View;
@@ -56,6 +57,8 @@ pub(super) struct Compactor {
     /// Held during a step.
     work: Mutex<Work>,
     status: Mutex<CompactionStatus>,
+    /// The living records of the last round, until the thread that writes the index takes them.
+    for_index: Mutex<Option<LivingRecords>>,
     /// When the next step is due, on the clock of `Disk::elapsed_ms`.
     due_ms: AtomicU64,
 }
@@ -96,6 +99,7 @@ impl Compactor {
             inputs: Mutex::default(),
             work: Mutex::default(),
             status: Mutex::default(),
+            for_index: Mutex::default(),
             due_ms: AtomicU64::new(u64::MAX),
         });
         let job: Weak<Compactor> = Arc::downgrade(&compactor);
@@ -117,6 +121,11 @@ impl Compactor {
             self.due_ms.store(0, Ordering::SeqCst);
             self.shared.threads.background.raise();
         }
+    }
+
+    /// The living records of a round that has ended since the last call.
+    pub(super) fn take_living_records(&self) -> Option<LivingRecords> {
+        self.for_index.lock().take()
     }
 
     fn committed_lsn(&self) -> Lsn {
@@ -212,6 +221,10 @@ impl Compactor {
             return Ok(true);
         }
         work.history.handle_finished(&round);
+        // Until the horizon has reached the checkpoint, a rollback can revive its dead records.
+        if round.checkpoint_lsn() <= self.shared.horizon_lsn() {
+            *self.for_index.lock() = Some(round.living.records);
+        }
         if let Some(obstacle) = round.obstacle {
             return Err(obstacle.wait);
         }

@@ -20,7 +20,8 @@ use crate::format::batch::BatchHeader;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::{LogItem, LogReader, View};
 
-/// Whether the log contains a record that deletes a stream with this name.
+/// Whether the log contains a record that deletes a stream with this name. Compaction removes such
+/// records.
 ///
 /// # Errors
 /// The log cannot be read.

@@ -299,15 +299,15 @@ pub enum StreamError {
     )]
     #[serde(skip)]
     AnotherState,
-    /// No checkpoint of the streams can be read, and the log no longer has its first record.
+    /// No checkpoint of the streams can be read, and the log was trimmed or compacted.
     /// Restore the directory.
     #[error(
         "cannot rebuild the streams' metadata: no checkpoint is readable, and the records before \
-         LSN {first_lsn} were trimmed. Restore the directory from a backup"
+         LSN {first_lsn} were trimmed or compacted. Restore the directory from a backup"
     )]
     #[serde(skip)]
     NoTable {
-        /// The oldest record kept.
+        /// The oldest record kept, or the horizon of compaction.
         first_lsn: Lsn,
     },
     /// The log could not be opened.

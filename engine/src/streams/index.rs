@@ -14,8 +14,8 @@
 //! - The *id* of a stream is the LSN of the record that created the stream.
 //!
 //! Invariants
-//!  INDEX-1. Every record of a stream below [`Index::end_lsn`] has an entry that points to its
-//!     batch. Test: `every_record_is_found`.
+//!  INDEX-1. Every living record of a stream below [`Index::end_lsn`] has an entry that points to
+//!     its batch. Test: `every_record_is_found`.
 //!  INDEX-2. The files and the entries in memory cover consecutive parts of the log.
 //!     Checked in [`Index::add_file`].
 //!
@@ -23,6 +23,7 @@
 //! files grows with the logarithm of the length of the log.
 
 mod file;
+mod purge;
 mod search;
 
 use std::collections::VecDeque;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 
 pub(super) use self::file::merge;
 use self::file::{Coverage, IndexFile};
+pub(super) use self::purge::Purge;
 pub(super) use self::search::{BatchAddress, Batches, WantedStream};
 use crate::directory::file_names::{Name, classify};
 use crate::disk::Disk;
@@ -47,6 +49,8 @@ const FILES_MERGED: usize = 8;
 /// The byte count in an index file overstates the size of the stream records, because it includes
 /// runs and a share of the operation records. This is roughly the largest excess per record.
 const OVERHEAD_BYTES_MAX: u64 = 128;
+/// Most appends have one run for their stream, and one for their producer.
+const RUN_BYTES_PER_ENTRY: u64 = 2 * ProducerRun::BYTES as u64;
 
 layout! {
     /// Points to a batch with records of a stream. `sequence` is the first of those records.
@@ -102,8 +106,7 @@ impl Tally {
     fn of_file(file: &IndexFile) -> Tally {
         let lsns = file.start_lsn..file.end.lsn;
         let prefix_bytes = lsns.end.since(lsns.start).saturating_mul(to_u64(RECORD_PREFIX_BYTES));
-        // Most appends have one run for their stream, and one for their producer.
-        let run_bytes = file.entries.saturating_mul(2 * to_u64(ProducerRun::BYTES));
+        let run_bytes = file.entries.saturating_mul(RUN_BYTES_PER_ENTRY);
         let bytes = file.bytes.saturating_sub(prefix_bytes).saturating_sub(run_bytes);
         Tally { lsns, segment: None, bytes }
     }
@@ -208,6 +211,11 @@ impl Index {
 
     /// Adds the next batch. `bytes` is the total size of the batch's stream records.
     pub(super) fn add(&mut self, header: &BatchHeader, runs: &[ProducerRun], bytes: u64) {
+        if header.is_compacted() && header.base_lsn < self.end.lsn {
+            // The index ends in the gap of this batch, and so has its records.
+            self.end = LogPosition::after(header);
+            return;
+        }
         let mut records = 0;
         for run in runs {
             let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(run) else {
@@ -241,16 +249,19 @@ impl Index {
         self.end = LogPosition::after(header);
     }
 
-    /// The total size of the stream records from `first_lsn` on, including deleted streams. This is
-    /// an estimate if the LSN is in a file that existed when the index was opened.
-    pub(super) fn bytes_from(&self, first_lsn: Lsn) -> u64 {
+    /// The total size of the stream records in some segments, including deleted streams. This is an
+    /// estimate for the files that existed when the index was opened.
+    pub(super) fn bytes_in(&self, lsns: &LsnRange) -> u64 {
+        let first = self.tallies.partition_point(|tally| tally.lsns.end <= lsns.start);
+        let bytes_from = |lsn, tally: &Tally| prorate_from(lsn, &tally.lsns, tally.bytes);
         self.tallies
-            .iter()
-            .map(|tally| prorate_from(first_lsn, &tally.lsns, tally.bytes))
+            .range(first..)
+            .take_while(|tally| tally.lsns.start < lsns.end)
+            .map(|tally| bytes_from(lsns.start, tally) - bytes_from(lsns.end, tally))
             .fold(0, u64::saturating_add)
     }
 
-    /// An upper bound for the error of [`Index::bytes_from`]. See [`OVERHEAD_BYTES_MAX`].
+    /// An upper bound for the error of [`Index::bytes_in`]. See [`OVERHEAD_BYTES_MAX`].
     pub(super) fn uncertain_bytes_from(&self, first_lsn: Lsn) -> u64 {
         let mut records = 0_u64;
         for tally in self.tallies.iter().filter(|tally| tally.segment.is_none()) {

@@ -1,4 +1,4 @@
-//! Keeps the index of streams up to date: adds new batches, writes files, and merges them.
+//! Keeps the index of streams up to date: adds new batches, and writes, merges and purges files.
 //!
 //! Terms:
 //! - The *index* maps the records of each stream to the batches that contain them.
@@ -12,12 +12,13 @@
 use std::io::{self, ErrorKind};
 
 use super::batch::stream_bytes;
-use super::index::{ENTRIES_IN_MEMORY, Index, merge};
+use super::index::{ENTRIES_IN_MEMORY, Index, Purge, merge};
 use super::shared::Streams;
 use crate::Lsn;
 use crate::directory::files::remove_if_exists;
 use crate::disk::Disk;
 use crate::error::ReadError;
+use crate::format::living::LivingRecords;
 use crate::format::stream_runs::stream_runs;
 use crate::read::{LogItem, View};
 
@@ -99,6 +100,36 @@ impl Streams {
 
         self.remove_obsolete_files(disk);
         Ok(pending.is_some())
+    }
+
+    /// Starts removing the entries of dead records. The checkpoint of `living` must be the horizon
+    /// of compaction, or before it.
+    pub(super) fn begin_index_purge(&self, living: LivingRecords) {
+        // The horizon may lie inside a batch, but no batch spans two segments.
+        if let Some(segment) = self.view().segments().find(living.horizon_lsn()) {
+            *self.index_purge.lock() = Some(Purge::new(living, segment.header.base_lsn));
+        }
+    }
+
+    /// Removes the dead entries of the next file. Returns false if no file was left.
+    pub(super) fn purge_index_file(&self) -> bool {
+        let mut pending = self.index_purge.lock();
+        let Some(purge) = &mut *pending else { return false };
+        let Some(file) = purge.next_file(&self.index.lock()) else {
+            *pending = None;
+            return false;
+        };
+        let view = self.view();
+        match purge.rewrite(view.disk(), self.log_id, &file) {
+            Ok(Some(purged)) => self.index.lock().replace_purged(&file, purged),
+            // The file is damaged, so the index is rebuilt from the log.
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                self.index.lock().restart(view.first_lsn());
+            }
+            // The next round of compaction tries again.
+            Ok(None) | Err(_) => {}
+        }
+        true
     }
 
     fn remove_obsolete_files(&self, disk: &dyn Disk) {

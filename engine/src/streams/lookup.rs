@@ -20,6 +20,7 @@ use std::time::Duration;
 use super::batch::for_each_record;
 use super::error::StreamError;
 use super::index::{BatchAddress, Entry, Key, Query};
+use super::missed::MissedRecord;
 use super::reading::StreamRecord;
 use super::shared::Streams;
 use super::table::Stream;
@@ -41,6 +42,23 @@ pub(super) struct BatchRecords {
     pub(super) records: VecDeque<StreamRecord>,
     /// The LSN after the last record of the batch.
     pub(super) end_lsn: Lsn,
+}
+
+impl BatchRecords {
+    pub(super) fn of(
+        header: &BatchHeader,
+        batch: &BatchBytes,
+        stream_id: Lsn,
+    ) -> Result<BatchRecords, ReadError> {
+        let mut records = VecDeque::new();
+        for_each_record(
+            header,
+            batch,
+            |id| (id == stream_id).then_some(()),
+            |(), record| records.push_back(record),
+        )?;
+        Ok(BatchRecords { records, end_lsn: header.end_lsn() })
+    }
 }
 
 impl Streams {
@@ -106,18 +124,27 @@ impl Streams {
             // The index may point to segments that retention has dropped.
             let first_lsn = self.view().first_lsn().get();
             for entry in entries.iter().filter(|entry| entry.lsn >= first_lsn) {
-                let records = self.read_records(extent.stream_id, entry)?.records;
-                let Some(record) = records.iter().find(|record| record.record.lsn >= lsn) else {
+                let Some(sequence) = self.first_sequence_from(entry, lsn)? else {
                     continue;
                 };
-                if record.sequence < extent.end_sequence {
-                    return Ok(record.sequence.max(stream.first_sequence));
+                if sequence < extent.end_sequence {
+                    return Ok(sequence.max(stream.first_sequence));
                 }
                 // The stream has branched off before this record, so try its next extent.
                 break;
             }
         }
         Ok(stream.next_sequence)
+    }
+
+    /// The number of the first record at or after `lsn` among those that an entry points to.
+    fn first_sequence_from(&self, entry: &Entry, lsn: Lsn) -> Result<Option<u64>, ReadError> {
+        if entry.lsn >= lsn.get() {
+            // The batch would not tell: compaction may have removed the record.
+            return Ok(Some(entry.sequence));
+        }
+        let records = self.read_records(Lsn::new(entry.stream_id), entry)?.records;
+        Ok(records.iter().find(|record| record.record.lsn >= lsn).map(|record| record.sequence))
     }
 
     /// Like [`Streams::sequence_at`], for a time in milliseconds since 1970.
@@ -142,13 +169,28 @@ impl Streams {
         }
 
         let first_lsn = self.view().first_lsn().get();
-        let entry = match self.entry_of(stream, sequence)? {
-            Some(entry) if entry.lsn >= first_lsn => entry,
-            _ => return Ok(None),
+        let origin_id = stream.origin_id_of(sequence);
+        let lsn_in = |batch: BatchRecords| {
+            let record = batch.records.iter().find(|record| record.sequence == sequence);
+            record.map(|record| record.record.lsn)
         };
-        let records = self.read_records(stream.origin_id_of(sequence), &entry)?.records;
-        let record = records.iter().find(|record| record.sequence == sequence);
-        Ok(record.map(|record| record.record.lsn))
+        let is_committed = stream.records_end() <= self.committed_lsn();
+        let lsn = match self.entry_of(stream, sequence)? {
+            Some(entry) if entry.lsn < first_lsn => return Ok(None),
+            Some(entry) => lsn_in(self.read_records(origin_id, &entry)?),
+            None => None,
+        };
+        if lsn.is_some() || !is_committed {
+            return Ok(lsn);
+        }
+
+        let (name, lsns) = (&*stream.name, stream.first_lsn..stream.records_end());
+        let missed = MissedRecord { name, stream_id: stream.id, origin_id, sequence, lsns };
+        match self.find_missed(&missed) {
+            // The record was trimmed or deleted meanwhile.
+            Err(error) if error.is_refusal() => Ok(None),
+            found => Ok(found?.and_then(lsn_in)),
+        }
     }
 
     /// A lower bound for the LSN of a record: the start of its batch if the index has an entry for
@@ -165,14 +207,7 @@ impl Streams {
         entry: &Entry,
     ) -> Result<BatchRecords, ReadError> {
         let (header, batch) = self.read_batch(entry.into())?;
-        let mut records = VecDeque::new();
-        for_each_record(
-            &header,
-            &batch,
-            |id| (id == stream_id).then_some(()),
-            |(), record| records.push_back(record),
-        )?;
-        Ok(BatchRecords { records, end_lsn: header.end_lsn() })
+        BatchRecords::of(&header, &batch, stream_id)
     }
 
     /// The index entry for the batch that contains the record `sequence`.

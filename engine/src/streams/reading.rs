@@ -19,6 +19,8 @@ use std::sync::Arc;
 
 use super::error::StreamError;
 use super::index::{Entry, Key, Query};
+use super::lookup::BatchRecords;
+use super::missed::MissedRecord;
 use super::shared::Streams;
 use super::table::Extent;
 use crate::Lsn;
@@ -70,7 +72,11 @@ pub struct StreamRecords {
     extents: Vec<Extent>,
     next_sequence: u64,
     /// A lower bound for the LSN of the next record.
+    next_lsn_min: Lsn,
+    /// The next search of the index begins at this LSN.
     from_lsn: Lsn,
+    /// The last record that was searched for without the index.
+    missed_sequence: Option<u64>,
     /// The end of the last batch that was read for the current extent.
     last_batch_end: Lsn,
     /// The committed end of the log when an async reader last found no next record.
@@ -99,7 +105,9 @@ impl StreamRecords {
             stream_id: stream.id,
             extents: stream.extents().collect(),
             next_sequence: sequence,
+            next_lsn_min: stream.first_lsn,
             from_lsn: stream.first_lsn,
+            missed_sequence: None,
             last_batch_end: Lsn::NONE,
             searched_lsn: Lsn::NONE,
             entries: VecDeque::new(),
@@ -129,20 +137,62 @@ impl StreamRecords {
     }
 
     fn read_next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
-        loop {
-            while let Some(record) = self.buffer.pop_front() {
-                if record.sequence == self.next_sequence {
-                    self.advance_position();
-                    return Ok(Some(record));
+        if !self.load_next()? {
+            return Ok(None);
+        }
+        let record = self.buffer.pop_front().expect("the next record was loaded");
+        self.next_lsn_min = record.record.lsn.next();
+        self.advance_position();
+        Ok(Some(record))
+    }
+
+    /// Discards buffered records before `next_sequence`, and returns whether the next record is
+    /// then at the front of the buffer.
+    fn seek_in_buffer(&mut self) -> bool {
+        while self.buffer.front().is_some_and(|record| record.sequence < self.next_sequence) {
+            self.buffer.pop_front();
+        }
+        self.buffer.front().is_some_and(|record| record.sequence == self.next_sequence)
+    }
+
+    /// Reads batches until the next record is in memory. Returns false if there is none.
+    fn load_next(&mut self) -> Result<bool, StreamError> {
+        while !self.seek_in_buffer() {
+            if let Some(later) = self.buffer.front() {
+                let later_sequence = later.sequence;
+                if !self.search_without_index(later.record.lsn)? {
+                    return Err(self.gap_error(later_sequence));
                 }
-                if record.sequence > self.next_sequence {
-                    return Err(self.gap_error(record.sequence));
-                }
-            }
-            if !self.read_next_batch()? {
-                return Ok(None);
+            } else if !self.read_next_batch()? {
+                return Ok(false);
             }
         }
+        Ok(true)
+    }
+
+    /// Handles a next record that is before `end_lsn`, but that the index has not led to. Returns
+    /// whether it is in the buffer now. See [`Streams::find_missed`].
+    fn search_without_index(&mut self, end_lsn: Lsn) -> Result<bool, StreamError> {
+        if self.missed_sequence.replace(self.next_sequence) == Some(self.next_sequence) {
+            return Ok(false);
+        }
+        let found = self.streams.find_missed(&MissedRecord {
+            name: &self.name,
+            stream_id: self.stream_id,
+            origin_id: self.current_extent().stream_id,
+            sequence: self.next_sequence,
+            lsns: self.next_lsn_min..end_lsn,
+        })?;
+        let Some(batch) = found else { return Ok(false) };
+        self.entries.clear();
+        self.fill_buffer(batch);
+        Ok(true)
+    }
+
+    fn fill_buffer(&mut self, batch: BatchRecords) {
+        self.buffer = batch.records;
+        self.last_batch_end = batch.end_lsn;
+        self.from_lsn = batch.end_lsn;
     }
 
     /// The extent that has the next record.
@@ -188,6 +238,9 @@ impl StreamRecords {
                 return Err(self.gap_error(self.next_sequence));
             }
             self.search_entries(committed_lsn.min(records_end))?;
+            if self.entries.is_empty() && records_end <= committed_lsn {
+                return self.search_without_index(records_end);
+            }
         }
 
         let Some(entry) = self.pop_entry_before(committed_lsn) else {
@@ -201,9 +254,7 @@ impl StreamRecords {
             }
             Err(error) => return Err(error.into()),
         };
-        self.buffer = batch.records;
-        self.last_batch_end = batch.end_lsn;
-        self.from_lsn = batch.end_lsn;
+        self.fill_buffer(batch);
         Ok(true)
     }
 

@@ -40,6 +40,13 @@ impl StoredTable {
     /// [`StreamError::AnotherState`], [`StreamError::NoTable`], or the checkpoint cannot be read.
     pub(super) fn load(self, view: &View) -> Result<StreamTable, StreamError> {
         let first_lsn = view.first_lsn();
+        let start_lsn = self.checkpoint.as_ref().map_or(first_lsn, CheckpointReader::lsn);
+        let horizon_lsn = view.horizon_lsn()?;
+        // The records before the horizon may lack operations. A log that has not reached the
+        // horizon may still use its own checkpoints, up to the first compacted batch.
+        if start_lsn < horizon_lsn && horizon_lsn <= view.end_lsn() {
+            return Err(StreamError::NoTable { first_lsn: horizon_lsn });
+        }
         let Some(mut checkpoint) = self.checkpoint else {
             // Only a log without streams may drop segments without a checkpoint.
             if first_lsn > Lsn::FIRST && self.has_streams {

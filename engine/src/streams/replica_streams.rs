@@ -40,6 +40,7 @@ use super::reading::StreamRecords;
 use super::reclaim::ReclaimState;
 use super::replay::{Finality, StoredTable, replay};
 use super::shared::{LiveTable, Streams};
+use super::stored_bytes::StoredBytes;
 use super::summary::SummaryState;
 use super::table::{ConsumerInfo, Expiry, StreamInfo, StreamPage};
 use super::timestamp_search::sequence_at_timestamp;
@@ -68,6 +69,8 @@ pub struct ReplicaStreams {
     /// Locked after the table, or alone.
     pub(super) expiry: Mutex<ExpiryState>,
     pub(super) summary: Mutex<SummaryState>,
+    /// Locked before the index.
+    pub(super) stored_bytes: Mutex<StoredBytes>,
     pub(super) reclaim: Mutex<ReclaimState>,
     pub(super) compactor: Arc<Compactor>,
     /// The log's counter of written bytes at the last index flush.
@@ -104,6 +107,7 @@ impl ReplicaStreams {
             streams: Arc::new(streams),
             expiry: Mutex::default(),
             summary: Mutex::default(),
+            stored_bytes: Mutex::default(),
             reclaim: Mutex::default(),
             indexed_bytes: Mutex::default(),
             expects_logs: AtomicBool::new(false),
@@ -427,6 +431,12 @@ impl ReplicaStreams {
         if has_written {
             *indexed_bytes = batch_bytes;
         }
+
+        if let Some(living) = self.compactor.take_living_records() {
+            self.streams.begin_index_purge(living);
+        }
+        // Usually one file at a time, because the calling thread has other work.
+        while self.streams.purge_index_file() && flush == IndexFlush::Now {}
         Ok(())
     }
 }

@@ -19,7 +19,7 @@
 use std::ops::ControlFlow;
 
 use super::error::StreamError;
-use super::index::Index;
+use super::index::{Index, Purge};
 use super::last_times::LastTimes;
 use super::replay::{Finality, StoredTable, replay};
 use super::table::{ConsumerInfo, Stream, StreamInfo, StreamPage, StreamTable};
@@ -41,6 +41,8 @@ pub(super) struct Streams {
     pub(super) log_id: u128,
     live: Mutex<LiveTable>,
     pub(super) index: Mutex<Index>,
+    /// The unfinished removal of dead entries from the index. Locked before `index`.
+    pub(super) index_purge: Mutex<Option<Purge>>,
 }
 
 /// The table, with the state that keeps it consistent with a log that can lose its newest records.
@@ -136,6 +138,7 @@ impl Streams {
                 leader_epoch: Epoch::NONE,
             }),
             index: Mutex::new(index),
+            index_purge: Mutex::default(),
         })
     }
 

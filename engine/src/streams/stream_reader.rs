@@ -28,6 +28,9 @@ use crate::format::checkpoint::Kind;
 use crate::format::version::{LEVEL_LOGS, LEVEL_STREAMS};
 use crate::read::{LogReader, View};
 
+/// How often a table is built while the writer compacts the log.
+const TABLE_ATTEMPTS_MAX: usize = 3;
+
 /// The streams of a log, as they were at the last `open` or `refresh`.
 ///
 /// It keeps the table of all streams in memory. To read a log repeatedly, keep the reader and
@@ -93,12 +96,13 @@ impl StreamReader {
         Ok(live.table.logs().map(|logs| Arc::clone(&logs.list)).unwrap_or_default())
     }
 
-    fn from_log_reader(reader: LogReader) -> Result<StreamReader, StreamError> {
-        let stored = newest_stored_table(&reader)?;
-        let view = View::Snapshot(Arc::clone(reader.snapshot()));
-        let log_id = reader.snapshot().superblock.log_id;
-        let streams = Arc::new(Streams::open(view, log_id, stored)?);
-        Ok(StreamReader { reader, streams })
+    fn from_log_reader(mut reader: LogReader) -> Result<StreamReader, StreamError> {
+        let streams = retry_if_compacted(&mut reader, |reader| {
+            let stored = newest_stored_table(reader)?;
+            let view = View::Snapshot(Arc::clone(reader.snapshot()));
+            Streams::open(view, reader.snapshot().superblock.log_id, stored)
+        })?;
+        Ok(StreamReader { reader, streams: Arc::new(streams) })
     }
 
     /// Reads the state of the directory again. Existing [`StreamRecords`] see the new records too.
@@ -107,15 +111,18 @@ impl StreamReader {
     /// As for [`StreamReader::open`].
     pub fn refresh(&mut self) -> Result<(), StreamError> {
         self.reader.refresh()?;
-        let view = View::Snapshot(Arc::clone(self.reader.snapshot()));
-        let is_trimmed = self.streams.lock().table.end_lsn() < view.first_lsn();
-        if is_trimmed {
-            // The log has dropped records that the table lacks, so the table is reloaded from a
-            // checkpoint.
-            let table = newest_stored_table(&self.reader)?.load(&view)?;
-            self.streams.lock().table = table;
-        }
-        self.streams.set_view(view)
+        retry_if_compacted(&mut self.reader, |reader| {
+            let view = View::Snapshot(Arc::clone(reader.snapshot()));
+            let start_lsn = view.first_lsn().max(view.horizon_lsn()?);
+            let is_behind = self.streams.lock().table.end_lsn() < start_lsn;
+            if is_behind {
+                // The log has dropped or compacted records that the table lacks, so the table is
+                // reloaded from a checkpoint.
+                let table = newest_stored_table(reader)?.load(&view)?;
+                self.streams.lock().table = table;
+            }
+            self.streams.set_view(view)
+        })
     }
 
     /// Describes a stream.
@@ -200,13 +207,33 @@ impl StreamReader {
     }
 }
 
-/// Finds the newest checkpoint that is not ahead of the reader's snapshot.
+/// Builds a table from the reader's snapshot. If the writer has meanwhile compacted the records or
+/// removed the checkpoint that this needs, tries again with a new snapshot.
+fn retry_if_compacted<T>(
+    reader: &mut LogReader,
+    build: impl Fn(&LogReader) -> Result<T, StreamError>,
+) -> Result<T, StreamError> {
+    // The last attempt follows the loop.
+    for _ in 1..TABLE_ATTEMPTS_MAX {
+        match build(reader) {
+            Err(StreamError::NoTable { .. }) if reader.horizon_lsn()? > Lsn::NONE => {
+                reader.refresh()?;
+            }
+            result => return result,
+        }
+    }
+    build(reader)
+}
+
+/// Finds the newest checkpoint that is not ahead of the reader's snapshot, or else the one at the
+/// horizon of compaction.
 fn newest_stored_table(reader: &LogReader) -> Result<StoredTable, StreamError> {
     let snapshot = reader.snapshot();
     let disk = &*snapshot.disk;
     let mut lsns = reader.checkpoints()?;
     // Newer checkpoints cover records that the snapshot does not have.
-    lsns.retain(|lsn| *lsn <= snapshot.end_lsn);
+    let lsn_max = snapshot.end_lsn.max(reader.horizon_lsn()?);
+    lsns.retain(|lsn| *lsn <= lsn_max);
     let (checkpoint, _) = newest(disk, Kind::State, &lsns, snapshot.superblock.log_id, &|| ());
     let has_streams = SuperblockStore::read_requirements(disk).level >= LEVEL_STREAMS;
     Ok(StoredTable { checkpoint, has_streams })

@@ -53,7 +53,7 @@ pub struct StreamsSummary {
     /// The approximate size of their records in bytes.
     pub bytes: u64,
     /// Length of deleted, expired and trimmed records that are still on the disk, because other
-    /// records need their segments.
+    /// records need their segments, or compaction has not removed them yet.
     pub dead_bytes: u64,
     /// The stream with the oldest record, which keeps the most segments. `None` without records.
     pub oldest: Option<String>,
@@ -70,7 +70,7 @@ pub struct StreamsSummary {
     /// Settings of the log that remove records which a stream would keep, for up to ten streams.
     pub overruled: Vec<String>,
     /// A warning that names what pins the oldest segment. Set only if at least half of the stored
-    /// bytes belong to removed records.
+    /// bytes belong to removed records, and compaction is off.
     pub held_back: Option<String>,
     holder: Option<Holder>,
     missed: MissedRecords,
@@ -91,7 +91,10 @@ impl Holder {
         );
         match self {
             Holder::Stream(name) => {
-                format!("stream {name} {effect}. To free the space, trim or delete the stream")
+                format!(
+                    "stream {name} {effect}. To free the space, trim or delete the stream, or set \
+                     compact = true"
+                )
             }
             Holder::LogConsumer(name) => format!(
                 "consumer {name}, which reads the whole log, {effect}. To free the space, commit \
@@ -99,7 +102,8 @@ impl Holder {
             ),
             Holder::PlainRecord(lsn) => format!(
                 "the log {effect}. That segment has a record that belongs to no stream (in the \
-                 batch at LSN {lsn}). To free the space, set retain_seconds or retain_bytes"
+                 batch at LSN {lsn}). To free the space, set retain_seconds, retain_bytes or \
+                 compact = true"
             ),
         }
     }
@@ -227,11 +231,15 @@ impl ReplicaStreams {
         });
         let oldest_lsn = self.add_streams(&mut summary, first_lsn);
 
-        summary.dead_bytes = self.stored_bytes().saturating_sub(summary.bytes);
+        let stored_bytes = self.stored_bytes.lock().count(&self.streams);
+        summary.dead_bytes = stored_bytes.saturating_sub(summary.bytes);
         // Report a holder only if removed bytes exceed live bytes even after allowing for the error
         // of the index's estimate.
         let uncertain_bytes = self.streams.index.lock().uncertain_bytes_from(first_lsn);
-        if summary.dead_bytes.saturating_sub(uncertain_bytes) > summary.bytes {
+        // Compaction needs no segment to be dropped, and reports itself what it waits for.
+        if summary.dead_bytes.saturating_sub(uncertain_bytes) > summary.bytes
+            && !self.log.shared().is_compaction_on()
+        {
             summary.holder = self.holder(summary.oldest.as_deref(), oldest_lsn);
         }
         summary.held_back =
@@ -287,15 +295,6 @@ impl ReplicaStreams {
             summary.add_consumers_of(&self.streams.retained(&stream).unwrap_or(stream));
         }
         oldest_lsn
-    }
-
-    /// The total size of the stream records on disk, including deleted and trimmed ones.
-    fn stored_bytes(&self) -> u64 {
-        let segments = self.log.shared().segments.all();
-        let Some(first) = segments.first() else { return 0 };
-        // The index's byte count may be an overestimate, so cap it at the size of the segments.
-        let batch_bytes = segments.iter().map(|segment| segment.extent().end_offset).sum();
-        self.streams.index.lock().bytes_from(first.header.base_lsn).min(batch_bytes)
     }
 
     /// Finds what pins the oldest segment. `oldest` names the stream with the oldest retained

@@ -13,6 +13,35 @@ use crate::format::to_u64;
 use crate::read::View;
 use crate::read::task_reader::{NextRecord, READ_AHEAD_BYTES, Reader};
 
+impl Records {
+    /// Makes the batch with the next LSN the current one, if it is in memory.
+    fn find_next_batch(&mut self) -> NextRecord {
+        self.batch = None;
+        let is_durable = self.next < self.view.end_lsn();
+        let batch = if is_durable { self.take_from_memory() } else { None };
+        // Check for a truncation after the lookup. Checking first would miss a truncation in
+        // between, and the batch could then hold records that replaced the removed ones.
+        let is_untruncated = match &self.view {
+            View::Live(shared) => shared.progress.is_untruncated_since(self.truncations),
+            View::Snapshot(_) => true,
+        };
+        if !is_untruncated {
+            self.discard_read_ahead();
+            // Let the worker handle the truncation, because that may block.
+            return NextRecord::OnDisk;
+        }
+        match batch {
+            Some(batch) => {
+                self.batch_bytes += to_u64(batch.bytes.len());
+                self.batch = Some(batch);
+                NextRecord::InMemory
+            }
+            None if is_durable => NextRecord::OnDisk,
+            None => NextRecord::Absent,
+        }
+    }
+}
+
 impl Reader for Records {
     type Record = Record;
     type Error = ReadError;
@@ -33,31 +62,20 @@ impl Reader for Records {
         if self.is_over() {
             return Ok(NextRecord::Absent);
         }
-        if self.batch.as_ref().is_some_and(|batch| self.next < batch.header.end_lsn()) {
-            return Ok(NextRecord::InMemory);
-        }
-        self.batch = None;
-        let is_durable = self.next < self.view.end_lsn();
-        let batch = if is_durable { self.take_from_memory() } else { None };
-        // Check for a truncation after the lookup. Checking first would miss a truncation in
-        // between, and the batch could then hold records that replaced the removed ones.
-        let is_untruncated = match &self.view {
-            View::Live(shared) => shared.progress.is_untruncated_since(self.truncations),
-            View::Snapshot(_) => true,
-        };
-        if !is_untruncated {
-            self.discard_read_ahead();
-            // Let the worker handle the truncation, because that may block.
-            return Ok(NextRecord::OnDisk);
-        }
-        match batch {
-            Some(batch) => {
-                self.batch_bytes += to_u64(batch.bytes.len());
-                self.batch = Some(batch);
-                Ok(NextRecord::InMemory)
+        loop {
+            if let Some(batch) = &self.batch {
+                if self.next < batch.stored_end {
+                    return Ok(NextRecord::InMemory);
+                }
+                let end_lsn = batch.header.end_lsn();
+                if self.next < end_lsn && !self.pass_removed(end_lsn)? {
+                    return Ok(NextRecord::Absent);
+                }
             }
-            None if is_durable => Ok(NextRecord::OnDisk),
-            None => Ok(NextRecord::Absent),
+            let next_batch = self.find_next_batch();
+            if next_batch != NextRecord::InMemory {
+                return Ok(next_batch);
+            }
         }
     }
 

@@ -11,7 +11,7 @@
 
 use super::{Change, StreamAppend, StreamPlace};
 use crate::error::ReadError;
-use crate::format::batch::ProducerRun;
+use crate::format::batch::{ProducerRun, RecordPlace};
 use crate::format::envelope::{Envelope, StreamTime};
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::read::Records;
@@ -82,7 +82,8 @@ impl ReplicaStreams {
     /// records in each of its parts. Returns the LSNs of the append and the position of each part.
     ///
     /// # Errors
-    /// The record cannot be read.
+    /// The record cannot be read. [`ReadError::OutOfRange`] if retention or compaction has removed
+    /// records of the append.
     pub fn places_at(
         &self,
         lsn: Lsn,
@@ -102,6 +103,11 @@ impl ReplicaStreams {
         let append_records = run_covering(&append_runs, index).map_or(1, |run| run.record_count);
 
         let places = places_in(&header, &batch)?;
+        if header.is_compacted() && !is_whole(&places, &content_runs, index, append_records) {
+            // The numbers of removed records are unknown.
+            let range = header.end_lsn()..self.streams.view().end_lsn();
+            return Err(ReadError::OutOfRange { lsn, range }.into());
+        }
         let time_at = |index: u32| match places.get(index as usize) {
             Some(place) => Envelope::of_valid(&batch[place.envelope()]).stream_time(),
             None => StreamTime::ARRIVAL,
@@ -141,6 +147,16 @@ impl ReplicaStreams {
             _ => None,
         }
     }
+}
+
+/// Whether compaction has left the append of `count` records from index `first` on as it was,
+/// apart from operations.
+fn is_whole(places: &[RecordPlace], runs: &[ProducerRun], first: u32, count: u32) -> bool {
+    let is_stored = |index: u32| places.get(index as usize).is_some_and(|p| !p.is_removed());
+    let is_operation =
+        |index| run_covering(runs, index).and_then(StreamRun::of) == Some(StreamRun::Operations);
+    let mut indices = first..first.saturating_add(count);
+    indices.clone().any(is_stored) && indices.all(|index| is_stored(index) || is_operation(index))
 }
 
 /// The run that covers the record with this index in its batch. `runs` is sorted.

@@ -114,6 +114,8 @@ impl ReplicaStreams {
             Ok(record) => record.stream_time_ms(),
             // Retention has removed this record, and so all earlier ones.
             Err(ReadError::OutOfRange { .. }) if lsn < self.log.first_lsn() => 0,
+            // The same holds if the record was trimmed, and compaction has removed it.
+            Err(ReadError::Removed { .. }) => 0,
             // A repair has discarded the record. No earlier record arrived after the newest batch.
             Err(ReadError::Lost { .. }) => self.log.newest_time_ms(),
             Err(error) => return Err(error.into()),

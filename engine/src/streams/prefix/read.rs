@@ -271,6 +271,8 @@ impl<'a> PrefixRead<'a> {
     /// Offers the records of the prefix in a batch to the page, and moves past the batch.
     fn add_batch(&mut self, header: &BatchHeader, batch: &BatchBytes) -> Result<(), ReadError> {
         self.read_bytes += to_u64(batch.len());
+        // A batch comes again if compaction has meanwhile made it cover the next one.
+        let from_lsn = self.next_lsn;
         self.next_lsn = self.next_lsn.max(header.end_lsn());
 
         let select = |stream_id| {
@@ -283,7 +285,7 @@ impl<'a> PrefixRead<'a> {
         };
         for_each_record(header, batch, select, |(name, first_sequence), record| {
             // The batch may have records that were trimmed from the stream.
-            if record.sequence >= first_sequence {
+            if record.sequence >= first_sequence && record.record.lsn >= from_lsn {
                 self.page.push(name, record);
             }
         })

@@ -22,30 +22,6 @@ use crate::sync::Instant;
 const BUFFER_OVERHEAD_BYTES: usize = 128 << 10;
 
 impl StreamRecords {
-    /// Discards buffered records before `next_sequence`, and returns whether the next record is
-    /// then at the front of the buffer.
-    fn seek_in_buffer(&mut self) -> bool {
-        while self.buffer.front().is_some_and(|record| record.sequence < self.next_sequence) {
-            self.buffer.pop_front();
-        }
-        self.buffer.front().is_some_and(|record| record.sequence == self.next_sequence)
-    }
-
-    /// Reads batches until the next record is in memory. Returns false if there is none.
-    fn load_next(&mut self) -> Result<bool, StreamError> {
-        while !self.seek_in_buffer() {
-            if let Some(later) = self.buffer.front() {
-                return Err(self.gap_error(later.sequence));
-            }
-            let committed_lsn = self.streams.committed_lsn();
-            if !self.read_next_batch()? {
-                self.searched_lsn = committed_lsn;
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
     /// Buffers the records of further batches whose index entries are known. A read error only ends
     /// the prefetch: the reader reports the error when it gets to that batch and reads it again.
     fn prefetch(&mut self) {
@@ -107,10 +83,10 @@ impl Reader for StreamRecords {
     }
 
     fn read_ahead(&mut self) -> Result<(), StreamError> {
-        let has_next = self.load_next();
-        match has_next {
+        let committed_lsn = self.streams.committed_lsn();
+        match self.load_next() {
             Ok(true) => self.prefetch(),
-            Ok(false) => {}
+            Ok(false) => self.searched_lsn = committed_lsn,
             Err(error) => {
                 self.has_failed = true;
                 return Err(error);

@@ -1,0 +1,107 @@
+//! Removes the entries of dead records from the index files, after a round of compaction. Otherwise
+//! the index alone would grow with all records that the log has ever had.
+//!
+//! Invariants
+//!  PURGE-1. An entry stays if its batch may have a living record of its stream.
+//!     Test: `the_index_loses_its_dead_entries`.
+//!  PURGE-2. A file is rewritten only if half of its entries go.
+//!
+//! Bounds: one block of the file, and the living records of the round.
+//! Crash: leaves the old or the new file, which have the same name.
+
+use std::io;
+use std::iter::from_fn;
+use std::sync::Arc;
+
+use super::file::{Coverage, IndexFile};
+use super::{Entry, Index, RUN_BYTES_PER_ENTRY};
+use crate::Lsn;
+use crate::disk::Disk;
+use crate::format::living::LivingRecords;
+
+/// The progress of one pass over the index files.
+#[derive(Debug)]
+pub(in crate::streams) struct Purge {
+    /// Their checkpoint has become the horizon, so no rollback revives another record.
+    living: LivingRecords,
+    /// `living` describes all records of the batches that begin below this LSN.
+    end_lsn: Lsn,
+    /// The files that begin below this LSN are done.
+    next_lsn: Lsn,
+}
+
+impl Purge {
+    /// `end_lsn` is the start of a batch that is not after the horizon of `living`.
+    pub(in crate::streams) fn new(living: LivingRecords, end_lsn: Lsn) -> Purge {
+        Purge { living, end_lsn, next_lsn: Lsn::NONE }
+    }
+
+    /// The next file that may have dead entries; `None` at the end of the pass.
+    pub(in crate::streams) fn next_file(&mut self, index: &Index) -> Option<Arc<IndexFile>> {
+        let unvisited = self.next_lsn..self.end_lsn;
+        let file = index.files.iter().find(|file| unvisited.contains(&file.start_lsn))?;
+        self.next_lsn = file.end.lsn;
+        Some(Arc::clone(file))
+    }
+
+    /// Replaces a file on the disk by one without its dead entries, if that is worthwhile.
+    pub(in crate::streams) fn rewrite(
+        &self,
+        disk: &dyn Disk,
+        log_id: u128,
+        file: &IndexFile,
+    ) -> io::Result<Option<IndexFile>> {
+        let living_count =
+            self.living_entries(file).try_fold(0_u64, |count, entry| entry.map(|_| count + 1))?;
+        let dead_count = file.entries.saturating_sub(living_count);
+        if dead_count == 0 || dead_count < living_count {
+            return Ok(None);
+        }
+        let coverage = Coverage {
+            start_lsn: file.start_lsn,
+            end: file.end,
+            level: file.level,
+            // An open subtracts the runs of the entries that the file has.
+            bytes: file.bytes.saturating_sub(dead_count * RUN_BYTES_PER_ENTRY),
+        };
+        IndexFile::write(disk, log_id, coverage, self.living_entries(file)).map(Some)
+    }
+
+    fn living_entries(&self, file: &IndexFile) -> impl Iterator<Item = io::Result<Entry>> {
+        let mut entries = file.iter().peekable();
+        from_fn(move || {
+            loop {
+                let entry = entries.next()?;
+                let next = entries.peek().and_then(|next| next.as_ref().ok());
+                if !entry.as_ref().is_ok_and(|entry| self.is_dead(entry, next)) {
+                    return Some(entry);
+                }
+            }
+        })
+    }
+
+    /// `next` is the following entry of the file. Only that tells where the records of `entry` end.
+    fn is_dead(&self, entry: &Entry, next: Option<&Entry>) -> bool {
+        let end_sequence = match next {
+            Some(next) if next.stream_id == entry.stream_id => next.sequence,
+            _ => u64::MAX,
+        };
+        let sequences = entry.sequence..end_sequence.max(entry.sequence.saturating_add(1));
+        entry.lsn < self.end_lsn.get() && !self.living.has_any(Lsn::new(entry.stream_id), sequences)
+    }
+}
+
+impl Index {
+    /// Uses `purged` instead of `source`, whose name it has taken.
+    pub(in crate::streams) fn replace_purged(
+        &mut self,
+        source: &Arc<IndexFile>,
+        purged: IndexFile,
+    ) {
+        match self.files.iter_mut().find(|file| Arc::ptr_eq(file, source)) {
+            Some(file) => *file = Arc::new(purged),
+            // The source was dropped meanwhile.
+            None => self.obsolete_files.push(purged.name),
+        }
+    }
+}
