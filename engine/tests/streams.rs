@@ -13,6 +13,7 @@ use cairnlog_engine::{Config, Log, Lsn, Record};
 
 mod branches;
 mod commands;
+mod compacted;
 mod consumers;
 mod crashes;
 mod dead_front;
@@ -27,6 +28,7 @@ mod reserved;
 mod settings;
 mod stream_time;
 mod truncating;
+mod twin;
 
 use crate::common::{config, sim, within};
 

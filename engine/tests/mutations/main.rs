@@ -10,6 +10,7 @@
 
 mod compacted_repair;
 mod enveloping;
+mod gaps;
 mod handing;
 mod keeping;
 mod mutation;
@@ -42,6 +43,7 @@ static ENGINE: Subject = Subject {
         handing::HANDING,
         streaming::STREAMING,
         enveloping::ENVELOPING,
+        gaps::GAPS,
     ],
 };
 
