@@ -168,6 +168,8 @@ fn kind_of_change(error: &ChangeError) -> ErrorKind {
         | ChangeError::Trimmed { .. }
         | ChangeError::Compacted { .. }
         | ChangeError::BeforeCheckpoints { .. }
+        | ChangeError::CatchingUp { .. }
+        | ChangeError::NoWayBack { .. }
         | ChangeError::ForkTooLarge { .. }
         | ChangeError::Committed { .. }
         | ChangeError::NoSuchPlace { .. } => ErrorKind::InvalidInput,

@@ -447,6 +447,31 @@ pub enum ChangeError {
         /// The limit.
         oldest_lsn: Lsn,
     },
+    /// The replica was catching up through compacted segments, and cannot rebuild its state at this
+    /// LSN. Truncate to `way_back_lsn` or earlier.
+    #[error(
+        "cannot truncate to LSN {lsn}: this node was catching up through compacted records, and \
+         can rebuild its streams only up to LSN {way_back_lsn}. Use that LSN or an earlier one"
+    )]
+    CatchingUp {
+        /// The requested LSN.
+        lsn: Lsn,
+        /// The limit.
+        way_back_lsn: Lsn,
+    },
+    /// The replica was catching up through compacted segments, and has no earlier state to continue
+    /// from. Use another replica, or restore a backup.
+    #[error(
+        "this node cannot continue alone: its log is compacted and ends at LSN {end_lsn}, but its \
+         streams can only be rebuilt from LSN {horizon_lsn} on. Use another node, or restore a \
+         backup"
+    )]
+    NoWayBack {
+        /// The end of the log.
+        end_lsn: Lsn,
+        /// The LSN of the checkpoint that the log has not reached.
+        horizon_lsn: Lsn,
+    },
     /// The truncation would remove more than
     /// [`Config::fork_bytes_max`](crate::Config::fork_bytes_max), which limits the copy. Raise that
     /// setting, or truncate less.

@@ -17,6 +17,7 @@
 
 pub(crate) mod append;
 mod async_api;
+mod catching_up;
 mod checkpoints;
 mod clock;
 pub(crate) mod commit_thread;

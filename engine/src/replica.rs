@@ -139,6 +139,16 @@ pub enum PromiseError {
     #[error("cannot accept the requested epoch: this replica has already accepted epoch {} with \
              node {} as its leader. Use a later epoch", .0.epoch, .0.leader.node)]
     Promised(Promise),
+    /// The log has not reached the checkpoint that it received, so it lacks committed records.
+    #[error(
+        "cannot lead: the log ends at LSN {end_lsn}, and has to catch up to LSN {horizon_lsn} first"
+    )]
+    CatchingUp {
+        /// The end of the log.
+        end_lsn: Lsn,
+        /// The LSN of the checkpoint.
+        horizon_lsn: Lsn,
+    },
     /// The disk failed; see [`AppendError::Poisoned`].
     #[error(transparent)]
     Append(#[from] AppendError),

@@ -63,7 +63,10 @@ impl LogShared {
     fn can_protect(&self, segment: &Segment) -> bool {
         let is_known_damaged = self.scrub.damage.lock().contains_key(&segment.number());
         let has_free_space = !self.lacks_space.load(Ordering::Acquire);
+        // A compacted segment is about to be packed, and gets its parity then.
+        let awaits_packing = segment.extent().is_compacted() && segment.packed_bytes().is_none();
         !is_known_damaged
+            && !awaits_packing
             && (has_free_space || (self.shrinks_segments() && segment.digest().is_none()))
     }
 

@@ -256,6 +256,9 @@ layout! {
         pub horizon_lsn: Lsn,
         /// No file of the directory has a record that was dead at this LSN.
         pub erased_lsn: Lsn,
+        /// Where the log ended when it received a checkpoint that it has not reached yet; 0 if it
+        /// has reached it, or cannot go back.
+        pub way_back_lsn: Lsn,
     }
 }
 

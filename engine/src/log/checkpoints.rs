@@ -216,6 +216,9 @@ impl LogShared {
 
     /// Like [`LogShared::remove_checkpoints_before`], but keeps those that compaction needs.
     fn remove_spare_checkpoints(&self, maintenance: &mut Maintenance, lsn: Lsn) {
+        if self.way_back_lsn() > Lsn::NONE {
+            return;
+        }
         let needed = self.checkpoints_for_compaction();
         maintenance.checkpoints.retain(|known| {
             let stays = *known >= lsn || needed.contains(known);
@@ -279,7 +282,8 @@ impl LogShared {
         maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
         self.checkpoints.is_replacement_due.store(false, Ordering::Release);
         self.end_reserve_loan(&mut maintenance);
-        if placement == Placement::Earlier {
+        // A replica that catches up keeps its own checkpoints (CATCH-UP-2).
+        if placement == Placement::Earlier || self.way_back_lsn() > Lsn::NONE {
             maintenance.checkpoints.retain(|known| *known != lsn);
             let index = maintenance.checkpoints.partition_point(|known| *known > lsn);
             maintenance.checkpoints.insert(index, lsn);

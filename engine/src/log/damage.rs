@@ -15,6 +15,9 @@
 //!      Test: `a_power_cut_at_every_operation_of_discarding_damage`.
 //!  DAMAGE-3. An unreadable block counts as damage only after 10 s, and only if other blocks can be
 //!      read. Test: `a_short_read_failure_loses_nothing`.
+//!  DAMAGE-4. After a cut before the horizon of compaction, the checkpoint there stays, as if it had
+//!      been received. The records that are fetched again may not have been erased yet. Test:
+//!      `damage_before_the_horizon_keeps_the_checkpoint`.
 //!
 //! A crash leaves either the damaged log, or a recorded cut that the next open completes.
 
@@ -25,6 +28,7 @@ use crate::directory::file_names::{Name, classify};
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::{Entry, device_error};
 use crate::format::checkpoint::Kind;
+use crate::format::version::LEVEL_COMPACTION;
 use crate::format::{Cut, CutKind, Missing, Superblock, Truncations, file_name};
 use crate::recovery::{Examined, verdict_of};
 use crate::sync::Arc;
@@ -87,7 +91,14 @@ impl Opening {
         // At least one record after the cut counts as missing, even if nothing else shows how far
         // the log was durable.
         let end_lsn = found.facts.evidence_lsn.max(cut.lsn.next());
-        self.superblock.change(|superblock| {
+        let horizon_lsn = self.horizon_lsn();
+        self.superblock.change_with_compaction(|superblock, state| {
+            if cut.lsn < horizon_lsn {
+                // DAMAGE-4.
+                superblock.beginning.state_lsn = horizon_lsn;
+                state.erased_lsn = Lsn::NONE;
+            }
+            state.handle_cut(superblock, cut.lsn);
             superblock.cut = cut;
             superblock.missing = Missing {
                 end_lsn: end_lsn.max(superblock.missing.end_lsn),
@@ -120,8 +131,16 @@ impl Opening {
         // install.
         let may_replace_pending =
             superblock.restore.end_lsn == Lsn::NONE && !pending.installs_snapshot();
-        let is_usable = can_restore_state(superblock, entries, cut.lsn);
+        let is_usable = can_restore_state(superblock, self.horizon_lsn(), entries, cut.lsn);
         (is_usable && is_earlier && may_replace_pending).then_some(cut)
+    }
+
+    /// The LSN before which records may have been removed by compaction; 0 if none can have been.
+    fn horizon_lsn(&self) -> Lsn {
+        if self.superblock.level() < LEVEL_COMPACTION {
+            return Lsn::NONE;
+        }
+        self.superblock.compaction().effective_horizon_lsn(self.superblock.current())
     }
 }
 
@@ -149,16 +168,26 @@ fn cut_after_intact_part(superblock: &Superblock, found: &Examined) -> Cut {
     }
 }
 
-/// Whether the application can restore its state from a log that ends at `end_lsn`. A trimmed log
-/// needs a checkpoint that covers the trimmed records.
-fn can_restore_state(superblock: &Superblock, entries: &[Entry], end_lsn: Lsn) -> bool {
-    if superblock.first_lsn == Lsn::FIRST {
+/// Whether the application can restore its state from a log that ends at `end_lsn`. A trimmed or
+/// compacted log needs a checkpoint that covers the removed records.
+fn can_restore_state(
+    superblock: &Superblock,
+    horizon_lsn: Lsn,
+    entries: &[Entry],
+    end_lsn: Lsn,
+) -> bool {
+    let start_lsn = superblock.first_lsn.max(horizon_lsn);
+    if start_lsn == Lsn::FIRST {
         return true;
     }
-    entries.iter().any(|entry| {
-        let Name::Checkpoint(Kind::State, lsn) = classify(&entry.name) else { return false };
-        // A checkpoint that came from another replica may cover records that this log does not have
-        // yet.
-        (superblock.first_lsn..=end_lsn).contains(&lsn) || lsn == superblock.beginning.state_lsn
+    // This checkpoint stays, although it may cover records that the log does not have.
+    let kept_lsn = superblock.beginning.state_lsn.max(horizon_lsn);
+    entries.iter().any(|entry| match classify(&entry.name) {
+        Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn) => {
+            (start_lsn..=end_lsn).contains(&lsn) || lsn == kept_lsn
+        }
+        // A crash has interrupted its installation.
+        Name::Transfer(lsn) => lsn == superblock.beginning.state_lsn,
+        _ => false,
     })
 }

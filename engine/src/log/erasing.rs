@@ -83,6 +83,10 @@ impl LogShared {
         let _no_checkpoint = self.checkpoints.turn.lock();
         let _no_scrub = self.take_scrub_turn().map_err(io::Error::other)?;
         let mut maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        if self.is_catching_up() {
+            // The earlier checkpoints are still needed (CATCH-UP-2).
+            return Err(io::Error::other("this replica has begun to catch up with another one"));
+        }
         let names = self.disk.names()?;
 
         self.remove_state_before(&mut maintenance, self.horizon_lsn())?;

@@ -53,6 +53,7 @@ pub(crate) struct CompactionControl {
     /// Copies of the values in the superblock.
     horizon_lsn: AtomicU64,
     erased_lsn: AtomicU64,
+    way_back_lsn: AtomicU64,
     /// The checkpoint to which the horizon is about to move; 0 for none. It is
     /// not pruned.
     pinned_lsn: AtomicU64,
@@ -74,6 +75,7 @@ impl CompactionControl {
             erase_lsn: AtomicU64::new(0),
             horizon_lsn: AtomicU64::new(0),
             erased_lsn: AtomicU64::new(0),
+            way_back_lsn: AtomicU64::new(0),
             pinned_lsn: AtomicU64::new(0),
             holds: Mutex::new((!awaits_holds).then(CompactionHolds::default)),
             repair_request: Mutex::new(None),
@@ -89,6 +91,7 @@ impl CompactionControl {
         let horizon_lsn = state.effective_horizon_lsn(store.current());
         self.horizon_lsn.store(horizon_lsn.get(), Ordering::SeqCst);
         self.erased_lsn.store(state.erased_lsn.get(), Ordering::SeqCst);
+        self.way_back_lsn.store(state.way_back_lsn.get(), Ordering::SeqCst);
     }
 }
 
@@ -99,7 +102,18 @@ impl LogShared {
         if self.level.load(Ordering::Acquire) < LEVEL_COMPACTION {
             return Lsn::NONE;
         }
+        self.accepted_horizon_lsn()
+    }
+
+    /// The greatest horizon that a received batch may have. Unlike the horizon, it includes the
+    /// checkpoint of a snapshot before the first compacted batch has raised the format level.
+    pub(crate) fn accepted_horizon_lsn(&self) -> Lsn {
         Lsn::new(self.compaction.horizon_lsn.load(Ordering::SeqCst))
+    }
+
+    /// The way back of a replica that catches up (see `catching_up`); 0 without one.
+    pub(super) fn way_back_lsn(&self) -> Lsn {
+        Lsn::new(self.compaction.way_back_lsn.load(Ordering::SeqCst))
     }
 
     /// No file of the directory has a record that was dead at this LSN.

@@ -198,6 +198,7 @@ impl LogShared {
     /// Returns true if the watermark needs another round soon.
     fn run_required_steps(&self, maintenance: &mut Maintenance) -> Result<bool, IoFailure> {
         self.seal_finished_segments(maintenance)?;
+        self.finish_catch_up(maintenance)?;
         self.apply_retention(maintenance)?;
         self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX)?;
 

@@ -138,6 +138,10 @@ impl LogShared {
 
     /// Segments with records at or after this LSN are not dropped.
     fn trim_limit(&self, maintenance: &Maintenance) -> Lsn {
+        if self.way_back_lsn() > Lsn::NONE {
+            // The replica may have to go back to its own checkpoints (CATCH-UP-2).
+            return Lsn::NONE;
+        }
         let committed_lsn = if self.config.is_replica {
             // Keep the last committed record. Everything before it is committed, including batches
             // without records, and is therefore identical on all replicas. Any point where another

@@ -240,12 +240,13 @@ impl LogShared {
         change: impl FnOnce(&mut Superblock),
     ) -> Result<(), ChangeError> {
         self.check_changes_allowed()?;
-        let recorded = maintenance.superblock.change(|superblock| {
+        let recorded = maintenance.superblock.change_with_compaction(|superblock, state| {
             superblock.cut = cut_point.cut;
             superblock.restore = cut_point.restore;
             let count = superblock.truncations.count + 1;
             superblock.truncations = Truncations { count, last_lsn: lsn };
             change(superblock);
+            state.handle_cut(superblock, lsn);
         });
         recorded.map_err(|failure| self.handle_superblock_failure(failure))?;
 
@@ -370,6 +371,7 @@ impl LogShared {
         };
 
         self.refresh_front(maintenance);
+        self.compaction.refresh(&maintenance.superblock);
         self.segments.handle_truncated(segments);
         self.scrub.clear_damage_from(self.segments.sealed_end());
         self.set_epoch(epoch);

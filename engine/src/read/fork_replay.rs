@@ -21,6 +21,13 @@ impl ForkReader {
     /// See [`ForkError`]. After an error, some of the records may already have been appended.
     pub fn append_to(&mut self, log: &Log) -> Result<(), ForkError> {
         while let Some((header, bytes)) = self.next_batch()? {
+            if header.is_compacted() {
+                let error = io::Error::other(format!(
+                    "the records from LSN {} on were compacted, and their streams cannot be rebuilt",
+                    header.base_lsn
+                ));
+                return Err(IoFailure::new("re-append", "the records of a fork", error).into());
+            }
             if header.kind != batch::Kind::Records {
                 // Batches that only mark the start of an epoch are skipped, because the log has its
                 // own epoch now.

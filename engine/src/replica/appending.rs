@@ -18,7 +18,6 @@
 //! do not continue the log are refused.
 
 use super::{Promise, PromiseError, Replica, stored_promise};
-use crate::Ticket;
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError};
 use crate::format::batch::Lost;
@@ -32,9 +31,10 @@ use crate::segment_lengths::segment_bytes_reaching;
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 use crate::wal::commit::Commit;
-use crate::wal::raw::{RawPiece, parse};
+use crate::wal::raw::{RawPiece, greatest_horizon_lsn, parse};
 use crate::wal::scan::{Chain, LogPosition};
 use crate::wal::writer::RawPush;
+use crate::{Lsn, Ticket};
 
 /// Why a piece of another replica's log was not appended.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -57,6 +57,13 @@ pub enum RawError {
         /// The promise of this replica.
         promised: Promise,
     },
+    /// A batch was compacted by a checkpoint that this replica lacks. Nothing was appended. Install
+    /// a checkpoint at `horizon_lsn` or later first.
+    #[error("cannot append a compacted batch without a checkpoint at LSN {horizon_lsn} or later")]
+    NeedsCheckpoint {
+        /// The horizon of the batch.
+        horizon_lsn: Lsn,
+    },
     /// This replica leads. Nothing was appended.
     #[error("this replica is the leader, so it accepts no data from another replica")]
     Leads,
@@ -71,7 +78,8 @@ impl Replica {
     ///
     /// # Errors
     /// [`PromiseError::Promised`] if the promise was made to another replica or before the log was
-    /// last opened, or if its epoch was already started.
+    /// last opened, or if its epoch was already started. [`PromiseError::CatchingUp`] if the log has
+    /// not reached its horizon.
     pub fn lead(&self) -> Result<Ticket, PromiseError> {
         let shared = self.shared();
         let maintenance = shared.lock_maintenance();
@@ -84,6 +92,10 @@ impl Replica {
             return Err(PromiseError::Promised(promise));
         }
         self.log.sync()?;
+        let (end_lsn, horizon_lsn) = (self.log.durable_lsn(), shared.horizon_lsn());
+        if end_lsn < horizon_lsn {
+            return Err(PromiseError::CatchingUp { end_lsn, horizon_lsn });
+        }
         Ok(self.begin_epoch(promise.epoch, start)?)
     }
 
@@ -221,6 +233,12 @@ impl Replica {
             return Err(RawError::Unpromised { epoch: newest_epoch, promised: self.promised() });
         }
 
+        // CATCH-UP-1.
+        let horizon_lsn = pieces.iter().map(RawPiece::horizon_lsn).max().unwrap_or(Lsn::NONE);
+        if horizon_lsn > shared.accepted_horizon_lsn() {
+            return Err(RawError::NeedsCheckpoint { horizon_lsn });
+        }
+
         let level = shared.level.load(Ordering::Acquire);
         let needed_level = pieces.iter().map(|piece| piece.level(level)).max();
         // From now on, versions that do not support these pieces must not open the log.
@@ -234,6 +252,9 @@ impl Replica {
         let start_lsn = state.writer.end_lsn();
         let mut last_commit = None;
         for piece in pieces {
+            if matches!(piece, RawPiece::Segment(..)) && self.shared().is_catching_up() {
+                state = self.pack_before_next_segment(state)?;
+            }
             let commit = Arc::new(Commit::default());
             state = self.push_raw(state, piece, &commit)?;
             last_commit = Some(commit);
@@ -242,6 +263,41 @@ impl Replica {
         let last_commit = last_commit.expect("there is at least one piece");
         let records = to_usize(state.writer.end_lsn().since(start_lsn));
         Ok((state, Ticket::new(self.shared(), (start_lsn, last_commit), records)))
+    }
+
+    /// Packs the compacted segments that are complete, so that at most two of them take their full
+    /// length on disk. Unlocks the state meanwhile.
+    fn pack_before_next_segment<'a>(
+        &'a self,
+        mut state: StateGuard<'a>,
+    ) -> Result<StateGuard<'a>, RawError> {
+        let shared = self.shared();
+        // A segment is sealed only after the header of the next one is durable.
+        while state.writer.first_commit().is_some() {
+            shared.wait_for_oldest_write(state)?;
+            state = self.lock_as_follower()?;
+        }
+        drop(state);
+        // A failure only costs space. A full disk shows when the next segment is prepared.
+        let _ = shared.pack_compacted_segments();
+        self.lock_as_follower()
+    }
+
+    /// Packs the compacted segments that were appended with [`Replica::append_raw`], and still take
+    /// their full length on disk. An open log also does this in the background.
+    ///
+    /// # Errors
+    /// [`ChangeError::NotTaken`] if a segment cannot be rewritten.
+    pub fn pack_compacted_segments(&self) -> Result<(), ChangeError> {
+        let _turn = self.shared().take_turn();
+        self.shared().pack_compacted_segments()
+    }
+
+    /// The LSN of the checkpoint that a replica needs before it accepts these pieces of this log; 0
+    /// if none of them is compacted.
+    #[must_use]
+    pub fn horizon_of(&self, pieces: &[u8]) -> Lsn {
+        greatest_horizon_lsn(pieces, self.shared().config.block_bytes)
     }
 
     /// Queues one piece. Unlocks the state while it waits for a segment or for capacity.

@@ -40,15 +40,26 @@ impl Replica {
     /// Makes this replica the first one of a new lineage, with `cell` as its user cell, in one
     /// durable change. The record of data loss ([`Replica::missing`]) is cleared. If a checkpoint
     /// from another replica ([`Replica::state_lsn`]) is ahead of this log, that checkpoint is
-    /// removed, because the records that it covers will never arrive.
+    /// removed, because the records that it covers will never arrive. The records from
+    /// [`Replica::way_back`] on then go to a fork.
     ///
     /// The open log keeps its old ids: close it and open it again.
     ///
     /// # Errors
     /// As for [`Log::set_cell`](crate::Log::set_cell), and for [`Replica::truncate_to`] if a
-    /// checkpoint is removed.
+    /// checkpoint is removed. Also as for [`Replica::way_back`].
     pub fn begin_lineage(&self, new: NewLineage, cell: &[u8]) -> Result<(), ChangeError> {
         self.change_lineage(lineage_change(new, cell)?)
+    }
+
+    /// The LSN to which a new lineage cuts this log back, because the replica was catching up
+    /// through compacted segments, and cannot rebuild its state at a later LSN. `None` if the log
+    /// can continue at its end.
+    ///
+    /// # Errors
+    /// [`ChangeError::NoWayBack`] if the replica has no state from before the catch-up.
+    pub fn way_back(&self) -> Result<Option<Lsn>, ChangeError> {
+        self.shared().way_back()
     }
 
     /// Like [`Replica::begin_lineage`], and turns this replica into a standalone log:
@@ -66,6 +77,9 @@ impl Replica {
 
     fn change_lineage(&self, change: impl FnOnce(&mut Superblock)) -> Result<(), ChangeError> {
         let shared = self.shared();
+        if let Some(lsn) = self.way_back()? {
+            return self.cut_committed(lsn, change).map(drop);
+        }
         if self.state_lsn() > self.durable_place().lsn {
             return shared.discard_snapshot_state(change);
         }
@@ -80,18 +94,30 @@ impl Replica {
     /// # Errors
     /// As for [`Log::truncate`](crate::Log::truncate). After [`ChangeError::BeforeCheckpoints`],
     /// make a checkpoint there with [`Replica::checkpoint_earlier`].
+    /// [`ChangeError::CatchingUp`] for an LSN after [`Replica::way_back`].
     pub fn roll_back(
         &self,
         lsn: Lsn,
         new: NewLineage,
         cell: &[u8],
     ) -> Result<Truncated, ChangeError> {
-        let shared = self.shared();
+        if let Some(way_back_lsn) = self.way_back()?.filter(|way_back_lsn| lsn > *way_back_lsn) {
+            return Err(ChangeError::CatchingUp { lsn, way_back_lsn });
+        }
         if lsn == self.log().durable_lsn() {
             self.begin_lineage(new, cell)?;
             return Ok(Truncated::nothing(lsn));
         }
-        let change = lineage_change(new, cell)?;
+        self.cut_committed(lsn, lineage_change(new, cell)?)
+    }
+
+    /// Removes every record from `lsn` on, committed or not, in one write with `change`.
+    fn cut_committed(
+        &self,
+        lsn: Lsn,
+        change: impl FnOnce(&mut Superblock),
+    ) -> Result<Truncated, ChangeError> {
+        let shared = self.shared();
         shared.truncate_at(lsn, SplitBatch::Allow, |superblock| {
             shared.commit_lsn.fetch_min(lsn.get(), Ordering::AcqRel);
             if superblock.beginning.state_lsn > lsn {

@@ -361,6 +361,17 @@ impl Replica {
         Ok(Some(position))
     }
 
+    /// Whether a segment number and an offset lie inside a gap. Only a replica that has not
+    /// compacted that part knows the full position there, and [`Replica::holds`] can confirm it.
+    ///
+    /// # Errors
+    /// As for [`Replica::read_raw`].
+    pub fn has_gap_at(&self, (number, offset): (u64, u64)) -> Result<bool, ReadError> {
+        let Some(segment) = self.shared().segments.get(number) else { return Ok(false) };
+        let found = open_at(&View::Live(Arc::clone(self.shared())), segment, offset)?;
+        Ok(matches!(found, Found::Gap(..)))
+    }
+
     /// Moves a position that directly follows a segment header back to the end of the preceding
     /// batch. Returns any other position unchanged, and also one whose preceding batch cannot be
     /// read. May read from the disk.

@@ -39,7 +39,8 @@ use crate::format::checkpoint::{HEADER_BYTES, Kind};
 use crate::format::epoch::EpochEntry;
 use crate::format::superblock::StoredLogStart;
 use crate::format::{
-    COUNT_MAX, CheckpointHeader, Cut, CutKind, Restore, Superblock, Truncations, to_u64,
+    COUNT_MAX, CheckpointHeader, CompactionState, Cut, CutKind, Restore, Superblock, Truncations,
+    to_u64,
 };
 use crate::log::Truncated;
 use crate::log::maintenance::Maintenance;
@@ -105,16 +106,16 @@ impl Replica {
         LogStart::of(self.shared().lock_maintenance().superblock.current())
     }
 
-    /// The LSN of the checkpoint that came with the last snapshot; 0 without one. The log may not
-    /// have reached it yet.
+    /// The LSN of the last checkpoint that came from another replica; 0 without one. The log may
+    /// not have reached it yet.
     #[must_use]
     pub fn state_lsn(&self) -> Lsn {
         self.shared().lock_maintenance().superblock.current().beginning.state_lsn
     }
 
     /// Receives a checkpoint of another replica. It becomes a checkpoint of this log with
-    /// [`Replica::install_snapshot`]. Until it is installed, the next transfer or the next open
-    /// discards it.
+    /// [`Replica::install_snapshot`] or `ReplicaStreams::install_checkpoint`. Until it is
+    /// installed, the next transfer or the next open discards it.
     ///
     /// # Errors
     /// [`ChangeError::NotTaken`] if it cannot be written.
@@ -148,7 +149,8 @@ impl Replica {
         let start_lsn = beginning.at.lsn;
         let end_lsn = shared.progress.durable_lsn();
         let first_lsn = maintenance.superblock.current().first_lsn;
-        let kept_lsn = kept_lsn.max(first_lsn).min(end_lsn);
+        // The records before the horizon are committed, and no fork can begin in a gap.
+        let kept_lsn = kept_lsn.max(first_lsn).max(shared.horizon_lsn()).min(end_lsn);
         let fork = if kept_lsn < end_lsn {
             let mut cut_point = shared.find_cut_point(kept_lsn).map_err(ChangeError::Unreadable)?;
             cut_point.restore = Restore::default();
@@ -159,7 +161,8 @@ impl Replica {
         shared.check_changes_allowed()?;
 
         let epoch = shared.epoch();
-        let result = maintenance.superblock.change(|superblock| {
+        let result = maintenance.superblock.change_with_compaction(|superblock, state| {
+            *state = CompactionState::default();
             reset_to_empty_log(superblock, beginning, epoch, state_lsn);
             let count = superblock.truncations.count + 1;
             superblock.truncations = Truncations { count, last_lsn: kept_lsn };

@@ -69,6 +69,10 @@ impl LogShared {
             if self.horizon_lsn() < living.horizon_lsn() {
                 return Err(interrupted());
             }
+            // A received checkpoint has become the horizon during this round (CATCH-UP-2).
+            if self.is_catching_up() {
+                return Err(interrupted());
+            }
             if !self.install_file(&mut maintenance, segment, rewritten)? {
                 return Err(interrupted());
             }

@@ -123,20 +123,68 @@ impl LogShared {
         failed_recently || self.scrub.fault_of(segment.number()).is_some()
     }
 
-    /// The oldest segment that is ready for packing and not postponed. `None` if packing is off.
-    pub(super) fn next_segment_to_pack(&self) -> Option<Arc<Segment>> {
-        if !self.config.pack || self.check_health().is_err() {
-            return None;
+    /// The sealed segments that came compacted from another replica or a backup, and are still
+    /// plain. They are packed even if packing is off: their gaps would take their full length.
+    fn plain_compacted_segments(&self) -> Vec<Arc<Segment>> {
+        if self.horizon_lsn() == Lsn::NONE {
+            return Vec::new();
         }
+        let mut segments = self.segments.all();
+        segments.retain(|segment| {
+            segment.packed_bytes().is_none()
+                && segment.is_sealed()
+                && segment.extent().is_compacted()
+        });
+        segments
+    }
+
+    /// Seals the complete segments, and packs the compacted ones without pauses.
+    pub(crate) fn pack_compacted_segments(&self) -> Result<(), ChangeError> {
+        self.seal_now()?;
+        for segment in self.plain_compacted_segments() {
+            if self.scrub.fault_of(segment.number()).is_some() {
+                continue;
+            }
+            let pack = || {
+                let _turn = self.take_scrub_turn().map_err(io::Error::other)?;
+                self.pack_compacted(&segment)
+            };
+            let failed = |error| IoFailure::new("pack", &file_name(segment.number()), error);
+            pack().map_err(|error| ChangeError::NotTaken(failed(error)))?;
+        }
+        Ok(())
+    }
+
+    /// Packs a compacted segment, unless another thread has. The caller holds the scrub's turn.
+    fn pack_compacted(&self, segment: &Arc<Segment>) -> io::Result<()> {
+        if segment.packed_bytes().is_some() {
+            return Ok(());
+        }
+        let file = self.open_for_scrub(segment)?;
+        let progress = |_| self.report_rewrite_progress();
+        self.with_reserve_if_full(|| {
+            self.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress)
+        })
+    }
+
+    /// The oldest segment that is ready for packing and not postponed. If packing is off, only a
+    /// compacted one.
+    pub(super) fn next_segment_to_pack(&self) -> Option<Arc<Segment>> {
+        self.check_health().ok()?;
         let now_ms = self.disk.elapsed_ms();
+        let mut compacted = self.plain_compacted_segments().into_iter();
+        let next = compacted.find(|segment| !self.is_packing_postponed(segment, now_ms));
+        if next.is_some() || !self.config.pack {
+            return next;
+        }
 
         let waiting = self.unpacked();
         self.scrub.waiting.store(to_u64(waiting.len()), Ordering::Relaxed);
         waiting.into_iter().find(|segment| !self.is_packing_postponed(segment, now_ms))
     }
 
-    /// Packs the oldest segment that is ready. Returns false if there is none, if packing is off,
-    /// or if it was interrupted.
+    /// Packs the oldest segment that is ready. Returns false if there is none, or if it was
+    /// interrupted.
     pub(crate) fn pack_next_segment(&self) -> bool {
         let Some(segment) = self.next_segment_to_pack() else { return false };
 
@@ -195,6 +243,9 @@ impl LogShared {
     /// Packs a segment, unless that saves less than a tenth of its length.
     fn pack(&self, segment: &Arc<Segment>) -> io::Result<()> {
         let _turn = self.take_turn_after_others().map_err(io::Error::other)?;
+        if segment.extent().is_compacted() {
+            return self.pack_compacted(segment);
+        }
         if segment.packed_bytes().is_some() {
             // Another thread has packed the segment.
             return Ok(());
@@ -258,7 +309,8 @@ impl LogShared {
         let is_packed = storage == Storage::Packed;
         let rewritten = rewrite(&*self.disk, segment, source, storage, progress)?;
         let bytes = rewritten.file.len()?;
-        let saves_too_little = bytes > segment.header.segment_bytes / 10 * 9;
+        let saves_too_little =
+            bytes > segment.header.segment_bytes / 10 * 9 && !segment.extent().is_compacted();
         if is_packed && segment.packed_bytes().is_none() && saves_too_little {
             self.segments.exclude_from_packing(segment);
             return Ok(());

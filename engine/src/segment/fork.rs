@@ -29,6 +29,7 @@ use crate::error::is_full;
 use crate::format::fork::{ForkHeader, HEADER_BYTES, file_name};
 use crate::format::{BatchHeader, Restore, pieces, to_u64, to_usize};
 use crate::record::BatchBytes;
+use crate::segment::batches::Window;
 use crate::{Epoch, Fault, IoFailure, Lsn};
 
 pub use reader::{ForkError, ForkReader};
@@ -38,8 +39,56 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// The discarded part of one segment file.
 pub(crate) struct Part {
-    pub(crate) file: Arc<dyn DiskFile>,
-    pub(crate) offsets: Range<u64>,
+    file: Arc<dyn DiskFile>,
+    offsets: Range<u64>,
+    has_gaps: bool,
+    /// The length of the part in the fork.
+    pub(crate) bytes: u64,
+}
+
+impl Part {
+    /// `has_gaps` says that the segment may be compacted. A fork leaves its gaps out, because they can
+    /// be a hundred times as long as its batches.
+    pub(crate) fn new(
+        file: Arc<dyn DiskFile>,
+        offsets: Range<u64>,
+        has_gaps: bool,
+        progress: &dyn Fn(),
+    ) -> Part {
+        let part = Part { file, offsets, has_gaps, bytes: 0 };
+        let bytes =
+            part.ranges().inspect(|_| progress()).map(|range| range.end - range.start).sum();
+        Part { bytes, ..part }
+    }
+
+    /// The ranges of the file that go into the fork. After a damaged batch, that is all the rest.
+    fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        let mut window = self.has_gaps.then(|| Window::direct(Arc::clone(&self.file)));
+        let Range { start: mut offset, end } = self.offsets;
+        std::iter::from_fn(move || {
+            let start = Some(offset).filter(|start| *start < end)?;
+            let fits = |header: &BatchHeader| {
+                let is_inside = header.offset == start && header.end_offset() <= end;
+                if is_inside { Ok(()) } else { Err(Fault::Misplaced) }
+            };
+            let batch = window.as_mut().map(|window| window.intact_batch_at(start, fits));
+            let Some(Ok(Ok((header, _)))) = batch else {
+                offset = end;
+                return Some(start..end);
+            };
+            offset = header.end_offset();
+            Some(start..start + stored_bytes(&header))
+        })
+    }
+}
+
+/// The length of a batch in a fork. A batch that marks lost records is followed by the bytes that it
+/// covers, and a compacted batch is not.
+fn stored_bytes(header: &BatchHeader) -> u64 {
+    if header.is_compacted() {
+        return header.length.into();
+    }
+    header.end_offset().saturating_sub(header.offset)
 }
 
 /// Writes `parts` to a fork file, makes it durable, and returns its name. Fills in the content
@@ -55,7 +104,7 @@ pub(crate) fn write(
     progress: &dyn Fn(),
 ) -> io::Result<String> {
     let name = file_name(header.lsn, header.epoch);
-    header.content_bytes = parts.iter().map(|part| part.offsets.end - part.offsets.start).sum();
+    header.content_bytes = parts.iter().map(|part| part.bytes).sum();
     let bytes = to_u64(HEADER_BYTES) + header.content_bytes;
     let file = create_or_use_reserve(disk, &name, bytes)?;
     write_content(&**file, &mut header, parts, progress)?;
@@ -95,7 +144,7 @@ fn write_content(
         // Save whatever is readable: `LenientFile` returns zeros for unreadable blocks.
         let block_bytes = to_usize(u64::from(header.block_bytes));
         let source = LenientFile::new(Arc::clone(&part.file), block_bytes);
-        for (source_offset, length) in pieces(part.offsets.clone(), PIECE_BYTES) {
+        for (source_offset, length) in part.ranges().flat_map(|range| pieces(range, PIECE_BYTES)) {
             if length != piece.len() {
                 piece = Aligned::zeroed(length);
             }
@@ -109,6 +158,9 @@ fn write_content(
         }
     }
 
+    if target_offset != to_u64(HEADER_BYTES) + header.content_bytes {
+        return Err(io::Error::other("a compacted segment read differently the second time"));
+    }
     header.content_checksum = checksum.finalize();
     let mut block = Aligned::zeroed(HEADER_BYTES);
     header.encode(&mut block);

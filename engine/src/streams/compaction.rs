@@ -154,7 +154,7 @@ impl Compactor {
         let inputs = self.inputs.lock().clone();
         let urgency = (inputs.erase_lsn, inputs.is_disk_full);
         let is_routine = work.round.as_ref().is_some_and(|round| round.purpose == Purpose::Routine);
-        if is_routine && work.planned_for != urgency {
+        if (is_routine && work.planned_for != urgency) || self.shared.is_catching_up() {
             work.round = None;
         }
         let result = match work.round.take() {
@@ -195,7 +195,7 @@ impl Compactor {
         if self.shared.config.compact == Some(false) {
             return Err(CompactionWait::Paused);
         }
-        if self.committed_lsn() < self.shared.horizon_lsn() {
+        if self.committed_lsn() < self.shared.horizon_lsn() || self.shared.is_catching_up() {
             return Err(CompactionWait::CatchUp);
         }
         // The copy is missing after a full disk. A failure is repeated with the next round.

@@ -15,6 +15,7 @@ use super::replica_streams::ReplicaStreams;
 use super::table::StreamTable;
 use crate::checkpoint::open_transfer;
 use crate::directory::file_names::transfer_name;
+use crate::format::version::LEVEL_COMPACTION;
 use crate::log::Truncated;
 use crate::replica::{LogStart, Replica};
 use crate::{ChangeError, IoFailure, Lsn};
@@ -44,6 +45,23 @@ impl ReplicaStreams {
             }
         }
         replica.install_snapshot(beginning, kept_lsn, state_lsn)
+    }
+
+    /// Makes the checkpoint that was received with [`Replica::take_transfer`] the horizon of a
+    /// replica, which keeps its log. The replica then accepts batches that were compacted by this
+    /// checkpoint or an earlier one. It cannot lead until its log has reached `lsn`.
+    ///
+    /// # Errors
+    /// [`ChangeError::NotTaken`] if no valid checkpoint was received for `lsn`, and
+    /// [`ChangeError::Outdated`] if the horizon is later. The level may have risen nevertheless.
+    pub fn install_checkpoint(replica: &Replica, lsn: Lsn) -> Result<(), ChangeError> {
+        let shared = replica.log().shared();
+        let failed = |error| IoFailure::new("read", &transfer_name(lsn), error);
+        let level = open_transfer(&*shared.disk, lsn, shared.log_id)
+            .and_then(|mut transfer| StreamTable::needed_level(&mut transfer))
+            .map_err(|error| ChangeError::NotTaken(failed(error)))?;
+        shared.raise_level(level.max(LEVEL_COMPACTION))?;
+        shared.install_checkpoint(lsn)
     }
 
     /// Raises the format level of the log to what its newest checkpoint needs. Call it after saving

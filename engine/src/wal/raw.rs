@@ -16,7 +16,7 @@ use crate::format::stream_runs::stream_runs;
 use crate::format::version::{LEVEL_STREAMS, MAGIC_SEGMENT};
 use crate::format::{BatchHeader, SegmentHeader, to_usize};
 use crate::sync::plain::Mutex;
-use crate::{Epoch, Fault};
+use crate::{Epoch, Fault, Lsn};
 
 /// Size of the buffers that small pieces share.
 const BUFFER_BYTES: usize = 512 << 10;
@@ -48,6 +48,12 @@ impl RawPiece {
             RawPiece::Segment(header, _) => Some(header.epoch),
             RawPiece::Batches(headers, _) => headers.iter().map(|header| header.epoch).max(),
         }
+    }
+
+    /// The greatest horizon of a compacted batch in this piece; 0 without such a batch.
+    pub(crate) fn horizon_lsn(&self) -> Lsn {
+        let RawPiece::Batches(headers, _) = self else { return Lsn::NONE };
+        headers.iter().map(BatchHeader::horizon_lsn).max().unwrap_or(Lsn::NONE)
     }
 
     /// The format level (the version of the on-disk format) that the log needs to store this piece.
@@ -147,6 +153,22 @@ pub(crate) fn parse(
         pieces.push(piece);
     }
     Ok(pieces)
+}
+
+/// The greatest horizon of a compacted batch in bytes that were already verified; 0 without such a
+/// batch.
+pub(crate) fn greatest_horizon_lsn(mut bytes: &[u8], block_bytes: u32) -> Lsn {
+    let mut horizon_lsn = Lsn::NONE;
+    while !bytes.is_empty() {
+        let mut length = block_bytes;
+        if !is_segment_header(bytes) {
+            let Ok(header) = BatchHeader::decode(bytes) else { break };
+            horizon_lsn = horizon_lsn.max(header.horizon_lsn());
+            length = length.max(header.length);
+        }
+        bytes = bytes.get(to_usize(length.into())..).unwrap_or_default();
+    }
+    horizon_lsn
 }
 
 fn is_segment_header(bytes: &[u8]) -> bool {

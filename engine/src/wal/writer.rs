@@ -28,7 +28,8 @@
 //!  WRITER-4. Writes of a segment never overlap, and never touch a block that was written before.
 //!      Test: `writes_do_not_overlap`.
 //!  WRITER-5. At most `inflight_bytes_max` bytes, or one write, are in flight. Asserted in
-//!      `poll_write`.
+//!      `poll_write`. A gap between two writes counts as bytes in flight. Test:
+//!      `the_batch_after_a_long_gap_waits`.
 //!
 //! Units: lengths and offsets in bytes, `now_ms` in milliseconds since 1970.
 //!
@@ -61,7 +62,7 @@ use super::scan::LogPosition;
 use super::steps::{ActiveSegment, Content, NoSegment, Poll, PreparedSegment, Start};
 use crate::disk::{Appendable, DiskFile, Pool, Write};
 use crate::format::version::LEVEL_MIN;
-use crate::format::{EpochStart, file_name};
+use crate::format::{EpochStart, file_name, to_u64};
 use crate::segment_lengths::SegmentLengths;
 use crate::{AppendError, Config, Epoch, IoFailure, Lsn};
 
@@ -415,8 +416,10 @@ impl Writer {
             return false;
         }
         // A single write may exceed the limit (WRITER-5).
-        self.in_flight_bytes == 0
-            || self.in_flight_bytes + next.write.bytes.len() <= self.config.inflight_bytes_max
+        let Some(oldest) = self.in_flight.front() else { return true };
+        // Gaps count too: recovery accepts a torn tail only within this distance of the end.
+        let span_bytes = next.write.offset + to_u64(next.write.bytes.len()) - oldest.write.offset;
+        span_bytes <= to_u64(self.config.inflight_bytes_max)
     }
 
     /// Accepts the result of a write, and appends the writes that are durable now to

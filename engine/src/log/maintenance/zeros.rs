@@ -22,6 +22,10 @@ impl LogShared {
     /// The zeros are not synced. A sync could consume the error of a concurrent batch, whose own
     /// sync would then succeed.
     pub(super) fn prewrite_active_segment(&self, _locked: &mut Maintenance) {
+        if self.is_catching_up() {
+            // Most of a compacted segment is never written.
+            return;
+        }
         for _ in 0..RANGES_PER_ROUND_MAX {
             let mut state = self.lock_state();
             // After the log was closed, another process may own the file.
@@ -42,7 +46,9 @@ impl LogShared {
         file: &dyn DiskFile,
         bytes: u64,
     ) -> io::Result<u64> {
-        let end = if self.config.prewrites_segments && !file.is_preallocated() {
+        let end = if self.is_catching_up() {
+            0
+        } else if self.config.prewrites_segments && !file.is_preallocated() {
             // Only writing claims the space, so that a full disk shows now and not in an append.
             bytes
         } else if self.lock_state().writer.wants_zeros() {

@@ -200,8 +200,11 @@ impl Opening {
     ) -> Result<(), IoFailure> {
         let disk = &*self.disk;
         let was_pending = self.superblock.current().cut.is_pending();
-        if self.superblock.current().cut.installs_snapshot() {
-            checkpoint::install(disk, self.superblock.current().beginning.state_lsn)?;
+        let state_lsn = self.superblock.current().beginning.state_lsn;
+        let has_transfer =
+            entries.iter().any(|entry| classify(&entry.name) == Name::Transfer(state_lsn));
+        if self.superblock.current().cut.installs_snapshot() || has_transfer {
+            checkpoint::install(disk, state_lsn)?;
         }
         finish_cut(disk, &mut self.superblock, verdict, found, entries)?;
 

@@ -48,7 +48,7 @@ impl LogShared {
         removed: LsnRange,
     ) -> Result<Option<String>, ChangeError> {
         let parts = self.segment_parts_after(&cut_point.cut)?;
-        let bytes = parts.iter().map(|part| part.offsets.end - part.offsets.start).sum();
+        let bytes = parts.iter().map(|part| part.bytes).sum();
         if bytes == 0 {
             return Ok(None);
         }
@@ -121,7 +121,11 @@ impl LogShared {
                 Ok(parity) if segment.has_parity() => rebuilt(file, parity),
                 _ => file,
             };
-            parts.push(Part { file, offsets: start..segment.extent().end_offset });
+            let extent = segment.extent();
+            // The table of segments may not know yet that a segment is compacted.
+            let may_have_gaps = segment.header.base_lsn < self.horizon_lsn();
+            let progress = || self.reset_maintenance_stall_timer();
+            parts.push(Part::new(file, start..extent.end_offset, may_have_gaps, &progress));
         }
         Ok(parts)
     }

@@ -9,7 +9,7 @@
 
 use std::path::Path;
 
-use super::open;
+use super::{open, stored_bytes};
 use crate::directory::file_names::{Name, classify};
 use crate::disk::{BackendChoice, Disk, OsDisk};
 use crate::error::fault_of;
@@ -175,10 +175,8 @@ impl ForkReader {
             .map_err(|error| IoFailure::new("read", &self.name, error))?
             .map_err(|fault| damaged(&self.name, offset, fault))?;
 
-        // A batch that marks lost records covers more bytes than its own length, and the fork
-        // contains those bytes too. `max(1)` guarantees that the reader advances.
-        let covered_bytes = header.end_offset().saturating_sub(header.offset).max(1);
-        self.offset = offset.saturating_add(covered_bytes);
+        // `max(1)` guarantees that the reader advances.
+        self.offset = offset.saturating_add(stored_bytes(&header).max(1));
         Ok(Some((header, bytes)))
     }
 }
