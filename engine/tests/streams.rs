@@ -14,6 +14,7 @@ use cairnlog_engine::{Config, Log, Lsn, Record};
 mod branches;
 mod commands;
 mod compacted;
+mod compaction;
 mod consumers;
 mod crashes;
 mod dead_front;

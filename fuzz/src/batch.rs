@@ -7,6 +7,7 @@
 //!  B3. Records lie inside the payload, one after the other, as many as the header says. Otherwise
 //!      decoding returns an error.
 //!  B4. Only an epoch start contains a writer's identity.
+//!  B5. Compacting a batch keeps its living records and its end, and does not make it longer.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
@@ -14,7 +15,10 @@ use cairnlog_engine::format::batch::{
     BatchHeader, EpochStart, HEADER_BYTES, Kind, LENGTH_MAX, RECORD_PREFIX_BYTES, Records,
     producer_runs,
 };
+use cairnlog_engine::format::compacted::{BatchCompactor, LivingDigest};
 use cairnlog_engine::format::stream_runs::stream_runs;
+use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_ENVELOPES};
+use cairnlog_engine::internals::LivingStreams;
 
 use crate::forge;
 
@@ -22,9 +26,8 @@ use crate::forge;
 const BYTES_MAX: usize = 16 << 10;
 const SECTOR_BYTES: usize = 512;
 const VERSION_AT: usize = 4;
-const LEVEL_ENVELOPES: u8 = 5;
 
-/// Checks B1 to B4 on the raw bytes, on the bytes with a correct header checksum, and with both
+/// Checks B1 to B5 on the raw bytes, on the bytes with a correct header checksum, and with both
 /// checksums correct.
 pub fn check(bytes: &[u8]) {
     let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
@@ -41,10 +44,12 @@ pub fn check(bytes: &[u8]) {
     }
     check_batch(&batch);
 
-    // Only batches of this level may have envelopes.
-    batch[VERSION_AT] = LEVEL_ENVELOPES;
-    forge::seal_batch(&mut batch);
-    check_batch(&batch);
+    // Only batches of these levels may have envelopes, or be compacted.
+    for level in [LEVEL_ENVELOPES, LEVEL_COMPACTION] {
+        batch[VERSION_AT] = level;
+        forge::seal_batch(&mut batch);
+        check_batch(&batch);
+    }
 }
 
 fn check_batch(bytes: &[u8]) {
@@ -59,7 +64,29 @@ fn check_batch(bytes: &[u8]) {
             let end = run.first_record.checked_add(run.record_count);
             assert!(end.is_some_and(|end| end <= header.record_count));
         }
+        check_compaction(&header, bytes);
     }
+}
+
+/// Compacts an intact batch by a checkpoint in which no stream is left.
+fn check_compaction(header: &BatchHeader, bytes: &[u8]) {
+    let end_lsn = header.end_lsn().get().to_le_bytes();
+    let table = [&b"CLstrm\0\x01"[..], &end_lsn, &2_u32.to_le_bytes(), b"{}", &[0; 8]].concat();
+    let Ok(Some(living)) = LivingStreams::read(&mut &table[..]) else { return };
+    let mut compactor = BatchCompactor::new(&living.records, u32_of(SECTOR_BYTES));
+    if compactor.add(header, bytes).is_err() {
+        return;
+    }
+    let new = compactor.finish().expect("a batch was added");
+    assert_eq!(BatchHeader::decode(&new.bytes).as_ref(), Ok(&new.header), "B5");
+    assert!(new.header.body_is_whole(&new.bytes) && new.bytes.len() <= bytes.len(), "B5");
+    let end_of = |header: &BatchHeader| (header.end_lsn(), header.end_offset(), header.link());
+    assert_eq!(end_of(&new.header), end_of(header), "B5");
+    let digest_of = |header, bytes| {
+        let mut digest = LivingDigest::new(&living.records);
+        digest.add(header, bytes).map(|()| digest.finish())
+    };
+    assert_eq!(digest_of(&new.header, &new.bytes), digest_of(header, bytes), "B5");
 }
 
 fn check_header(header: &BatchHeader) {
@@ -69,6 +96,13 @@ fn check_header(header: &BatchHeader) {
     assert!(HEADER_BYTES + payload <= length);
     assert!(size(header.record_count) * RECORD_PREFIX_BYTES <= payload);
     assert!(header.base_lsn >= Lsn::FIRST && header.epoch > Epoch::NONE);
+    if header.is_compacted() {
+        assert!(header.base_lsn.plus(header.record_count.into()) <= header.end_lsn());
+        assert!(
+            header.end_lsn() <= header.horizon_lsn() && header.time_ms <= header.last_time_ms()
+        );
+        return;
+    }
     assert!(header.durable_lsn <= header.base_lsn && header.commit_lsn <= header.base_lsn);
     assert_eq!(header.kind == Kind::Records, header.record_count > 0);
     if header.lost.is_none() {
@@ -87,6 +121,12 @@ fn check_records(header: &BatchHeader, bytes: &[u8]) {
             assert_eq!(count, header.record_count, "B3");
             break;
         };
+        if place.is_removed() {
+            assert!(header.is_compacted(), "B3");
+            count += 1;
+            end += RECORD_PREFIX_BYTES;
+            continue;
+        }
         assert_eq!(place.envelope().end, place.body().start, "B3");
         let place = place.stored();
         assert_eq!(place.start, end + RECORD_PREFIX_BYTES, "B3");

@@ -1,18 +1,19 @@
 //! The format of streams does not change: the directory `fixtures/streams` has the original
 //! streams, and the same calls write the same bytes. The directory `fixtures/logs` has the same
-//! streams, and a list of logs. The directory `fixtures/envelopes` adds a stream with envelopes.
+//! streams, and a list of logs. The directory `fixtures/envelopes` adds a stream with envelopes,
+//! and `fixtures/compacted` has the streams after an erasure.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cairnlog_engine::Record;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::format::segment::file_name;
+use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::streams::{
     Command, Header, LogEntry, LogList, NewRecord, OptionsChange, StreamAppend, StreamError,
     StreamLog, StreamSettings, StreamTicket, TimestampMode,
 };
+use cairnlog_engine::{Lsn, Record};
 
 use super::config;
 use super::disk::FixedDisk;
@@ -25,6 +26,8 @@ enum Contents {
     StreamsAndLogs,
     /// The streams, and one with envelopes, commands and options.
     StreamsAndEnvelopes,
+    /// The streams, after an erasure of many dead records between them.
+    Compacted,
 }
 
 const FIXTURES: [(&str, Contents); 3] = [
@@ -32,6 +35,8 @@ const FIXTURES: [(&str, Contents); 3] = [
     ("logs", Contents::StreamsAndLogs),
     ("envelopes", Contents::StreamsAndEnvelopes),
 ];
+
+const COMPACTED_FIXTURE: (&str, Contents) = ("compacted", Contents::Compacted);
 
 /// A time after that of every batch.
 const FUTURE_MS: u64 = 1_800_000_000_000;
@@ -63,6 +68,11 @@ fn written_now(contents: Contents) -> SimDisk {
     log.commit("orders/eu", "mailer", 2).expect("it has the record");
     log.close_stream("audit").expect("it is open");
     log.create("old", StreamSettings::default()).expect("it is new");
+    if contents == Contents::Compacted {
+        for _ in 0..4 {
+            log.append("old", &[[7; 9000]]).expect("it exists");
+        }
+    }
     log.delete("old").expect("it exists");
     log.resume_expiry().expect("nothing fails");
     if contents == Contents::StreamsAndLogs {
@@ -81,6 +91,12 @@ fn written_now(contents: Contents) -> SimDisk {
     }
     if contents == Contents::StreamsAndEnvelopes {
         append_envelopes(&log);
+    }
+    if contents == Contents::Compacted {
+        let removal = StreamAppend::to_log().removing_consumer("archive");
+        log.append_all(&[removal]).expect("nothing fails");
+        assert!(log.erase().expect("nothing fails").is_complete());
+        log.commit_log("archive", Lsn::new(3)).expect("the position is in the log");
     }
     log.close().expect("nothing fails");
     still.disk.clone()
@@ -160,7 +176,10 @@ fn check(log: &StreamLog, contents: Contents) {
     assert_eq!(eu.settings, StreamSettings::default().content_type("text/plain"));
     assert_eq!((&*eu.consumers[0].name, eu.consumers[0].next), ("mailer", 2));
     assert!(log.info("audit").expect("it exists").is_closed);
-    assert_eq!(log.info("old"), Err(StreamError::Deleted("old".to_owned())));
+    // An erasure forgets the names of deleted streams.
+    let error =
+        if contents == Contents::Compacted { StreamError::Unknown } else { StreamError::Deleted };
+    assert_eq!(log.info("old"), Err(error("old".to_owned())));
     let consumers = log.log_consumers().expect("the log works");
     assert_eq!((&*consumers[0].name, consumers[0].next), ("archive", 3));
     assert!(log.expires());
@@ -193,6 +212,19 @@ fn old_streams_can_be_read() {
     }
 }
 
+/// The bytes are not compared with new ones, because they depend on the version of zstd.
+#[test]
+fn a_compacted_log_can_be_read() {
+    let disk = SimDisk::new(2);
+    for (name, bytes) in read_fixture(COMPACTED_FIXTURE.0) {
+        disk.write_file(&name, &bytes);
+    }
+    assert!(verify_on(&disk, &mut |_, _| {}).expect("it is a log").is_whole());
+    let log = open(Arc::new(disk));
+    assert!(log.compaction().horizon_lsn > Lsn::FIRST);
+    check(&log, Contents::Compacted);
+}
+
 /// The counters in superblock and watermark may differ.
 #[test]
 fn the_format_of_streams_is_unchanged() {
@@ -212,7 +244,7 @@ fn the_format_of_streams_is_unchanged() {
 #[test]
 #[ignore = "creates missing fixtures; run it only for a new format version"]
 fn write_the_fixture_with_streams() {
-    for (fixture_name, contents) in FIXTURES {
+    for (fixture_name, contents) in FIXTURES.into_iter().chain([COMPACTED_FIXTURE]) {
         if fixture(fixture_name).exists() {
             continue;
         }
@@ -220,7 +252,8 @@ fn write_the_fixture_with_streams() {
         std::fs::create_dir_all(fixture(fixture_name)).expect("the source can be written");
         // Without prepared files.
         let is_used = |name: &&String| {
-            !name.ends_with(".seg") && *name != "fork.reserve" || **name == file_name(1)
+            let is_started = || disk.read_file(name).iter().any(|byte| *byte != 0);
+            *name != "fork.reserve" && (!name.ends_with(".seg") || is_started())
         };
         for name in disk.files().iter().filter(is_used) {
             let path = fixture(fixture_name).join(name);

@@ -9,6 +9,7 @@
 //! The run takes minutes, so the test is ignored by default and is a part of `.ci/deep`.
 
 mod compacted_repair;
+mod compacting;
 mod enveloping;
 mod gaps;
 mod handing;
@@ -44,6 +45,7 @@ static ENGINE: Subject = Subject {
         streaming::STREAMING,
         enveloping::ENVELOPING,
         gaps::GAPS,
+        compacting::COMPACTING,
     ],
 };
 

@@ -5,7 +5,7 @@ use super::Mutation;
 pub(super) const PACKING: &[Mutation] = &[
     Mutation {
         what: "packing: the superblock says that no file is packed before the plain ones have their names",
-        edits: &[("scrub/packing.rs", "        self.sync_directory()?;\n", "")],
+        edits: &[("scrub/replacing.rs", "        self.sync_directory()?;\n", "")],
         test: "all::packing::an_interrupted_unpack_can_be_repeated",
     },
     Mutation {
@@ -21,17 +21,17 @@ pub(super) const PACKING: &[Mutation] = &[
         what: "packing: the superblock tells of it after the new file has its name",
         edits: &[
             (
-                "scrub/packing.rs",
+                "scrub/replacing.rs",
                 "        let flag_result = maintenance.superblock.set_packing(true);\n",
                 "",
             ),
             (
-                "scrub/packing.rs",
+                "scrub/replacing.rs",
                 "        flag_result.map_err(|failure| io::Error::other(self.handle_superblock_failure(failure)))?;\n",
                 "",
             ),
             (
-                "scrub/packing.rs",
+                "scrub/replacing.rs",
                 "        segment.handle_replaced();\n",
                 "        segment.handle_replaced();\n        let _ = maintenance.superblock.set_packing(true);\n",
             ),
@@ -42,8 +42,8 @@ pub(super) const PACKING: &[Mutation] = &[
         what: "packing: retention counts packed lengths",
         edits: &[(
             "log/retention.rs",
-            "    segments.map(|segment| segment.header.segment_bytes).sum()",
-            "    segments.map(|s| s.packed_bytes().unwrap_or(s.header.segment_bytes)).sum()",
+            "    segments.map(|segment| self.counted_bytes(segment)).sum()",
+            "    segments.map(|segment| segment.file_bytes()).sum()",
         )],
         test: "all::packing::retention_keeps_the_same_records",
     },
