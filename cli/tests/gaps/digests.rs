@@ -49,7 +49,7 @@ fn a_new_file_leaves_out_operations() {
     let content = fs::read_to_string(&file).unwrap();
     fs::write(&file, content.replacen("\n1 ", "\n2 ", 1)).unwrap();
     let changed = cairnlog("verify", &scratch.log()).arg("--against").arg(&file).output().unwrap();
-    assert_code(&changed, 1);
+    assert_eq!(changed.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&changed.stdout).contains("do not match"), "{changed:?}");
 }
 

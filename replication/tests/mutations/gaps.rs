@@ -4,6 +4,7 @@ use super::Mutation;
 
 const CLIENT_CURSOR: &str = "../../replication/src/client/cursor.rs";
 const CLIENT_READER: &str = "../../replication/src/client/reader.rs";
+const PREFIX: &str = "../../replication/src/frontend/prefix.rs";
 const READING: &str = "../../replication/src/server/reading.rs";
 const COMPARE: &str = "commands/digest/compare.rs";
 const SUBJECT: &str = "commands/digest/subject.rs";
@@ -23,6 +24,11 @@ pub(super) const GAPS: &[Mutation] = &[
         what: "gaps: a client asks no other node for removed records",
         edits: &[(CLIENT_READER, "if self.try_another_node() {", "if false {")],
         test: "all::a_client_gets_removed_records_from_a_node_that_still_has_them",
+    },
+    Mutation {
+        what: "gaps: a forwarded read of a prefix stops at a gap",
+        edits: &[(PREFIX, "options.with_skip_removed(true)", "options")],
+        test: "all::a_witness_reads_a_prefix_across_gaps",
     },
     Mutation {
         what: "gaps: a new digest file covers operations",

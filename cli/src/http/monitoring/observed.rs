@@ -85,8 +85,9 @@ mod tests {
     fn hidden_names_are_not_in_the_problems() {
         let streams = json!({"overruled": ["retain_bytes removes records of salaries"],
             "held_back_because": "stream salaries keeps the oldest segment"});
-        let mut node =
-            json!({"ready": true, "logs": [{"log": 2, "ready": true, "streams": streams}]});
+        let compaction = json!({"waits_for": "consumer", "waits_because": "consumer salaries"});
+        let log = json!({"log": 2, "ready": true, "streams": streams, "compaction": compaction});
+        let mut node = json!({"ready": true, "logs": [log]});
         Permissions::none().redact_status(&mut node);
         let reported = NodeHealth::added_to(&node);
         assert_eq!(reported["problems"][0]["kind"], "retention_overrules");
