@@ -46,6 +46,7 @@ pages! {
     installing: "cli/INSTALLING.md",
     cluster: "cli/CLUSTER.md",
     sharding: "cli/SHARDING.md",
+    compaction: "cli/COMPACTION.md",
     security: "cli/SECURITY.md",
     backups: "cli/BACKUPS.md",
     monitoring: "cli/MONITORING.md",

@@ -1,0 +1,15 @@
+# shellcheck shell=bash
+# The example of cli/COMPACTION.md, on a single server from the Debian package.
+
+# shellcheck source=cli/tests/manual/package.sh
+source "$CLONE/cli/tests/manual/package.sh"
+on 1
+systemctl start cairnlog
+eventually cairnlog ready
+
+server=(--server 127.0.0.1:7400)
+echo stays | cairnlog append "${server[@]}" --stream customers/41 --create
+echo goes | cairnlog append "${server[@]}" --stream customers/42 --create
+run erase-a-customer
+equal "$(cairnlog read "${server[@]}" --stream customers/41)" stays
+equal "$(cairnlog read "${server[@]}" | grep -c 'goes\|customers/42')" 0
