@@ -210,6 +210,8 @@ impl ReplicaStreams {
         let first_lsn = first_segment.header.base_lsn;
         if state.needed.checkpoint_lsn != checkpoint_lsn || state.needed.first_lsn != first_lsn {
             let lsn = read_needed_lsn(shared, checkpoint_lsn, first_lsn)
+                // If the checkpoint is damaged, the next pass has to use another one.
+                .inspect_err(|_| shared.scrub_checkpoint(checkpoint_lsn))
                 .map_err(|error| IoFailure::new("read", "the checkpoint of the streams", error))?;
             state.needed = NeededLsn { checkpoint_lsn, first_lsn, lsn };
         }
@@ -253,7 +255,7 @@ impl ReplicaStreams {
         let shared = self.log.shared();
         let view = self.streams.view();
         // Newest first.
-        let checkpoints = self.log.checkpoints();
+        let checkpoints: Vec<Lsn> = shared.lock_maintenance().intact_checkpoints().collect();
         let newest_checkpoint = checkpoints.first().copied();
 
         if pass.now_ms - state.sample.time_ms >= pass.undo_ms {

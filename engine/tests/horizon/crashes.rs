@@ -141,7 +141,7 @@ fn explore(work: Work, test: &str) {
     let explorer = Explorer::new(&format!("cargo test -p cairnlog-engine --test all {test}"));
     let explorer = match std::env::var("CAIRNLOG_STATES").ok().and_then(|text| text.parse().ok()) {
         Some(states) => explorer.seeds(1..u64::MAX).states_wanted(states).outcomes(12),
-        None => explorer.outcomes(3),
+        None => explorer.seeds(1..3).outcomes(3),
     };
     let report = explorer.explore(&removal).unwrap_or_else(|failure| panic!("{failure}"));
     let (seeds, distinct) = (report.seeds.len(), report.distinct_states);

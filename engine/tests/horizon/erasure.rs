@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
+use cairnlog_engine::offline::repair_on;
 use cairnlog_engine::streams::{StreamLog, StreamSettings};
 use cairnlog_engine::{Log, Lsn};
 
 use super::fixture::{
     DOOMED, Fixture, MARKER, SEGMENT_BYTES, assert_intact, assert_unmarked, config, content_of,
-    drop_marked_segments, erase, files_ending, marked_files, mixed_segment, open,
+    drop_marked_segments, erase, files_ending, marked_files, mixed_segment, open, positions,
 };
 use crate::common::{sim, within};
 
@@ -82,6 +83,25 @@ fn the_rest_of_a_sealed_segment_is_cleared() {
     assert!(disk.files().contains(&parity));
     assert_unmarked(disk);
     assert_intact(disk);
+}
+
+/// A replica that receives compacted batches into a reused file has old text between them.
+#[test]
+fn the_gaps_of_a_plain_segment_are_cleared() {
+    let fixture = Fixture::erased(1, 3);
+    let disk = &fixture.disk;
+    let name = mixed_segment(disk);
+    // The repair makes the file plain.
+    disk.flip_bit(&name, 8 * 4200);
+    let kept = repair_on(disk, true).unwrap().kept;
+    kept.iter().for_each(|name| disk.remove_file(name));
+    let first_record = positions(&disk.read_file(&name), b"living ").next().unwrap();
+    plant_marker(disk, &name, first_record + 2048);
+    assert_intact(disk);
+
+    erase(&open(disk));
+    assert_unmarked(&disk.after(PowerCut::LosingAll));
+    fixture.assert_living();
 }
 
 #[test]
@@ -160,10 +180,10 @@ fn a_fork_is_a_copy_if_its_first_batch_begins_earlier() {
     let log = open(disk);
     log.delete(DOOMED).unwrap();
     let batch_lsn = log.log().append_batch(&["one", "two", "three"]).unwrap().start;
-    let later_lsn = log.log().append(b"later").unwrap();
     log.close().unwrap();
-    truncate(disk, later_lsn);
     truncate(disk, batch_lsn.plus(2));
+    let later_lsn = open(disk).log().append(b"later").unwrap();
+    truncate(disk, later_lsn);
 
     erase_with_copies(disk, &open(disk), batch_lsn.plus(1), 1);
     assert_eq!(files_ending(disk, ".fork").len(), 1, "the later fork stays");

@@ -89,10 +89,12 @@ fn a_replica_takes_appends_again_after_one_deletion() {
     let append = |append: StreamAppend<'_>| {
         let appends = [append];
         let ticket = loop {
-            match streams.submit(epoch, &appends, None)? {
-                StreamSubmission::New(ticket, _) => break ticket,
-                StreamSubmission::NoRoom => leader.log().wait_for_room()?,
-                other => panic!("{other:?}"),
+            match streams.submit(epoch, &appends, None) {
+                Ok(StreamSubmission::New(ticket, _)) => break ticket,
+                Ok(StreamSubmission::NoRoom) => leader.log().wait_for_room()?,
+                Ok(other) => panic!("{other:?}"),
+                Err(StreamError::Unprepared(needed)) => streams.fulfill(needed)?,
+                Err(error) => return Err(error),
             }
         };
         ticket.wait()?;

@@ -147,8 +147,8 @@ pub(super) const ENVELOPING: &[Mutation] = &[
         what: "envelopes: a repair resets the level",
         edits: &[(
             "offline/repair/rebuild.rs",
-            "Requirements { level, ..Requirements::NONE }",
-            "Requirements { level: level.min(LEVEL_MIN), ..Requirements::NONE }",
+            "level: plan.level,",
+            "level: plan.level.min(crate::format::version::LEVEL_MIN),",
         )],
         test: "all::streams::levels::a_rebuilt_superblock_has_the_level",
     },

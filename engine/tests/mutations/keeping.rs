@@ -288,8 +288,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "repair: damaged checkpoints are kept",
         edits: &[(
             "offline/repair/rebuild.rs",
-            "for name in &plan.damaged_files {",
-            "for name in plan.damaged_files.iter().filter(|_| false) {",
+            "plan.damaged_files.iter().chain(",
+            "plan.damaged_files.iter().take(0).chain(",
         )],
         test: "all::repair::d8_",
     },

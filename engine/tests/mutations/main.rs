@@ -12,6 +12,7 @@ mod compacted_repair;
 mod compacting;
 mod enveloping;
 mod gaps;
+mod guarding;
 mod handing;
 mod keeping;
 mod mutation;
@@ -42,6 +43,7 @@ static ENGINE: Subject = Subject {
         packing::PACKING,
         raft::RAFT,
         handing::HANDING,
+        guarding::GUARDING,
         streaming::STREAMING,
         enveloping::ENVELOPING,
         gaps::GAPS,

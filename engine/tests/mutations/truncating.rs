@@ -57,8 +57,8 @@ pub(super) const TRUNCATING: &[Mutation] = &[
         what: "checkpoints after a cut are not removed",
         edits: &[(
             "recovery/cut.rs",
-            "=> lsn > kept_lsn || installs_snapshot,",
-            "=> lsn > kept_lsn.max(Lsn::MAX),",
+            "lsn > kept_lsn || installs_snapshot",
+            "lsn > kept_lsn.max(Lsn::MAX)",
         )],
         test: TRUNCATE,
     },

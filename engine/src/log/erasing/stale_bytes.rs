@@ -90,11 +90,12 @@ impl LogShared {
 
     /// Clears the gaps between the batches of all plain segments, and the rest of the sealed ones.
     pub(super) fn clear_between_batches(&self) -> io::Result<()> {
-        // Only a replica receives batches with gaps. A rewritten file has zeros there.
-        let may_have_gaps = self.lock_maintenance().superblock.current().is_replicated();
+        let is_replicated = self.lock_maintenance().superblock.current().is_replicated();
         let numbers: Vec<u64> = self.segments.all().iter().map(|one| one.number()).collect();
         // A repair or a truncation may replace later segments meanwhile.
         for segment in numbers.into_iter().filter_map(|number| self.segments.get(number)) {
+            // A replica may have received a lost range into any segment, and that has a gap too.
+            let may_have_gaps = is_replicated || segment.extent().is_compacted();
             let cleared = self.clear_segment(&segment, may_have_gaps);
             if let Err(error) = cleared
                 && self.segments.get(segment.number()).is_some()
