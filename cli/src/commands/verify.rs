@@ -255,6 +255,13 @@ fn add_report(text: &mut String, report: &VerifyReport) {
     for file in &report.damaged_files {
         line("damage", &format_args!("{}: {}", file.name, file.fault));
     }
+    for missing in &report.missing_records {
+        let (stream, sequences) = (missing.stream.escape_debug(), &missing.sequences);
+        line(
+            "damage",
+            &format_args!("stream {stream} lacks its records {sequences:?}: restore a backup"),
+        );
+    }
     for range in &report.lost {
         line(
             "lost",
@@ -309,6 +316,10 @@ fn as_json(report: &VerifyReport) -> Value {
         "forks": report.forks,
         "damaged_files": report.damaged_files.iter().map(|file| json!({
             "name": file.name, "fault": file.fault.to_string(),
+        })).collect::<Vec<_>>(),
+        "missing_records": report.missing_records.iter().map(|missing| json!({
+            "stream": missing.stream,
+            "from_sequence": missing.sequences.start, "to_sequence": missing.sequences.end,
         })).collect::<Vec<_>>(),
         "lost": report.lost.iter().map(|range| json!({
             "from_lsn": range.start.get(), "to_lsn": range.end.get(),

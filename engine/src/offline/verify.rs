@@ -10,20 +10,22 @@
 //! [`verify`] reads every batch of every segment, bypassing the page cache. It checks the batch's
 //! checksums, its link to the previous batch, and its stored segment number and offset. It
 //! compares footers with batches, reports the verdict of recovery, and continues after damage as
-//! far as it can.
+//! far as it can. `compacted` also checks the streams of a compacted log.
 //!
-//! Bounds: memory for one read buffer.
+//! Bounds: memory for one read buffer, and in a compacted log about 100 bytes for each stream.
+
+mod compacted;
 
 use std::path::Path;
 use std::sync::Arc;
 
+use self::compacted::{StreamsCheck, read_horizon_lsn};
 use crate::directory::file_names::{Name, classify, is_unknown};
 use crate::directory::files::LenientFile;
 use crate::directory::superblock;
 use crate::disk::{Access, Disk, DiskFile, Entry};
 use crate::error::{fault_of, is_file_content_error};
 use crate::format::batch::record_places;
-use crate::format::checkpoint::{Kind, file_name as checkpoint_name};
 use crate::format::{BatchHeader, Cut, DigestWriter, Superblock, file_name, to_u64, to_usize};
 use crate::recovery::{
     DirectoryState, observe, open_existing, read_header, read_superblock, read_trailer,
@@ -33,6 +35,7 @@ use crate::segment::batches::Window;
 use crate::segment::fork;
 use crate::segment::open_segment;
 use crate::segment::{Extent, Segment, read_index, read_summary};
+use crate::streams::living_check::MissingRecords;
 use crate::wal::scan::Chain;
 use crate::{Corruption, Fault, IoFailure, Lsn, LsnRange, OpenError, Verdict, checkpoint};
 
@@ -72,6 +75,8 @@ pub struct VerifyReport {
     /// Damaged checkpoint, parity and fork files. Recovery falls back from a damaged checkpoint to
     /// an older one, and the background scrub regenerates parity once the log is open.
     pub damaged_files: Vec<DamagedFile>,
+    /// Records that a stream has according to its checkpoint, and that a compacted log lacks.
+    pub missing_records: Vec<MissingRecords>,
     /// Records that an earlier repair marked as lost.
     pub lost: Vec<LsnRange>,
     /// Files that do not belong to the log.
@@ -96,7 +101,10 @@ impl VerifyReport {
     #[must_use]
     pub fn is_whole(&self) -> bool {
         let has_no_loss = matches!(self.verdict, Verdict::Clean | Verdict::TornTail { .. });
-        has_no_loss && self.damage.is_empty() && self.damaged_files.is_empty()
+        has_no_loss
+            && self.damage.is_empty()
+            && self.damaged_files.is_empty()
+            && self.missing_records.is_empty()
     }
 }
 
@@ -138,6 +146,7 @@ pub fn verify_on(
         parity_files: 0,
         forks: 0,
         damaged_files: Vec::new(),
+        missing_records: Vec::new(),
         lost: Vec::new(),
         foreign: foreign.map(|entry| entry.name.clone()).collect(),
         notes: found.notes,
@@ -145,21 +154,39 @@ pub fn verify_on(
     };
     check_superblock_copies(disk, &mut report)?;
 
-    let total_bytes: u64 = found.segments.iter().map(|s| s.extent().end_offset).sum();
+    let failed = |error| IoFailure::new("verify", "the streams", error);
+    let mut streams = StreamsCheck::begin(disk, &superblock, &mut report).map_err(failed)?;
+    verify_segments(disk, &found.segments, superblock.cut, &mut streams, &mut report, progress)?;
+    streams.finish(disk, &mut report).map_err(failed)?;
+    verify_files(disk, &superblock, &entries, &found.segments, &mut report);
+    report_records_after_damage(disk, &superblock, &entries, &mut report)
+        .map_err(|error| IoFailure::new("verify", &disk.describe(), error))?;
+    Ok(report)
+}
+
+/// Verifies all segments, also while a writer drops or compacts them.
+fn verify_segments(
+    disk: &dyn Disk,
+    segments: &[Segment],
+    cut: Cut,
+    streams: &mut StreamsCheck,
+    report: &mut VerifyReport,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<(), OpenError> {
+    let total_bytes: u64 = segments.iter().map(|s| s.extent().end_offset).sum();
     let mut done_bytes = 0;
-    for segment in &found.segments {
+    for segment in segments {
         let mut progress = |bytes| progress(done_bytes + bytes, total_bytes);
-        let before = writer_lives.then(|| report.clone());
-        let mut verified =
-            verify_segment(disk, segment, superblock.cut, &mut report, &mut progress);
+        let before = report.writer_lives.then(|| report.clone());
+        let mut verified = verify_segment(disk, segment, cut, streams, report, &mut progress);
         if let Some(before) = before.filter(|before| before.damage.len() < report.damage.len()) {
             // The writer may have compacted the segment between two of the reads.
-            report = before;
+            *report = before;
             report.horizon_lsn = read_horizon_lsn(disk).unwrap_or(report.horizon_lsn);
             segment.handle_replaced();
-            verified = verify_segment(disk, segment, superblock.cut, &mut report, &mut progress);
+            verified = verify_segment(disk, segment, cut, streams, report, &mut progress);
         }
-        if writer_lives && read_superblock(disk)?.first_segment > segment.number() {
+        if report.writer_lives && read_superblock(disk)?.first_segment > segment.number() {
             // The writer trimmed this segment meanwhile and may have recycled its file, so any
             // damage found in it is spurious.
             report.damage.retain(|damage| damage.segment != segment.number());
@@ -177,45 +204,7 @@ pub fn verify_on(
         }
         done_bytes += segment.extent().end_offset;
     }
-
-    verify_files(disk, &superblock, &entries, &found.segments, &mut report);
-    check_state_is_restorable(disk, &superblock, &mut report);
-    report_records_after_damage(disk, &superblock, &entries, &mut report)
-        .map_err(|error| IoFailure::new("verify", &disk.describe(), error))?;
-    Ok(report)
-}
-
-/// The horizon that the superblock has now.
-fn read_horizon_lsn(disk: &dyn Disk) -> std::io::Result<Lsn> {
-    let superblock = read_superblock(disk).map_err(std::io::Error::other)?;
-    superblock::SuperblockStore::read_horizon_lsn(disk, &superblock)
-}
-
-/// Reports a compacted log that has no usable checkpoint, because its records cannot replace one.
-fn check_state_is_restorable(disk: &dyn Disk, superblock: &Superblock, report: &mut VerifyReport) {
-    let horizon_lsn = report.horizon_lsn;
-    if horizon_lsn == Lsn::NONE {
-        return;
-    }
-    let Ok(mut lsns) = checkpoint::list(disk, Kind::State) else { return };
-    lsns.retain(|lsn| *lsn >= horizon_lsn.max(superblock.first_lsn));
-    let (usable, _) = checkpoint::newest(disk, Kind::State, &lsns, superblock.log_id, &|| ());
-    // A writer may have replaced all checkpoints meanwhile.
-    let has_new = || {
-        checkpoint::list(disk, Kind::State)
-            .is_ok_and(|now| now.first() > lsns.first().max(Some(&horizon_lsn)))
-    };
-    if usable.is_some() || (report.writer_lives && has_new()) {
-        return;
-    }
-    if lsns.is_empty() {
-        let name = checkpoint_name(Kind::State, horizon_lsn);
-        report.damaged_files.push(DamagedFile { name, fault: Fault::Missing });
-    }
-    report.notes.push(format!(
-        "no checkpoint from the horizon (LSN {horizon_lsn}) on is usable, so the streams cannot be \
-         opened. Restore the directory from a backup; `read --dir` still prints its records"
-    ));
+    Ok(())
 }
 
 /// Adds a note for each damaged copy of the superblock.
@@ -239,6 +228,7 @@ fn verify_segment(
     disk: &dyn Disk,
     segment: &Segment,
     cut: Cut,
+    streams: &mut StreamsCheck,
     report: &mut VerifyReport,
     progress: &mut dyn FnMut(u64),
 ) -> std::io::Result<()> {
@@ -259,6 +249,7 @@ fn verify_segment(
 
     let on_batch = |batch: &BatchHeader, bytes: &[u8]| {
         extent.extend(batch);
+        streams.add(batch, bytes);
         // This fails only if the record lengths in a batch with valid checksums are inconsistent,
         // which only a bug in the writer could cause.
         let _ = digest.add(batch, bytes);

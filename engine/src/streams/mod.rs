@@ -58,7 +58,7 @@ mod index;
 mod indexing;
 mod last_times;
 mod living;
-mod living_check;
+pub(crate) mod living_check;
 mod logs;
 mod lookup;
 mod missed;

@@ -75,6 +75,24 @@ fn verify_reports_a_batch_with_a_later_horizon_than_its_log() {
 }
 
 #[test]
+fn verify_reports_an_intact_segment_that_lacks_living_records() {
+    let [disk, twin] = ["kept/b", "kept/a"].map(|name| {
+        let disk = Fixture::erased(1, 3).disk;
+        let log = open(&disk);
+        log.delete(name).unwrap();
+        erase(&log);
+        log.close().unwrap();
+        disk
+    });
+    let name = mixed_segment(&disk);
+    disk.write_file(&name, &twin.read_file(&name));
+    let report = verify(&disk);
+    assert!(!report.is_whole() && report.damage.is_empty(), "{report:?}");
+    let streams: Vec<_> = report.missing_records.iter().map(|missing| &missing.stream).collect();
+    assert_eq!(streams, ["kept/a"]);
+}
+
+#[test]
 fn a_rebuilt_superblock_has_the_horizon() {
     for keeps_copy in [true, false] {
         let fixture = Fixture::erased(1, 3);

@@ -82,6 +82,15 @@ pub(super) const GUARDING: &[Mutation] = &[
         test: "all::horizon::segments::the_table_of_segments_may_be_older_than_a_compaction",
     },
     Mutation {
+        what: "compaction: verify does not look for living records",
+        edits: &[(
+            "offline/verify/compacted.rs",
+            "report.missing_records = living.finish();",
+            "drop(living);",
+        )],
+        test: "all::horizon::offline::verify_reports_an_intact_segment_that_lacks_living_records",
+    },
+    Mutation {
         what: "compaction: the parity of the original is used",
         edits: &[(
             "segment/parity.rs",

@@ -1,0 +1,89 @@
+//! Verifies what the checksums of a compacted log cannot show: that it has a usable checkpoint, and
+//! every record that is alive in that checkpoint.
+//!
+//! The *horizon* is the LSN before which compaction may have removed records. Only a checkpoint
+//! from there on can restore the streams.
+
+use std::io::{self, BufReader};
+
+use super::{DamagedFile, VerifyReport};
+use crate::directory::superblock::SuperblockStore;
+use crate::disk::Disk;
+use crate::format::checkpoint::{Kind, file_name};
+use crate::format::{BatchHeader, Superblock};
+use crate::recovery::read_superblock;
+use crate::streams::living_check::LivingCheck;
+use crate::{Fault, Lsn, checkpoint};
+
+/// The horizon that the superblock has now.
+pub(super) fn read_horizon_lsn(disk: &dyn Disk) -> io::Result<Lsn> {
+    SuperblockStore::read_horizon_lsn(disk, &read_superblock(disk).map_err(io::Error::other)?)
+}
+
+/// Looks for the records that are alive in one checkpoint. The default looks for none.
+#[derive(Debug, Default)]
+pub(super) struct StreamsCheck {
+    checkpoint_lsn: Lsn,
+    living: Option<LivingCheck>,
+}
+
+impl StreamsCheck {
+    /// Reads the newest usable checkpoint of a compacted log, or reports that there is none.
+    pub(super) fn begin(
+        disk: &dyn Disk,
+        superblock: &Superblock,
+        report: &mut VerifyReport,
+    ) -> io::Result<StreamsCheck> {
+        let horizon_lsn = report.horizon_lsn;
+        if horizon_lsn == Lsn::NONE {
+            return Ok(StreamsCheck::default());
+        }
+        let listed = checkpoint::list(disk, Kind::State)?;
+        let mut lsns = listed.clone();
+        lsns.retain(|lsn| *lsn >= horizon_lsn.max(superblock.first_lsn));
+        // The log must reach the checkpoint, but a writer may have taken newer ones meanwhile.
+        lsns.sort_by_key(|lsn| *lsn > report.end_lsn);
+        let (usable, _) = checkpoint::newest(disk, Kind::State, &lsns, superblock.log_id, &|| ());
+        if let Some(checkpoint) = usable {
+            let checkpoint_lsn = checkpoint.lsn();
+            let living = LivingCheck::new(&mut BufReader::new(checkpoint))?;
+            return Ok(StreamsCheck { checkpoint_lsn, living });
+        }
+
+        if checkpoint::list(disk, Kind::State)? != listed {
+            report.notes.push(OUTDATED_NOTE.to_owned());
+            return Ok(StreamsCheck::default());
+        }
+        if lsns.is_empty() {
+            let name = file_name(Kind::State, horizon_lsn);
+            report.damaged_files.push(DamagedFile { name, fault: Fault::Missing });
+        }
+        report.notes.push(format!(
+            "no checkpoint from the horizon (LSN {horizon_lsn}) on is usable, so the streams cannot \
+             be opened. Restore the directory from a backup; `read --dir` still prints its records"
+        ));
+        Ok(StreamsCheck::default())
+    }
+
+    /// Adds the next intact batch.
+    pub(super) fn add(&mut self, header: &BatchHeader, batch: &[u8]) {
+        if let Some(living) = &mut self.living {
+            // If the lengths of the records are inconsistent, the records count as missing.
+            let _ = living.add(header, batch);
+        }
+    }
+
+    /// Reports the living records that no batch had.
+    pub(super) fn finish(self, disk: &dyn Disk, report: &mut VerifyReport) -> io::Result<()> {
+        let Some(living) = self.living else { return Ok(()) };
+        if report.writer_lives && read_horizon_lsn(disk)? > self.checkpoint_lsn {
+            report.notes.push(OUTDATED_NOTE.to_owned());
+        } else {
+            report.missing_records = living.finish();
+        }
+        Ok(())
+    }
+}
+
+const OUTDATED_NOTE: &str = "the streams were not checked for missing records: the writer replaced \
+                             their checkpoint during the check";
