@@ -45,6 +45,15 @@ pub(super) const GAPS: &[Mutation] = &[
         test: "all::streams::compacted::a_use_in_a_gap_keeps_a_stream",
     },
     Mutation {
+        what: "gaps: the segment with the last use of a stream is dropped after an erasure",
+        edits: &[(
+            "streams/table/encoding.rs",
+            "if table.erase_lsn().is_some() && expires_unused",
+            "if table.erase_lsn().is_none() && expires_unused",
+        )],
+        test: "all::streams::compacted::a_use_in_a_gap_keeps_a_stream",
+    },
+    Mutation {
         what: "gaps: a reader judges a missing record by its old table",
         edits: &[(
             "streams/missed.rs",

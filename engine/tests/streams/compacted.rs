@@ -85,8 +85,8 @@ fn no_table_is_built_from_compacted_records() {
 
     let read = StreamReader::open_on(sim(&disk));
     assert!(matches!(read, Err(StreamError::NoTable { .. })), "{read:?}");
-    let opened = StreamLog::open_on(sim(&disk), config());
-    assert!(matches!(opened, Err(StreamError::NoTable { .. })), "{opened:?}");
+    let error = StreamLog::open_on(sim(&disk), config()).unwrap_err().to_string();
+    assert!(error.contains("Restore the directory from a backup"), "{error}");
 }
 
 /// TRUNCATE-7.
