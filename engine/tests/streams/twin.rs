@@ -18,6 +18,8 @@ use cairnlog_engine::{Config, Lsn};
 use crate::common::{Random, config_of, sim};
 
 const STEPS: u64 = 70;
+/// A run ends after this many cases have failed.
+const FAILURES_MAX: usize = 20;
 const NAMES: [&str; 7] = ["a/0", "a/1", "a/2", "b/0", "b/1", "b/2", "c"];
 const MINUTE_MS: u64 = 60_000;
 /// Each record of a stream begins with this text, a number of six digits, and `>`.
@@ -32,6 +34,7 @@ struct Side {
 
 impl Side {
     fn open(disk: SimDisk, config: Config) -> Side {
+        disk.stop_clocks();
         let log = StreamLog::open_on(sim(&disk), config.clone()).expect("the log opens");
         Side { disk, config, log }
     }
@@ -350,11 +353,19 @@ fn a_compacted_log_equals_its_twin() {
     let cases = number_in("CAIRNLOG_STATES").unwrap_or(40);
     let first_seed = number_in("CAIRNLOG_SEED").unwrap_or(1);
     let mut totals = Totals::default();
+    let mut failed_seeds = Vec::new();
     for seed in first_seed..first_seed + cases {
         let result = std::panic::catch_unwind(|| Case::new(seed, totals).run());
-        totals = result.unwrap_or_else(|_| panic!("repeat with CAIRNLOG_SEED={seed}"));
+        match result {
+            Ok(new_totals) => totals = new_totals,
+            Err(_) => failed_seeds.push(seed),
+        }
+        if failed_seeds.len() == FAILURES_MAX {
+            break;
+        }
     }
     println!("{cases} cases: {totals:?}");
+    assert!(failed_seeds.is_empty(), "repeat with CAIRNLOG_SEED, one of {failed_seeds:?}");
     if cases >= 40 {
         assert!(totals.segments_erased > cases, "{totals:?}");
         assert!(totals.segments_compacted > totals.segments_erased, "{totals:?}");

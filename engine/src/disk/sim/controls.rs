@@ -159,6 +159,12 @@ impl SimDisk {
         state.elapsed_ms = state.elapsed_ms.saturating_add(ms);
     }
 
+    /// From now on, only [`SimDisk::pass_ms`] advances the clocks. Two disks then have the same
+    /// time, whatever their operations are.
+    pub fn stop_clocks(&self) {
+        self.shared.state().operation_ms = 0;
+    }
+
     /// Sets the wall clock. Each operation except a read advances it by 1 ms.
     pub fn set_now_ms(&self, now_ms: u64) {
         self.shared.state().now_ms = now_ms;

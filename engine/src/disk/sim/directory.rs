@@ -254,7 +254,10 @@ impl Disk for SimDisk {
 
     /// Returns at once and advances the clocks.
     fn pause(&self, time: Duration) {
-        self.pass_ms(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        let do_clocks_run = self.shared.state().operation_ms > 0;
+        if do_clocks_run {
+            self.pass_ms(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+        }
     }
 
     fn random_id(&self) -> io::Result<u128> {

@@ -136,6 +136,8 @@ pub(super) struct State {
     pub(super) now_ms: u64,
     /// The monotonic clock.
     pub(super) elapsed_ms: u64,
+    /// How far an operation advances the clocks. If it is 0, pauses do not advance them either.
+    pub(super) operation_ms: u64,
     pub(super) queue_depth: usize,
     /// The ID of the directory lock, while it is held.
     pub(super) lock: Option<u64>,
@@ -176,6 +178,7 @@ impl State {
             random: Random::new(seed),
             now_ms: START_MS,
             elapsed_ms: 0,
+            operation_ms: 1,
             queue_depth: QUEUE_DEPTH,
             lock: None,
             capacity_bytes: None,
@@ -235,8 +238,8 @@ impl State {
         // one during the next operation.
         if kind != OperationKind::Read {
             self.operations += 1;
-            self.now_ms = self.now_ms.saturating_add(1);
-            self.elapsed_ms += 1;
+            self.now_ms = self.now_ms.saturating_add(self.operation_ms);
+            self.elapsed_ms += self.operation_ms;
             self.trace.add_number(kind as u64);
             if self.kill_at.is_some_and(|at| self.operations >= at) {
                 self.kill_process();
