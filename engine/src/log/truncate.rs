@@ -322,7 +322,6 @@ impl LogShared {
         let Some(&oldest_lsn) = removed.last() else { return Ok(()) };
         // If no record is removed, no checkpoint is removed either. If the log has all its
         // records, the state can be rebuilt without checkpoints.
-        let first_lsn = first_lsn.max(self.horizon_lsn());
         if lsn == durable_lsn || first_lsn == Lsn::FIRST {
             return Ok(());
         }
