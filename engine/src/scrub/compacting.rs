@@ -77,6 +77,8 @@ impl LogShared {
                 return Err(interrupted());
             }
             self.segments.handle_protected(segment, digest, false);
+            // Readers must not get erased records from memory.
+            self.tail_cache.evict_before(segment.extent().end_lsn);
             Ok(())
         })
     }

@@ -68,6 +68,15 @@ impl TailCache {
         }
     }
 
+    /// Drops every batch that begins before `lsn`.
+    pub(crate) fn evict_before(&self, lsn: Lsn) {
+        let mut state = self.state.write();
+        while state.batches.front().is_some_and(|batch| batch.base_lsn < lsn) {
+            let evicted = state.batches.pop_front().expect("the cache is not empty");
+            state.bytes -= evicted.bytes.len();
+        }
+    }
+
     /// The batch that contains the record at `lsn`, or `None` if it is not in memory.
     pub(crate) fn find(&self, lsn: Lsn) -> Option<CachedBatch> {
         let state = self.state.read();

@@ -83,6 +83,8 @@ impl StreamLog {
     /// As for [`StreamLog::compact`].
     pub fn erase_before(&self, end_lsn: Lsn) -> Result<Erasure, StreamError> {
         let shared = self.log().shared();
+        // Records that belong to no stream bypass the table.
+        self.streams.follow()?;
         for _ in 0..ERASURE_ATTEMPTS_MAX {
             // Without a next segment, the erasure reports that it waits for the active one.
             let _ = shared.prepare_segment();
