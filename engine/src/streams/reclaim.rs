@@ -138,7 +138,14 @@ impl ReplicaStreams {
     pub fn drop_dead(&self) -> Option<u64> {
         let shared = self.log.shared();
         let erasure_lsn = self.feed_compaction();
-        let undo_ms = shared.undo_seconds()?.saturating_mul(1000);
+        let Some(undo_ms) = shared.undo_seconds().map(|seconds| seconds.saturating_mul(1000))
+        else {
+            // While compaction is paused, a repair may still need a checkpoint as the horizon.
+            let repair_lsn = shared.requested_horizon().unwrap_or(Lsn::NONE);
+            shared.checkpoints.unsaved_lsn.store(repair_lsn.get(), Ordering::Release);
+            self.compact_if_threadless();
+            return None;
+        };
         let is_disk_full = shared.lacks_space.load(Ordering::Acquire);
         // On a full disk, checkpoint as soon as possible, because only that can free space.
         let checkpoint_interval_ms = if is_disk_full {
