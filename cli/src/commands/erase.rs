@@ -9,9 +9,9 @@
 //! | `report` | collects the results, and prints them |
 //!
 //! Invariants, with tests in tests/erasure.rs
-//!  ERASE-1. The exit code is 0 only if everything is erased. Tests: all of them.
-//!  ERASE-2. Nothing is erased unless the named stream was deleted by this run, in a log that the
-//!           erasure covers. Test: `a_mistyped_name_erases_nothing`.
+//!  ERASE-COMMAND-1. The exit code is 0 only if everything is erased. Tests: all of them.
+//!  ERASE-COMMAND-2. Nothing is erased unless the named stream was deleted by this run, in a log
+//!      that the erasure covers. Test: `a_mistyped_name_erases_nothing`.
 
 mod backup;
 mod directory;
@@ -107,12 +107,12 @@ fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// The failure for a stream that `--log` excludes (ERASE-2).
+/// The failure for a stream that `--log` excludes (ERASE-COMMAND-2).
 fn not_in_log(stream: &str, log: u32) -> Failure {
     Failure::no(format!("log {log} has no stream {stream:?}, so nothing was erased"))
 }
 
-/// The failure of the deletion that precedes the erasure (ERASE-2).
+/// The failure of the deletion that precedes the erasure (ERASE-COMMAND-2).
 fn not_deleted(failure: impl Into<Failure>) -> Failure {
     failure.into().with_note(
         "nothing was erased. If the stream was deleted before, run the command without its name",

@@ -1,4 +1,5 @@
-//! What operators request of a node: its status, membership changes, promotion, backups and erasure.
+//! What operators request of a node: its status, membership changes, promotion, backups and
+//! erasure.
 
 pub(super) mod backup;
 pub(super) mod enable_compaction;
