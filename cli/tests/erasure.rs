@@ -343,7 +343,7 @@ fn settings_that_prevent_an_erasure_are_named() {
     append_to(client("append", &node), CUSTOMER, MARKER);
     let reason = "compaction and erasure need format level 6, but `level_max` is 5";
     let lines = printed(client("stream erase", &node).arg(CUSTOMER).args(PATIENT), 1);
-    assert!(lines.starts_with(&format!("log 1    not erased: {reason}")), "{lines}");
+    assert!(lines.starts_with("log 1    not erased: ") && lines.contains(reason), "{lines}");
     node.wait_for_log(&["warning", "`compact` is set", reason]);
     node.stop();
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::directories::append;
 use super::search::search;
-use super::{CUSTOMER, MARKER, append_to, interleave, printed, read, start_server};
+use super::{CUSTOMER, MARKER, append_to, interleave, printed, read, records, start_server};
 use crate::common::serving::eventually;
 use crate::common::{Scratch, answer, assert_code, cairnlog, complaint};
 
@@ -14,7 +14,13 @@ use crate::common::{Scratch, answer, assert_code, cairnlog, complaint};
 fn compact_keeps_the_undo_window_and_then_frees_space() {
     let scratch = Scratch::new();
     let log = &*scratch.log();
-    let orders = interleave(|| append(log), CUSTOMER, "orders");
+    // The shortest segments cannot shrink by a third.
+    let orders = records("an order", 200);
+    for (stream, lines) in [("orders", &orders), (CUSTOMER, &records(MARKER, 15_000))] {
+        let mut append = cairnlog("append", log);
+        append.args(["--segment-bytes", "1MiB"]);
+        append_to(append, stream, lines);
+    }
     answer(cairnlog("stream delete", log).arg(CUSTOMER));
 
     let first = cairnlog("compact", log).output().unwrap();
@@ -28,7 +34,7 @@ fn compact_keeps_the_undo_window_and_then_frees_space() {
         let mut compact = cairnlog("compact", log);
         let report = printed(compact.args(["--undo-seconds", "0", "--format", "json"]), 0);
         let report: Value = serde_json::from_str(&report).unwrap();
-        let has_freed = report["freed_bytes"].as_u64() > Some(50_000) && report["segments"] != 0;
+        let has_freed = report["freed_bytes"].as_u64() > Some(500_000) && report["segments"] != 0;
         if has_freed { Ok(()) } else { Err(report.to_string()) }
     });
     assert!(search(log, MARKER).len() < files_before);
@@ -49,7 +55,7 @@ fn other_commands_do_not_compact() {
     owner.close().unwrap();
 
     let hits_before = search(log, MARKER).len();
-    append_to(append(log), "orders", &super::records("an order", 5000));
+    append_to(append(log), "orders", &records("an order", 5000));
     assert_eq!(search(log, MARKER).len(), hits_before);
 }
 
