@@ -6,10 +6,11 @@ use std::process::Command;
 use super::search::search;
 use super::{
     ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, client, interleave, printed, read,
-    start_server,
+    records, start_server,
 };
 use crate::common::serving::eventually;
 use crate::common::{SEGMENT, Scratch, answer, assert_code, cairnlog, complaint};
+use crate::mounted::Mounted;
 use crate::replicas::{Cluster, Loopback};
 
 pub(super) fn append(directory: &Path) -> Command {
@@ -47,6 +48,24 @@ fn a_directory_and_its_backup_are_erased() {
     assert_erased(scratch.path());
     assert!(read(cairnlog("read", log), "orders") == orders);
     assert!(read(cairnlog("read", &restored), "orders") == orders);
+}
+
+#[test]
+fn a_directory_is_erased_on_a_full_disk() {
+    let scratch = Scratch::new();
+    let Some(mounted) = Mounted::in_memory(scratch.path(), 8 << 20) else { return };
+    let log = &*mounted.folder().join("log");
+    let orders = records("an order", 200);
+    for (stream, lines) in [("orders", &orders), (CUSTOMER, &records(MARKER, 35_000))] {
+        let mut append = cairnlog("append", log);
+        append.args(["--segment-bytes", "1MiB"]);
+        append_to(append, stream, lines);
+    }
+    std::fs::write(mounted.folder().join("filler"), vec![7; 8 << 20]).unwrap_err();
+
+    assert_eq!(printed(erase(log).arg(CUSTOMER), 0), "dir      erased\n");
+    assert_erased(log);
+    assert!(read(cairnlog("read", log), "orders") == orders);
 }
 
 #[test]

@@ -28,13 +28,19 @@ impl StreamLog {
     /// compacted is no error: see [`CompactionStatus::waits_for`].
     pub fn compact(&self) -> Result<CompactionStatus, StreamError> {
         self.change(StreamAppend::to_log().compacting())?;
-        self.background.checkpoint()?;
+        self.checkpoint_with_reserve()?;
         self.log().shared().seal_now()?;
         let undo_lsn = self.streams.reclaim_now()?;
         self.checkpoint_segments_before(undo_lsn)?;
         self.streams.reclaim_now()?;
         self.streams.compact_now();
         Ok(self.compaction())
+    }
+
+    /// Writes a checkpoint, also on a full disk: there the first attempt fails, and releases the
+    /// reserved space.
+    fn checkpoint_with_reserve(&self) -> Result<(), StreamError> {
+        self.background.checkpoint().or_else(|_| self.background.checkpoint())
     }
 
     /// Writes a checkpoint at the end of the last segment before `undo_lsn`, unless there is a
@@ -90,7 +96,7 @@ impl StreamLog {
             let _ = shared.prepare_segment();
             self.change(StreamAppend::to_log().erasing(end_lsn))?;
             shared.seal_now()?;
-            self.background.checkpoint()?;
+            self.checkpoint_with_reserve()?;
             self.streams.reclaim_now()?;
             self.streams.compact_now();
             if self.compaction().waits_for != Some(CompactionWait::ActiveSegment) {
