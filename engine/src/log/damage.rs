@@ -15,8 +15,8 @@
 //!      Test: `a_power_cut_at_every_operation_of_discarding_damage`.
 //!  DAMAGE-3. An unreadable block counts as damage only after 10 s, and only if other blocks can be
 //!      read. Test: `a_short_read_failure_loses_nothing`.
-//!  DAMAGE-4. After a cut before the horizon of compaction, the checkpoint there stays, as if it had
-//!      been received. The records that are fetched again may not have been erased yet. Test:
+//!  DAMAGE-4. After a cut before the horizon of compaction, the checkpoint there stays, as if it
+//!      had been received. The records that are fetched again may not have been erased yet. Test:
 //!      `damage_before_the_horizon_keeps_the_checkpoint`.
 //!
 //! A crash leaves either the damaged log, or a recorded cut that the next open completes.

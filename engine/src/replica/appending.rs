@@ -78,8 +78,8 @@ impl Replica {
     ///
     /// # Errors
     /// [`PromiseError::Promised`] if the promise was made to another replica or before the log was
-    /// last opened, or if its epoch was already started. [`PromiseError::CatchingUp`] if the log has
-    /// not reached its horizon.
+    /// last opened, or if its epoch was already started. [`PromiseError::CatchingUp`] if the log
+    /// has not reached its horizon.
     pub fn lead(&self) -> Result<Ticket, PromiseError> {
         let shared = self.shared();
         let maintenance = shared.lock_maintenance();

@@ -31,7 +31,7 @@
 use std::io::{self, Write};
 
 use super::Replica;
-use crate::checkpoint::{self, PieceWriter, remove_transfers};
+use crate::checkpoint::{self, CheckpointReader, PieceWriter, remove_transfers};
 use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
 use crate::epoch::Epoch;
 use crate::error::{ChangeError, IoFailure};
@@ -111,6 +111,18 @@ impl Replica {
     #[must_use]
     pub fn state_lsn(&self) -> Lsn {
         self.shared().lock_maintenance().superblock.current().beginning.state_lsn
+    }
+
+    /// The oldest intact checkpoint at or after the horizon of compaction. Another replica needs it
+    /// before it accepts the compacted batches of this log.
+    #[must_use]
+    pub fn horizon_checkpoint(&self) -> Option<CheckpointReader> {
+        let shared = self.shared();
+        let mut lsns = self.log().checkpoints();
+        lsns.retain(|lsn| *lsn >= shared.horizon_lsn());
+        lsns.reverse();
+        // The first valid one of this list is the oldest.
+        checkpoint::newest(&*shared.disk, Kind::State, &lsns, shared.log_id, &|| ()).0
     }
 
     /// Receives a checkpoint of another replica. It becomes a checkpoint of this log with

@@ -47,8 +47,8 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// `has_gaps` says that the segment may be compacted. A fork leaves its gaps out, because they can
-    /// be a hundred times as long as its batches.
+    /// `has_gaps` says that the segment may be compacted. A fork leaves its gaps out, because they
+    /// can be a hundred times as long as its batches.
     pub(crate) fn new(
         file: Arc<dyn DiskFile>,
         offsets: Range<u64>,
@@ -82,8 +82,8 @@ impl Part {
     }
 }
 
-/// The length of a batch in a fork. A batch that marks lost records is followed by the bytes that it
-/// covers, and a compacted batch is not.
+/// The length of a batch in a fork. A batch that marks lost records is followed by the bytes that
+/// it covers, and a compacted batch is not.
 fn stored_bytes(header: &BatchHeader) -> u64 {
     if header.is_compacted() {
         return header.length.into();

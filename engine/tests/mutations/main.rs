@@ -8,6 +8,7 @@
 //!
 //! The run takes minutes, so the test is ignored by default and is a part of `.ci/deep`.
 
+mod catching_up;
 mod compacted_repair;
 mod compacting;
 mod enveloping;
@@ -46,6 +47,7 @@ static ENGINE: Subject = Subject {
         guarding::GUARDING,
         streaming::STREAMING,
         enveloping::ENVELOPING,
+        catching_up::CATCHING_UP,
         gaps::GAPS,
         compacting::COMPACTING,
     ],

@@ -1,0 +1,67 @@
+//! Mutations of a replica that catches up through compacted segments.
+
+use super::Mutation;
+
+const WAY_BACK: &str = "all::replica::gaps::a_replica_keeps_its_way_back";
+const POWER_CUT: &str = "all::replica::gaps::a_power_cut_at_every_operation_of_a_catch_up";
+const DAMAGE: &str = "all::replica::gaps::damage_before_the_horizon_keeps_the_checkpoint";
+
+pub(super) const CATCHING_UP: &[Mutation] = &[
+    Mutation {
+        what: "catching up: a compacted batch needs no checkpoint",
+        edits: &[(
+            "replica/appending.rs",
+            "if horizon_lsn > shared.accepted_horizon_lsn() {",
+            "if false && horizon_lsn > shared.accepted_horizon_lsn() {",
+        )],
+        test: "all::replica::gaps::a_compacted_batch_needs_its_checkpoint",
+    },
+    Mutation {
+        what: "catching up: a replica leads before it has reached its checkpoint",
+        edits: &[("replica/appending.rs", "if end_lsn < horizon_lsn {", "if false {")],
+        test: WAY_BACK,
+    },
+    Mutation {
+        what: "catching up: the way back is not stored",
+        edits: &[("log/catching_up.rs", "state.way_back_lsn = end_lsn;", "")],
+        test: WAY_BACK,
+    },
+    Mutation {
+        what: "catching up: the replica prunes its own checkpoints",
+        edits: &[(
+            "log/checkpoints.rs",
+            "if placement == Placement::Earlier || self.way_back_lsn() > Lsn::NONE {",
+            "if placement == Placement::Earlier {",
+        )],
+        test: WAY_BACK,
+    },
+    Mutation {
+        what: "catching up: the next open does not finish an installation",
+        edits: &[("log/open/recover.rs", "|| has_transfer {", "|| (false && has_transfer) {")],
+        test: POWER_CUT,
+    },
+    Mutation {
+        what: "catching up: discarded damage takes the checkpoint at the horizon with it",
+        edits: &[("log/damage.rs", "superblock.beginning.state_lsn = horizon_lsn;", "")],
+        test: DAMAGE,
+    },
+    Mutation {
+        what: "catching up: records that are fetched again count as erased",
+        edits: &[("log/damage.rs", "state.erased_lsn = Lsn::NONE;", "")],
+        test: DAMAGE,
+    },
+    Mutation {
+        what: "catching up: a gap is not in flight",
+        edits: &[(
+            "wal/writer.rs",
+            "span_bytes <= to_u64(self.config.inflight_bytes_max)",
+            "span_bytes > 0",
+        )],
+        test: "all::replica::gaps::the_batch_after_a_long_gap_waits",
+    },
+    Mutation {
+        what: "catching up: received segments stay plain",
+        edits: &[("replica/appending.rs", "let _ = shared.pack_compacted_segments();", "")],
+        test: "all::replica::gaps::received_segments_are_packed_at_once",
+    },
+];
