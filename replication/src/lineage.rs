@@ -129,7 +129,8 @@ pub struct Left {
 
 /// Makes the directory of a surviving node the first node of a new cluster. With `dry_run`, only
 /// reports what the directory contains. `node` is required if the directory did not belong to a
-/// voting member.
+/// voting member. A node that was catching up through compacted segments goes back to where it
+/// stood before, and the later records go to a fork.
 ///
 /// # Errors
 /// [`LineageError`].
@@ -139,7 +140,8 @@ pub fn go_on_alone(
     dry_run: bool,
 ) -> Result<Left, LineageError> {
     let replica = open_replica(directory, OtherCopies::Gone)?;
-    let survivor = describe_survivor(&replica, node)?;
+    let end_lsn = replica.way_back()?.unwrap_or(replica.log().end_lsn());
+    let survivor = describe_survivor(&replica, node, end_lsn)?;
     if !dry_run {
         if let Some(bytes) = rewound_producer_table(&replica, survivor.end_lsn) {
             // Write this checkpoint before starting the new lineage. Otherwise the state of
@@ -166,7 +168,7 @@ pub fn go_on_with_members(
     dry_run: bool,
 ) -> Result<Left, LineageError> {
     let replica = open_replica(directory, OtherCopies::Exist)?;
-    let survivor = describe_survivor(&replica, node)?;
+    let survivor = describe_survivor(&replica, node, replica.log().end_lsn())?;
     let Identity { log_id, lineage_id: own_lineage, .. } = replica.identity();
     let mut lineages = Lineages::of_log(log_id, own_lineage, &replica.epochs(usize::MAX));
     lineages.merge(own_lineage, &lineage_file::load(directory));
@@ -305,12 +307,16 @@ fn rewound_producer_table(replica: &Replica, end_lsn: Lsn) -> Option<Vec<u8>> {
     Some(encode(&table.cut_back(end_lsn)))
 }
 
-fn describe_survivor(replica: &Replica, node: Option<NodeId>) -> Result<Left, LineageError> {
+/// Describes the log as it continues at `end_lsn`.
+fn describe_survivor(
+    replica: &Replica,
+    node: Option<NodeId>,
+    end_lsn: Lsn,
+) -> Result<Left, LineageError> {
     let log = replica.log();
     let members = cluster_state::decode(&log.cell()).unwrap_or_default().members;
     let node = node.or_else(|| members.node_of(replica.identity().incarnation));
     let node = node.ok_or(LineageError::Nameless)?;
-    let end_lsn = log.end_lsn();
     let last = Lsn::new(end_lsn.get().saturating_sub(1)).max(log.first_lsn());
     // Only the time of the last record is needed, so ignore an error: the record may be damaged or
     // marked as lost.

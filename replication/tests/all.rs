@@ -14,6 +14,7 @@ mod envelopes;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod failover;
+mod gaps;
 mod listing;
 mod logs;
 mod node_streams;

@@ -393,7 +393,7 @@ impl World {
                 let durable = self.disk.durable();
                 assert!(durable.epoch == self.disk.promised.epoch, "R7: at {durable:?}");
             }
-            Operation::Promise(_) | Operation::WriteChunk(_) => {}
+            Operation::Promise(_) | Operation::WriteChunk(_) | Operation::Horizon { .. } => {}
         }
     }
 

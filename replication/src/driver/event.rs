@@ -75,6 +75,12 @@ pub(crate) enum Event {
         /// `None` if no batch ends at the requested offset.
         position: Option<LogPosition>,
     },
+    /// Result of `Lookup::Position` if the offset lies in a gap.
+    GapFound { peer: NodeId, number: u64 },
+    /// Result of `Lookup::PositionForSender`.
+    OwnPositionFound { peer: NodeId, number: u64, position: Option<LogPosition> },
+    /// Result of `Lookup::HorizonCheckpoint`: the LSN and the size of the checkpoint.
+    HorizonCheckpointFound { peer: NodeId, flow: u64, lsn: Lsn, bytes: u64 },
     /// Result of `Lookup::Checkpoint`.
     CheckpointFound {
         /// The replica that needs the checkpoint.

@@ -6,12 +6,15 @@
 //! - A *lookup* is a request to the driver for disk work that changes no records.
 //! - A *checkpoint* is a snapshot of the state that the log's records produce.
 
+use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::replica::{LogPosition, Replica};
 
 use super::event::Event;
 use super::snapshot_sender::SnapshotSender;
 use super::storage::Storage;
 use crate::protocol::action::{Lookup, ReadRequest};
+use crate::protocol::node_id::NodeId;
+use crate::protocol::segment_offset::SegmentOffset;
 
 impl Lookup {
     /// The event that reports a read error for this lookup. `None` for lookups that report their
@@ -20,7 +23,12 @@ impl Lookup {
         match *self {
             Lookup::Read(ReadRequest { peer, flow: number, .. })
             | Lookup::Chunk { peer, flow: number, .. }
+            | Lookup::HorizonCheckpoint { peer, flow: number }
+            | Lookup::InGap { peer, number, .. }
             | Lookup::Position { peer, number, .. } => Some(Event::ReadFailed { peer, number }),
+            Lookup::PositionForSender { peer, number, .. } => {
+                Some(Event::OwnPositionFound { peer, number, position: None })
+            }
             Lookup::Checkpoint { .. } | Lookup::SaveState(_) | Lookup::SaveLineages(_) => None,
         }
     }
@@ -56,16 +64,45 @@ impl Lookup {
                     None => self.failed(),
                 }
             }
-            Lookup::Position { peer, number, at } => match storage.replica().place_at(at.into()) {
-                Ok(found) => {
-                    let position =
-                        found.map(|divergence| start_of_flow(storage.replica(), divergence));
-                    Some(Event::PositionFound { peer, number, position })
+            Lookup::HorizonCheckpoint { peer, flow } => {
+                match snapshots.find_horizon(storage, peer, flow) {
+                    Some((lsn, bytes)) => {
+                        Some(Event::HorizonCheckpointFound { peer, flow, lsn, bytes })
+                    }
+                    None => self.failed(),
                 }
-                Err(_) => self.failed(),
-            },
+            }
+            Lookup::Position { peer, number, at } => {
+                find_start(storage.replica(), peer, number, at).ok().or_else(|| self.failed())
+            }
+            Lookup::PositionForSender { peer, number, at } => {
+                let position = storage.replica().place_at(at.into()).unwrap_or(None);
+                Some(Event::OwnPositionFound { peer, number, position })
+            }
+            Lookup::InGap { peer, number, at, position } => {
+                // GAPS-2.
+                let is_contained = SegmentOffset::of(&position) == at
+                    && storage.replica().holds(position).unwrap_or(false);
+                let found = Event::PositionFound { peer, number, position: Some(position) };
+                if is_contained { Some(found) } else { self.failed() }
+            }
         }
     }
+}
+
+/// Looks up where the flow to a peer starts, if the logs diverge at `at`.
+fn find_start(
+    replica: &Replica,
+    peer: NodeId,
+    number: u64,
+    at: SegmentOffset,
+) -> Result<Event, ReadError> {
+    let divergence = replica.place_at(at.into())?;
+    if divergence.is_none() && replica.has_gap_at(at.into())? {
+        return Ok(Event::GapFound { peer, number });
+    }
+    let position = divergence.map(|divergence| start_of_flow(replica, divergence));
+    Ok(Event::PositionFound { peer, number, position })
 }
 
 /// Where a flow starts if the logs diverge at `divergence`.

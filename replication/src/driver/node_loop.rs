@@ -312,6 +312,13 @@ impl NodeLoop {
             Event::PositionFound { peer, number, position } => {
                 self.node.handle_position(peer, number, position);
             }
+            Event::GapFound { peer, number } => self.node.handle_gap_found(peer, number),
+            Event::OwnPositionFound { peer, number, position } => {
+                self.node.handle_own_position(peer, number, position);
+            }
+            Event::HorizonCheckpointFound { peer, flow, lsn, bytes } => {
+                self.node.handle_horizon_checkpoint(peer, flow, lsn, bytes);
+            }
             Event::CheckpointFound { peer, number, offer } => {
                 let summary = self.storage.summary_with_all_epochs();
                 self.node.handle_checkpoint_found(peer, number, offer, &summary);
@@ -471,6 +478,7 @@ impl NodeLoop {
             Done::ChunkWritten { number, outcome } => {
                 self.node.handle_chunk_written(number, outcome)
             }
+            Done::Horizon { number, lsn } => self.node.handle_own_horizon(number, lsn),
             // Read the durable end afresh: the position in the result may be older than the
             // position that the node already knows.
             Done::Durable(_) => self.report_durable_end(),

@@ -1,4 +1,4 @@
-//! Reads checkpoints for replicas that need records which this log has already trimmed.
+//! Reads checkpoints for replicas that need records which this log has trimmed or compacted.
 //!
 //! Terms
 //!
@@ -13,11 +13,12 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::CheckpointReader;
 
 use super::storage::{Storage, StorageError};
 use crate::protocol::node_id::NodeId;
-use crate::protocol::snapshot_install::Offer;
+use crate::protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
 
 /// The checkpoints that are being sent, one for each peer.
 #[derive(Debug, Default)]
@@ -49,6 +50,24 @@ impl SnapshotSender {
         let Some((offer, reader)) = storage.beginning()? else { return Ok(None) };
         self.open.insert(peer, OpenCheckpoint { flow, reader, offset: 0 });
         Ok(Some(offer))
+    }
+
+    /// Opens the checkpoint that a peer needs for the compacted batches of this log, and returns
+    /// its LSN and its size. `None` if there is none that can be sent.
+    pub(crate) fn find_horizon(
+        &mut self,
+        storage: &Storage,
+        peer: NodeId,
+        flow: u64,
+    ) -> Option<(Lsn, u64)> {
+        self.open.remove(&peer);
+        let reader = storage.replica().horizon_checkpoint()?;
+        let (lsn, bytes) = (reader.lsn(), reader.content_bytes());
+        if bytes > STATE_BYTES_MAX {
+            return None;
+        }
+        self.open.insert(peer, OpenCheckpoint { flow, reader, offset: 0 });
+        Some((lsn, bytes))
     }
 
     /// Reads the next chunk, of at most `bytes_max`. `None` if `offset` does not continue the

@@ -63,6 +63,9 @@ pub(crate) enum Done {
     Truncated { number: u64, outcome: Outcome },
     /// Result of writing the chunk with this number.
     ChunkWritten { number: u64, outcome: Outcome },
+    /// The horizon of compaction, for the operation with this number. `None` if the log refused the
+    /// received checkpoint.
+    Horizon { number: u64, lsn: Option<Lsn> },
     /// The log is durable up to this position.
     Durable(LogPosition),
     /// The data does not continue the log, or the log refused it.
@@ -82,7 +85,7 @@ impl Done {
     /// [`RETRY_PAUSE`](super::disk_thread::RETRY_PAUSE).
     pub(crate) fn is_refusal(&self) -> bool {
         match self {
-            Done::Refused => true,
+            Done::Refused | Done::Horizon { lsn: None, .. } => true,
             Done::Truncated { outcome, .. } | Done::ChunkWritten { outcome, .. } => {
                 *outcome == Outcome::Refused
             }
@@ -325,7 +328,7 @@ impl Storage {
     }
 
     /// The start of this log, and its newest checkpoint. `None` if there is no checkpoint that
-    /// covers the start, or it is too large to send.
+    /// covers the start and the horizon of compaction, or it is too large to send.
     ///
     /// # Errors
     /// The checkpoints cannot be read.
@@ -334,7 +337,9 @@ impl Storage {
         let Some(reader) = self.replica.log().newest_checkpoint()? else { return Ok(None) };
         let state_lsn = reader.lsn();
         let state_bytes = reader.content_bytes();
-        if state_lsn < beginning.at.lsn || state_bytes > STATE_BYTES_MAX {
+        if state_lsn < beginning.at.lsn.max(self.replica.horizon_lsn())
+            || state_bytes > STATE_BYTES_MAX
+        {
             return Ok(None);
         }
         Ok(Some((Offer { beginning, state_lsn, state_bytes }, reader)))

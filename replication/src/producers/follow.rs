@@ -36,15 +36,42 @@ pub(crate) fn follow(
     replica: &Replica,
     end_lsn: Lsn,
 ) -> Result<(), ReadError> {
-    let first_lsn = replica.log().first_lsn();
+    let first_lsn = first_replayable_lsn(replica);
     if table.end_lsn() < first_lsn.min(end_lsn) {
-        // The log lacks the next records: a snapshot was installed, or they were trimmed.
+        // The log lacks the next records: a snapshot was installed, or they were trimmed or
+        // compacted.
+        check_horizon_checkpoint(replica)?;
         *table = match stored_table(replica)? {
             Some(stored) if stored.end_lsn() >= first_lsn => stored,
             _ => ProducerTable::new(Limits::default(), first_lsn),
         };
     }
     apply_records(table, replica, end_lsn)
+}
+
+/// The LSN from which the log has every record. Before the horizon of compaction, batches may have
+/// lost the runs of their producers.
+fn first_replayable_lsn(replica: &Replica) -> Lsn {
+    replica.log().first_lsn().max(replica.horizon_lsn())
+}
+
+/// Fails if the log is compacted, and has no checkpoint at or after its horizon. With an empty
+/// table instead, a retried append could be stored twice.
+fn check_horizon_checkpoint(replica: &Replica) -> Result<(), ReadError> {
+    let horizon_lsn = replica.horizon_lsn();
+    if horizon_lsn == Lsn::NONE || replica.horizon_checkpoint().is_some() {
+        return Ok(());
+    }
+    let message = format!("the log is compacted, and has no checkpoint from LSN {horizon_lsn} on");
+    Err(unreadable_table(std::io::Error::other(message)))
+}
+
+fn unreadable_table(error: std::io::Error) -> ReadError {
+    ReadError::Io(IoFailure {
+        operation: "read",
+        target: "the checkpoint of the producers".to_owned(),
+        source: Arc::new(error),
+    })
 }
 
 /// Builds the table for a new leader: a copy of `committed`, extended to the end of the log. Blocks
@@ -100,7 +127,7 @@ pub(crate) fn stored_table(replica: &Replica) -> Result<Option<ProducerTable>, R
 
 /// Rebuilds the table as of `lsn`, by replaying the log from the last checkpoint at or before
 /// `lsn`.
-/// `None` if the log has neither such a checkpoint nor its first record.
+/// `None` if the log has neither such a checkpoint nor all its records.
 ///
 /// # Errors
 /// The checkpoint or a segment cannot be read.
@@ -114,7 +141,7 @@ pub(crate) fn replayed_table(
         None => None,
     };
     let mut table = stored.unwrap_or_else(|| ProducerTable::new(Limits::default(), Lsn::FIRST));
-    if table.end_lsn() < log.first_lsn() {
+    if table.end_lsn() < first_replayable_lsn(replica) {
         return Ok(None);
     }
     apply_records(&mut table, replica, lsn)?;
@@ -128,6 +155,10 @@ fn apply_records(
 ) -> Result<(), ReadError> {
     replica.log().each_batch(table.end_lsn()..end_lsn, |batch| {
         match batch {
+            // A checkpoint has arrived meanwhile. The next call starts from it.
+            Ok((header, _)) if header.is_compacted() => {
+                return Err(ReadError::Removed { range: header.base_lsn..header.end_lsn() });
+            }
             Ok((header, bytes)) => apply_batch(table, header, bytes),
             // An operator has accepted the loss of these records.
             Err(lost_lsns) => table.advance(lost_lsns.end),
@@ -158,13 +189,7 @@ fn decode_checkpoint_table(
     checkpoint: CheckpointReader,
 ) -> Result<Option<ProducerTable>, ReadError> {
     let checkpoint_lsn = checkpoint.lsn();
-    let bytes = read_table_bytes(checkpoint).map_err(|error| {
-        ReadError::Io(IoFailure {
-            operation: "read",
-            target: "the checkpoint of the producers".to_owned(),
-            source: Arc::new(error),
-        })
-    })?;
+    let bytes = read_table_bytes(checkpoint).map_err(unreadable_table)?;
     let Ok(table) = decode(&bytes, Limits::default()) else { return Ok(None) };
 
     // After the installation of a snapshot, the log may still end before its checkpoint.

@@ -80,6 +80,14 @@ pub enum Operation {
         /// The LSN of the checkpoint.
         state_lsn: Lsn,
     },
+    /// Reports the horizon of compaction, after installing a received checkpoint. The log is kept.
+    /// Result: [`Node::handle_own_horizon`](super::node::Node::handle_own_horizon).
+    Horizon {
+        /// Number of the operation, returned with its result.
+        number: u64,
+        /// The LSN of the checkpoint to install; `None` to change nothing.
+        received_lsn: Option<Lsn>,
+    },
     /// Starts the epoch that was promised to this replica. Result:
     /// [`Node::handle_began`](super::node::Node::handle_began) or
     /// [`Node::handle_not_begun`](super::node::Node::handle_not_begun).
@@ -118,7 +126,8 @@ pub struct SnapshotChunk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// Looks up the log position at a segment and offset, if a batch ends there. Result:
-    /// [`Node::handle_position`](super::node::Node::handle_position).
+    /// [`Node::handle_position`](super::node::Node::handle_position), or
+    /// [`Node::handle_gap_found`](super::node::Node::handle_gap_found) inside a gap.
     Position {
         /// The replica that needs the log from there.
         peer: NodeId,
@@ -126,6 +135,36 @@ pub enum Lookup {
         number: u64,
         /// Where the peer's log diverges from this one.
         at: SegmentOffset,
+    },
+    /// Looks up a position for a sender that has a gap there. Result:
+    /// [`Node::handle_own_position`](super::node::Node::handle_own_position).
+    PositionForSender {
+        /// The replica that is about to send its log.
+        peer: NodeId,
+        /// Number of the peer's request.
+        number: u64,
+        /// Where both logs diverge.
+        at: SegmentOffset,
+    },
+    /// Checks the position that a peer has reported for an offset in a gap of this log. Result:
+    /// [`Node::handle_position`](super::node::Node::handle_position).
+    InGap {
+        /// The replica that needs the log from there.
+        peer: NodeId,
+        /// Number of the [`Lookup::Position`] that found the gap.
+        number: u64,
+        /// Where both logs diverge.
+        at: SegmentOffset,
+        /// What the peer has reported.
+        position: LogPosition,
+    },
+    /// Opens a checkpoint at or after the horizon of compaction. Result:
+    /// [`Node::handle_horizon_checkpoint`](super::node::Node::handle_horizon_checkpoint).
+    HorizonCheckpoint {
+        /// The replica that needs the checkpoint.
+        peer: NodeId,
+        /// Number of the flow. [`Lookup::Chunk`] refers to the checkpoint by this number.
+        flow: u64,
     },
     /// Reads the log and sends it as [`Message::Batches`]. Result:
     /// [`Node::handle_sent`](super::node::Node::handle_sent).
@@ -144,7 +183,7 @@ pub enum Lookup {
     Chunk {
         /// The receiver.
         peer: NodeId,
-        /// Number of the [`Lookup::Checkpoint`] that found the checkpoint.
+        /// The number under which the checkpoint was found.
         flow: u64,
         /// Offset of the chunk in the checkpoint.
         offset: u64,

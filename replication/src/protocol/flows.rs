@@ -170,6 +170,12 @@ impl Node {
         Some(pending.lookup)
     }
 
+    /// Where a peer's log diverges, if the pending lookup for the peer has this number.
+    pub(super) fn divergence_of_lookup(&self, peer: NodeId, number: u64) -> Option<SegmentOffset> {
+        let pending = self.peers.get(&peer)?.lookup?;
+        (pending.number == number).then_some(pending.lookup.at)
+    }
+
     /// Result of [`Lookup::Position`]: the position for a peer's flow, or `None` if the log does
     /// not contain it. If the logs diverge directly after a segment header, the position may be the
     /// one before that header, because the peer's header may be another leader's.

@@ -49,6 +49,10 @@ pub(super) struct Inbound {
     start: LogPosition,
     /// The checkpoint that replaces the log, if the flow starts with one.
     checkpoint: Option<IncomingCheckpoint>,
+    /// The checkpoint that is being received for the next compacted pieces.
+    horizon_checkpoint: Option<IncomingCheckpoint>,
+    /// The number of the last operation that reports the horizon of compaction.
+    horizon_operation: Option<u64>,
     /// The end of the received pieces.
     received_end: LogPosition,
     /// The ends of the pieces that are not durable yet, oldest first.
@@ -73,6 +77,8 @@ impl Inbound {
             phase: ReceivePhase::Truncating(truncation_number),
             start,
             checkpoint: None,
+            horizon_checkpoint: None,
+            horizon_operation: None,
             received_end: start,
             pending_ends: VecDeque::new(),
             commit_lsn: Lsn::NONE,
@@ -84,9 +90,9 @@ impl Inbound {
         sender: NodeId,
         flow: u64,
         promised: Promise,
+        start: LogPosition,
         checkpoint: IncomingCheckpoint,
     ) -> Inbound {
-        let start = checkpoint.log_start();
         Inbound {
             sender,
             flow,
@@ -94,6 +100,8 @@ impl Inbound {
             phase: ReceivePhase::Checkpoint,
             start,
             checkpoint: Some(checkpoint),
+            horizon_checkpoint: None,
+            horizon_operation: None,
             received_end: start,
             pending_ends: VecDeque::new(),
             commit_lsn: Lsn::NONE,
@@ -135,7 +143,26 @@ impl Inbound {
 
     /// The checkpoint, while it is being received.
     pub(super) fn incoming_checkpoint(&mut self) -> Option<&mut IncomingCheckpoint> {
-        if self.phase == ReceivePhase::Checkpoint { self.checkpoint.as_mut() } else { None }
+        match self.phase {
+            ReceivePhase::Checkpoint => self.checkpoint.as_mut(),
+            ReceivePhase::Truncating(_) => None,
+            ReceivePhase::Receiving => self.horizon_checkpoint.as_mut(),
+        }
+    }
+
+    /// Starts to receive the checkpoint that the next compacted pieces need.
+    pub(super) fn receive_horizon(&mut self, checkpoint: IncomingCheckpoint) {
+        self.horizon_checkpoint = Some(checkpoint);
+    }
+
+    /// Records that the operation `number` will report the horizon. No more chunks are expected.
+    pub(super) fn await_horizon(&mut self, number: u64) {
+        self.horizon_checkpoint = None;
+        self.horizon_operation = Some(number);
+    }
+
+    pub(super) fn awaits_horizon(&self, number: u64) -> bool {
+        self.horizon_operation == Some(number)
     }
 
     /// Records that the checkpoint is complete, and that the operation `number` is installing it.

@@ -24,6 +24,7 @@ use cairnlog_engine::replica::{LogPosition, Promise, SealedDigest};
 
 use super::anti_entropy::{DIGESTS_MAX, PART_BYTES_MAX};
 use super::divergence::Summary;
+use super::gaps::GapMessage;
 use super::lease::LeaderLease;
 use super::lineages::Lineages;
 use super::members::MEMBERS_MAX;
@@ -154,6 +155,8 @@ layout! {
             /// The content.
             bytes: Vec<u8> as CheckedRest,
         },
+        /// A step in sending a compacted part of the log.
+        35 => Gap(GapMessage),
         /// The flow can start: the sender's log ends where the flow starts.
         ///
         /// Durable before: the promise that came with the flow, the truncation or the installed

@@ -20,6 +20,7 @@ mod election;
 pub mod failover;
 mod flows;
 mod follower;
+pub mod gaps;
 pub mod grant;
 mod growth;
 mod handover;

@@ -307,6 +307,7 @@ impl Node {
             }
             Message::RequestChunk { flow, offset } => self.handle_chunk_request(from, flow, offset),
             Message::Chunk { flow, offset, bytes } => self.handle_chunk(from, flow, offset, bytes),
+            Message::Gap(message) => self.handle_gap_message(from, message),
             Message::Ready { flow } => self.handle_ready(from, flow),
             Message::Unready { flow } => self.handle_unready(from, flow, own_summary),
             Message::Batches { flow, after, end, commit_lsn, bytes } => {
@@ -325,9 +326,7 @@ impl Node {
             Message::Heard { epoch, sequence } => self.handle_heard(from, epoch, sequence),
             Message::Pause { epoch, sequence } => self.handle_pause(from, epoch, sequence),
             Message::Paused { epoch, sequence } => self.handle_paused(from, epoch, sequence),
-            Message::Question { number } => {
-                self.send(from, Message::Answer { number, summary: own_summary.clone() });
-            }
+            Message::Question { number } => self.send_answer(from, number, own_summary),
             Message::Answer { number, summary } => {
                 self.resolve_suspected_rollback(from, number, &summary)
             }
@@ -539,6 +538,10 @@ impl Node {
         for peer in self.peer_ids() {
             self.send_summary(peer, own_summary);
         }
+    }
+
+    fn send_answer(&mut self, peer: NodeId, number: u64, own_summary: &Summary) {
+        self.send(peer, Message::Answer { number, summary: own_summary.clone() });
     }
 
     fn send_summary(&mut self, peer: NodeId, own_summary: &Summary) {

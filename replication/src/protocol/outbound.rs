@@ -12,6 +12,7 @@
 
 use std::collections::VecDeque;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;
 
 use super::action::SentPiece;
@@ -57,6 +58,10 @@ pub(super) struct Outbound {
     read_state: ReadState,
     /// The end of a flow to a candidate. The flows of a leader have no end.
     until: Option<LogPosition>,
+    /// The horizon of compaction that the receiver has reported.
+    peer_horizon_lsn: Lsn,
+    /// The horizon that the next piece needs. The flow pauses while it exceeds `peer_horizon_lsn`.
+    needed_horizon_lsn: Lsn,
 }
 
 impl Outbound {
@@ -78,6 +83,8 @@ impl Outbound {
             in_flight_bytes: 0,
             read_state: ReadState::Idle,
             until,
+            peer_horizon_lsn: Lsn::NONE,
+            needed_horizon_lsn: Lsn::NONE,
         }
     }
 
@@ -106,12 +113,35 @@ impl Outbound {
         self.is_ready = true;
     }
 
+    pub(super) fn peer_horizon_lsn(&self) -> Lsn {
+        self.peer_horizon_lsn
+    }
+
+    /// Discards the result of a read, and pauses the flow until the receiver has this horizon.
+    pub(super) fn await_horizon(&mut self, lsn: Lsn) {
+        self.read_state = ReadState::Idle;
+        self.needed_horizon_lsn = lsn;
+    }
+
+    pub(super) fn awaits_horizon(&self) -> bool {
+        self.needed_horizon_lsn > self.peer_horizon_lsn
+    }
+
+    /// Records the horizon that the receiver has reported.
+    pub(super) fn handle_horizon(&mut self, lsn: Lsn) {
+        self.peer_horizon_lsn = self.peer_horizon_lsn.max(lsn);
+    }
+
     /// The next read: position, and maximum number of bytes. `None` if the flow has not started,
     /// the window is full, or there is nothing more to send. Also `None` until
     /// [`Outbound::handle_sent`] reports the result of the previous read.
     pub(super) fn poll_read(&mut self) -> Option<(LogPosition, u64)> {
         let has_ended = self.until == Some(self.sent);
         if !self.is_ready || self.read_state != ReadState::Idle || has_ended {
+            return None;
+        }
+
+        if self.awaits_horizon() {
             return None;
         }
 
@@ -183,7 +213,6 @@ impl Outbound {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairnlog_engine::Lsn;
     use cairnlog_engine::answers::Epoch;
 
     fn place(offset: u64) -> LogPosition {

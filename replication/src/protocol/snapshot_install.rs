@@ -33,7 +33,7 @@
 //! checkpoint.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::replica::{LogPosition, LogStart, Promise};
+use cairnlog_engine::replica::{LogStart, Promise};
 
 use super::action::{Action, Lookup, Notice, Operation, Outcome, SnapshotChunk};
 use super::divergence::{Summary, common_position};
@@ -69,7 +69,10 @@ layout! {
 /// A checkpoint that is being received.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IncomingCheckpoint {
-    offer: Offer,
+    state_lsn: Lsn,
+    state_bytes: u64,
+    /// Where the log starts after the installation; `None` if the log is kept (`gaps`).
+    beginning: Option<LogStart>,
     /// The end of the prefix that this log shares with the sender's log, if that is known.
     kept: Option<SegmentOffset>,
     /// The offset after the last chunk that was given to the disk.
@@ -135,11 +138,11 @@ impl Node {
     }
 
     /// Starts to read the chunk that a peer has requested. Once the peer has installed the
-    /// checkpoint and its flow has started, further requests are ignored.
+    /// checkpoint and its flow is running, further requests are ignored.
     pub(super) fn handle_chunk_request(&mut self, from: NodeId, flow: u64, offset: u64) {
         let Some(outbound) = self.current_outbound(from, flow) else { return };
         let has_started = outbound.acked().is_some();
-        if !has_started {
+        if !has_started || outbound.awaits_horizon() {
             self.act(Action::LookUp(Lookup::Chunk { peer: from, flow, offset }));
         }
     }
@@ -175,9 +178,19 @@ impl Node {
             _ => None,
         };
 
-        let incoming = IncomingCheckpoint { offer, kept, offset: 0, pending_write: None };
-        self.inbound = Some(Inbound::with_checkpoint(from, flow, promised, incoming));
-        if offer.state_bytes > 0 {
+        let Offer { beginning, state_lsn, state_bytes } = offer;
+        let incoming = IncomingCheckpoint {
+            beginning: Some(beginning),
+            kept,
+            ..IncomingCheckpoint::for_horizon(state_lsn, state_bytes)
+        };
+        self.inbound = Some(Inbound::with_checkpoint(from, flow, promised, beginning.at, incoming));
+        self.request_first_chunk(from, flow, state_bytes);
+    }
+
+    /// Starts to fetch the incoming checkpoint, whose size is `state_bytes`.
+    pub(super) fn request_first_chunk(&mut self, from: NodeId, flow: u64, state_bytes: u64) {
+        if state_bytes > 0 {
             self.send(from, Message::RequestChunk { flow, offset: 0 });
         } else {
             // An empty checkpoint has no chunks to request, but must still be created on disk.
@@ -209,7 +222,7 @@ impl Node {
         let number = self.next_number();
         let Some(inbound) = &mut self.inbound else { return };
         let Some(incoming) = inbound.incoming_checkpoint() else { return };
-        let Offer { state_lsn, state_bytes, .. } = incoming.offer;
+        let IncomingCheckpoint { state_lsn, state_bytes, .. } = *incoming;
         let offset = incoming.offset;
         incoming.offset += bytes.len() as u64;
         incoming.pending_write = Some(number);
@@ -237,18 +250,19 @@ impl Node {
         if let Role::Candidate(candidate) = &mut self.role {
             candidate.record_progress();
         }
-        if incoming.offset < incoming.offer.state_bytes {
+        if incoming.offset < incoming.state_bytes {
             self.send(from, Message::RequestChunk { flow, offset: incoming.offset });
         } else {
             self.install_checkpoint(&incoming);
         }
     }
 
-    /// Replaces the log with an empty one that starts with the received checkpoint.
+    /// Installs the received checkpoint. That of a snapshot replaces the log with an empty one.
     fn install_checkpoint(&mut self, incoming: &IncomingCheckpoint) {
-        let Offer { beginning, state_lsn, state_bytes } = incoming.offer;
+        let IncomingCheckpoint { beginning, state_lsn, state_bytes, .. } = *incoming;
         assert_eq!(incoming.offset, state_bytes, "SNAPSHOT-1: the checkpoint is complete");
         assert!(!self.leads(), "SNAPSHOT-1: a leader never replaces its log");
+        let Some(beginning) = beginning else { return self.request_horizon(Some(state_lsn)) };
 
         let number = self.next_number();
         let inbound = self.inbound.as_mut().expect("the checkpoint belongs to a flow");
@@ -259,9 +273,16 @@ impl Node {
 }
 
 impl IncomingCheckpoint {
-    /// Where the log starts after the installation.
-    pub(super) fn log_start(&self) -> LogPosition {
-        self.offer.beginning.at
+    /// A checkpoint that becomes the horizon of compaction, and leaves the log as it is.
+    pub(super) fn for_horizon(state_lsn: Lsn, state_bytes: u64) -> IncomingCheckpoint {
+        IncomingCheckpoint {
+            state_lsn,
+            state_bytes,
+            beginning: None,
+            kept: None,
+            offset: 0,
+            pending_write: None,
+        }
     }
 
     /// Whether this chunk is the requested one, and has a valid size.
@@ -270,7 +291,7 @@ impl IncomingCheckpoint {
         self.pending_write.is_none()
             && offset == self.offset
             && (1..=CHUNK_BYTES_MAX).contains(&chunk.len())
-            && end <= self.offer.state_bytes
+            && end <= self.state_bytes
     }
 }
 

@@ -8,6 +8,7 @@
 
 mod admission;
 mod basins;
+mod catching_up;
 mod digests;
 mod durability;
 mod election;
@@ -40,6 +41,7 @@ static REPLICATION: Subject = Subject {
         durability::DURABILITY,
         peer_repair::PEER_REPAIR,
         election::ELECTION,
+        catching_up::CATCHING_UP,
         envelopes::ENVELOPES,
         event_loop::EVENT_LOOP,
         failover::FAILOVER,

@@ -56,9 +56,17 @@ impl NodeLoop {
         }
     }
 
-    /// Sends one piece that consists of `parts`, and ends at `end`.
+    /// Sends one piece that consists of `parts`, and ends at `end`. Drops it if the peer first
+    /// needs a checkpoint for its compacted batches.
     fn send_parts(&mut self, request: ReadRequest, end: LogPosition, parts: Vec<Bytes>) {
         let ReadRequest { peer, flow, from, commit_lsn, .. } = request;
+        let replica = self.storage.replica();
+        if from.lsn < replica.horizon_lsn() {
+            let horizon_lsn = parts.iter().map(|part| replica.horizon_of(part)).max();
+            if horizon_lsn.is_some_and(|lsn| !self.node.admit_compacted_piece(peer, flow, lsn)) {
+                return;
+            }
+        }
         let sent = SentPiece { end, bytes: parts.iter().map(|part| part.len() as u64).sum() };
         if let Some(connection) = self.links.get(&peer) {
             let after = SegmentOffset::of(&from);

@@ -58,6 +58,15 @@ impl Storage {
                 let outcome = installed.or_else(|error| self.refuse_unless_fatal(error))?;
                 Ok(Done::Truncated { number, outcome })
             }
+            Operation::Horizon { number, received_lsn } => {
+                let installed = received_lsn
+                    .map_or(Ok(()), |lsn| ReplicaStreams::install_checkpoint(&self.replica, lsn));
+                if let Err(error) = installed {
+                    self.refuse_unless_fatal(error)?;
+                    return Ok(Done::Horizon { number, lsn: None });
+                }
+                Ok(Done::Horizon { number, lsn: Some(self.replica.horizon_lsn()) })
+            }
             Operation::Append(bytes) => self.append(&bytes),
             Operation::Begin(promise) => self.start_epoch(promise),
             Operation::Refilled => {

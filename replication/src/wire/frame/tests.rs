@@ -3,6 +3,7 @@
 use super::*;
 use crate::golden_tests::assert_kept;
 use crate::protocol::divergence::Summary;
+use crate::protocol::gaps::GapMessage;
 use crate::protocol::lease::LeaderLease;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::members::Members;
@@ -145,12 +146,25 @@ fn messages_of_failover() -> Vec<Message> {
     ]
 }
 
+fn messages_about_gaps() -> [Message; 5] {
+    let position = LogPosition { segment: 7, offset: 4096, ..LogPosition::START };
+    let messages = [
+        GapMessage::AskHorizon { flow: 3 },
+        GapMessage::Horizon { flow: 3, lsn: Lsn::new(4) },
+        GapMessage::OfferCheckpoint { flow: 3, state_lsn: Lsn::new(5), state_bytes: 6 },
+        GapMessage::AskPosition { number: 8, at: (7, 4096).into() },
+        GapMessage::Position { number: 8, position },
+    ];
+    messages.map(Message::Gap)
+}
+
 fn all_messages() -> impl Iterator<Item = Message> {
     messages()
         .into_iter()
         .chain(messages_of_founding())
         .chain(messages_of_upkeep())
         .chain(messages_of_failover())
+        .chain(messages_about_gaps())
 }
 
 fn body(frame: &[u8]) -> &[u8] {

@@ -1,0 +1,25 @@
+//! Mutations of the rules by which a node catches up with a compacted log.
+
+use super::Mutation;
+
+pub(super) const CATCHING_UP: &[Mutation] = &[
+    Mutation {
+        what: "catching up: compacted batches are sent without a checkpoint",
+        edits: &[("protocol/gaps.rs", "if outbound.peer_horizon_lsn() >= lsn {", "if true {")],
+        test: "all::a_wiped_node_catches_up_through_gaps_and_leads",
+    },
+    Mutation {
+        what: "catching up: no flow starts inside a gap",
+        edits: &[("driver/lookup.rs", "if divergence.is_none() &&", "if false &&")],
+        test: "all::a_log_that_ends_inside_a_gap_catches_up_and_leads",
+    },
+    Mutation {
+        what: "catching up: the producers are replayed from before the horizon",
+        edits: &[(
+            "producers/follow.rs",
+            "replica.log().first_lsn().max(replica.horizon_lsn())",
+            "replica.log().first_lsn()",
+        )],
+        test: "all::a_wiped_node_catches_up_through_gaps_and_leads",
+    },
+];
