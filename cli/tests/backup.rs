@@ -1,6 +1,7 @@
 //! `backup` and `restore`: a directory, a server and a cluster are copied while they grow, also to
 //! a bucket.
 
+mod compacting;
 mod restoring;
 mod several_logs;
 mod stores;

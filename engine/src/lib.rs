@@ -180,8 +180,8 @@ pub mod internals {
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
         DueOperation, FolderRecord, LivingCheck, LivingStreams, MissingRecords, Prerequisite,
-        ReplicaStreams, SavedStreams, StreamChange, StreamPage, StreamSubmission, StreamTime,
-        StreamUse, has_deletion, is_server_stream, skip_streams,
+        ReplayedTable, ReplicaStreams, SavedStreams, StreamChange, StreamPage, StreamSubmission,
+        StreamTime, StreamUse, has_deletion, is_server_stream, skip_streams,
     };
 }
 

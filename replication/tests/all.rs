@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod backup;
+mod backup_compaction;
 mod backup_server;
 mod callers;
 mod client;

@@ -119,6 +119,9 @@ pub(crate) struct BackupVerifyArgs {
 ///
 /// Without --confirm, the command only reports what it would delete. With both --keep and
 /// --keep-for, it keeps everything that either of them needs.
+///
+/// If compaction is on in the log, --confirm also removes the records that were already deleted at
+/// the oldest checkpoint that is kept. Use --keep-for to keep old records that are still alive.
 #[derive(Debug, ClapArgs)]
 #[command(
     verbatim_doc_comment, after_help = examples::BACKUP_PRUNE,

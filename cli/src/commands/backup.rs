@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairnlog_engine::Lsn;
 use cairnlog_replication::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, DirectorySource, Kept, LogStore, Manifest,
     Source, SourceError, Store, logs_in, open_store, prune, read_manifest, verify,
@@ -159,14 +160,18 @@ fn list(args: &BackupListArgs) -> Result<(), Failure> {
 fn describe(manifest: &Manifest) -> Value {
     let ranges = manifest.spans.iter().map(|span| {
         let last_ms = span.objects.last().map_or(0, |last| last.last_ms);
-        json!({
+        let mut range = json!({
             "first_lsn": span.start_place().lsn.get(),
             "restorable_from_lsn": manifest.restorable(span).map(|r| r.start.get()),
             "end_lsn": span.end_place().lsn.get(),
             "last_record": local_time(last_ms),
             "last_record_ms": last_ms,
             "checkpoints": span.checkpoints.len(),
-        })
+        });
+        if span.horizon_lsn() > Lsn::NONE {
+            range["horizon_lsn"] = span.horizon_lsn().get().into();
+        }
+        range
     });
     let age_ms = cairnlog_replication::events::now_ms().saturating_sub(manifest.complete_ms);
     json!({
@@ -213,7 +218,7 @@ fn run_prune(args: &BackupPruneArgs) -> Result<(), Failure> {
     // Without `--keep`, the newest checkpoint is still kept.
     let checkpoints = args.keep.map_or(1, |keep| usize::try_from(keep).unwrap_or(usize::MAX));
     let kept = Kept { checkpoints, time: args.keep_for.map(Duration::from_secs) };
-    let mut progress = Progress::of_job("deleted");
+    let mut progress = Progress::of_job("pruned");
     let pruned =
         prune(&*store, kept, args.confirm, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
@@ -225,6 +230,8 @@ fn run_prune(args: &BackupPruneArgs) -> Result<(), Failure> {
         "objects": pruned.objects.len(),
         "bytes": pruned.objects.iter().map(|(_, bytes)| bytes).sum::<u64>(),
         "restorable_from_lsn": from_lsn,
+        "compacted_objects": pruned.compacted_objects,
+        "compaction_freed_bytes": pruned.compaction_freed_bytes,
     });
     if args.format == Format::Json {
         report["names"] = pruned.objects.iter().map(|(name, _)| name.as_str()).collect();
@@ -256,6 +263,8 @@ pub(super) fn open(url: &BackupUrl) -> Result<Arc<dyn Store>, Failure> {
 pub(super) fn backup_failure(url: &BackupUrl, error: &BackupError) -> Failure {
     let exit = match error {
         BackupError::Manifest(_)
+        | BackupError::Damaged { .. }
+        | BackupError::TableDiffers(_)
         | BackupError::AnotherLog(_)
         | BackupError::AnotherLineage
         | BackupError::Diverged(_) => Exit::No,

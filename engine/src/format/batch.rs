@@ -323,6 +323,12 @@ pub fn may_have_envelopes(batch: &[u8]) -> bool {
     level_of(batch) >= LEVEL_ENVELOPES
 }
 
+/// Whether an intact batch has a level at which its log may be compacted.
+#[must_use]
+pub fn may_be_compacted(batch: &[u8]) -> bool {
+    level_of(batch) >= LEVEL_COMPACTION
+}
+
 /// Completes a batch in place, for a log of the lowest level; see [`finish_at_level`].
 pub(crate) fn finish(batch: &mut [u8], payload_bytes: usize, header: &mut BatchHeader) -> u32 {
     finish_at_level(LEVEL_MIN, batch, payload_bytes, header)

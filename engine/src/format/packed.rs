@@ -202,6 +202,13 @@ pub fn pack_object(plain: &[u8]) -> io::Result<Vec<u8>> {
     Ok(out)
 }
 
+/// The uncompressed length that a backup object states. `None` if the object is not compressed.
+#[must_use]
+pub fn unpacked_bytes(object: &[u8]) -> Option<u64> {
+    let (magic, plain_bytes) = Decoder::new(object).take::<(u32, u64)>().ok()?;
+    (magic == MAGIC_PACKED).then_some(plain_bytes)
+}
+
 /// Decompresses a backup object whose uncompressed length is `plain_bytes`.
 ///
 /// # Errors

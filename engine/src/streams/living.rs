@@ -55,6 +55,14 @@ impl LivingStreams {
             consumed_lsn: table.consumed_lsn(),
         }))
     }
+
+    /// Whether the content of a checkpoint has a table of streams.
+    ///
+    /// # Errors
+    /// As for [`LivingStreams::read`].
+    pub fn are_in(input: &mut dyn Read) -> io::Result<bool> {
+        Ok(StreamTable::read_with(input, |_, _| Ok(()))?.is_some())
+    }
 }
 
 /// Adds the records of a stream, each under the id of the stream that it was appended to.

@@ -70,6 +70,7 @@ mod ranking;
 mod reading;
 mod reclaim;
 mod replay;
+mod replayed_table;
 mod replica_streams;
 mod settings;
 mod shared;
@@ -108,6 +109,7 @@ pub(crate) mod server {
     pub use super::living::LivingStreams;
     pub use super::living_check::{LivingCheck, MissingRecords};
     pub use super::prefix::FolderRecord;
+    pub use super::replayed_table::ReplayedTable;
     pub use super::replica_streams::ReplicaStreams;
     pub use super::table::{StreamPage, is_server_stream};
     pub use crate::format::envelope::StreamTime;

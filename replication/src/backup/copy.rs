@@ -20,9 +20,11 @@
 //!          Test: `a_store_that_forbids_deletion_gets_no_endless_list`.
 //!  COPY-3. A backup keeps records that the log has lost since.
 //!          Test: `a_backup_keeps_what_the_log_has_lost`.
-//!  COPY-4. Both manifests have [`FORMAT_ENVELOPES`] before an object of that level is written.
+//!  COPY-4. Both manifests have the format for a level before an object of that level is written.
 //!          Otherwise an older program would salvage the records before it, and report success.
 //!          Test: `both_manifests_are_raised_before_the_first_envelope` in tests/envelopes.rs.
+//!  COPY-5. A copy that adds compacted objects also adds a checkpoint at or after their horizon, or
+//!          fails. Test: `a_copy_through_gaps_brings_its_checkpoint` in tests/backup_compaction.rs.
 
 mod batches;
 mod checkpoints;
@@ -35,8 +37,7 @@ use cairnlog_engine::format::packed::pack_object;
 
 use super::BackupError;
 use super::manifest::{
-    FORMAT_COMPRESSED, FORMAT_ENVELOPES, FORMAT_UNCOMPRESSED, MANIFEST, MANIFEST_COPY, Manifest,
-    Span,
+    FORMAT_COMPRESSED, FORMAT_UNCOMPRESSED, MANIFEST, MANIFEST_COPY, Manifest, Span,
 };
 use super::pieces::disk_order;
 use super::source::{Source, SourceError, SourceStart, SourceState};
@@ -107,8 +108,8 @@ pub struct Copier {
     compression: Compression,
     /// The format version in which the manifest is saved. It never decreases.
     format: u32,
-    /// Whether this copier has stored both manifests in [`FORMAT_ENVELOPES`].
-    has_raised_manifests: bool,
+    /// This copier has made sure that both manifests have at least this format.
+    raised_format: u32,
     /// `None` until the manifest is loaded, and after an attempt has failed.
     cached: Option<CachedManifest>,
     /// When this copier last saved the manifest, and how long that took.
@@ -132,14 +133,14 @@ struct CachedManifest {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Compression {
+pub(super) enum Compression {
     Off,
     On,
 }
 
 impl Compression {
     /// Returns the bytes to store for an object. Content that would not shrink stays as it is.
-    fn apply(self, content: Vec<u8>) -> Vec<u8> {
+    pub(super) fn apply(self, content: Vec<u8>) -> Vec<u8> {
         if self == Compression::On
             && let Ok(packed) = pack_object(&content)
             && packed.len() < content.len()
@@ -166,7 +167,7 @@ impl Copier {
             writes_max: 1,
             compression: Compression::Off,
             format: FORMAT_UNCOMPRESSED,
-            has_raised_manifests: false,
+            raised_format: FORMAT_UNCOMPRESSED,
             cached: None,
             saved_at: None,
             save_time: Duration::ZERO,
@@ -187,6 +188,11 @@ impl Copier {
     #[must_use]
     pub fn has_backup(&self) -> bool {
         self.has_backup
+    }
+
+    /// The store that this copier writes to.
+    pub(crate) fn store(&self) -> Arc<dyn Store> {
+        Arc::clone(&self.store)
     }
 
     /// Returns and clears the informational messages for the operator.
@@ -226,19 +232,29 @@ impl Copier {
     ) -> Result<Copied, BackupError> {
         let extras = if with_checkpoint { ExtrasPolicy::Always } else { ExtrasPolicy::WhenDue };
         let mut attempts = 1;
+        let mut bytes = 0;
 
         loop {
             let error = match self.copy_once(source, extras, progress) {
-                Ok(copied) => return Ok(copied),
+                Ok(copied) => {
+                    bytes += copied.bytes;
+                    match self.uncovered_horizon() {
+                        Some(horizon_lsn) => BackupError::NoCheckpoint(horizon_lsn),
+                        None => return Ok(Copied { bytes, ..copied }),
+                    }
+                }
                 Err(error) => error,
             };
             // Reload the manifest next time: another copier may have replaced it.
             self.cached = None;
 
-            // A read fails if retention deletes the records. The next attempt skips them.
+            // A read fails if retention deletes the records. The next attempt skips them. It also
+            // copies the checkpoint that compacted objects need (COPY-5).
             let is_retryable = matches!(
                 error,
-                BackupError::Busy | BackupError::Source(SourceError::Read(_) | SourceError::Moved)
+                BackupError::Busy
+                    | BackupError::NoCheckpoint(_)
+                    | BackupError::Source(SourceError::Read(_) | SourceError::Moved)
             );
             if !is_retryable || attempts == ATTEMPTS_MAX {
                 return Err(error);
@@ -295,11 +311,13 @@ impl Copier {
             if let Some(checkpoint) = checkpoint {
                 self.copy_checkpoint(checkpoint, &state)?;
             }
-            // Use the source's `complete_ms` even if it moves backwards, because the previous value
-            // may have come from a wrong clock.
-            let complete_ms = state.complete_ms.unwrap_or(previous.complete_ms);
-            let last_ms = Copied::of(self.manifest()).last_ms;
-            self.manifest().complete_ms = complete_ms.max(last_ms);
+            if self.uncovered_horizon().is_none() {
+                // Use the source's `complete_ms` even if it moves backwards, because the previous
+                // value may have come from a wrong clock.
+                let complete_ms = state.complete_ms.unwrap_or(previous.complete_ms);
+                let last_ms = Copied::of(self.manifest()).last_ms;
+                self.manifest().complete_ms = complete_ms.max(last_ms);
+            }
         }
 
         if self.is_save_due(&previous) {
@@ -331,14 +349,14 @@ impl Copier {
         result
     }
 
-    /// Stores both manifests in [`FORMAT_ENVELOPES`] (COPY-4). Each copier does so once, even if
+    /// Stores both manifests in at least this format (COPY-4). Each copier does so once, even if
     /// the manifest has that format, because another one may have stopped between the two writes.
-    fn lock_out_programs_without_envelopes(&mut self) -> Result<(), BackupError> {
-        if !self.has_raised_manifests {
-            self.format = self.format.max(FORMAT_ENVELOPES);
+    fn lock_out_programs_before(&mut self, format: u32) -> Result<(), BackupError> {
+        if self.raised_format < format {
+            self.format = self.format.max(format);
             self.save()?;
             self.save_manifest_copy()?;
-            self.has_raised_manifests = true;
+            self.raised_format = format;
         }
         Ok(())
     }

@@ -1,10 +1,12 @@
 //! Reads the objects of a backup and its *manifest*, the index that lists them, and verifies their
 //! checksums.
 
+use std::io::{self, Cursor, Read};
+
 use cairnlog_engine::format::packed::unpack_object;
 
 use super::BackupError;
-use super::manifest::{MANIFEST, MANIFEST_COPY, Manifest, ObjectRef, digest};
+use super::manifest::{Checkpoint, MANIFEST, MANIFEST_COPY, Manifest, ObjectRef, digest};
 use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
 
 /// Reads the manifest of a backup.
@@ -60,4 +62,45 @@ pub(super) fn fetch_object(
         return Ok(Fetched::Intact(content));
     }
     Ok(Fetched::Damaged { fault: "not what was written" })
+}
+
+/// Reads an object, and fails if it is damaged.
+pub(super) fn read_intact(
+    store: &dyn Store,
+    object: ObjectRef<'_>,
+) -> Result<Vec<u8>, BackupError> {
+    match fetch_object(store, &object)? {
+        Fetched::Intact(content) => Ok(content),
+        Fetched::Damaged { fault } => Err(BackupError::Damaged { name: object.name, fault }),
+    }
+}
+
+/// Passes the content of a checkpoint to `read`, with one part in memory at a time.
+pub(super) fn read_checkpoint<T>(
+    store: &dyn Store,
+    checkpoint: &Checkpoint,
+    read: impl FnOnce(&mut dyn Read) -> io::Result<T>,
+) -> Result<T, BackupError> {
+    let parts = checkpoint.part_refs();
+    read(&mut CheckpointContent { store, parts, part: Cursor::default() }).map_err(|error| {
+        error.downcast().unwrap_or_else(|error| BackupError::Checkpoint(error.to_string()))
+    })
+}
+
+struct CheckpointContent<'a, P> {
+    store: &'a dyn Store,
+    /// The parts after `part`.
+    parts: P,
+    part: Cursor<Vec<u8>>,
+}
+
+impl<'a, P: Iterator<Item = ObjectRef<'a>>> Read for CheckpointContent<'a, P> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.part.position() == self.part.get_ref().len() as u64
+            && let Some(next) = self.parts.next()
+        {
+            self.part = Cursor::new(read_intact(self.store, next).map_err(io::Error::other)?);
+        }
+        self.part.read(buffer)
+    }
 }

@@ -59,6 +59,10 @@ impl<S: Deref<Target: Store> + Send + Sync + fmt::Debug> Store for LogStore<S> {
     fn delete(&self, name: &str) -> Result<(), StoreError> {
         self.store.delete(&self.path(name))
     }
+
+    fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        self.store.list(&self.path(folder))
+    }
 }
 
 /// The logs of a backup with their numbers, log 1 first.

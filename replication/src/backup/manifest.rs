@@ -7,15 +7,20 @@
 //! An object may be compressed: it then begins with `CLpk`. The name, length and digest in the
 //! manifest always describe the uncompressed content.
 //!
+//! An object may be *compacted*: it then lacks records that are dead in the checkpoint at its
+//! *horizon*, an LSN.
+//!
 //! Invariants
 //!  MANIFEST-1. For any input, decoding returns either an error or a manifest whose objects are
 //!              contiguous. Test: `a_damaged_manifest_is_refused`.
 //!  MANIFEST-2. The name of an object follows from its position in the log and its last checksum,
 //!              so a node that takes over the backup from another node writes the same bytes under
-//!              the same name.
+//!              the same name. Nodes compact differently, so the name of a compacted object also
+//!              has its horizon and its digest.
 
 mod encoding;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::replica::{LogPosition, LogStart};
 use serde::{Deserialize, Serialize};
@@ -26,8 +31,14 @@ pub(super) use encoding::StoredStart;
 pub(super) const MANIFEST: &str = "manifest.json";
 /// The name of an older spare copy, which is used if the manifest is damaged.
 pub(super) const MANIFEST_COPY: &str = "manifest-copy.json";
+/// The folder of the objects that hold batches.
+pub(super) const SEGMENTS: &str = "segments";
+/// The folder of the objects that hold checkpoints.
+pub(super) const CHECKPOINTS: &str = "checkpoints";
 /// The newest format version that this build reads.
-pub(super) const FORMAT: u32 = FORMAT_ENVELOPES;
+pub(super) const FORMAT: u32 = FORMAT_COMPACTED;
+/// The format of a backup whose objects may have the format level of compaction.
+pub(super) const FORMAT_COMPACTED: u32 = 4;
 /// The format of a backup whose records may have envelopes, and whose objects may be compressed.
 pub(super) const FORMAT_ENVELOPES: u32 = 3;
 /// The format of a backup whose objects may be compressed.
@@ -36,6 +47,8 @@ pub(super) const FORMAT_COMPRESSED: u32 = 2;
 pub(super) const FORMAT_UNCOMPRESSED: u32 = 1;
 /// Length of a digest in the manifest, in hexadecimal digits.
 const DIGEST_DIGITS: usize = 32;
+/// Length of a digest in the name of an object, in hexadecimal digits.
+const SHORT_DIGEST_DIGITS: usize = 8;
 
 /// The index of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +93,8 @@ pub struct Object {
     pub last_ms: u64,
     /// The uncompressed size of the object.
     pub bytes: u64,
-    /// The first half of the content's BLAKE3 hash, in hexadecimal digits.
+    /// The first half of the content's BLAKE3 hash, in hexadecimal digits. In a compacted object,
+    /// `-` and the horizon follow: see [`Object::content_digest`] and [`Object::horizon_lsn`].
     pub digest: String,
 }
 
@@ -126,24 +140,71 @@ impl Object {
     }
 
     pub(super) fn to_ref(&self) -> ObjectRef<'_> {
-        ObjectRef { name: self.name(), bytes: self.bytes, digest: &self.digest }
+        ObjectRef { name: self.name(), bytes: self.bytes, digest: self.content_digest() }
+    }
+
+    /// Describes this content, whose batches have no later horizon than `horizon_lsn`.
+    pub(super) fn with_content(self, content: &[u8], horizon_lsn: Lsn) -> Object {
+        let digest = digest_with_horizon(digest(content), horizon_lsn.get());
+        Object { bytes: content.len() as u64, digest, ..self }
+    }
+
+    /// The first half of the content's BLAKE3 hash, in hexadecimal digits.
+    #[must_use]
+    pub fn content_digest(&self) -> &str {
+        self.digest.split_once('-').map_or(&self.digest, |(digest, _)| digest)
+    }
+
+    /// A restore that reads this object needs a checkpoint at or after this LSN. 0 unless the
+    /// object is compacted.
+    #[must_use]
+    pub fn horizon_lsn(&self) -> Lsn {
+        let horizon = self.digest.split_once('-').and_then(|(_, lsn)| lsn.parse().ok());
+        horizon.map_or(Lsn::NONE, Lsn::new)
+    }
+
+    pub(super) fn is_compacted(&self) -> bool {
+        self.horizon_lsn() > Lsn::NONE
     }
 
     /// The object's name in the store: its segment, its start and end offsets, and the checksum
-    /// that links it to the next batch.
+    /// that links it to the next batch. If it is compacted, also its horizon and digest.
     #[must_use]
     pub fn name(&self) -> String {
-        let LogPosition { segment, offset, link, .. } = self.end;
-        format!("segments/{segment:020}-{}-{offset}-{link:08x}", self.start_offset())
+        if !self.is_compacted() {
+            return self.range_name();
+        }
+        let short_digest = self.digest.get(..SHORT_DIGEST_DIGITS).unwrap_or_default();
+        format!("{}-{}-{short_digest}", self.range_name(), self.horizon_lsn().get())
     }
+
+    /// The part of the name that compaction does not change.
+    pub(super) fn range_name(&self) -> String {
+        let LogPosition { segment, offset, link, .. } = self.end;
+        format!("{SEGMENTS}/{segment:020}-{}-{offset}-{link:08x}", self.start_offset())
+    }
+
+    /// Splits the name of a compacted object into its [`Object::range_name`] and its horizon.
+    /// `None` for any other name.
+    pub(super) fn range_and_horizon_in(name: &str) -> Option<(&str, u64)> {
+        let (rest, short_digest) = name.rsplit_once('-')?;
+        let (range, horizon) = rest.rsplit_once('-')?;
+        let is_valid = short_digest.len() == SHORT_DIGEST_DIGITS && range.split('-').count() == 4;
+        is_valid.then_some((range, horizon.parse().ok()?))
+    }
+}
+
+/// The value of [`Object::digest`].
+fn digest_with_horizon(digest: String, horizon_lsn: u64) -> String {
+    if horizon_lsn == 0 { digest } else { format!("{digest}-{horizon_lsn}") }
 }
 
 impl Checkpoint {
     /// The object names of the checkpoint's parts.
     pub fn names(&self) -> impl Iterator<Item = String> {
         self.parts.iter().enumerate().map(|(index, (_, digest))| {
-            let short_digest = digest.get(..8).unwrap_or_default();
-            format!("checkpoints/{:020}-{index}-{short_digest}", self.lsn)
+            let short_digest = digest.get(..SHORT_DIGEST_DIGITS).unwrap_or_default();
+            format!("{CHECKPOINTS}/{:020}-{index}-{short_digest}", self.lsn)
         })
     }
 
@@ -179,6 +240,17 @@ impl Span {
     #[must_use]
     pub fn end_place(&self) -> LogPosition {
         self.objects.last().map_or(self.start_place(), |last| last.end)
+    }
+
+    /// The greatest horizon of its objects; 0 if none is compacted.
+    #[must_use]
+    pub fn horizon_lsn(&self) -> Lsn {
+        self.objects.iter().map(Object::horizon_lsn).max().unwrap_or(Lsn::NONE)
+    }
+
+    /// Whether the span has compacted objects that none of its checkpoints can restore.
+    pub(super) fn lacks_checkpoint(&self) -> bool {
+        self.horizon_lsn().get() > self.checkpoints.last().map_or(0, |newest| newest.lsn)
     }
 }
 
@@ -236,7 +308,6 @@ pub(super) fn parse_hex(text: &str) -> Option<u128> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use cairnlog_engine::Lsn;
     use cairnlog_engine::answers::Epoch;
     use cairnlog_engine::format::batch::EpochStart;
 
@@ -294,6 +365,19 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn a_compacted_object_has_its_horizon_in_its_name() {
+        let mut manifest = manifest(&[(1, 8192, 3), (2, 8192, 12)]);
+        let object = &mut manifest.spans[0].objects[0];
+        *object = object.clone().with_content(b"living", Lsn::new(11));
+        let range = "segments/00000000000000000001-0-8192-00002000";
+        let name = object.name();
+        assert_eq!(name, format!("{range}-11-{}", &digest(b"living")[..8]));
+        assert_eq!(Object::range_and_horizon_in(&name), Some((range, 11)));
+        assert_eq!(Object::range_and_horizon_in(range), None);
+        assert_eq!(Manifest::decode_with_format(&manifest.encode()), Ok((manifest, 4)));
+    }
+
+    #[test]
     fn a_damaged_manifest_is_refused() {
         let bytes = manifest(&[(1, 8192, 3), (2, 8192, 12)]).encode();
         for at in 0..bytes.len() - 1 {
@@ -312,8 +396,8 @@ pub(super) mod tests {
             other.removed = vec![(name.to_owned(), 0)];
             assert!(Manifest::decode(&other.encode()).is_err(), "{name}");
         }
-        let newer = br#"{"format":4}"#;
+        let newer = br#"{"format":5}"#;
         let newer = [&newer[..], b"\n", digest(newer).as_bytes()].concat();
-        assert_eq!(Manifest::decode(&newer), Err(ManifestError::Newer(4)));
+        assert_eq!(Manifest::decode(&newer), Err(ManifestError::Newer(5)));
     }
 }

@@ -3,15 +3,19 @@
 //! - [`Copier`] updates a backup incrementally. A server with `ServerConfig::backup` does so
 //!   continuously.
 //! - [`restore`] builds a log from a backup, up to its end, an LSN or a time.
-//! - [`verify`] finds damaged objects, and [`prune`] deletes old objects. The [`Manifest`] lists
-//!   the objects in a backup.
+//! - [`verify`] finds damaged objects, and [`prune`] deletes and compacts old objects. The
+//!   [`Manifest`] lists the objects in a backup.
+//! - [`erase`] removes deleted records from a backup.
 //!
 //! A server with several logs has a backup for each, all at one address: see [`LogStore`].
 //!
 //! All calls block: in an async program, run them on a dedicated thread.
 
 mod addresses;
+mod compact;
 mod copy;
+mod edit;
+mod erase;
 mod fetch;
 mod logs;
 mod manifest;
@@ -29,6 +33,8 @@ use cairnlog_engine::format::version::Fault;
 
 pub use addresses::BackupPlace;
 pub use copy::{Copied, Copier, Progress};
+pub(crate) use erase::erase_copied;
+pub use erase::{BackupErasure, erase};
 pub use fetch::read_manifest;
 pub(crate) use logs::has_log;
 pub use logs::{LogStore, directories, directory_of, logs_in};
@@ -105,6 +111,31 @@ pub enum BackupError {
     /// A checkpoint of the log cannot be read.
     #[error("cannot read a checkpoint of the log: {0}")]
     Checkpoint(String),
+    /// An object that is needed is missing, or is not the one that was written.
+    #[error("the backup is corrupt: the object {name} is {fault}")]
+    Damaged {
+        /// The name of the object.
+        name: String,
+        /// What is wrong with it.
+        fault: &'static str,
+    },
+    /// The backup has compacted records, and the log had no checkpoint to restore them with.
+    #[error(
+        "the backup cannot be restored to its end yet: it has compacted records, and the log has \
+         no committed checkpoint at or after their horizon, LSN {0}. Try again, or back up \
+         another node"
+    )]
+    NoCheckpoint(Lsn),
+    /// The checkpoint at this LSN has another table of streams than the records before it produce.
+    #[error(
+        "nothing was deleted or compacted: the checkpoint at LSN {0} in the backup differs from \
+         the records before it. Run `cairnlog verify` on the nodes, keep this backup, and back up \
+         to another location"
+    )]
+    TableDiffers(Lsn),
+    /// Compaction has stopped before it replaced an object.
+    #[error("cannot compact the backup: {0}")]
+    Compaction(String),
 }
 
 impl From<Fault> for BackupError {

@@ -8,10 +8,14 @@ use std::ops::Range;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
-use cairnlog_engine::format::batch::{BatchHeader, EpochStart, may_have_envelopes};
+use cairnlog_engine::format::batch::{
+    BatchHeader, EpochStart, may_be_compacted, may_have_envelopes,
+};
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::replica::LogPosition;
+
+use super::manifest::{FORMAT_COMPACTED, FORMAT_ENVELOPES, FORMAT_UNCOMPRESSED};
 
 /// A cursor over pieces, which checks that each piece continues the previous one.
 #[derive(Debug)]
@@ -131,8 +135,10 @@ pub(super) struct CommittedPrefix {
     pub(super) epochs: Vec<EpochEntry>,
     /// Whether a repair has marked records in the prefix as lost.
     pub(super) has_lost: bool,
-    /// Whether a batch in the prefix has the format level of envelopes.
-    pub(super) has_envelopes: bool,
+    /// The oldest format of a manifest that may list the prefix.
+    pub(super) format: u32,
+    /// The greatest horizon of its batches; 0 if none is compacted.
+    pub(super) horizon_lsn: Lsn,
 }
 
 /// Returns the longest prefix of the pieces that a leader change cannot truncate, given that the
@@ -157,18 +163,31 @@ pub(super) fn committed_prefix(
             last_ms: 0,
             epochs: Vec::new(),
             has_lost: false,
-            has_envelopes: false,
+            format: FORMAT_UNCOMPRESSED,
+            horizon_lsn: Lsn::NONE,
         });
         prefix.bytes = piece.range.end;
         prefix.end = piece.end;
         if let Some(batch) = &piece.batch {
             prefix.has_lost |= batch.is_lost_range();
-            prefix.has_envelopes |= may_have_envelopes(&bytes[piece.range.clone()]);
-            prefix.last_ms = batch.time_ms;
+            prefix.format = prefix.format.max(format_for(&bytes[piece.range.clone()]));
+            prefix.horizon_lsn = prefix.horizon_lsn.max(batch.horizon_lsn());
+            prefix.last_ms = batch.last_time_ms();
         }
         prefix.epochs.extend(piece.epoch_start);
     }
     Ok(prefix)
+}
+
+/// The oldest format of a manifest whose readers support the format level of a batch.
+fn format_for(batch: &[u8]) -> u32 {
+    if may_be_compacted(batch) {
+        FORMAT_COMPACTED
+    } else if may_have_envelopes(batch) {
+        FORMAT_ENVELOPES
+    } else {
+        FORMAT_UNCOMPRESSED
+    }
 }
 
 /// Returns the total length of the leading intact batches in `bytes`, and the log position after
@@ -179,7 +198,7 @@ pub(super) fn intact_batches(bytes: &[u8], at: LogPosition) -> (usize, LogPositi
     let mut end = at;
     while let Ok(Some(piece)) = cursor.next() {
         let Some(batch) = &piece.batch else { break };
-        // In a segment file, a gap follows a marker of lost records, so parsing cannot continue.
+        // In a segment file, a gap follows a lost range or a compacted batch, so parsing ends.
         if batch.lost.is_some() || !batch.body_is_whole(&bytes[piece.range.clone()]) {
             break;
         }

@@ -8,14 +8,17 @@
 //!  RESTOREPLAN-1. A plan has all records from its start to its end, and a checkpoint of the log's
 //!                 state if records before its start are missing.
 //!                 Test: `a_plan_needs_a_checkpoint_of_a_trimmed_log`.
+//!  RESTOREPLAN-2. A plan has a checkpoint at or after the *horizon* of each of its objects: the
+//!                 LSN before which the state cannot be rebuilt from a compacted object.
+//!                 Test: `a_point_before_the_horizon_is_refused` in tests/backup_compaction.rs.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
 use cairnlog_engine::replica::LogStart;
 
+use super::BackupError;
 use super::manifest::{Checkpoint, Manifest, Object, Span};
 
 /// The possible end LSNs of a restored log: from `start` up to and *including* `end`.
@@ -34,11 +37,20 @@ pub(super) struct Plan<'a> {
     pub(super) epoch: Epoch,
 }
 
-/// A checkpoint, and its location in the manifest.
-struct CheckpointEntry<'a> {
-    span_index: usize,
-    index: usize,
-    checkpoint: &'a Checkpoint,
+impl Plan<'_> {
+    /// The greatest horizon of the objects; 0 if none is compacted.
+    pub(super) fn horizon_lsn(&self) -> Lsn {
+        self.objects.iter().map(Object::horizon_lsn).max().unwrap_or(Lsn::NONE)
+    }
+}
+
+/// Where a prune or an erasure cuts off the oldest part of a backup.
+#[derive(Clone, Debug)]
+pub(super) struct Cut {
+    /// The oldest checkpoint that stays.
+    pub(super) checkpoint: Checkpoint,
+    /// The oldest record that stays. `None` if nothing is cut off.
+    pub(super) first_lsn: Option<Lsn>,
 }
 
 impl Span {
@@ -88,10 +100,33 @@ impl Span {
 }
 
 impl Manifest {
-    /// The end LSNs to which a log can be restored from this span. `None` if the span needs a
-    /// checkpoint and has none.
+    /// The newest range of end LSNs to which a log can be restored from this span. `None` if the
+    /// span needs a checkpoint and has none.
     #[must_use]
     pub fn restorable(&self, span: &Span) -> Option<Restorable> {
+        self.restorable_ranges(span).pop()
+    }
+
+    /// All such ranges, oldest first. A compacted object ends a range, and the first checkpoint at
+    /// or after its horizon begins the next one (RESTOREPLAN-2).
+    pub(super) fn restorable_ranges(&self, span: &Span) -> Vec<Restorable> {
+        let mut ranges = Vec::new();
+        let Some(mut start_lsn) = self.least_end_lsn(span) else { return ranges };
+        for object in span.objects.iter().filter(|object| object.is_compacted()) {
+            // A log without any record is not worth restoring.
+            if object.start.lsn >= start_lsn && object.start.lsn > span.start_place().lsn {
+                ranges.push(start_lsn..object.start.lsn);
+            }
+            let mut lsns = span.checkpoints.iter().map(|checkpoint| Lsn::new(checkpoint.lsn));
+            let Some(lsn) = lsns.find(|lsn| *lsn >= object.horizon_lsn()) else { return ranges };
+            start_lsn = start_lsn.max(lsn);
+        }
+        ranges.push(start_lsn..span.end_place().lsn);
+        ranges
+    }
+
+    /// The least end LSN of a restore from this span, if none of its objects were compacted.
+    fn least_end_lsn(&self, span: &Span) -> Option<Lsn> {
         let is_server = self.cell.is_none();
         let start_lsn = match (span.start, span.checkpoints.first()) {
             (None, _) => Lsn::FIRST,
@@ -102,14 +137,16 @@ impl Manifest {
             // An embedder that never wrote a checkpoint does not need one to be restored.
             (Some(start), None) => start.at.lsn,
         };
-        Some(start_lsn..span.end_place().lsn)
+        Some(start_lsn)
     }
 
     /// Plans the restore of a log that ends before `end_lsn`. `None` if the backup cannot be
     /// restored to that LSN.
     pub(super) fn plan(&self, end_lsn: Lsn) -> Option<Plan<'_>> {
         let span = self.spans.iter().rfind(|span| {
-            self.restorable(span).is_some_and(|ends| (ends.start..=ends.end).contains(&end_lsn))
+            self.restorable_ranges(span)
+                .iter()
+                .any(|ends| (ends.start..=ends.end).contains(&end_lsn))
         })?;
         let usable_count =
             span.checkpoints.partition_point(|checkpoint| checkpoint.lsn <= end_lsn.get());
@@ -145,39 +182,37 @@ impl Manifest {
         objects.find(|object| object.last_ms >= time_ms)
     }
 
-    /// Removes objects from the manifest, and returns their names and lengths. Keeps what is needed
-    /// to restore to the newest `count` checkpoints or later, and to any time from `kept_ms` on.
-    pub(super) fn prune(&mut self, kept_ms: Option<u64>, count: usize) -> Vec<(String, u64)> {
-        // Start with all objects. Those that remain in the manifest are filtered out at the end.
-        let mut removed: Vec<_> =
-            self.object_refs().map(|object| (object.name, object.bytes)).collect();
-
-        let mut entries = Vec::new();
-        for (span_index, span) in self.spans.iter().enumerate() {
-            for (index, checkpoint) in span.checkpoints.iter().enumerate() {
-                entries.push(CheckpointEntry { span_index, index, checkpoint });
-            }
-        }
-        let mut oldest_kept = entries.len().saturating_sub(count);
+    /// The cut that keeps what is needed to restore to the newest `count` checkpoints or later, and
+    /// to any time from `kept_ms` on. `None` if the backup has no checkpoint.
+    pub(super) fn cut_for(&self, kept_ms: Option<u64>, count: usize) -> Option<Cut> {
+        let checkpoints: Vec<_> = self.spans.iter().flat_map(|span| &span.checkpoints).collect();
+        let mut oldest_kept = checkpoints.len().saturating_sub(count);
         if let Some(kept_ms) = kept_ms {
-            let by_time = entries.iter().rposition(|entry| entry.checkpoint.time_ms <= kept_ms);
+            let by_time = checkpoints.iter().rposition(|checkpoint| checkpoint.time_ms <= kept_ms);
             oldest_kept = oldest_kept.min(by_time.unwrap_or(0));
         }
+        let checkpoint = (*checkpoints.get(oldest_kept)?).clone();
 
+        // A point-in-time restore needs all records that the log retained at that time. Otherwise
+        // the records after the checkpoint suffice.
+        let first_lsn = if kept_ms.is_some() { checkpoint.first_lsn } else { checkpoint.lsn };
         // If the first checkpoint is kept, keep everything before it too: the backup may reach back
         // to the start of the log.
-        if oldest_kept > 0 {
-            let CheckpointEntry { span_index, index, checkpoint } = entries[oldest_kept];
-            // A point-in-time restore needs all records that the log retained at that time.
-            // Otherwise the records after the checkpoint suffice.
-            let first_lsn = if kept_ms.is_some() { checkpoint.first_lsn } else { checkpoint.lsn };
-            self.spans.drain(..span_index);
-            self.spans[0].trim_before(index, Lsn::new(first_lsn));
-        }
+        Some(Cut { checkpoint, first_lsn: (oldest_kept > 0).then_some(Lsn::new(first_lsn)) })
+    }
 
-        let kept: BTreeSet<_> = self.object_refs().map(|object| object.name).collect();
-        removed.retain(|(name, _)| !kept.contains(name));
-        removed
+    /// Removes what precedes a cut. Fails if another process has removed or changed its checkpoint.
+    pub(super) fn cut(&mut self, cut: &Cut) -> Result<(), BackupError> {
+        let found = self.spans.iter().enumerate().find_map(|(span_index, span)| {
+            let index = span.checkpoints.iter().position(|known| *known == cut.checkpoint)?;
+            Some((span_index, index))
+        });
+        let (span_index, index) = found.ok_or(BackupError::Busy)?;
+        if let Some(first_lsn) = cut.first_lsn {
+            self.spans.drain(..span_index);
+            self.spans[0].trim_before(index, first_lsn);
+        }
+        Ok(())
     }
 }
 
@@ -204,6 +239,13 @@ mod tests {
         sample
     }
 
+    /// Applies the cut of a prune, and returns the number of objects that it removes.
+    fn prune(manifest: &mut Manifest, kept_ms: Option<u64>, count: usize) -> usize {
+        let before = manifest.all().count();
+        manifest.cut(&manifest.cut_for(kept_ms, count).unwrap()).unwrap();
+        before - manifest.all().count()
+    }
+
     #[test]
     fn a_plan_has_what_the_log_had() {
         let sample = sample();
@@ -223,7 +265,7 @@ mod tests {
     fn a_plan_needs_a_checkpoint_of_a_trimmed_log() {
         let mut sample = sample();
         // Three objects and a checkpoint.
-        assert_eq!(sample.prune(None, 2).len(), 4);
+        assert_eq!(prune(&mut sample, None, 2), 4);
         let span = &sample.spans[0];
         assert_eq!(sample.restorable(span), Some(Lsn::new(17)..Lsn::new(25)));
         assert_eq!(span.start.unwrap().at, position(2, 8192, 15));
@@ -247,13 +289,13 @@ mod tests {
             (None, 1, 2),
         ] {
             let mut sample = sample();
-            sample.prune(kept_ms, count);
+            prune(&mut sample, kept_ms, count);
             assert_eq!(sample.spans[0].objects.len(), kept, "{kept_ms:?} {count}");
         }
         // An old part before a gap goes as a whole.
         let mut sample = sample();
         sample.spans.insert(0, manifest(&[(1, 12288, 3)]).spans.remove(0));
-        assert_eq!(sample.prune(None, 2).len(), 5);
+        assert_eq!(prune(&mut sample, None, 2), 5);
         assert_eq!(sample.spans.len(), 1);
     }
 }

@@ -1,17 +1,22 @@
 //! Deletes the objects that a backup no longer needs, and removes them from its *manifest* (the
-//! index of objects). `plan` decides which objects those are.
+//! index of objects). `plan` decides which objects those are. If the log has turned compaction on,
+//! `compact` then removes the dead records from the old objects that stay.
+//!
+//! Invariants, with their tests in tests/backup_compaction.rs
+//!  PRUNE-1. Only a checkpoint in which compaction is on compacts. Otherwise a nightly prune would
+//!           lock out older servers. Test: `a_prune_compacts_only_if_compaction_is_on`.
+//!  PRUNE-2. Compaction gives up no restore point within the kept time.
+//!           Test: `a_prune_compacts_nothing_within_the_kept_time`.
 
 use std::time::Duration;
 
-use super::copy::REMOVED_MS;
+use super::compact::{Compacted, Round};
+use super::edit::{Edited, edit_manifest};
 use super::logs::logs_in;
-use super::manifest::{MANIFEST, MANIFEST_COPY, Manifest};
+use super::manifest::{FORMAT_COMPACTED, MANIFEST, Manifest};
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
-
-/// The maximum number of attempts if other processes keep replacing the manifest.
-const ATTEMPTS_MAX: usize = 20;
 
 /// The retention policy of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,36 +36,61 @@ pub struct Pruned {
     pub objects: Vec<(String, u64)>,
     /// The manifest after these objects are removed.
     pub manifest: Option<Manifest>,
+    /// The number of objects that were replaced by compacted ones. 0 in a dry run.
+    pub compacted_objects: u64,
+    /// By how much the stored size of the compacted objects has shrunk.
+    pub compaction_freed_bytes: u64,
 }
 
-/// Finds the objects that `kept` does not require, and deletes them if `is_confirmed`. Covers every
-/// log of a server. The returned manifest is that of log 1.
+impl From<Edited> for Pruned {
+    fn from(edited: Edited) -> Pruned {
+        Pruned { objects: edited.unlisted, manifest: Some(edited.manifest), ..Pruned::default() }
+    }
+}
+
+/// Finds the objects that `kept` does not require, and deletes them if `is_confirmed`. It then also
+/// compacts by the oldest checkpoint that stays, if compaction is on in that checkpoint. Covers
+/// every log of a server. The returned manifest is that of log 1.
 ///
 /// # Errors
 /// [`BackupError`]. The next prune or copy deletes what is left.
 pub fn prune(
     store: &dyn Store,
-    mut kept: Kept,
+    kept: Kept,
     is_confirmed: bool,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Pruned, BackupError> {
     let mode = if is_confirmed { Mode::Delete } else { Mode::DryRun };
+    let since_ms = kept
+        .time
+        .map(|time| now_ms().saturating_sub(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)));
+    let mut policy = Policy { checkpoints: kept.checkpoints.max(1), since_ms };
     let mut total = Pruned::default();
     for (_, store) in logs_in(store)? {
-        let Pruned { objects, manifest } = prune_log(&store, kept, mode, progress)?;
-        total.objects.extend(objects.into_iter().map(|(name, bytes)| (store.path(&name), bytes)));
+        let pruned = prune_log(&store, policy, mode, progress)?;
+        let objects = pruned.objects.into_iter();
+        total.objects.extend(objects.map(|(name, bytes)| (store.path(&name), bytes)));
+        total.compacted_objects += pruned.compacted_objects;
+        total.compaction_freed_bytes += pruned.compaction_freed_bytes;
         // Log 1 comes first, so this keeps its manifest.
-        total.manifest = total.manifest.or(manifest);
+        total.manifest = total.manifest.or(pruned.manifest);
 
         // The other logs retain everything since log 1's oldest checkpoint, so that all logs can be
         // restored to the same points in time.
         let spans = total.manifest.iter().flat_map(|manifest| &manifest.spans);
         if let Some(oldest) = spans.flat_map(|span| &span.checkpoints).next() {
-            let age_ms = now_ms().saturating_sub(oldest.time_ms);
-            kept = Kept { checkpoints: 1, time: Some(Duration::from_millis(age_ms)) };
+            let since_ms = oldest.time_ms.min(since_ms.unwrap_or(u64::MAX));
+            policy = Policy { checkpoints: 1, since_ms: Some(since_ms) };
         }
     }
     Ok(total)
+}
+
+/// [`Kept`] with a point in time, in milliseconds since 1970, instead of a period.
+#[derive(Clone, Copy)]
+struct Policy {
+    checkpoints: usize,
+    since_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,43 +101,38 @@ enum Mode {
 
 fn prune_log(
     store: &dyn Store,
-    kept: Kept,
+    policy: Policy,
     mode: Mode,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Pruned, BackupError> {
-    for _ in 0..ATTEMPTS_MAX {
-        let (bytes, version) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
-        let (mut manifest, format) = Manifest::decode_with_format(&bytes)?;
-        let now_ms = now_ms();
-        let keep_since_ms = kept
-            .time
-            .map(|time| now_ms.saturating_sub(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)));
-        let objects = manifest.prune(keep_since_ms, kept.checkpoints.max(1));
-        if mode == Mode::DryRun || objects.is_empty() {
-            return Ok(Pruned { objects, manifest: Some(manifest) });
-        }
-
-        // Backdate the removal by the grace period, so that the objects are due for deletion now.
-        // If this prune is interrupted, the next copy then deletes them.
-        let due_ms = now_ms.saturating_sub(REMOVED_MS);
-        manifest.removed.extend(objects.iter().map(|(name, _)| (name.clone(), due_ms)));
-        let encoded = manifest.encode_as(format);
-        if store.replace(MANIFEST, encoded.clone(), Some(&version))?.is_none() {
-            // Another process has replaced the manifest, so start over.
-            continue;
-        }
-        // The copy of the manifest must not list deleted objects. An error is ignored, because the
-        // copy matters only if the manifest is damaged one day.
-        let _ = store.put(MANIFEST_COPY, encoded);
-
-        let total_bytes = objects.iter().map(|(_, bytes)| bytes).sum();
-        let mut done_bytes = 0;
-        for (name, bytes) in &objects {
-            store.delete(name)?;
-            done_bytes += bytes;
-            progress(Progress { done_bytes, total_bytes });
-        }
-        return Ok(Pruned { objects, manifest: Some(manifest) });
+    let (bytes, _) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
+    let (manifest, format) = Manifest::decode_with_format(&bytes)?;
+    let Some(cut) = manifest.cut_for(policy.since_ms, policy.checkpoints) else {
+        return Ok(Pruned { manifest: Some(manifest), ..Pruned::default() });
+    };
+    let apply_cut = |manifest: &mut Manifest| manifest.cut(&cut);
+    let planned = Edited::of(manifest.clone(), &apply_cut)?;
+    if mode == Mode::DryRun {
+        return Ok(planned.into());
     }
-    Err(BackupError::Busy)
+
+    // The oldest checkpoint of a young backup lies within the kept time (PRUNE-2).
+    let is_old_enough = policy.since_ms.is_none_or(|since_ms| cut.checkpoint.time_ms <= since_ms);
+    // The operation that turns compaction on has raised the format.
+    let round = if is_old_enough && format >= FORMAT_COMPACTED {
+        Round::routine(store, &planned.manifest, &cut)?
+    } else {
+        None
+    };
+    if planned.unlisted.is_empty() && !round.as_ref().is_some_and(Round::has_objects) {
+        return Ok(planned.into());
+    }
+    let Some(round) = round else {
+        return Ok(edit_manifest(store, format, &apply_cut, progress)?.into());
+    };
+    let Compacted { edited, objects, freed_bytes } = round.run(&manifest, &mut |current| {
+        progress(current);
+        Ok(())
+    })?;
+    Ok(Pruned { compacted_objects: objects, compaction_freed_bytes: freed_bytes, ..edited.into() })
 }

@@ -20,6 +20,9 @@
 //!             Test: `all_logs_are_restored` in tests/backup_server.rs.
 //!  RESTORE-5. Restoring only the backup of log 2 yields only log 2.
 //!             Test: `a_lost_log_is_restored_alone` in cli/tests/backup/several_logs.rs.
+//!  RESTORE-6. A log with compacted records has a checkpoint at or after their horizon, also when
+//!             salvaging. Test: `salvage_needs_a_checkpoint_after_the_horizon` in
+//!             tests/backup_compaction.rs.
 
 mod build;
 mod select;
@@ -32,9 +35,9 @@ use cairnlog_engine::internals::{leaves_directory_empty, sync_directory};
 use cairnlog_engine::streams::{LogList, StreamReader};
 use cairnlog_engine::{LogReader, Lsn, LsnRange};
 
-use super::fetch::{Fetched, fetch_object, read_manifest, salvage_manifest};
+use super::fetch::{read_intact, read_manifest, salvage_manifest};
 use super::logs::{LogStore, directories, directory_of};
-use super::manifest::{Manifest, ObjectRef, Span};
+use super::manifest::{Checkpoint, Manifest, ObjectRef, Span};
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::utc;
@@ -364,8 +367,29 @@ fn describe(directory: &Path, log: u32) -> Result<Restored, RestoreError> {
 
 /// Reads an object, and fails if it is damaged.
 fn read_object(store: &dyn Store, object: ObjectRef<'_>) -> Result<Vec<u8>, RestoreError> {
-    match fetch_object(store, &object).map_err(BackupError::from)? {
-        Fetched::Intact(content) => Ok(content),
-        Fetched::Damaged { fault } => Err(RestoreError::Damaged { name: object.name, fault }),
-    }
+    read_intact(store, object).map_err(|error| match error {
+        BackupError::Damaged { name, fault } => RestoreError::Damaged { name, fault },
+        error => error.into(),
+    })
+}
+
+/// The error for a point before the horizon of a compacted object that the restore would read.
+fn compacted_error(manifest: &Manifest, horizon_lsn: Lsn) -> RestoreError {
+    let mut checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
+    let earliest = checkpoints.find(|checkpoint| {
+        checkpoint.lsn >= horizon_lsn.get() && manifest.plan(Lsn::new(checkpoint.lsn)).is_some()
+    });
+    let advice = match earliest {
+        Some(Checkpoint { lsn, time_ms, .. }) => {
+            format!(
+                "The earliest point from there on is LSN {lsn}, or a time after {}",
+                utc(*time_ms)
+            )
+        }
+        None => "The backup has no checkpoint from there on yet: continue the backup".to_owned(),
+    };
+    RestoreError::Unavailable(format!(
+        "cannot restore to the requested point: records before LSN {horizon_lsn} were compacted. \
+         {advice}"
+    ))
 }

@@ -168,6 +168,15 @@ pub trait Store: Send + Sync + fmt::Debug {
     /// # Errors
     /// [`StoreError`]
     fn delete(&self, name: &str) -> Result<(), StoreError>;
+
+    /// The names of the objects directly in a folder, without the folder, and in any order.
+    /// Includes what interrupted writes have left. Only compaction and erasure need this.
+    ///
+    /// # Errors
+    /// [`StoreError`], also if the store does not implement this method.
+    fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        Err(StoreError::new("list", folder, "this store cannot list its objects"))
+    }
 }
 
 /// Opens the store at an address. A missing directory is not created until the first object is

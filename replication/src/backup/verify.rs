@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fetch::{Fetched, fetch_object, read_manifest};
 use super::logs::logs_in;
-use super::manifest::{MANIFEST, ManifestError, ObjectRef};
+use super::manifest::{MANIFEST, Manifest, ManifestError, ObjectRef, Span};
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
@@ -140,11 +140,19 @@ fn verify_log(
     save_verifications(store, &verifier.current);
 
     let mut verified = verifier.result;
+    let lacks_checkpoint =
+        |manifest: &Manifest| manifest.spans.last().is_some_and(Span::lacks_checkpoint);
     if !verified.damaged.is_empty() {
         // An object that was replaced or pruned meanwhile is not damaged.
         let names: BTreeSet<_> =
             read_manifest(store)?.object_refs().map(|object| object.name).collect();
         verified.damaged.retain(|damaged| names.contains(&damaged.name));
+    }
+    // A running copy adds the checkpoint after the objects.
+    if lacks_checkpoint(&manifest) && lacks_checkpoint(&read_manifest(store)?) {
+        let fault = "incomplete: the newest objects are compacted, and their checkpoint was not \
+                     copied yet";
+        verified.damaged.push(DamagedObject { name: MANIFEST.to_owned(), fault: fault.to_owned() });
     }
     Ok(verified)
 }

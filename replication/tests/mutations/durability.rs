@@ -7,8 +7,8 @@ pub(super) const DURABILITY: &[Mutation] = &[
         what: "the digest of an object is that of its compressed bytes",
         edits: &[(
             "backup/copy/batches.rs",
-            "let digest = digest(&content);",
-            "let digest = digest(&compression.apply(content.clone()));",
+            "object.with_content(&content, horizon_lsn);",
+            "object.with_content(&compression.apply(content.clone()), horizon_lsn);",
         )],
         test: "all::backup::a_backup_may_have_both_kinds_of_objects",
     },

@@ -7,6 +7,7 @@
 //! Takes minutes. It is therefore ignored by default, and a part of `.ci/deep`.
 
 mod admission;
+mod backup_compaction;
 mod basins;
 mod catching_up;
 mod digests;
@@ -37,6 +38,7 @@ static REPLICATION: Subject = Subject {
     env: &[("CAIRNLOG_SEEDS", "200")],
     mutations: &[
         admission::ADMISSION,
+        backup_compaction::BACKUP_COMPACTION,
         basins::BASINS,
         durability::DURABILITY,
         peer_repair::PEER_REPAIR,

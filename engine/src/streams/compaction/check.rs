@@ -1,8 +1,5 @@
-//! Checks a checkpoint before it becomes the horizon: replays the log up to it, and compares the
-//! two tables of streams.
-//!
-//! A bit that flips in the table in memory enters every later checkpoint. Without this check, living
-//! records would then be removed here, on new nodes and in the backup.
+//! Checks a checkpoint before it becomes the horizon: feeds the log up to it into a
+//! [`ReplayedTable`], which compares the two tables of streams.
 //!
 //! Bounds: a second table is in memory. One step reads one segment.
 
@@ -16,16 +13,14 @@ use crate::format::checkpoint::Kind;
 use crate::log::shared::LogShared;
 use crate::read::{LogItem, Records, View};
 use crate::streams::error::StreamError;
-use crate::streams::replay::{StoredTable, apply_batch_up_to};
-use crate::streams::table::StreamTable;
+use crate::streams::replay::StoredTable;
+use crate::streams::replayed_table::ReplayedTable;
 
 /// A replay that is on its way to a checkpoint.
 #[derive(Debug)]
 pub(super) struct TableCheck {
-    table: StreamTable,
+    table: ReplayedTable,
     checkpoint_lsn: Lsn,
-    /// Whether a repair has discarded records on the way, so that the tables may differ.
-    has_met_loss: bool,
 }
 
 impl TableCheck {
@@ -51,7 +46,7 @@ impl TableCheck {
             }
         }
         let table = StoredTable { checkpoint, has_streams: true }.load(view)?;
-        Ok(TableCheck { table, checkpoint_lsn, has_met_loss: false })
+        Ok(TableCheck { table: ReplayedTable::new(table, checkpoint_lsn), checkpoint_lsn })
     }
 
     /// Replays the next segment. Returns true once the checkpoint has passed the check.
@@ -60,7 +55,7 @@ impl TableCheck {
             self.replay_segment(shared, view).map_err(super::failure)?;
             return Ok(false);
         }
-        if self.has_met_loss || self.equals_checkpoint(shared).map_err(super::failure)? {
+        if self.equals_checkpoint(shared).map_err(super::failure)? {
             return Ok(true);
         }
         Err(CompactionWait::TableDiffers(self.checkpoint_lsn))
@@ -75,23 +70,19 @@ impl TableCheck {
         view.each_batch(start_lsn..end_lsn, |item| {
             match item {
                 LogItem::Batch { header, bytes } => {
-                    apply_batch_up_to(&mut self.table, header, bytes, end_lsn)?;
+                    self.table.add(header, bytes)?;
                     pace.report(header.length.into())
                         .map_err(|error| IoFailure::new("check", "a checkpoint", error))?;
                 }
-                LogItem::Lost(lost) => {
-                    self.has_met_loss = true;
-                    self.table.apply_loss(lost);
-                }
+                LogItem::Lost(lost) => self.table.add_loss(lost),
             }
-            self.table.settle(self.table.end_lsn());
             Ok::<(), StreamError>(())
         })?;
         if self.table.end_lsn() < end_lsn {
             // The checkpoint ends in the middle of a batch.
             let rest = Records::new(view.clone(), self.table.end_lsn()..Lsn::MAX)?.next_batch()?;
             if let Some((header, bytes)) = rest {
-                apply_batch_up_to(&mut self.table, &header, &bytes, end_lsn)?;
+                self.table.add(&header, &bytes)?;
             }
         }
         if self.table.end_lsn() == start_lsn {
@@ -103,7 +94,7 @@ impl TableCheck {
 
     fn equals_checkpoint(&self, shared: &LogShared) -> Result<bool, IoFailure> {
         CheckpointReader::open(&*shared.disk, Kind::State, self.checkpoint_lsn, shared.log_id)
-            .and_then(|reader| self.table.equals_saved(&mut BufReader::new(reader)))
+            .and_then(|reader| self.table.confirms(&mut BufReader::new(reader)))
             .map_err(|error| IoFailure::new("read", "the checkpoint of the streams", error))
     }
 }

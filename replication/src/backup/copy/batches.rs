@@ -20,9 +20,9 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::replica::LogPosition;
 
-use super::{Copier, OBJECT_BYTES, Progress};
+use super::{Compression, Copier, OBJECT_BYTES, Progress};
 use crate::backup::BackupError;
-use crate::backup::manifest::{Object, digest};
+use crate::backup::manifest::Object;
 use crate::backup::pieces::committed_prefix;
 use crate::backup::source::{Source, SourceError, SourceState};
 use crate::backup::store::StoreError;
@@ -41,8 +41,10 @@ struct ObjectMetadata {
     replaced_count: usize,
     /// Whether a repair has marked records in the object as lost.
     has_lost: bool,
-    /// Whether the object has the format level of envelopes, which older programs cannot read.
-    has_envelopes: bool,
+    /// The oldest format of a manifest that may list the object.
+    format: u32,
+    /// The greatest horizon of its batches; 0 if none is compacted.
+    horizon_lsn: Lsn,
 }
 
 /// Committed batches of one segment that were read from the log.
@@ -51,10 +53,10 @@ struct ObjectToUpload {
     content: Vec<u8>,
 }
 
-/// An object that is being written. Its thread returns the digest.
+/// An object that is being written. Its thread returns the object with its digest.
 struct Upload<'scope> {
     new: ObjectMetadata,
-    thread: ScopedJoinHandle<'scope, Result<String, StoreError>>,
+    thread: ScopedJoinHandle<'scope, Result<Object, StoreError>>,
 }
 
 impl Copier {
@@ -77,19 +79,21 @@ impl Copier {
             while let Some(ObjectToUpload { new, content }) = next {
                 // Leave one slot for the upload that starts below.
                 self.finish_uploads(&mut uploads, self.writes_max - 1)?;
-                if new.has_envelopes {
-                    self.lock_out_programs_without_envelopes()?;
-                }
+                self.lock_out_programs_before(new.format)?;
                 let end = new.object.end;
                 copied_bytes += new.object.bytes;
                 progress(estimate_progress(copied_bytes, start.lsn, end.lsn, state.commit_lsn));
 
-                let name = new.object.name();
+                let object = new.object.clone();
+                let horizon_lsn = new.horizon_lsn;
+                // Compacted batches are mostly padding.
+                let compression =
+                    if horizon_lsn > Lsn::NONE { Compression::On } else { compression };
                 let store = &store;
                 let thread = scope.spawn(move || {
-                    let digest = digest(&content);
-                    store.put(&name, compression.apply(content))?;
-                    Ok(digest)
+                    let object = object.with_content(&content, horizon_lsn);
+                    store.put(&object.name(), compression.apply(content))?;
+                    Ok(object)
                 });
                 uploads.push_back(Upload { new, thread });
                 // The next object is read while the others are written.
@@ -110,7 +114,7 @@ impl Copier {
         while uploads.len() > remaining
             && let Some(Upload { mut new, thread }) = uploads.pop_front()
         {
-            new.object.digest = thread.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+            new.object = thread.join().unwrap_or_else(|panic| resume_unwind(panic))?;
             self.add_object(new);
             if self.saved_at.is_none_or(|saved_at| saved_at.elapsed() > SAVE_INTERVAL) {
                 self.save()?;
@@ -135,11 +139,12 @@ impl Copier {
             count_objects_to_merge(&span.objects, object.end.segment, object.bytes);
         if replaced_count > 0 {
             let start = span.objects[span.objects.len() - replaced_count].start;
-            // The log may have deleted or lost some of these records since. In that case, do not
-            // merge: the backup must keep its existing objects (invariant COPY-3 in the parent
-            // module).
+            // The log may have deleted, compacted or lost some of these records since. In that
+            // case, do not merge: the backup must keep its existing objects (invariant COPY-3 in
+            // the parent module).
             if let Ok(Some(mut merged)) = read_object(source, start, commit_lsn)
                 && !merged.new.has_lost
+                && merged.new.horizon_lsn == Lsn::NONE
             {
                 merged.new.replaced_count = replaced_count;
                 return Ok(Some(merged));
@@ -193,18 +198,20 @@ fn read_object(
         epochs: committed.epochs,
         replaced_count: 0,
         has_lost: committed.has_lost,
-        has_envelopes: committed.has_envelopes,
+        format: committed.format,
+        horizon_lsn: committed.horizon_lsn,
     };
     Ok(Some(ObjectToUpload { new, content }))
 }
 
 /// Returns how many trailing objects a new object absorbs. The new object contains their content,
 /// followed by `bytes` bytes of new batches from the same segment. As a result, object sizes
-/// decrease within a segment.
+/// decrease within a segment. A compacted object stays, or its dead records could return.
 fn count_objects_to_merge(objects: &[Object], segment: u64, mut bytes: u64) -> usize {
     let mut count = 0;
     for object in objects.iter().rev() {
         if object.end.segment != segment
+            || object.is_compacted()
             || object.bytes > bytes
             || object.bytes + bytes > OBJECT_BYTES as u64
         {

@@ -5,6 +5,8 @@
 use std::io::Read;
 use std::time::Duration;
 
+use cairnlog_engine::Lsn;
+
 use super::{Copier, OBJECT_BYTES};
 use crate::backup::BackupError;
 use crate::backup::manifest::{Checkpoint, digest};
@@ -18,18 +20,25 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3600);
 const CHECKPOINT_BYTES: u64 = 1 << 30;
 
 impl Copier {
+    /// The horizon of the newest objects, if the backup has no checkpoint to restore them with.
+    pub(super) fn uncovered_horizon(&mut self) -> Option<Lsn> {
+        let span = self.manifest().spans.last()?;
+        span.lacks_checkpoint().then(|| span.horizon_lsn())
+    }
+
     pub(super) fn is_checkpoint_due(&mut self) -> bool {
         let Some(span) = self.manifest().spans.last() else { return true };
         let Some(last) = span.checkpoints.last() else { return true };
         let age = Duration::from_millis(now_ms().saturating_sub(last.time_ms));
         let newer_objects =
             span.objects.iter().rev().take_while(|object| object.end.lsn.get() > last.lsn);
-        age > CHECKPOINT_INTERVAL
+        span.lacks_checkpoint()
+            || age > CHECKPOINT_INTERVAL
             || newer_objects.map(|object| object.bytes).sum::<u64>() > CHECKPOINT_BYTES
     }
 
-    /// Copies a checkpoint, if it is newer than the backup's newest checkpoint and the backup
-    /// contains the records that it covers.
+    /// Copies a checkpoint, if it is newer than the backup's newest checkpoint, is not before the
+    /// horizon of any object, and the backup contains the records that it covers.
     pub(super) fn copy_checkpoint(
         &mut self,
         mut source: SourceCheckpoint,
@@ -41,7 +50,7 @@ impl Copier {
             .checkpoints
             .last()
             .is_none_or(|last| (source.lsn.get(), source.time_ms) > (last.lsn, last.time_ms));
-        if !is_newer || source.lsn > span.end_place().lsn {
+        if !is_newer || !(span.horizon_lsn()..=span.end_place().lsn).contains(&source.lsn) {
             return Ok(());
         }
 

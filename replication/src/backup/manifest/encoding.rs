@@ -11,15 +11,16 @@ use cairnlog_engine::replica::{LogPosition, LogStart};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Checkpoint, DIGEST_DIGITS, FORMAT, FORMAT_UNCOMPRESSED, Manifest, ManifestError, Object, Span,
-    digest, hex, parse_hex,
+    Checkpoint, DIGEST_DIGITS, FORMAT, FORMAT_COMPACTED, FORMAT_UNCOMPRESSED, Manifest,
+    ManifestError, Object, Span, digest, digest_with_horizon, hex, parse_hex,
 };
 
 impl Manifest {
-    /// Encodes the manifest of a backup without compressed objects.
+    /// Encodes the manifest of a backup in which only compacted objects are compressed.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_as(FORMAT_UNCOMPRESSED)
+        let is_compacted = self.spans.iter().any(|span| span.horizon_lsn() > Lsn::NONE);
+        self.encode_as(if is_compacted { FORMAT_COMPACTED } else { FORMAT_UNCOMPRESSED })
     }
 
     pub(in crate::backup) fn encode_as(&self, format: u32) -> Vec<u8> {
@@ -158,7 +159,7 @@ impl StoredSpan {
             return None;
         }
 
-        for StoredObject(end, last_ms, bytes, digest) in self.objects {
+        for StoredObject(end, last_ms, bytes, digest, horizon_lsn) in self.objects {
             let start = span.end_place();
             let end = end.decode();
             let is_in_same_segment = end.segment == start.segment && end.offset > start.offset;
@@ -167,16 +168,23 @@ impl StoredSpan {
             if !continues || end.lsn < start.lsn || !is_digest(&digest) {
                 return None;
             }
+            let digest = digest_with_horizon(digest, horizon_lsn.unwrap_or(0));
             span.objects.push(Object { start, end, last_ms, bytes, digest });
         }
         Some(span)
     }
 }
 
-/// Fields: end position, timestamp of the last batch, size in bytes, digest. The start is not
-/// stored, because it is the end of the previous object.
+/// Fields: end position, timestamp of the last batch, size in bytes, digest, and the horizon if
+/// it is compacted. The start is not stored, because it is the end of the previous object.
 #[derive(Serialize, Deserialize)]
-struct StoredObject(StoredPosition, u64, u64, String);
+struct StoredObject(
+    StoredPosition,
+    u64,
+    u64,
+    String,
+    #[serde(default, skip_serializing_if = "Option::is_none")] Option<u64>,
+);
 
 impl StoredObject {
     fn of(object: &Object) -> StoredObject {
@@ -184,7 +192,8 @@ impl StoredObject {
             StoredPosition::of(&object.end),
             object.last_ms,
             object.bytes,
-            object.digest.clone(),
+            object.content_digest().to_owned(),
+            object.is_compacted().then(|| object.horizon_lsn().get()),
         )
     }
 }

@@ -7,7 +7,7 @@
 //! Bounds: two objects in memory, and the buffers of a log.
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, Write};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::mpsc::sync_channel;
@@ -19,7 +19,7 @@ use cairnlog_engine::internals::{ReplicaStreams, SegmentLengths, segment_bytes_r
 use cairnlog_engine::replica::{LeaderId, LogPosition, NewLineage, Promise, Replica};
 use cairnlog_engine::{Config, Lsn, Ticket};
 
-use super::{RestoreError, RestoreOptions, UNFINISHED, read_object, to_log_error};
+use super::{RestoreError, RestoreOptions, UNFINISHED, compacted_error, read_object, to_log_error};
 use crate::backup::fetch::read_manifest;
 use crate::backup::manifest::{Checkpoint, Manifest, Object};
 use crate::backup::pieces::{PieceCursor, committed_prefix, disk_order};
@@ -79,12 +79,19 @@ impl<'a> Builder<'a> {
     ) -> Result<(), RestoreError> {
         std::fs::create_dir_all(folder)?;
         let log = self.open_replica(folder)?;
+        self.install_horizon(&log.replica)?;
         self.append_objects(&log, progress)?;
 
         // Install the newest checkpoint. When salvaging, fall back to older checkpoints until one
         // is intact.
         let replica = log.replica;
-        for checkpoint in self.plan.checkpoints.iter().rev() {
+        let horizon_lsn = replica.horizon_lsn();
+        if replica.log().durable_lsn() < horizon_lsn {
+            return Err(compacted_error(self.manifest, horizon_lsn.next()));
+        }
+        replica.pack_compacted_segments().map_err(to_log_error)?;
+        let newest_first = self.plan.checkpoints.iter().rev();
+        for checkpoint in newest_first.take_while(|checkpoint| checkpoint.lsn > horizon_lsn.get()) {
             match self.add_checkpoint(&replica, checkpoint) {
                 Ok(()) => break,
                 Err(_) if self.salvages => {}
@@ -98,6 +105,44 @@ impl<'a> Builder<'a> {
             replica.leave_replicas(new, cell).map_err(to_log_error)?;
         }
         replica.close().map_err(to_log_error)
+    }
+
+    /// If the plan has compacted objects, makes the oldest checkpoint that covers them the horizon
+    /// of the log (RESTORE-6). When salvaging, a later checkpoint replaces a damaged one.
+    fn install_horizon(&self, replica: &Replica) -> Result<(), RestoreError> {
+        let horizon_lsn = self.plan.horizon_lsn();
+        // An interrupted restore may have installed one.
+        if replica.horizon_lsn() > self.end_lsn {
+            return Err(conflicting_restore_error());
+        }
+        if replica.horizon_lsn() >= horizon_lsn {
+            return Ok(());
+        }
+        for checkpoint in self.plan.checkpoints.iter().filter(|one| one.lsn >= horizon_lsn.get()) {
+            match self.install_checkpoint(replica, checkpoint) {
+                Err(RestoreError::Damaged { .. }) if self.salvages => {}
+                result => return result,
+            }
+        }
+        Err(RestoreError::Unavailable(format!(
+            "cannot restore the log: records before LSN {horizon_lsn} were compacted, and the \
+             backup has no intact checkpoint from there up to LSN {}",
+            self.end_lsn
+        )))
+    }
+
+    fn install_checkpoint(
+        &self,
+        replica: &Replica,
+        checkpoint: &Checkpoint,
+    ) -> Result<(), RestoreError> {
+        let lsn = Lsn::new(checkpoint.lsn);
+        let mut transfer = replica.take_transfer(lsn).map_err(to_log_error)?;
+        for part in checkpoint.part_refs() {
+            transfer.write_all(&read_object(self.store, part)?).map_err(to_log_error)?;
+        }
+        transfer.finish().map_err(to_log_error)?;
+        ReplicaStreams::install_checkpoint(replica, lsn).map_err(to_log_error)
     }
 
     fn download(&self, object: &Object) -> Result<Vec<u8>, RestoreError> {
@@ -243,8 +288,10 @@ impl<'a> Builder<'a> {
                     }
                     Err(RestoreError::Damaged { .. }) if self.should_mark_lost(object) => {
                         // The last object is damaged. The log then ends early, and the caller
-                        // reports the missing records as lost.
-                        if object.end.lsn >= self.end_lsn {
+                        // reports the missing records as lost. But it must reach its horizon.
+                        if object.end.lsn >= self.end_lsn
+                            && object.start.lsn >= log.replica.horizon_lsn()
+                        {
                             break;
                         }
                         let segment_bytes = self.length_of_segment(object.end.segment, log);
@@ -336,7 +383,15 @@ fn submit_writes(
 }
 
 fn unavailable_error(manifest: &Manifest, end_lsn: Lsn) -> RestoreError {
-    let ranges = manifest.spans.iter().filter_map(|span| manifest.restorable(span));
+    let span = manifest.spans.iter().find(|span| end_lsn <= span.end_place().lsn);
+    let objects = span.into_iter().flat_map(|span| &span.objects);
+    let read_objects = objects.take_while(|object| object.start.lsn < end_lsn);
+    if let Some(horizon_lsn) = read_objects.map(Object::horizon_lsn).max()
+        && horizon_lsn > Lsn::NONE
+    {
+        return compacted_error(manifest, horizon_lsn);
+    }
+    let ranges = manifest.spans.iter().flat_map(|span| manifest.restorable_ranges(span));
     let ranges = ranges.map(|Range { start, end }| format!("{start} to {end}"));
     let ranges = ranges.collect::<Vec<_>>().join(", and ");
     let possible = if ranges.is_empty() {
@@ -352,8 +407,8 @@ fn unavailable_error(manifest: &Manifest, end_lsn: Lsn) -> RestoreError {
 
 fn conflicting_restore_error() -> RestoreError {
     let text = format!(
-        "an interrupted restore to a later point left the subdirectory `{UNFINISHED}` in the \
-         target directory: delete that subdirectory, and try again"
+        "an interrupted restore to a later point, or from before a prune, left the subdirectory \
+         `{UNFINISHED}` in the target directory: delete that subdirectory, and try again"
     );
     RestoreError::Unavailable(text)
 }

@@ -6,7 +6,7 @@
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;
 
-use super::{RestoreError, RestoreOptions, Target, load_manifest, read_object};
+use super::{RestoreError, RestoreOptions, Target, compacted_error, load_manifest, read_object};
 use crate::backup::BackupError;
 use crate::backup::fetch::read_manifest;
 use crate::backup::logs::logs_in;
@@ -47,6 +47,9 @@ pub(super) fn select_logs(
             Target::Time(time_ms) if time_ms > manifest.complete_ms => {
                 (Target::End, Some(manifest.complete_ms))
             }
+            Target::End if restorable_end(manifest).is_some() => {
+                (Target::End, Some(manifest.complete_ms))
+            }
             target => (target, None),
         };
         let end_lsn = resolve_end_lsn(&store, manifest, target)?;
@@ -67,7 +70,7 @@ fn resolve_end_lsn(
 ) -> Result<Lsn, RestoreError> {
     let end_lsn = manifest.end_place().map_or(Lsn::FIRST, |end| end.lsn);
     let time_ms = match target {
-        Target::End => return Ok(end_lsn),
+        Target::End => return Ok(restorable_end(manifest).unwrap_or(end_lsn)),
         Target::Lsn(lsn) => return Ok(lsn),
         Target::Time(time_ms) => time_ms,
     };
@@ -75,6 +78,10 @@ fn resolve_end_lsn(
     let Some(object) = manifest.object_at(time_ms) else { return Ok(end_lsn) };
     let Some(batch) = first_batch_since(store, object, time_ms)? else { return Ok(object.end.lsn) };
 
+    if batch.is_compacted() {
+        // The time may lie between two of the batches that this one covers.
+        return Err(compacted_error(manifest, batch.horizon_lsn()));
+    }
     // If a gap ends at this batch, the requested time may be inside the gap.
     let mut starts = manifest.spans.iter().filter_map(|span| span.start);
     if starts.any(|start| start.at.lsn == batch.base_lsn && start.time_ms >= time_ms) {
@@ -85,6 +92,13 @@ fn resolve_end_lsn(
         )));
     }
     Ok(batch.base_lsn)
+}
+
+/// The end of the last complete copy, if an interrupted copy has since added compacted objects
+/// without their checkpoint. Those objects cannot be restored.
+fn restorable_end(manifest: &Manifest) -> Option<Lsn> {
+    let span = manifest.spans.last().filter(|span| span.lacks_checkpoint())?;
+    manifest.restorable(span).filter(|_| manifest.complete_ms > 0).map(|lsns| lsns.end)
 }
 
 /// The timestamp of the log's first record, in milliseconds since 1970. `None` if the backup has
@@ -104,7 +118,8 @@ pub fn first_record_ms(store: &dyn Store) -> Result<Option<u64>, RestoreError> {
     Ok(first_batch_since(store, object, 0)?.map(|batch| batch.time_ms))
 }
 
-/// Finds the first non-empty batch in `object` that was appended at or after `time_ms`.
+/// Finds the first non-empty batch in `object` that was appended at or after `time_ms`, or that
+/// covers such a batch.
 fn first_batch_since(
     store: &dyn Store,
     object: &Object,
@@ -114,8 +129,8 @@ fn first_batch_since(
     let mut cursor = PieceCursor::new(&content, object.start);
     while let Some(piece) = cursor.next().map_err(BackupError::from)? {
         if let Some(batch) = piece.batch
-            && batch.record_count > 0
-            && batch.time_ms >= time_ms
+            && (batch.record_count > 0 || batch.is_compacted())
+            && batch.last_time_ms() >= time_ms
         {
             return Ok(Some(batch));
         }

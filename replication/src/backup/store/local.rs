@@ -3,7 +3,7 @@
 //! An object is written to a temporary file, fsynced and renamed. A compare-and-swap holds a file
 //! lock, so it is safe across processes, and on network file systems that support locks.
 //!
-//! Crash: a temporary file (`.tmp`) may be left. Nothing reads it.
+//! Crash: a temporary file (`.tmp`) may be left. Nothing reads it, and compaction deletes it.
 
 use std::fs::{File, Metadata, TryLockError};
 use std::io::{self, Read, Write};
@@ -91,6 +91,21 @@ impl LocalStore {
         file.take(OBJECT_BYTES_MAX).read_to_end(&mut bytes)?;
         Ok(Some(bytes))
     }
+
+    fn file_names(&self, folder: &str) -> io::Result<Vec<String>> {
+        let entries = match std::fs::read_dir(self.root.join(folder)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut names = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            if !entry.file_type()?.is_dir() {
+                names.push(entry.file_name().to_string_lossy().into_owned());
+            }
+        }
+        Ok(names)
+    }
 }
 
 fn write_and_rename(temporary: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
@@ -176,12 +191,20 @@ impl Store for LocalStore {
     }
 
     fn delete(&self, name: &str) -> Result<(), StoreError> {
-        match std::fs::remove_file(self.root.join(name)) {
+        let path = self.root.join(name);
+        match std::fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(self.error("delete", name)(error))
             }
-            _ => Ok(()),
+            Err(_) => Ok(()),
+            // An erased object must not return after a power cut.
+            Ok(()) => sync_directory(path.parent().unwrap_or(&self.root))
+                .map_err(self.error("delete", name)),
         }
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        self.file_names(folder).map_err(self.error("list", folder))
     }
 }
 

@@ -231,4 +231,12 @@ impl Store for S3Store {
             Err(error) => Err(self.error("delete", name)(error)),
         }
     }
+
+    fn list(&self, folder: &str) -> Result<Vec<String>, StoreError> {
+        let path = self.path(folder);
+        let listed = self.runtime.block_on(self.store.list_with_delimiter(Some(&path)));
+        let objects = listed.map_err(self.error("list", folder))?.objects;
+        let names = objects.iter().filter_map(|object| object.location.filename());
+        Ok(names.map(str::to_owned).collect())
+    }
 }

@@ -20,6 +20,8 @@
 //! Threads: one dedicated thread with a low priority, which may wait for the disk and the store. It
 //! ends with the server, and does not keep the log open while it waits for the store.
 
+mod erasing;
+
 use std::sync::{Arc, Weak};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -27,6 +29,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::LogPosition;
 use cairnlog_engine::internals::set_thread_nice;
 
+use self::erasing::Erasure;
 use crate::backup::{
     BackupError, BackupPlace, BackupUrl, CachedRawReader, Copied, Copier, LogStore, Source,
     SourceCheckpoint, SourceError, SourceState, has_log, open_store, server_source_state,
@@ -54,6 +57,8 @@ pub(in crate::node) struct BackupState {
     started_ms: u64,
     /// The error of the last step, if that step failed.
     error: Option<String>,
+    /// The erasure that was requested last.
+    erasure: Option<Erasure>,
 }
 
 /// Starts the backup thread, if a backup is configured.
@@ -89,6 +94,8 @@ struct BackupThread {
 #[derive(Clone, Copy)]
 struct StepInput {
     leads: bool,
+    /// Whether to copy the newest checkpoint, even if none is due.
+    with_checkpoint: bool,
     /// Whether the backup exists or once existed, in which case a missing backup is an error, and
     /// no new one is created.
     expects_backup: bool,
@@ -105,7 +112,8 @@ impl BackupThread {
             let Some(log) = self.source.running_log() else { return };
             let leads = log.leads();
             let is_new_leader = leads && !led_at_last_step;
-            if Instant::now() < due && !is_new_leader {
+            let erase_lsn = log.requested_backup_erasure();
+            if Instant::now() < due && !is_new_leader && erase_lsn.is_none() {
                 continue;
             }
             led_at_last_step = leads;
@@ -117,7 +125,11 @@ impl BackupThread {
             // A local file lists the addresses that have had a backup. If that file cannot be read,
             // assume that it lists this address.
             let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
-            let result = self.step(StepInput { leads, expects_backup });
+            let result = self.step(StepInput {
+                leads,
+                with_checkpoint: erase_lsn.is_some(),
+                expects_backup,
+            });
             let pause = self.pause();
             due = Instant::now() + if leads { pause } else { pause * FOLLOWER_PAUSE_FACTOR };
 
@@ -127,6 +139,14 @@ impl BackupThread {
             }
             for note in self.copier.iter_mut().flat_map(Copier::take_notes) {
                 log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
+            }
+            if let Some(end_lsn) = erase_lsn {
+                let store = match (&result, &self.copier) {
+                    (Err(error), _) => Err(error.to_string()),
+                    (Ok(_), Some(copier)) if leads => Ok(copier.store()),
+                    (Ok(_), _) => Err("this node is no longer the leader".to_owned()),
+                };
+                log.start_backup_erasure(store, end_lsn);
             }
             log.record_backup_result(result);
         }
@@ -154,7 +174,7 @@ impl BackupThread {
             copier.expect_backup();
         }
         if input.leads {
-            copier.copy(&mut self.source, false, &mut |_| ())
+            copier.copy(&mut self.source, input.with_checkpoint, &mut |_| ())
         } else {
             copier.look(&mut self.source)
         }

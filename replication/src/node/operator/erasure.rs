@@ -110,11 +110,16 @@ impl Log {
         }
         let mut nodes = responses.join_all().await;
         nodes.sort_unstable_by_key(|node| node.node_id);
-        let backup = self.site.config.backup.as_ref().map(|url| BackupErasure {
-            url: url.to_string(),
-            progress: ErasureProgress::because(Waiting, "it still has the records"),
-            restorable_from_lsn: None,
-        });
+        let backup = if self.knows_erasure(end_lsn) {
+            self.backup_erasure(end_lsn)
+        } else {
+            // A request alone must not destroy restore points (ERASURE-2).
+            self.site.config.backup.as_ref().map(|url| BackupErasure {
+                url: url.to_string(),
+                progress: ErasureProgress::because(Waiting, "the erasure is not committed yet"),
+                restorable_from_lsn: None,
+            })
+        };
         Ok(LogErasure { nodes, backup })
     }
 

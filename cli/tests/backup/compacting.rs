@@ -1,0 +1,63 @@
+//! Backups of a compacted log: from a server, in a bucket, and for single streams.
+
+use super::{back_up, backup, client, object, refusal, restore};
+use crate::common::serving::{eventually, text};
+use crate::common::{Scratch, cairnlog};
+use crate::gaps::{KEPT_RECORDS, compact, serve, write_streams};
+use crate::moto::{BUCKET, Moto};
+
+fn kept_records() -> String {
+    (0..KEPT_RECORDS).map(|number| format!("kept {number}\n")).collect()
+}
+
+#[test]
+fn a_stream_is_restored_from_the_backup_of_a_compacted_server() {
+    let scratch = Scratch::new();
+    let url = &*scratch.path().join("backup");
+    write_streams(&scratch.log());
+    compact(&scratch.log());
+    let node = serve(&scratch.log(), &[]);
+    back_up(&mut client("backup", &node), url);
+    let listed = object(&mut backup("list", url), 0);
+    let range = &listed["ranges"][0];
+    let horizon_lsn = range["horizon_lsn"].as_u64().unwrap();
+    assert!(range["restorable_from_lsn"].as_u64() >= Some(horizon_lsn), "{listed}");
+    assert_eq!(object(&mut backup("verify", url), 0)["whole"], true);
+
+    let restored = &*scratch.path().join("restored");
+    let said = refusal(restore(restored, url).args(["--to-lsn", "20"]), 1);
+    assert!(said.contains(&format!("records before LSN {horizon_lsn} were compacted")), "{said}");
+    let mut single = client("restore", &node);
+    single.arg("--dir").arg(restored).arg("--from").arg(url);
+    text(single.args(["--stream", "kept", "--as", "copy"]).output().unwrap());
+    let copy = client("read", &node).args(["--stream", "copy"]).output().unwrap();
+    assert_eq!(text(copy), kept_records());
+    node.stop();
+
+    let node = serve(restored, &[]);
+    let kept = client("read", &node).args(["--stream", "kept"]).output().unwrap();
+    assert_eq!(text(kept), kept_records());
+}
+
+#[test]
+fn a_prune_compacts_a_bucket() {
+    let Some(moto) = Moto::start() else { return };
+    let scratch = Scratch::new();
+    let url = format!("s3://{BUCKET}/compacted");
+    write_streams(&scratch.log());
+    back_up(moto.reached_by(&mut cairnlog("backup", &scratch.log())), &url);
+    compact(&scratch.log());
+    back_up(moto.reached_by(&mut cairnlog("backup", &scratch.log())), &url);
+
+    let prune = |flags: &[&str]| object(moto.reached_by(backup("prune", &url).args(flags)), 0);
+    eventually("the checkpoint is one second old", || {
+        match prune(&["--keep-for", "1", "--confirm"]) {
+            pruned if pruned["compaction_freed_bytes"].as_u64() > Some(400_000) => Ok(()),
+            pruned => Err(pruned.to_string()),
+        }
+    });
+    let restored = &*scratch.path().join("restored");
+    object(moto.reached_by(&mut restore(restored, &url)), 0);
+    let kept = cairnlog("read", restored).args(["--stream", "kept"]).output().unwrap();
+    assert_eq!(text(kept), kept_records());
+}

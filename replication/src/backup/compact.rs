@@ -1,0 +1,212 @@
+//! Compacts a backup: replaces old objects by objects that have only their living records.
+//!
+//! One *round* judges by the oldest checkpoint that the backup keeps, whose LSN becomes the
+//! *horizon* of the new objects. `check` verifies that checkpoint, `history` decides which objects
+//! a prune reads, `object` rewrites one of them, and `unlisted` deletes what no manifest lists.
+//!
+//! Invariants, with their tests in tests/backup_compaction.rs
+//!  COMPACT-1. The checkpoint is checked before anything is removed, also the earlier checkpoints.
+//!             Test: `a_wrong_checkpoint_removes_nothing`.
+//!  COMPACT-2. An object is listed only while its horizon is the oldest checkpoint. So a name with
+//!             an earlier horizon is never listed again, and its object can be deleted.
+//!             Test: `an_overtaken_prune_lists_no_deleted_object`.
+//!  COMPACT-3. Only segments that end at or before the checkpoint are compacted, as in a log. A
+//!             copier never changes the objects of such a segment.
+//!
+//! Bounds: the living records of one checkpoint, a second table of streams while that is checked,
+//! the manifest, and a few copies of one object.
+//! Crash: leaves a backup that has each object in its old or its new form. The next round repeats
+//! the rest, and deletes what is not listed.
+
+mod check;
+mod history;
+mod object;
+mod unlisted;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::format::living::LivingRecords;
+use cairnlog_engine::format::segment::SegmentHeader;
+use cairnlog_engine::internals::LivingStreams;
+use cairnlog_engine::{Config, Lsn};
+
+use super::edit::{Edited, edit_manifest};
+use super::fetch::{read_checkpoint, read_intact};
+use super::manifest::{Checkpoint, FORMAT_COMPACTED, Manifest, Object, Span};
+use super::plan::Cut;
+use super::store::Store;
+use super::{BackupError, Progress};
+use history::LastRound;
+use object::{Filter, Gain, Rewritten};
+
+/// New objects are listed this often. Each change of the manifest makes a running copier repeat its
+/// last step.
+const COMMIT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Receives the progress of a round, and ends the round by returning an error.
+pub(crate) type Observer<'a> = dyn FnMut(Progress) -> Result<(), BackupError> + 'a;
+
+/// A planned round of compaction.
+pub(super) struct Round<'a> {
+    store: &'a dyn Store,
+    cut: &'a Cut,
+    living: LivingRecords,
+    gain: Gain,
+    /// The newest segment that the round covers; 0 for none.
+    last_segment: u64,
+    /// The objects to read, oldest first.
+    objects: Vec<Object>,
+    last_round: LastRound,
+}
+
+/// What a round has done.
+pub(super) struct Compacted {
+    /// The manifest after the round, and the objects that the cut has removed.
+    pub(super) edited: Edited,
+    pub(super) objects: u64,
+    /// By how much the stored size of these objects has shrunk.
+    pub(super) freed_bytes: u64,
+}
+
+impl<'a> Round<'a> {
+    /// The round of a prune. `after_cut` is the manifest without what the prune deletes. `None` if
+    /// the checkpoint does not allow compaction.
+    pub(super) fn routine(
+        store: &'a dyn Store,
+        after_cut: &Manifest,
+        cut: &'a Cut,
+    ) -> Result<Option<Round<'a>>, BackupError> {
+        let checkpoint = &cut.checkpoint;
+        let living = read_checkpoint(store, checkpoint, LivingStreams::read)?;
+        let Some(living) = living.filter(|living| living.is_compaction_on) else { return Ok(None) };
+        // After a restore, a consumer of the whole log must not miss a deletion.
+        let end_lsn = Lsn::new(checkpoint.lsn).min(living.consumed_lsn);
+        let last_round = LastRound::load(store)?;
+        let span = span_of_oldest_checkpoint(after_cut, checkpoint)?;
+        let last_segment = span.last_segment_before(end_lsn);
+        let mut objects = span.objects_through(last_segment).to_vec();
+        objects.retain(|object| last_round.is_due(object, checkpoint));
+        let living = living.records;
+        Ok(Some(Round { store, cut, living, gain: Gain::Third, last_segment, objects, last_round }))
+    }
+
+    /// The round of an erasure: it removes every dead record up to the end of `last_segment`.
+    pub(super) fn erasure(
+        store: &'a dyn Store,
+        after_cut: &Manifest,
+        cut: &'a Cut,
+        living: LivingRecords,
+        last_segment: u64,
+    ) -> Result<Round<'a>, BackupError> {
+        let last_round = LastRound::load(store)?;
+        let span = span_of_oldest_checkpoint(after_cut, &cut.checkpoint)?;
+        // The cut may remove all those segments, and an interrupted copy may have left later ones.
+        let last_segment = last_segment.max(span.start_place().segment);
+        // The horizon of an object proves nothing here: a server may have compacted the segment
+        // while a copier was in the middle of the object.
+        let objects = span.objects_through(last_segment).to_vec();
+        Ok(Round { store, cut, living, gain: Gain::Any, last_segment, objects, last_round })
+    }
+
+    pub(super) fn has_objects(&self) -> bool {
+        !self.objects.is_empty()
+    }
+
+    /// Checks the checkpoint, applies the cut, and compacts. `manifest` is the one before the cut.
+    pub(super) fn run(
+        self,
+        manifest: &Manifest,
+        observer: &mut Observer<'_>,
+    ) -> Result<Compacted, BackupError> {
+        let Round { store, cut, .. } = self;
+        let lsn = Lsn::new(cut.checkpoint.lsn);
+        if self.living.horizon_lsn() != lsn {
+            return Err(BackupError::TableDiffers(lsn));
+        }
+        check::check_checkpoint(store, manifest, &cut.checkpoint, self.last_round.lsn(), observer)?;
+        // This also locks out older programs, before the first compacted object exists.
+        let edited =
+            edit_manifest(store, FORMAT_COMPACTED, &|current| current.cut(cut), &mut |_| ())?;
+        let block_bytes = read_block_bytes(store, &edited.manifest)?;
+        let filter = Filter { living: &self.living, block_bytes };
+
+        let mut compacted = Compacted { edited, objects: 0, freed_bytes: 0 };
+        let mut pending = BTreeMap::new();
+        let mut committed_at = Instant::now();
+        let total_bytes = self.objects.iter().map(|object| object.bytes).sum();
+        let mut done_bytes = 0;
+        for old in &self.objects {
+            if let Some(new) = object::rewrite(store, old, filter, self.gain)? {
+                pending.insert(old.name(), new);
+            }
+            if committed_at.elapsed() > COMMIT_INTERVAL {
+                self.commit(&std::mem::take(&mut pending), &mut compacted)?;
+                committed_at = Instant::now();
+            }
+            done_bytes += old.bytes;
+            observer(Progress { done_bytes, total_bytes })?;
+        }
+        self.commit(&pending, &mut compacted)?;
+
+        unlisted::delete_unlisted(store, filter, self.last_segment)?;
+        LastRound::new(&cut.checkpoint, self.last_segment).save(store)?;
+        Ok(compacted)
+    }
+
+    /// Lists new objects in place of the old ones, whose names are the keys, and deletes those.
+    fn commit(
+        &self,
+        rewritten: &BTreeMap<String, Rewritten>,
+        compacted: &mut Compacted,
+    ) -> Result<(), BackupError> {
+        if rewritten.is_empty() {
+            return Ok(());
+        }
+        let replace = |manifest: &mut Manifest| {
+            span_of_oldest_checkpoint(manifest, &self.cut.checkpoint)?;
+            for object in manifest.spans.iter_mut().flat_map(|span| &mut span.objects) {
+                if let Some(new) = rewritten.get(&object.name()) {
+                    object.clone_from(&new.object);
+                }
+            }
+            Ok(())
+        };
+        let edited = edit_manifest(self.store, FORMAT_COMPACTED, &replace, &mut |_| ())?;
+        compacted.edited.manifest = edited.manifest;
+        compacted.objects += rewritten.len() as u64;
+        compacted.freed_bytes += rewritten.values().map(|new| new.freed_bytes).sum::<u64>();
+        Ok(())
+    }
+}
+
+/// The block size of the log, from the first segment header in the backup.
+fn read_block_bytes(store: &dyn Store, manifest: &Manifest) -> Result<u32, BackupError> {
+    match manifest.spans.iter().find_map(|span| span.objects.first()) {
+        Some(first) => Ok(SegmentHeader::decode(&read_intact(store, first.to_ref())?)?.block_bytes),
+        None => Ok(Config::default().block_bytes),
+    }
+}
+
+/// The first span with a checkpoint. Fails if another prune has deleted `checkpoint` (COMPACT-2).
+fn span_of_oldest_checkpoint<'a>(
+    manifest: &'a Manifest,
+    checkpoint: &Checkpoint,
+) -> Result<&'a Span, BackupError> {
+    let span = manifest.spans.iter().find(|span| !span.checkpoints.is_empty());
+    span.filter(|span| span.checkpoints[0].lsn == checkpoint.lsn).ok_or(BackupError::Busy)
+}
+
+impl Span {
+    /// The newest complete segment that ends at or before `lsn`; 0 if there is none (COMPACT-3).
+    fn last_segment_before(&self, lsn: Lsn) -> u64 {
+        let begins_segment = |object: &&Object| object.end.segment > object.start.segment;
+        let mut first_objects = self.objects.iter().filter(begins_segment);
+        first_objects.rfind(|object| object.start.lsn <= lsn).map_or(0, |next| next.start.segment)
+    }
+
+    /// The objects of this segment and of all earlier ones.
+    fn objects_through(&self, segment: u64) -> &[Object] {
+        &self.objects[..self.objects.partition_point(|object| object.end.segment <= segment)]
+    }
+}

@@ -1,0 +1,68 @@
+//! Checks the checkpoint by which a backup is compacted: replays the objects before it, and
+//! compares the two tables of streams.
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::ReplayedTable;
+
+use super::Observer;
+use crate::backup::fetch::{read_checkpoint, read_intact};
+use crate::backup::manifest::{Checkpoint, Manifest, Object, Span};
+use crate::backup::pieces::PieceCursor;
+use crate::backup::store::Store;
+use crate::backup::{BackupError, Progress};
+
+/// Fails if the records of the backup lead to another table than that in `checkpoint`.
+/// `checked_lsn` is the checkpoint that has passed this check last.
+pub(super) fn check_checkpoint(
+    store: &dyn Store,
+    manifest: &Manifest,
+    checkpoint: &Checkpoint,
+    checked_lsn: Lsn,
+    observer: &mut Observer<'_>,
+) -> Result<(), BackupError> {
+    let lsn = Lsn::new(checkpoint.lsn);
+    let span = manifest.spans.iter().find(|span| span.checkpoints.contains(checkpoint));
+    let span = span.ok_or(BackupError::Busy)?;
+    let objects = &span.objects[..span.objects.partition_point(|object| object.start.lsn < lsn)];
+    let horizon_lsn = objects.iter().map(Object::horizon_lsn).max().unwrap_or(Lsn::NONE);
+    let start_lsn = span.start_place().lsn.max(horizon_lsn).max(checked_lsn);
+    let Some(mut table) = table_from(store, span, start_lsn, lsn)? else { return Ok(()) };
+
+    let objects = &objects[objects.partition_point(|object| object.end.lsn <= table.end_lsn())..];
+    let total_bytes = objects.iter().map(|object| object.bytes).sum();
+    let mut done_bytes = 0;
+    for object in objects {
+        let content = read_intact(store, object.to_ref())?;
+        let mut cursor = PieceCursor::new(&content, object.start);
+        while let Some(piece) = cursor.next()? {
+            let Some(header) = &piece.batch else { continue };
+            let added = table.add(header, &content[piece.range]);
+            added.map_err(|error| BackupError::Compaction(error.to_string()))?;
+        }
+        done_bytes += object.bytes;
+        observer(Progress { done_bytes, total_bytes })?;
+    }
+    if read_checkpoint(store, checkpoint, |content| table.confirms(content))? {
+        return Ok(());
+    }
+    Err(BackupError::TableDiffers(lsn))
+}
+
+/// The earliest table from `start_lsn` on. `None` if the checkpoint at `lsn` is the earliest, so
+/// that nothing can check it.
+fn table_from(
+    store: &dyn Store,
+    span: &Span,
+    start_lsn: Lsn,
+    lsn: Lsn,
+) -> Result<Option<ReplayedTable>, BackupError> {
+    if start_lsn == Lsn::FIRST {
+        return Ok(Some(ReplayedTable::from_first_record(lsn)));
+    }
+    let is_usable = |earlier: &&Checkpoint| (start_lsn..lsn).contains(&Lsn::new(earlier.lsn));
+    let Some(earlier) = span.checkpoints.iter().find(is_usable) else { return Ok(None) };
+    let earlier_lsn = Lsn::new(earlier.lsn);
+    read_checkpoint(store, earlier, |content| {
+        ReplayedTable::from_checkpoint(content, earlier_lsn, lsn).map(Some)
+    })
+}

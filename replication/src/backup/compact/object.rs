@@ -1,0 +1,132 @@
+//! Rewrites one object of a backup with only its living records.
+//!
+//! Invariants
+//!  OBJECT-1. The new object is read back from the store, and has the same living records and the
+//!            same end as the old one. Otherwise a flipped bit would get a fresh checksum.
+//!            Test: `an_object_that_changes_on_its_way_is_not_listed` in
+//!            tests/backup_compaction.rs.
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::format::compacted::{BatchCompactor, LivingDigest, OwnedBatch};
+use cairnlog_engine::format::living::LivingRecords;
+use cairnlog_engine::format::version::Fault;
+use cairnlog_engine::replica::LogPosition;
+
+use crate::backup::BackupError;
+use crate::backup::copy::Compression;
+use crate::backup::fetch::read_intact;
+use crate::backup::manifest::Object;
+use crate::backup::pieces::PieceCursor;
+use crate::backup::store::Store;
+
+/// How much an object has to shrink, to be rewritten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Gain {
+    /// By a third of its stored size. So at most two bytes are written for each freed one.
+    Third,
+    /// By one dead record.
+    Any,
+}
+
+/// An object that is in the store, and not yet in the manifest.
+pub(super) struct Rewritten {
+    pub(super) object: Object,
+    pub(super) freed_bytes: u64,
+}
+
+/// Removes dead records from the objects of one log.
+#[derive(Clone, Copy)]
+pub(super) struct Filter<'a> {
+    pub(super) living: &'a LivingRecords,
+    pub(super) block_bytes: u32,
+}
+
+/// The content of an object without its dead records.
+pub(super) struct Filtered {
+    content: Vec<u8>,
+    horizon_lsn: Lsn,
+    pub(super) removed_records: u64,
+}
+
+/// Stores the compacted form of an object. `None` if that gains too little.
+pub(super) fn rewrite(
+    store: &dyn Store,
+    old: &Object,
+    filter: Filter<'_>,
+    gain: Gain,
+) -> Result<Option<Rewritten>, BackupError> {
+    let old_content = read_intact(store, old.to_ref())?;
+    let Filtered { content, horizon_lsn, removed_records } =
+        filter.apply(&old_content, old.start)?;
+    if removed_records == 0 {
+        return Ok(None);
+    }
+    let object = old.clone().with_content(&content, horizon_lsn);
+    // A batch fills a block however few records are left, so the padding must be compressed.
+    let stored = Compression::On.apply(content);
+    let new_bytes = stored.len() as u64;
+    let old_bytes = store.head(&old.name())?.map_or(old.bytes, |(bytes, _)| bytes);
+    if gain == Gain::Third && new_bytes > old_bytes / 3 * 2 {
+        return Ok(None);
+    }
+
+    store.put(&object.name(), stored)?;
+    let new_content = read_intact(store, object.to_ref())?;
+    let living = filter.living;
+    if summarize(&new_content, old.start, living)? != summarize(&old_content, old.start, living)? {
+        let name = old.name();
+        return Err(BackupError::Compaction(format!("the new form of {name} has other records")));
+    }
+    Ok(Some(Rewritten { object, freed_bytes: old_bytes.saturating_sub(new_bytes) }))
+}
+
+impl Filter<'_> {
+    /// Removes the dead records from the content of an object that begins at `start`.
+    pub(super) fn apply(self, content: &[u8], start: LogPosition) -> Result<Filtered, Fault> {
+        let mut compactor = BatchCompactor::new(self.living, self.block_bytes);
+        let mut filtered =
+            Filtered { content: Vec::new(), horizon_lsn: Lsn::NONE, removed_records: 0 };
+        let mut cursor = PieceCursor::new(content, start);
+        while let Some(piece) = cursor.next()? {
+            let bytes = &content[piece.range];
+            match &piece.batch {
+                Some(header) if !header.body_is_whole(bytes) => return Err(Fault::Body),
+                Some(header) => filtered.push(compactor.add(header, bytes)?),
+                None => filtered.content.extend_from_slice(bytes),
+            }
+        }
+        filtered.push(compactor.finish());
+        filtered.removed_records = compactor.removed_records();
+        Ok(filtered)
+    }
+}
+
+impl Filtered {
+    fn push(&mut self, batch: Option<OwnedBatch>) {
+        if let Some(batch) = batch {
+            self.horizon_lsn = self.horizon_lsn.max(batch.header.horizon_lsn());
+            self.content.extend_from_slice(&batch.bytes);
+        }
+    }
+}
+
+/// The hash of the living records in the content of an object, and the position of its end.
+fn summarize(
+    content: &[u8],
+    start: LogPosition,
+    living: &LivingRecords,
+) -> Result<([u8; 32], LogPosition), Fault> {
+    let mut digest = LivingDigest::new(living);
+    let mut end = start;
+    let mut cursor = PieceCursor::new(content, start);
+    while let Some(piece) = cursor.next()? {
+        let bytes = &content[piece.range];
+        match &piece.batch {
+            Some(header) if !header.body_is_whole(bytes) => return Err(Fault::Body),
+            Some(header) => digest.add(header, bytes)?,
+            None => {}
+        }
+        end = piece.end;
+    }
+    Ok((digest.finish(), end))
+}

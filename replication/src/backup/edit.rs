@@ -1,0 +1,78 @@
+//! Changes the *manifest*, the index of a backup, while a copier may extend the backup.
+//!
+//! Nobody holds a lock for longer than one write. Each change is applied to the newest manifest,
+//! and stored by compare-and-swap. A copier then finds its own version outdated, and reloads it.
+//!
+//! Invariants
+//!  EDIT-1. An object is deleted only after both manifests have stopped listing it.
+//!          Test: `an_interrupted_prune_leaves_all_living_records` in tests/backup_compaction.rs.
+
+use std::collections::BTreeSet;
+
+use super::copy::REMOVED_MS;
+use super::manifest::{MANIFEST, MANIFEST_COPY, Manifest};
+use super::store::Store;
+use super::{BackupError, Progress};
+use crate::events::now_ms;
+
+/// The maximum number of attempts if other processes keep replacing the manifest.
+const ATTEMPTS_MAX: usize = 20;
+
+/// A manifest after a change.
+pub(super) struct Edited {
+    pub(super) manifest: Manifest,
+    /// The name and size of each object that it no longer lists.
+    pub(super) unlisted: Vec<(String, u64)>,
+}
+
+impl Edited {
+    /// Applies a change in memory only.
+    pub(super) fn of(
+        mut manifest: Manifest,
+        change: &dyn Fn(&mut Manifest) -> Result<(), BackupError>,
+    ) -> Result<Edited, BackupError> {
+        let mut unlisted: Vec<_> =
+            manifest.object_refs().map(|object| (object.name, object.bytes)).collect();
+        change(&mut manifest)?;
+        let listed: BTreeSet<_> = manifest.object_refs().map(|object| object.name).collect();
+        unlisted.retain(|(name, _)| !listed.contains(name));
+        Ok(Edited { manifest, unlisted })
+    }
+}
+
+/// Changes both manifests, and deletes the objects that they no longer list. Raises their format to
+/// at least `format_min`.
+pub(super) fn edit_manifest(
+    store: &dyn Store,
+    format_min: u32,
+    change: &dyn Fn(&mut Manifest) -> Result<(), BackupError>,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Edited, BackupError> {
+    for _ in 0..ATTEMPTS_MAX {
+        let (bytes, version) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
+        let (manifest, format) = Manifest::decode_with_format(&bytes)?;
+        let mut edited = Edited::of(manifest, change)?;
+
+        // Backdate the removal by the grace period, so that the objects are due for deletion now.
+        // If this process is interrupted, the next copy then deletes them.
+        let due_ms = now_ms().saturating_sub(REMOVED_MS);
+        let removed = edited.unlisted.iter().map(|(name, _)| (name.clone(), due_ms));
+        edited.manifest.removed.extend(removed);
+        let encoded = edited.manifest.encode_as(format.max(format_min));
+        if store.replace(MANIFEST, encoded.clone(), Some(&version))?.is_none() {
+            // Another process has replaced the manifest, so start over.
+            continue;
+        }
+        store.put(MANIFEST_COPY, encoded)?;
+
+        let total_bytes = edited.unlisted.iter().map(|(_, bytes)| bytes).sum();
+        let mut done_bytes = 0;
+        for (name, bytes) in &edited.unlisted {
+            store.delete(name)?;
+            done_bytes += bytes;
+            progress(Progress { done_bytes, total_bytes });
+        }
+        return Ok(edited);
+    }
+    Err(BackupError::Busy)
+}

@@ -1,0 +1,139 @@
+//! Erases dead records from a backup: everything that was deleted, expired or trimmed when the log
+//! ended at an `end_lsn`.
+//!
+//! An erasure gives up the restore points before the first checkpoint after the segment of
+//! `end_lsn`, and compacts by that checkpoint. It may run while a copier extends the backup.
+//!
+//! Invariants, with their tests in tests/backup_compaction.rs
+//!  ERASE-1. The backup keeps every record that lives in that checkpoint, however old it is.
+//!           Test: `an_erasure_leaves_the_marker_in_no_object`.
+//!  ERASE-2. "Erased" means that no object has such a record, whether a manifest lists it or not.
+//!           Test: `an_erasure_deletes_unlisted_objects`.
+
+use std::sync::Arc;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::LivingStreams;
+
+use super::compact::{Observer, Round};
+use super::edit::Edited;
+use super::fetch::{read_checkpoint, read_manifest};
+use super::manifest::Manifest;
+use super::plan::Cut;
+use super::source::Source;
+use super::store::Store;
+use super::{BackupError, Copier, Progress};
+use crate::wire::erasure::{ErasureProgress, ErasureState};
+
+/// How far an erasure has come in the backup of one log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BackupErasure {
+    /// No object has a record that was dead at `end_lsn`. A bucket with versioning or Object Lock
+    /// still has the old objects.
+    Erased {
+        /// The log can be restored to this LSN, and to any later one.
+        restorable_from_lsn: Lsn,
+    },
+    /// Nothing was erased, because the log has no usable checkpoint after the segment of `end_lsn`
+    /// yet. Try again.
+    NeedsCheckpoint,
+}
+
+impl BackupErasure {
+    /// The least LSN to which the log can be restored, once the backup has erased.
+    #[must_use]
+    pub fn restorable_from_lsn(self) -> Option<Lsn> {
+        match self {
+            BackupErasure::Erased { restorable_from_lsn } => Some(restorable_from_lsn),
+            BackupErasure::NeedsCheckpoint => None,
+        }
+    }
+}
+
+impl From<BackupErasure> for ErasureProgress {
+    fn from(erasure: BackupErasure) -> ErasureProgress {
+        match erasure {
+            BackupErasure::Erased { .. } => ErasureProgress::new(ErasureState::Erased),
+            BackupErasure::NeedsCheckpoint => ErasureProgress::because(
+                ErasureState::Waiting,
+                "it needs a newer checkpoint of the log",
+            ),
+        }
+    }
+}
+
+/// Erases what was dead at `end_lsn` from the backup of one log, after it has copied what the
+/// backup lacks. Call it when the log has committed the erasure. Never creates a backup.
+///
+/// Versions without compaction can no longer use the backup afterwards.
+///
+/// # Errors
+/// [`BackupError`]. The backup still has all living records, and another call continues.
+pub fn erase(
+    store: Arc<dyn Store>,
+    source: &mut dyn Source,
+    end_lsn: Lsn,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<BackupErasure, BackupError> {
+    let mut copier = Copier::new(store);
+    // This fails if there is no backup, or if its LSNs are those of other records.
+    copier.look(source)?;
+    copier.copy(source, true, progress)?;
+    erase_copied(&*copier.store(), end_lsn, &mut |current| {
+        progress(current);
+        Ok(())
+    })
+}
+
+/// Like [`erase`], with the checkpoints that the backup already has.
+pub(crate) fn erase_copied(
+    store: &dyn Store,
+    end_lsn: Lsn,
+    observer: &mut Observer<'_>,
+) -> Result<BackupErasure, BackupError> {
+    let manifest = read_manifest(store)?;
+    let (last_segment, lsn_min) = erasure_bounds(&manifest, end_lsn);
+    let checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
+    for checkpoint in checkpoints.filter(|checkpoint| checkpoint.lsn >= lsn_min.get()) {
+        let lsn = Lsn::new(checkpoint.lsn);
+        let Some(living) = read_checkpoint(store, checkpoint, LivingStreams::read)? else {
+            if read_checkpoint(store, checkpoint, LivingStreams::are_in)? {
+                // A loss of records was not accepted yet.
+                continue;
+            }
+            // The log had no streams then, so no record was dead.
+            return Ok(erased(&manifest, lsn));
+        };
+        let first_lsn = Lsn::new(checkpoint.first_lsn).min(lsn);
+        let cut = Cut { checkpoint: checkpoint.clone(), first_lsn: Some(first_lsn) };
+        let after_cut = Edited::of(manifest.clone(), &|manifest| manifest.cut(&cut))?.manifest;
+        let round = Round::erasure(store, &after_cut, &cut, living.records, last_segment)?;
+        return Ok(erased(&round.run(&manifest, observer)?.edited.manifest, lsn));
+    }
+    Ok(BackupErasure::NeedsCheckpoint)
+}
+
+/// The newest segment with a record below `end_lsn`, and the least LSN of a checkpoint after it. A
+/// checkpoint at the very end of the segment would list the names that were deleted in it.
+fn erasure_bounds(manifest: &Manifest, end_lsn: Lsn) -> (u64, Lsn) {
+    let mut last_segment = 0;
+    let mut lsn_min = end_lsn;
+    for span in manifest.spans.iter().take_while(|span| span.start_place().lsn <= end_lsn) {
+        last_segment = span.start_place().segment;
+        for object in &span.objects {
+            if object.start.lsn < end_lsn || object.end.segment == last_segment {
+                last_segment = object.end.segment;
+                lsn_min = lsn_min.max(object.end.lsn.next());
+            }
+        }
+    }
+    (last_segment, lsn_min)
+}
+
+fn erased(manifest: &Manifest, checkpoint_lsn: Lsn) -> BackupErasure {
+    let restorable = manifest.spans.iter().find_map(|span| manifest.restorable(span));
+    BackupErasure::Erased {
+        restorable_from_lsn: restorable.map_or(checkpoint_lsn, |lsns| lsns.start),
+    }
+}

@@ -1,0 +1,88 @@
+//! Copies of a log that compacts itself.
+
+use std::sync::Arc;
+
+use cairnlog_replication::backup::{RestoreOptions, Target, read_manifest, verify};
+
+use super::{Fixture, MARKER, config, failing_after, hooked, store_at, streams_in};
+
+/// A log that has erased records which its backup has not copied. The backup ends inside a gap.
+fn erased_ahead_of_its_backup() -> Fixture {
+    let fixture = Fixture::with(config());
+    fixture.fill(MARKER, 1);
+    fixture.append(MARKER, MARKER.as_bytes());
+    fixture.back_up();
+    fixture.append(MARKER, MARKER.as_bytes());
+    fixture.fill(MARKER, 8);
+    fixture.log.delete(MARKER).unwrap();
+    assert!(fixture.log.erase().unwrap().is_complete());
+    fixture
+}
+
+#[test]
+fn a_copy_through_gaps_brings_its_checkpoint() {
+    let fixture = erased_ahead_of_its_backup();
+    // The newest checkpoint of the backup is too young for another one to be due.
+    fixture.copy_to(Arc::clone(&fixture.store), false).unwrap();
+    let span = &fixture.manifest().spans[0];
+    assert_eq!(span.horizon_lsn(), fixture.log.compaction().horizon_lsn);
+    assert_eq!(span.checkpoints.len(), 2);
+    assert!(verify(&*fixture.store, true, &mut |_| ()).unwrap().damaged.is_empty());
+    fixture.assert_restores(&*fixture.store);
+
+    let new = store_at(&fixture.new_path());
+    fixture.copy_to(Arc::clone(&new), false).unwrap();
+    fixture.assert_restores(&*new);
+}
+
+#[test]
+fn a_copy_never_replaces_an_object_by_a_compacted_one() {
+    let fixture = erased_ahead_of_its_backup();
+    let before = fixture.manifest().spans.remove(0);
+    fixture.back_up();
+    assert!(fixture.manifest().spans[0].objects.starts_with(&before.objects));
+    let options = RestoreOptions::default().with_target(Target::Lsn(before.end_place().lsn));
+    let restored = fixture.restore_from(&*fixture.store, options).unwrap();
+    assert_eq!(streams_in(&restored)[MARKER].len(), 2);
+}
+
+#[test]
+fn an_interrupted_copy_through_gaps_leaves_the_last_complete_one() {
+    let fixture = erased_ahead_of_its_backup();
+    let earlier =
+        streams_in(&fixture.restore_from(&*fixture.store, RestoreOptions::default()).unwrap());
+    let mut incomplete_count = 0;
+    for count in 0.. {
+        let store = store_at(&fixture.clone_backup());
+        if fixture.copy_to(failing_after(&store, count), false).is_ok() {
+            break;
+        }
+        let restored = fixture.restore_from(&*store, RestoreOptions::default()).unwrap();
+        assert!(streams_in(&restored) == earlier, "{count}");
+        let has_gaps = read_manifest(&*store).unwrap().spans[0].horizon_lsn().get() > 0;
+        let damaged = verify(&*store, true, &mut |_| ()).unwrap().damaged;
+        assert_eq!(damaged.len(), usize::from(has_gaps), "{count}: {damaged:?}");
+        incomplete_count += damaged.len();
+        fixture.copy_to(Arc::clone(&store), false).unwrap();
+        fixture.assert_restores(&*store);
+    }
+    assert!(incomplete_count > 0);
+}
+
+#[test]
+fn both_manifests_are_raised_before_the_first_object_of_compaction() {
+    let fixture = Fixture::paused();
+    fixture.append("kept", b"first");
+    fixture.back_up();
+    let has_format_4 = |bytes: Vec<u8>| bytes.starts_with(b"{\"format\":4,");
+    assert!(!has_format_4(std::fs::read(fixture.backup().join("manifest.json")).unwrap()));
+
+    fixture.turn_compaction_on();
+    let backup = fixture.backup();
+    let store = hooked(&fixture.store, move |operation, name, _| {
+        let is_raised = |name: &str| has_format_4(std::fs::read(backup.join(name)).unwrap());
+        let writes_object = operation == "write" && name.starts_with("segments/");
+        !writes_object || (is_raised("manifest.json") && is_raised("manifest-copy.json"))
+    });
+    assert!(fixture.copy_to(store, false).unwrap().bytes > 0);
+}

@@ -1,0 +1,177 @@
+//! Erasures in a backup.
+
+use std::sync::Arc;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::StreamAppend;
+use cairnlog_replication::backup::{BackupErasure, BackupError, read_manifest};
+
+use super::{
+    Fixture, MARKER, failing_after, files_in, files_with_marker, hooked, prune_all, store_at,
+};
+
+/// Erases what is dead now, and returns the `end_lsn`. Fills the segment, and takes a checkpoint.
+fn append_erasure(fixture: &Fixture) -> Lsn {
+    let end_lsn = fixture.end_lsn();
+    fixture.log.append_all(&[StreamAppend::to_log().erasing(end_lsn)]).unwrap();
+    fixture.fill("later", 6);
+    fixture.log.checkpoint().unwrap();
+    end_lsn
+}
+
+#[test]
+fn an_erasure_leaves_the_marker_in_no_object() {
+    let fixture = Fixture::paused();
+    // The first segments have only living records, and one has a single dead one.
+    fixture.fill("old", 8);
+    fixture.append(MARKER, MARKER.as_bytes());
+    fixture.fill("old", 4);
+    fixture.back_up();
+    fixture.append(MARKER, MARKER.as_bytes());
+    fixture.log.delete(MARKER).unwrap();
+    fixture.back_up();
+
+    let erase = |end_lsn| fixture.erase_in(Arc::clone(&fixture.store), end_lsn).unwrap();
+    assert_eq!(erase(fixture.end_lsn()), BackupErasure::NeedsCheckpoint);
+    assert!(files_with_marker(&fixture.backup()).len() >= 3);
+    let end_lsn = append_erasure(&fixture);
+    for _ in 0..2 {
+        assert_eq!(erase(end_lsn).restorable_from_lsn(), Some(fixture.end_lsn()));
+        assert_eq!(files_with_marker(&fixture.backup()), [""; 0]);
+        fixture.assert_restores(&*fixture.store);
+    }
+}
+
+#[test]
+fn an_erasure_keeps_later_restore_points() {
+    let fixture = Fixture::with_deleted_stream();
+    let checkpoint_lsn = fixture.end_lsn();
+    fixture.log.delete("later").unwrap();
+    fixture.back_up();
+    // The deletion precedes the 13 records of the last `fill`, and the operation before them.
+    let end_lsn = Lsn::new(checkpoint_lsn.get() - 14);
+    let erased = fixture.erase_in(Arc::clone(&fixture.store), end_lsn).unwrap();
+    assert_eq!(erased.restorable_from_lsn(), Some(checkpoint_lsn));
+    assert_eq!(files_with_marker(&fixture.backup()), [""; 0]);
+    assert_eq!(fixture.manifest().spans[0].checkpoints.len(), 2);
+}
+
+#[test]
+fn an_erasure_needs_the_backup_of_its_log() {
+    let fixture = Fixture::with_deleted_stream();
+    let nowhere = fixture.new_path();
+    let result = fixture.erase_in(store_at(&nowhere), fixture.end_lsn());
+    assert!(matches!(result, Err(BackupError::Missing)) && !nowhere.exists(), "{result:?}");
+    let result = Fixture::paused().erase_in(Arc::clone(&fixture.store), Lsn::new(5));
+    assert!(matches!(result, Err(BackupError::AnotherLog(_))), "{result:?}");
+}
+
+#[test]
+fn an_erasure_deletes_unlisted_objects() {
+    let fixture = Fixture::with_deleted_stream();
+    let end_lsn = append_erasure(&fixture);
+    let first = fixture.manifest().spans[0].objects[0].name();
+    let plain = files_in(&fixture.backup()).remove(&first).unwrap();
+
+    // Another prune is about to list an object that it has compacted by the same checkpoint.
+    let clone = fixture.clone_backup();
+    fixture.erase_in(store_at(&clone), end_lsn).unwrap();
+    let compacted = read_manifest(&*store_at(&clone)).unwrap().spans[0].objects[0].name();
+    let horizon_lsn = fixture.end_lsn();
+    let kept = [
+        (format!("{first}-{horizon_lsn}-00000001"), files_in(&clone).remove(&compacted).unwrap()),
+        (format!("segments/{:020}-0-8192-00000000", 99), b"a copier is ahead".to_vec()),
+        (format!("checkpoints/{:020}-0-00000000", 9999), b"a copier is ahead".to_vec()),
+    ];
+    let unlisted = [
+        format!("{first}.0badf00d.tmp"),
+        format!("{first}-2-00000000"),
+        // A copier has read it while the server compacted the segment.
+        format!("{first}-{horizon_lsn}-00000000"),
+        format!("segments/{:020}-0-8192-00000000", 1),
+        format!("checkpoints/{:020}-0-00000000", 2),
+    ];
+    for name in &unlisted {
+        fixture.store.put(name, plain.clone()).unwrap();
+    }
+    for (name, bytes) in &kept {
+        fixture.store.put(name, bytes.clone()).unwrap();
+    }
+
+    fixture.erase_in(Arc::clone(&fixture.store), end_lsn).unwrap();
+    assert_eq!(files_with_marker(&fixture.backup()), [""; 0]);
+    let files = files_in(&fixture.backup());
+    assert!(kept.iter().all(|(name, _)| files.contains_key(name)), "{:?}", files.keys());
+    fixture.assert_restores(&*fixture.store);
+}
+
+#[test]
+fn a_store_that_forbids_deletion_never_counts_as_erased() {
+    let fixture = Fixture::with_deleted_stream();
+    let end_lsn = append_erasure(&fixture);
+    let store = hooked(&fixture.store, |operation, _, _| operation != "delete");
+    // Each attempt gets one step further, and the last ones find only unlisted objects.
+    for _ in 0..4 {
+        assert!(matches!(
+            fixture.erase_in(Arc::clone(&store), end_lsn),
+            Err(BackupError::Store(_))
+        ));
+    }
+}
+
+#[test]
+fn an_interrupted_erasure_leaves_all_living_records() {
+    let fixture = Fixture::with_deleted_stream();
+    let end_lsn = append_erasure(&fixture);
+    fixture.back_up();
+    for count in 0.. {
+        let backup = fixture.clone_backup();
+        let store = store_at(&backup);
+        let is_finished = fixture.erase_in(failing_after(&store, count), end_lsn).is_ok();
+        fixture.assert_restores(&*store);
+        if !is_finished {
+            assert!(fixture.erase_in(store, end_lsn).unwrap().restorable_from_lsn().is_some());
+        }
+        assert_eq!(files_with_marker(&backup), [""; 0], "{count}");
+        if is_finished {
+            assert!(count > 8, "{count}");
+            break;
+        }
+    }
+}
+
+/// Appends, trims and deletes at random, between copies, prunes and erasures.
+#[test]
+fn a_backup_has_the_living_records_of_its_twin() {
+    let seeds = std::env::var("CAIRNLOG_SEEDS").map_or(2, |seeds| seeds.parse().unwrap());
+    for seed in 0..seeds {
+        let mut choices = [[0; 2]; 80];
+        let mut random = blake3::Hasher::new().update(&u64::to_le_bytes(seed)).finalize_xof();
+        random.fill(choices.as_flattened_mut());
+        let fixture = Fixture::paused();
+        fixture.turn_compaction_on();
+        fixture.back_up();
+        for [action, number] in choices {
+            let stream = format!("stream/{}", number % 5);
+            match (action % 16, fixture.log.info(&stream)) {
+                (0 | 1, Ok(_)) => fixture.log.delete(&stream).unwrap(),
+                (2 | 3, Ok(info)) => {
+                    let sequence = info.sequences.start.midpoint(info.sequences.end);
+                    fixture.log.trim(&stream, sequence).unwrap();
+                }
+                (4, _) => _ = fixture.copy_to(Arc::clone(&fixture.store), false).unwrap(),
+                (5, _) => fixture.back_up(),
+                (6, _) => _ = prune_all(&*fixture.store).unwrap(),
+                (7, _) => {
+                    let end_lsn = append_erasure(&fixture);
+                    let erased = fixture.erase_in(Arc::clone(&fixture.store), end_lsn).unwrap();
+                    assert!(erased.restorable_from_lsn().is_some(), "seed {seed}");
+                }
+                _ => fixture.fill(&stream, 1),
+            }
+        }
+        fixture.back_up();
+        println!("seed {seed}");
+        fixture.assert_restores(&*fixture.store);
+    }
+}

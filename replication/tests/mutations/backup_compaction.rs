@@ -1,0 +1,108 @@
+//! Mutations of the rules by which backups are compacted, erased and restored.
+
+use super::Mutation;
+
+pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
+    Mutation {
+        what: "backups: the copier does not raise the manifests for compaction",
+        edits: &[(
+            "backup/pieces.rs",
+            "if may_be_compacted(batch) {",
+            "if false && may_be_compacted(batch) {",
+        )],
+        test: "all::both_manifests_are_raised_before_the_first_object_of_compaction",
+    },
+    Mutation {
+        what: "backups: a copy through gaps ends without a checkpoint",
+        edits: &[(
+            "backup/copy/checkpoints.rs",
+            "span.lacks_checkpoint().then(|| span.horizon_lsn())",
+            "false.then(|| span.horizon_lsn())",
+        )],
+        test: "all::a_copy_through_gaps_brings_its_checkpoint",
+    },
+    Mutation {
+        what: "backups: a copier replaces an object by a compacted one",
+        edits: &[("backup/copy/batches.rs", "&& merged.new.horizon_lsn == Lsn::NONE", "")],
+        test: "all::a_copy_never_replaces_an_object_by_a_compacted_one",
+    },
+    Mutation {
+        what: "backups: a restore ends before the horizon",
+        edits: &[(
+            "backup/plan.rs",
+            "start_lsn = start_lsn.max(lsn);",
+            "start_lsn = start_lsn.min(lsn);",
+        )],
+        test: "all::a_point_before_the_horizon_is_refused",
+    },
+    Mutation {
+        what: "backups: a prune compacts although compaction is off",
+        edits: &[(
+            "backup/compact.rs",
+            "living.filter(|living| living.is_compaction_on)",
+            "living",
+        )],
+        test: "all::a_prune_compacts_only_if_compaction_is_on",
+    },
+    Mutation {
+        what: "backups: a prune gives up restore points within the kept time",
+        edits: &[(
+            "backup/prune.rs",
+            "if is_old_enough && format",
+            "if (is_old_enough || true) && format",
+        )],
+        test: "all::a_prune_compacts_nothing_within_the_kept_time",
+    },
+    Mutation {
+        what: "backups: a prune does not wait for a consumer",
+        edits: &[("backup/compact.rs", ".min(living.consumed_lsn)", "")],
+        test: "all::a_prune_keeps_what_a_consumer_of_the_log_has_not_read",
+    },
+    Mutation {
+        what: "backups: a prune trusts a wrong checkpoint",
+        edits: &[("backup/compact/check.rs", "Err(BackupError::TableDiffers(lsn))", "Ok(())")],
+        test: "all::a_wrong_checkpoint_removes_nothing",
+    },
+    Mutation {
+        what: "backups: a new object is not read back",
+        edits: &[(
+            "backup/compact/object.rs",
+            "read_intact(store, object.to_ref())?",
+            "old_content.clone()",
+        )],
+        test: "all::an_object_that_changes_on_its_way_is_not_listed",
+    },
+    Mutation {
+        what: "backups: an overtaken prune lists its objects",
+        edits: &[(
+            "backup/compact.rs",
+            "span_of_oldest_checkpoint(manifest, &self.cut.checkpoint)?;",
+            "",
+        )],
+        test: "all::an_overtaken_prune_lists_no_deleted_object",
+    },
+    Mutation {
+        what: "backups: the spare manifest lists deleted objects",
+        edits: &[(
+            "backup/edit.rs",
+            "store.put(MANIFEST_COPY, encoded)?;",
+            "let _ = MANIFEST_COPY;",
+        )],
+        test: "all::an_interrupted_prune_leaves_all_living_records",
+    },
+    Mutation {
+        what: "backups: an erasure drops the living records before its checkpoint",
+        edits: &[("backup/erase.rs", "Lsn::new(checkpoint.first_lsn).min(lsn)", "lsn")],
+        test: "all::an_erasure_leaves_the_marker_in_no_object",
+    },
+    Mutation {
+        what: "backups: an erasure leaves unlisted objects",
+        edits: &[("backup/compact/unlisted.rs", "if !is_awaited {", "if false && !is_awaited {")],
+        test: "all::an_erasure_deletes_unlisted_objects",
+    },
+    Mutation {
+        what: "backups: an erasure deletes an object that a prune is about to list",
+        edits: &[("backup/compact/unlisted.rs", "if !is_awaited {", "if true || !is_awaited {")],
+        test: "all::an_erasure_deletes_unlisted_objects",
+    },
+];
