@@ -19,6 +19,10 @@ pub(super) fn erase(
     end_lsn: Lsn,
     report: &mut Report,
 ) {
+    if report.is_backup_unfinished(url.to_string(), log) {
+        // The leader has the same URL in `backup_to`, and may still be erasing there.
+        return;
+    }
     let (progress, restorable_from_lsn) = match erase_log(url, log, source, end_lsn) {
         Ok(erasure) => (erasure.into(), erasure.restorable_from_lsn()),
         Err(failure) => {

@@ -67,6 +67,12 @@ impl Report {
         }
     }
 
+    /// Whether this backup has a result in this log, and has not erased.
+    pub(super) fn is_backup_unfinished(&self, url: String, log: u32) -> bool {
+        let entry = self.entries.get(&Subject::Backup(url)).and_then(|logs| logs.get(&log));
+        entry.is_some_and(|entry| !entry.is(ErasureState::Erased))
+    }
+
     /// Notes that a whole log has no result.
     pub(super) fn set_log_failure(&mut self, log: u32, reason: impl Into<String>) {
         self.set(Subject::Log(log), log, ErasureProgress::because(ErasureState::Blocked, reason));
