@@ -4,9 +4,9 @@
 //! This file stores the horizon, and holds what compaction shares with the rest of the log.
 //!
 //! Invariants
-//!  HORIZON-1. The checkpoint at the horizon stays until the horizon or the first LSN passes it, and
+//!  COMPACTION-HORIZON-1. The checkpoint at the horizon stays until the horizon or the first LSN passes it, and
 //!      has a second copy: checkpoints have no parity, and the records cannot replace this one.
-//!  HORIZON-2. No checkpoint before the horizon stays once the log has reached it.
+//!  COMPACTION-HORIZON-2. No checkpoint before the horizon stays once the log has reached it.
 //!
 //! Crash: leaves the old or the new horizon, and possibly files that the next open removes.
 
@@ -141,7 +141,7 @@ impl LogShared {
         self.config.pack || self.is_compaction_on()
     }
 
-    /// The checkpoints that compaction needs, whatever their age (HORIZON-1).
+    /// The checkpoints that compaction needs, whatever their age (COMPACTION-HORIZON-1).
     pub(super) fn checkpoints_for_compaction(&self) -> [Lsn; 2] {
         [self.horizon_lsn(), Lsn::new(self.compaction.pinned_lsn.load(Ordering::SeqCst))]
     }
@@ -232,7 +232,7 @@ impl LogShared {
         self.sync_directory()
     }
 
-    /// Removes the checkpoints before `lsn`, and their second copies (HORIZON-2).
+    /// Removes the checkpoints before `lsn`, and their second copies (COMPACTION-HORIZON-2).
     pub(crate) fn remove_state_before(
         &self,
         maintenance: &mut Maintenance,

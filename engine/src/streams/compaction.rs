@@ -71,6 +71,8 @@ struct Inputs {
     /// The newest checkpoint whose deletions can no longer be undone; 0 if there is none.
     undo_checkpoint_lsn: Lsn,
     is_disk_full: bool,
+    /// Whether a repair has discarded records, and no operator has accepted that loss.
+    has_loss: bool,
     /// The LSN that the horizon has to reach before a segment can be repaired.
     repair_lsn: Option<Lsn>,
     /// The name and the position of the slowest consumer of the whole log.
@@ -83,6 +85,9 @@ struct Work {
     history: History,
     /// Why the erasure that is due cannot go on.
     erasure_wait: Option<CompactionWait>,
+    /// Why the last round has failed, if it was an erasure. Another kind of round is then next,
+    /// because it may free the space that the erasure lacks.
+    erasure_failure: Option<CompactionWait>,
     /// The erasure and the fullness of the disk that were known when `round` was planned.
     planned_for: (Option<Lsn>, bool),
 }
@@ -158,6 +163,10 @@ impl Compactor {
             work.round = None;
         }
         let result = match work.round.take() {
+            Some(round) if matches!(round.purpose, Purpose::Erasure(_)) => {
+                work.erasure_failure = self.advance(&mut work, round).err();
+                Ok(true)
+            }
             Some(round) => self.advance(&mut work, round),
             None => {
                 work.planned_for = urgency;
@@ -181,7 +190,7 @@ impl Compactor {
 
     /// Starts the round that is due. Returns false if there is none.
     fn plan(&self, work: &mut Work, inputs: &Inputs) -> Result<bool, CompactionWait> {
-        work.erasure_wait = None;
+        work.erasure_wait = work.erasure_failure.take();
         if inputs.erase_lsn.is_none() || self.shared.check_changes_allowed().is_err() {
             return Ok(false);
         }
@@ -200,14 +209,22 @@ impl Compactor {
         }
         // The copy is missing after a full disk. A failure is repeated with the next round.
         let _ = self.shared.ensure_horizon_copy();
-        if let Some(end_lsn) = self.pending_erasure() {
+        if let Some(end_lsn) = self.pending_erasure()
+            && work.erasure_wait.is_none()
+        {
             match self.plan_erasure(&work.history, end_lsn) {
                 Ok(round) => work.round = Some(round),
                 // A routine round may still free space.
                 Err(wait) => work.erasure_wait = Some(wait),
             }
         }
-        if work.round.is_none() {
+        // An erasure that is about to begin must not queue behind a routine round.
+        let is_erasure_near = !inputs.is_disk_full
+            && matches!(
+                work.erasure_wait,
+                Some(CompactionWait::Checkpoint | CompactionWait::ActiveSegment)
+            );
+        if work.round.is_none() && !is_erasure_near {
             work.round = self.plan_routine(&mut work.history, inputs.undo_checkpoint_lsn)?;
         }
         self.status.lock().segments_total = work.round.as_ref().map_or(0, Round::segments_left);

@@ -143,9 +143,11 @@ fn a_consumer_of_the_log_holds_even_an_erasure_back() {
     log.commit_log("archive", Lsn::new(2)).unwrap();
     let waits_for = || log.erase().unwrap().status.waits_for;
     assert_eq!(waits_for(), Some(CompactionWait::Consumer("archive".to_owned())));
-    log.append_all(&[StreamAppend::to_log().removing_consumer("archive")]).unwrap();
+    log.commit_log("archive", log.log().end_lsn()).unwrap();
     assert_eq!(waits_for(), Some(CompactionWait::Consumer("mirror".to_owned())));
     assert_eq!(first_file_bytes(&disk), SEGMENT_BYTES);
+    file_consumer.commit(log.log().end_lsn()).unwrap();
+    assert!(log.erase().unwrap().is_complete());
 }
 
 #[test]

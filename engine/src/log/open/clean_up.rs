@@ -85,7 +85,7 @@ impl Opening {
                 // The parity file is stale: its segment was dropped, replaced or packed.
                 None => disk.remove(name)?,
             },
-            // A crash has interrupted their removal (HORIZON-2).
+            // A crash has interrupted their removal (COMPACTION-HORIZON-2).
             Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn)
                 if lsn < self.superblock.compaction().horizon_lsn =>
             {

@@ -32,6 +32,8 @@ pub(super) struct History {
     dismissed_lsn: Lsn,
     /// The checkpoint of the last round that finished on a full disk.
     full_disk_lsn: Lsn,
+    /// The checkpoint of the last round that could not finish on a full disk, and its obstacle.
+    full_disk_obstacle: Option<(Lsn, Obstacle)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +54,11 @@ impl History {
         match round.purpose {
             Purpose::Routine => self.obstacle = obstacle,
             Purpose::FullDisk if obstacle.is_none() => self.full_disk_lsn = round.checkpoint_lsn(),
-            Purpose::FullDisk | Purpose::Repair => {}
+            Purpose::FullDisk => {
+                self.full_disk_obstacle =
+                    obstacle.map(|obstacle| (round.checkpoint_lsn(), obstacle));
+            }
+            Purpose::Repair => {}
             Purpose::Erasure(end_lsn) => {
                 self.erasure_obstacle = obstacle.map(|obstacle| (end_lsn, obstacle));
             }
@@ -76,10 +82,22 @@ impl Compactor {
         };
         // A checkpoint at the very end of the segment would list the names that were deleted in it.
         let lsn_min = segments_end.next().max(self.shared.horizon_lsn());
-        let checkpoints = self.usable_checkpoints();
-        let lsn = checkpoints.into_iter().rfind(|lsn| *lsn >= lsn_min);
-        let living = read_living(&self.shared, lsn.ok_or(CompactionWait::Checkpoint)?)?;
-        Ok(Round::new(purpose, living, self.segments_within(first_segment, segments_end)))
+        for lsn in self.usable_checkpoints().into_iter().rev().filter(|lsn| *lsn >= lsn_min) {
+            if let Some(living) = self.living_at(lsn)? {
+                let segments = self.segments_within(first_segment, segments_end);
+                return Ok(Round::new(purpose, living, segments));
+            }
+        }
+        Err(CompactionWait::Checkpoint)
+    }
+
+    /// The living records of a checkpoint. `None` if only a later one will do: this one is from
+    /// before the first stream, or from before an operator accepted a loss.
+    fn living_at(&self, lsn: Lsn) -> Result<Option<LivingStreams>, CompactionWait> {
+        match read_living(&self.shared, lsn) {
+            Err(CompactionWait::LostRecords) if !self.inputs.lock().has_loss => Ok(None),
+            living => living.map(Some),
+        }
     }
 
     /// The end of the segments that an erasure has to compact. `None` until all are sealed.
@@ -101,11 +119,18 @@ impl Compactor {
         let usable = horizon_lsn..=undo_lsn.max(horizon_lsn);
         let lsn = self.usable_checkpoints().into_iter().find(|lsn| usable.contains(lsn));
         let lsn = lsn.ok_or(CompactionWait::UndoWindow)?;
+        let read_living = || self.living_at(lsn)?.ok_or(CompactionWait::UndoWindow);
         if self.shared.lacks_space.load(Ordering::Acquire) {
             if lsn == history.full_disk_lsn {
                 return Ok(None);
             }
-            let living = read_living(&self.shared, lsn)?;
+            if let Some((known_lsn, obstacle)) = &history.full_disk_obstacle
+                && *known_lsn == lsn
+            {
+                // While that segment is held back, reading the others again gains nothing.
+                self.resume(obstacle, Purpose::FullDisk)?;
+            }
+            let living = read_living()?;
             return Ok(Some(Round::new(Purpose::FullDisk, living, self.segments_within(0, lsn))));
         }
 
@@ -114,7 +139,7 @@ impl Compactor {
         let is_known =
             recent.is_some_and(|last| lsn == last.checkpoint_lsn.max(history.dismissed_lsn));
         if !is_known {
-            let living = read_living(&self.shared, lsn)?;
+            let living = read_living()?;
             if recent.is_none_or(|last| self.newly_dead_bytes(last, &living) >= living.bytes / 2) {
                 let living_bytes = living.bytes;
                 history.last =
@@ -131,7 +156,7 @@ impl Compactor {
         }
         let Some(obstacle) = &history.obstacle else { return Ok(None) };
         let segments = self.segments_within(self.resume(obstacle, Purpose::Routine)?, lsn);
-        Ok(Some(Round::new(Purpose::Routine, read_living(&self.shared, lsn)?, segments)))
+        Ok(Some(Round::new(Purpose::Routine, read_living()?, segments)))
     }
 
     /// The segment at which a round goes on. Fails if it is still held back.

@@ -65,6 +65,7 @@ impl ReplicaStreams {
         self.confirm_leadership(&mut live);
         let erase_lsn = live.table.erase_lsn_at(committed_lsn);
         let slowest_consumer = live.table.slowest_log_consumer();
+        let has_loss = live.table.first_lost_lsn().is_some();
         drop(live);
 
         shared.compaction.is_on.store(erase_lsn.is_some(), Ordering::Release);
@@ -72,6 +73,7 @@ impl ReplicaStreams {
         shared.compaction.erase_lsn.store(erase_lsn.map_or(0, Lsn::get), Ordering::SeqCst);
         self.compactor.change_inputs(|inputs| {
             inputs.erase_lsn = erase_lsn;
+            inputs.has_loss = has_loss;
             inputs.repair_lsn = repair_lsn;
             inputs.slowest_consumer = slowest_consumer;
         });

@@ -6,6 +6,7 @@ use crate::log::Placement;
 use crate::streams::append::StreamAppend;
 use crate::streams::compaction::{CompactionStatus, CompactionWait, Erasure};
 use crate::streams::error::StreamError;
+use crate::streams::operation::Operation;
 
 /// How often an erasure tries to end the active segment. On a full disk, the first attempt only
 /// frees the space for the next segment.
@@ -91,6 +92,7 @@ impl StreamLog {
         let shared = self.log().shared();
         // Records that belong to no stream bypass the table.
         self.streams.follow()?;
+        let end_lsn = self.lowest_equal_erasure(end_lsn);
         for _ in 0..ERASURE_ATTEMPTS_MAX {
             // Without a next segment, the erasure reports that it waits for the active one.
             let _ = shared.prepare_segment();
@@ -113,6 +115,25 @@ impl StreamLog {
     /// [`StreamError::Append`] if the log has failed.
     pub fn branches_keeping(&self, stream: &str, max: usize) -> Result<Vec<String>, StreamError> {
         self.query_durable(|streams| streams.branches_keeping(stream, max))
+    }
+
+    /// The LSN of the previous erasure if only consumers of the log have committed since, and
+    /// otherwise `end_lsn`. A consumer cannot get past its own commit, so each new erasure would wait
+    /// for it again.
+    fn lowest_equal_erasure(&self, end_lsn: Lsn) -> Lsn {
+        let previous_lsn = self.compaction().erase_lsn;
+        if previous_lsn == Lsn::NONE || previous_lsn >= end_lsn {
+            return end_lsn;
+        }
+        let Ok(mut records) = self.log().iter(previous_lsn..end_lsn) else { return end_lsn };
+        let kills_nothing = records.all(|record| {
+            let operation = record.ok().and_then(|record| Operation::decode(&record).ok());
+            matches!(
+                operation,
+                Some(Operation::Erase { .. } | Operation::Commit { stream: None, .. })
+            )
+        });
+        if kills_nothing { previous_lsn } else { end_lsn }
     }
 
     /// Deletes the [copies](Erasure::copies) that an erasure has found, and returns its new state.
