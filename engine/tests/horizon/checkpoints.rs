@@ -116,6 +116,7 @@ fn without_a_checkpoint_the_streams_are_refused_and_the_records_are_readable() {
         let error = StreamLog::open_on(sim(&disk), config()).unwrap_err().to_string();
         assert!(error.contains("compacted") && error.contains("Restore the directory"), "{error}");
         assert!(StreamReader::open_on(sim(&disk)).is_err());
+        assert!(Log::open_on(sim(&disk), config()).unwrap().0.newest_checkpoint().is_err());
         let report = verify(&disk);
         assert!(!report.is_whole() && report.notes.concat().contains("Restore"), "{report:?}");
 
