@@ -90,11 +90,12 @@ fn fill(dir: &Path) -> Result<()> {
     let names: Vec<String> = (0..STREAMS).map(|number| format!("orders/{number}")).collect();
     let mut number = 0;
     while log.log().stats().segments <= OLD_SEGMENTS {
-        let part = |name| {
-            number += 1;
-            StreamAppend::to(name).creating(StreamSettings::default()).record(record(number))
-        };
-        log.append_all(&names.iter().map(String::as_str).map(part).collect::<Vec<_>>())?;
+        let records: Vec<String> = (number..).take(STREAMS).map(record).collect();
+        number += STREAMS as u64;
+        let parts = names.iter().zip(&records).map(|(name, record)| {
+            StreamAppend::to(name).creating(StreamSettings::default()).record(record)
+        });
+        log.append_all(&parts.collect::<Vec<_>>())?;
     }
     let dead = names.iter().enumerate().filter(|(index, _)| index % LIVING_INTERVAL != 0);
     log.append_all(&dead.map(|(_, name)| StreamAppend::to(name).deleting()).collect::<Vec<_>>())?;
