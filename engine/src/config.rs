@@ -119,11 +119,11 @@ pub struct Config {
     /// readers and other replicas, but versions that do not support packing refuse to open the log
     /// until [`Log::unpack`](crate::Log::unpack). Default: false.
     pub pack: bool,
-    /// In a log with [`streams`](crate::streams), rewrite old segments without the records that were
-    /// deleted, expired or trimmed more than [`undo_seconds`](Config::undo_seconds) ago (a day if
-    /// that is not set). `Some(true)` turns this on for the log, for good and on all its replicas:
-    /// versions without compaction can then no longer open it. `Some(false)` pauses it in this
-    /// directory. Default: `None`, compact if it was turned on.
+    /// In a log with [`streams`](crate::streams), rewrite old segments without the records that
+    /// were deleted, expired or trimmed more than [`undo_seconds`](Config::undo_seconds) ago (a day
+    /// if that is not set). `Some(true)` turns this on for the log, for good and on all its
+    /// replicas: versions without compaction can then no longer open it. `Some(false)` pauses it in
+    /// this directory. Default: `None`, compact if it was turned on.
     pub compact: Option<bool>,
     /// The highest format level to which an append may raise the log: 4 to 6. Level 5 adds keys,
     /// headers, timestamps and options of streams, and level 6 compaction. Version 0.1.0 can open

@@ -20,10 +20,13 @@
 //!  BATCH-2. [`Records`] never reads outside the payload, whatever the bytes are.
 //!      Test: `records_stay_inside_the_payload`.
 
+mod records;
+
 use std::ops::Range;
 
-use super::bytes::{checksum, round_up, to_u32, to_u64, to_usize};
-use super::envelope::Envelope;
+pub use self::records::{RecordPlace, Records};
+pub(crate) use self::records::{record_places, record_prefix};
+use super::bytes::{checksum, round_up, to_u32, to_usize};
 use super::layout::{Decoder, Layout, encode, put};
 use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, all_below_count_max};
 use super::stream_runs::is_stream_run;
@@ -37,10 +40,6 @@ use crate::{Epoch, Lsn, layout};
 pub const HEADER_BYTES: usize = 128;
 /// The size of the length prefix before each record.
 pub const RECORD_PREFIX_BYTES: usize = 4;
-/// Set in the length prefix of a record that begins with an envelope.
-const ENVELOPE_BIT: u32 = 1 << 30;
-/// The length prefix of a record that compaction has removed. No bytes follow it.
-const REMOVED_PREFIX: u32 = 1 << 31;
 /// Maximum length of a batch. The largest record fits with its prefix and header.
 pub const LENGTH_MAX: usize = 32 << 20;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
@@ -470,166 +469,6 @@ impl EpochStart {
         }
         Decoder::new(batch.get(HEADER_BYTES..)?).take().ok()
     }
-}
-
-/// The length prefix of a record. `stored_bytes` counts its envelope and its body.
-#[inline]
-pub(crate) fn record_prefix(stored_bytes: usize, has_envelope: bool) -> [u8; RECORD_PREFIX_BYTES] {
-    let bit = if has_envelope { ENVELOPE_BIT } else { 0 };
-    (to_u32(stored_bytes) | bit).to_le_bytes()
-}
-
-/// Where a record is in its batch. Whatever copies a record has to keep its envelope apart from its
-/// body, so this is not a plain range.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RecordPlace {
-    start: usize,
-    body_start: usize,
-    end: usize,
-}
-
-impl RecordPlace {
-    /// The place of a removed record. It is empty, and lies in the header, unlike any other place
-    /// in a batch.
-    pub(crate) const REMOVED: RecordPlace = RecordPlace { start: 0, body_start: 0, end: 0 };
-
-    /// Whether compaction has removed the record. Its envelope and its body are then empty.
-    #[inline]
-    #[must_use]
-    pub fn is_removed(&self) -> bool {
-        self.end == 0
-    }
-
-    /// The place of a record that fills a buffer of its own.
-    pub(crate) fn filling(envelope_bytes: usize, body_bytes: usize) -> RecordPlace {
-        RecordPlace { start: 0, body_start: envelope_bytes, end: envelope_bytes + body_bytes }
-    }
-
-    /// The envelope. The range is empty if the record has none.
-    #[inline]
-    #[must_use]
-    pub fn envelope(&self) -> Range<usize> {
-        self.start..self.body_start
-    }
-
-    /// The body.
-    #[inline]
-    #[must_use]
-    pub fn body(&self) -> Range<usize> {
-        self.body_start..self.end
-    }
-
-    /// The envelope and the body.
-    #[inline]
-    #[must_use]
-    pub fn stored(&self) -> Range<usize> {
-        self.start..self.end
-    }
-
-    /// The length prefix of the record.
-    pub(crate) fn prefix(&self) -> [u8; RECORD_PREFIX_BYTES] {
-        if self.is_removed() {
-            return REMOVED_PREFIX.to_le_bytes();
-        }
-        record_prefix(self.stored().len(), self.body_start > self.start)
-    }
-
-    /// The place in a copy of the batch that begins at `offset`.
-    #[inline]
-    pub(crate) fn relative_to(self, offset: usize) -> RecordPlace {
-        RecordPlace {
-            start: self.start - offset,
-            body_start: self.body_start - offset,
-            end: self.end - offset,
-        }
-    }
-}
-
-/// The positions of the records in a batch, in order, as byte ranges of the batch.
-#[derive(Clone, Debug)]
-pub struct Records {
-    /// The offset of the next record's length prefix.
-    offset: usize,
-    /// The end of the last record.
-    end: usize,
-    /// Number of records that were not returned yet.
-    remaining: u32,
-    is_compacted: bool,
-}
-
-impl Records {
-    /// The records of an intact batch with this header.
-    #[must_use]
-    pub fn new(header: &BatchHeader) -> Records {
-        let payload_bytes = header.payload_len();
-        let run_bytes = header.runs_len();
-        let end = HEADER_BYTES + payload_bytes.saturating_sub(run_bytes);
-        Records {
-            offset: HEADER_BYTES,
-            end,
-            remaining: header.record_count,
-            is_compacted: header.is_compacted(),
-        }
-    }
-
-    /// The byte range of the next record's body in `batch`; `None` after the last.
-    ///
-    /// # Errors
-    /// As for [`Records::next_place_in`].
-    #[inline]
-    pub fn next_in(&mut self, batch: &[u8]) -> Result<Option<Range<usize>>, Fault> {
-        Ok(self.next_place_in(batch)?.map(|place| place.body()))
-    }
-
-    /// The place of the next record in `batch`; `None` after the last. In a compacted batch, see
-    /// [`RecordPlace::is_removed`].
-    ///
-    /// # Errors
-    /// [`Fault::Field`] if the lengths of the records do not add up to the payload, an envelope is
-    /// invalid, or `batch` is too short. No writer produces such a batch.
-    #[inline]
-    pub fn next_place_in(&mut self, batch: &[u8]) -> Result<Option<RecordPlace>, Fault> {
-        if self.remaining == 0 {
-            return if self.offset == self.end { Ok(None) } else { Err(Fault::Field) };
-        }
-        let start = self.offset + RECORD_PREFIX_BYTES;
-        if start > self.end || self.end > batch.len() {
-            return Err(Fault::Field);
-        }
-        let prefix: u32 = Decoder::new(&batch[self.offset..start]).take()?;
-        let end = to_u64(start).saturating_add(u64::from(prefix & !ENVELOPE_BIT));
-        if end > to_u64(self.end) {
-            if prefix == REMOVED_PREFIX && self.is_compacted {
-                self.offset = start;
-                self.remaining -= 1;
-                return Ok(Some(RecordPlace::REMOVED));
-            }
-            return Err(Fault::Field);
-        }
-        let end = to_usize(end);
-        let has_envelope = prefix & ENVELOPE_BIT != 0;
-        let body_start = if has_envelope { body_start_in(batch, start..end)? } else { start };
-        self.offset = end;
-        self.remaining -= 1;
-        Ok(Some(RecordPlace { start, body_start, end }))
-    }
-}
-
-/// Validates the envelope of a record, and returns the offset of its body.
-fn body_start_in(batch: &[u8], stored: Range<usize>) -> Result<usize, Fault> {
-    if level_of(batch) < LEVEL_ENVELOPES {
-        return Err(Fault::Field);
-    }
-    let record = &batch[stored.clone()];
-    let (envelope, body) = record.split_at(Envelope::length_in(record).map_err(|_| Fault::Field)?);
-    Envelope::decode_with_body(envelope, body).map_err(|_| Fault::Field)?;
-    Ok(stored.start + envelope.len())
-}
-
-/// The places of all records in a batch. See [`Records::next_place_in`] for the error.
-pub(crate) fn record_places(header: &BatchHeader, batch: &[u8]) -> Result<Vec<RecordPlace>, Fault> {
-    let mut records = Records::new(header);
-    std::iter::from_fn(|| records.next_place_in(batch).transpose()).collect()
 }
 
 #[cfg(test)]

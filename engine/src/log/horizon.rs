@@ -4,9 +4,10 @@
 //! This file stores the horizon, and holds what compaction shares with the rest of the log.
 //!
 //! Invariants
-//!  COMPACTION-HORIZON-1. The checkpoint at the horizon stays until the horizon or the first LSN passes it, and
-//!      has a second copy: checkpoints have no parity, and the records cannot replace this one.
-//!  COMPACTION-HORIZON-2. No checkpoint before the horizon stays once the log has reached it.
+//!  COMPACTION-HORIZON-1. The checkpoint at the horizon stays until the horizon or the first LSN
+//!  passes it, and has a second copy: checkpoints have no parity, and the records cannot replace
+//!  this one. COMPACTION-HORIZON-2. No checkpoint before the horizon stays once the log has reached
+//!  it.
 //!
 //! Crash: leaves the old or the new horizon, and possibly files that the next open removes.
 

@@ -102,7 +102,8 @@ impl Records {
     }
 
     /// Skips the records that compaction has removed, instead of failing with
-    /// [`ReadError::Removed`]. The reader may then miss operations, such as the deletion of a stream.
+    /// [`ReadError::Removed`]. The reader may then miss operations, such as the deletion of a
+    /// stream.
     #[must_use]
     pub fn skipping_removed(mut self) -> Records {
         self.skip_removed();

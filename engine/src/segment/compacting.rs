@@ -6,8 +6,8 @@
 //!
 //! Invariants
 //!  SEGMENT-COMPACTING-1. The old file has its known digest, and the living records that are read
-//!      back from the new file equal those of the old one. Otherwise a flipped bit would get a fresh
-//!      checksum, which no other replica could contradict.
+//!      back from the new file equal those of the old one. Otherwise a flipped bit would get a
+//!      fresh checksum, which no other replica could contradict.
 //!
 //! Bounds: those of `rewriter` and `format::compacted`.
 

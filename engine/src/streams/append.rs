@@ -396,8 +396,8 @@ impl<'a> StreamAppend<'a> {
         self.with_change(Change::Erase(0))
     }
 
-    /// Turns compaction on, and makes every replica remove from its files all that was dead when the
-    /// log ended at `end_lsn`. Use it with [`StreamAppend::to_log`].
+    /// Turns compaction on, and makes every replica remove from its files all that was dead when
+    /// the log ended at `end_lsn`. Use it with [`StreamAppend::to_log`].
     pub fn erasing(self, end_lsn: Lsn) -> StreamAppend<'a> {
         self.with_change(Change::Erase(end_lsn.get()))
     }

@@ -27,8 +27,8 @@ pub struct LivingStreams {
 }
 
 impl LivingStreams {
-    /// Reads the content of a checkpoint. `None` if nothing may be removed by it: it has no streams,
-    /// or a repair has discarded records and no operator has accepted that loss.
+    /// Reads the content of a checkpoint. `None` if nothing may be removed by it: it has no
+    /// streams, or a repair has discarded records and no operator has accepted that loss.
     ///
     /// # Errors
     /// `input` fails, or the table of streams is damaged.

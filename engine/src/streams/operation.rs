@@ -90,7 +90,8 @@ pub(crate) enum Operation {
     Fence { stream: String, token: String },
     /// Changes the options and notes that it mentions.
     Configure { stream: String, options: OptionsChange },
-    /// Turns compaction on, and makes every replica remove what was dead at this LSN, which may be 0.
+    /// Turns compaction on, and makes every replica remove what was dead at this LSN, which may be
+    /// 0.
     Erase { end_lsn: u64 },
 }
 

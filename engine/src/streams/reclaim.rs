@@ -130,8 +130,8 @@ impl From<ReadError> for ScanStopped {
 
 impl ReplicaStreams {
     /// Drops the oldest segments if all their records were removed from their streams at least
-    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago, and keeps compaction going. Call it
-    /// often.
+    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago, and keeps compaction going. Call
+    /// it often.
     ///
     /// Returns the interval in milliseconds at which checkpoints are needed while the log grows, or
     /// `None` if `undo_seconds` is not set and compaction is off.

@@ -129,8 +129,8 @@ impl Cursor {
         self.next_without_repair().map_err(|_| error)
     }
 
-    /// If an index has led the cursor into a gap, moves past the compacted batch that covers it, and
-    /// returns that batch. This happens if the segment was compacted after the index was read.
+    /// If an index has led the cursor into a gap, moves past the compacted batch that covers it,
+    /// and returns that batch. This happens if the segment was compacted after the index was read.
     fn batch_before_gap(&mut self) -> Option<(BatchHeader, BatchBytes)> {
         if self.chain.checksum.is_some() {
             // The previous batch has led here.

@@ -16,16 +16,17 @@ impl ReplicaStreams {
         self.compactor.status()
     }
 
-    /// Whether [`Config::compact`](crate::Config::compact) asks for compaction, and the log does not
-    /// have it yet. A leader then appends [`StreamAppend::compacting`](crate::streams::StreamAppend::compacting).
+    /// Whether [`Config::compact`](crate::Config::compact) asks for compaction, and the log does
+    /// not have it yet. A leader then appends
+    /// [`StreamAppend::compacting`](crate::streams::StreamAppend::compacting).
     #[must_use]
     pub fn needs_compaction_turned_on(&self) -> bool {
         self.log.shared().config.compact == Some(true)
             && self.streams.with_table(|table| table.erase_lsn().is_none())
     }
 
-    /// How far this directory has erased what was dead at `end_lsn`. The erasure itself is requested
-    /// with [`StreamAppend::erasing`](crate::streams::StreamAppend::erasing).
+    /// How far this directory has erased what was dead at `end_lsn`. The erasure itself is
+    /// requested with [`StreamAppend::erasing`](crate::streams::StreamAppend::erasing).
     ///
     /// # Errors
     /// The directory cannot be read.

@@ -118,8 +118,8 @@ impl StreamLog {
     }
 
     /// The LSN of the previous erasure if only consumers of the log have committed since, and
-    /// otherwise `end_lsn`. A consumer cannot get past its own commit, so each new erasure would wait
-    /// for it again.
+    /// otherwise `end_lsn`. A consumer cannot get past its own commit, so each new erasure would
+    /// wait for it again.
     fn lowest_equal_erasure(&self, end_lsn: Lsn) -> Lsn {
         let previous_lsn = self.compaction().erase_lsn;
         if previous_lsn == Lsn::NONE || previous_lsn >= end_lsn {

@@ -229,8 +229,8 @@ impl StreamTable {
         })
     }
 
-    /// Whether `input` is this table, apart from what checkpoints do not store exactly: the names of
-    /// deleted streams. Does not keep the saved streams in memory.
+    /// Whether `input` is this table, apart from what checkpoints do not store exactly: the names
+    /// of deleted streams. Does not keep the saved streams in memory.
     ///
     /// # Errors
     /// As for [`StreamTable::read`].
