@@ -189,7 +189,7 @@ fn a_use_in_a_gap_keeps_a_stream() {
 
     let log = open(&disk);
     for hours in 1..=12 {
-        disk.pass_ms(HOUR_MS - 1);
+        disk.pass_ms(HOUR_MS - 1000);
         log.append("clock", &["tick"]).unwrap();
         assert_eq!(log.info("idle").is_ok(), hours <= 10, "after {hours} hours");
     }
