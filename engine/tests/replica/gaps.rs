@@ -253,10 +253,10 @@ fn received_segments_are_packed_at_once() {
 #[test]
 fn a_replica_keeps_its_way_back() {
     let mut cluster = Cluster::new();
+    let own_checkpoints = cluster.absent().log().checkpoints();
+    let node = cluster.halfway();
     cluster.config.retain_bytes = Some(64 << 10);
-    let own_checkpoints = cluster.open(cluster.absent.after(PowerCut::KeepingAll));
-    let own_checkpoints = own_checkpoints.log().checkpoints();
-    let node = reopened(&cluster, cluster.halfway());
+    let node = reopened(&cluster, node);
     let way_back_lsn = cluster.absent_end.lsn;
     assert_eq!(node.replica.way_back().unwrap(), Some(way_back_lsn));
 
@@ -265,6 +265,9 @@ fn a_replica_keeps_its_way_back() {
     node.log().checkpoint(later_lsn, |out| io::copy(&mut newest, out).map(drop)).unwrap();
     assert!(node.replica.has_room());
     assert_eq!(node.log().checkpoints()[2..], own_checkpoints);
+    assert_eq!(node.log().first_lsn(), Lsn::FIRST);
+    cluster.config.retain_bytes = None;
+    let node = reopened(&cluster, node);
     node.replica.promise(Promise { epoch: Epoch::new(2), leader: node.id() }).unwrap();
     assert!(matches!(node.replica.lead(), Err(PromiseError::CatchingUp { .. })));
     let refused = node.replica.roll_back(later_lsn, NEW, &[]);
