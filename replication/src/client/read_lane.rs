@@ -10,6 +10,7 @@ use super::cluster::{Cluster, decode_and_check};
 use super::error::ClientError;
 use super::net::Lane;
 use super::retry::Route;
+use crate::transport::COMPACTION_VERSION;
 use crate::wire::envelopes::RecordForm;
 use crate::wire::gaps::AtGap;
 use crate::wire::request::{Outcome, Request, Response};
@@ -68,9 +69,9 @@ impl ReadLane {
         RecordForm::for_server(self.version())
     }
 
-    /// How the server of the open lane reports gaps in a read of the log.
+    /// How the server of the open lane reports gaps in a read of the log. An older server has none.
     pub(super) fn at_gap(&self) -> AtGap {
-        AtGap::for_server(self.version())
+        if self.version() >= COMPACTION_VERSION { AtGap::SendMarker } else { AtGap::Fail }
     }
 
     fn version(&self) -> u8 {

@@ -14,7 +14,6 @@ use super::envelopes::WHOLE_READ_KIND;
 use super::frame::{LENGTH_BYTES, replace_kind};
 use super::request::WireRecord;
 use super::request_codec::RecordsFrame;
-use crate::transport::COMPACTION_VERSION;
 
 const MARKED_READ_KIND: u32 = 48;
 
@@ -26,11 +25,6 @@ pub(crate) enum AtGap {
 }
 
 impl AtGap {
-    /// What a client asks of a server of this protocol version. An older server has no gaps.
-    pub(crate) fn for_server(version: u8) -> AtGap {
-        if version >= COMPACTION_VERSION { AtGap::SendMarker } else { AtGap::Fail }
-    }
-
     /// Adds this choice to the request of a read of whole records. `frame` includes the length
     /// prefix.
     pub(crate) fn request_in(self, frame: &mut [u8]) {
