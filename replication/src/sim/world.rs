@@ -196,6 +196,8 @@ pub struct World {
     out_of_service_ms: u64,
     /// Whether directories may be restored from older copies.
     may_restore_older_copies: bool,
+    /// See [`World::harsh`].
+    is_harsh: bool,
 
     // What the faults have done so far.
     first_members: Members,
@@ -288,6 +290,7 @@ impl World {
             degrade_after_ms: random.pick(&[None, None, Some(200)]),
             out_of_service_ms: random.pick(&[u64::MAX, 1000]),
             may_restore_older_copies: false,
+            is_harsh: false,
             first_members: machines
                 .iter()
                 .map(|(id, machine)| (*id, machine.incarnation))

@@ -33,6 +33,8 @@ const POWER_CUT_PER_MILLE: u64 = 100;
 const POWER_CUT_OPERATIONS_MAX: u64 = 80;
 /// The share of rounds before which an operator tries to continue with a copy of the directory.
 const DISASTER_PER_MILLE: u64 = 30;
+/// In a harsh run: the share of rounds before which a segment is damaged.
+const DAMAGE_PER_MILLE: u64 = 60;
 
 impl World {
     /// Runs a cluster of [`World::compacting`] to the end.
@@ -42,6 +44,14 @@ impl World {
     pub fn run_with_compaction_report(mut self) -> Result<CompactionReport, Broken> {
         self.run_to_end()?;
         Ok(CompactionReport { cluster: self.report, ..self.compaction_report })
+    }
+
+    /// Makes a run of [`World::compacting`] harsh: many segments are damaged, and a disaster is
+    /// rehearsed in every round of upkeep during a catch-up.
+    #[must_use]
+    pub fn harsh(mut self) -> World {
+        self.is_harsh = true;
+        self
     }
 
     pub(super) fn compacts(&self) -> bool {
@@ -60,8 +70,13 @@ impl World {
         self.schedule_upkeep(id);
         let now_ms = self.now_ms;
         self.machine_mut(id).advance_clock(now_ms);
-        if self.random.per_mille(DISASTER_PER_MILLE) {
+        let replica = self.running(id).storage.replica();
+        let is_catching_up = replica.log().durable_lsn() < replica.horizon_lsn();
+        if (is_catching_up && self.is_harsh) || self.random.per_mille(DISASTER_PER_MILLE) {
             self.rehearse_disaster(id)?;
+        }
+        if self.is_harsh && !self.is_healed() && self.random.per_mille(DAMAGE_PER_MILLE) {
+            self.damage_segment(id);
         }
 
         let process = self.running_mut(id);

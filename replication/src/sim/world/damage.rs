@@ -102,9 +102,13 @@ impl World {
         let digests = replica.digests(first_segment, usize::MAX).into_iter();
         let mut candidates: Vec<(u64, Lsn)> =
             digests.map(|sealed| (sealed.segment, sealed.end_lsn)).collect();
-        // A compacted segment has no digest, and ends at or before the horizon.
+        // A compacted segment has no digest, so its end is taken from the start of the next one.
         let compacted = (1..replica.durable_place().segment).filter(|n| replica.has_compacted(*n));
-        candidates.extend(compacted.map(|segment| (segment, replica.horizon_lsn())));
+        for segment in compacted {
+            if let Ok(Some(next_start)) = replica.place_at((segment + 1, HEADER_BYTES)) {
+                candidates.push((segment, next_start.lsn));
+            }
+        }
         candidates.retain(|(segment, end_lsn)| {
             *end_lsn < commit_lsn && !damaged.is_some_and(|damaged| damaged.contains(segment))
         });
