@@ -63,6 +63,8 @@ fn the_rest_of_a_sealed_segment_is_cleared() {
     let fixture = Fixture::erased(1, 2);
     let disk = &fixture.disk;
     let log = open(disk);
+    // Without a new record, the earlier erasure would count for this one.
+    log.append("kept/a", &["new"]).unwrap();
     let end_lsn = log.log().end_lsn();
     let goal = log.log().stats().segments + 2;
     while log.log().stats().segments < goal {
