@@ -170,7 +170,6 @@ fn make_fork(cluster: &mut Cluster<Loopback>) {
 }
 
 #[test]
-#[ignore = "has not passed yet"]
 fn a_marker_leaves_every_file_of_a_cluster_and_its_backup() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup");
