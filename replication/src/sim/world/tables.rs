@@ -121,7 +121,10 @@ impl Tables {
         };
         let snapshot = streams.as_ref().map(ReplicaStreams::begin_saving);
         let lsn = snapshot.as_ref().map_or(Lsn::MAX, SavedStreams::lsn).min(producers.end_lsn());
-        if lsn <= Lsn::FIRST {
+        // A table from another replica may be ahead of the log. A server waits then.
+        let is_ahead =
+            snapshot.as_ref().is_some_and(|saved| saved.lsn() > replica.log().durable_lsn());
+        if lsn <= Lsn::FIRST || is_ahead {
             return Ok(());
         }
 
