@@ -319,6 +319,11 @@ impl LogShared {
             if has_undo { self.checkpoints.undo_lsn.load(Ordering::SeqCst) } else { u64::MAX };
         let mut pinned = maintenance.checkpoints_for_undo(undo_lsn.into());
         pinned.extend(self.checkpoints_for_compaction());
+        if undo_lsn == 0 && self.is_compaction_on() {
+            // Just after an open, the two for a rollback are not known. They follow the one at the
+            // horizon. If each restart lost them, the horizon would never advance.
+            pinned.extend(maintenance.checkpoints.iter().rev().take(3));
+        }
 
         let active_lsn = self.active_segment_lsn();
         match checkpoint::prune(&*self.disk, Kind::State, kept, active_lsn, &pinned) {

@@ -52,7 +52,12 @@ impl LogShared {
     /// Checks a segment against its parity, or protects it if it has no usable parity.
     pub(super) fn check_or_protect(&self, segment: &Arc<Segment>) -> io::Result<Outcome> {
         let may_be_compacted = segment.extent().end_lsn <= self.horizon_lsn();
-        if may_be_compacted && segment.digest().is_none() && self.load_own_summary(segment)? {
+        // A summary does not prove that known damage is gone.
+        if may_be_compacted
+            && segment.digest().is_none()
+            && self.load_own_summary(segment)?
+            && self.scrub.fault_of(segment.number()).is_none()
+        {
             return Ok(Outcome::Intact);
         }
         match self.verify_and_repair_with_parity(segment)? {
