@@ -25,8 +25,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: the durable LSN of another replica counts as evidence",
         edits: &[(
             "recovery/examine/search.rs",
-            "if was_leader { batch.durable_lsn } else { Lsn::NONE }",
-            "let _ = was_leader; batch.durable_lsn",
+            "if was_leader { batch.proven_lsn() } else { Lsn::NONE }",
+            "let _ = was_leader; batch.proven_lsn()",
         )],
         test: "all::replica::a_follower_continues_after_a_power_cut",
     },
@@ -129,8 +129,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "snapshot: it is installed without its checkpoint",
         edits: &[(
             "log/open/recover.rs",
-            "if self.superblock.current().cut.installs_snapshot() {",
-            "if false {",
+            "if self.superblock.current().cut.installs_snapshot() || has_transfer {",
+            "if has_transfer && false {",
         )],
         test: "all::snapshot_install::a_snapshot_replaces_a_log",
     },
@@ -220,8 +220,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: a position is identified only by its LSN",
         edits: &[(
             "replica/raw_reader.rs",
-            "local.lsn != position.lsn || local.link != position.link",
-            "local.lsn != position.lsn",
+            "local.lsn == position.lsn && local.link == position.link",
+            "local.lsn == position.lsn",
         )],
         test: "all::replica::divergence::a_position_of_another_log_is_refused",
     },

@@ -50,7 +50,7 @@ pub(super) const DURABILITY: &[Mutation] = &[
         what: "a snapshot is installed before its checkpoint is complete",
         edits: &[(
             "protocol/snapshot_install.rs",
-            "if incoming.offset < incoming.offer.state_bytes {",
+            "if incoming.offset < incoming.state_bytes {",
             "if incoming.offset < 1 {",
         )],
         test: CLUSTERS,
@@ -95,8 +95,8 @@ pub(super) const DURABILITY: &[Mutation] = &[
         what: "a snapshot is installed with an older checkpoint",
         edits: &[(
             "driver/storage.rs",
-            "if state_lsn < beginning.at.lsn || state_bytes > STATE_BYTES_MAX {",
-            "let state_lsn = beginning.at.lsn; if false {",
+            "if state_lsn < beginning.at.lsn",
+            "let state_lsn = beginning.at.lsn; if false",
         )],
         test: "unit::a_checkpoint_before_the_start_of_the_log_is_not_offered",
     },
