@@ -24,7 +24,7 @@ fn content_of(lsn: u64, bytes: usize) -> Vec<u8> {
     (0..bytes).map(|n| u8::try_from((n as u64 * 7 + lsn) % 251).unwrap()).collect()
 }
 
-fn write_one(disk: &SimDisk, lsn: u64, bytes: usize) -> io::Result<u64> {
+fn write_one(disk: &SimDisk, lsn: u64, bytes: usize) -> io::Result<()> {
     write(disk, header(lsn), &mut |out| out.write_all(&content_of(lsn, bytes)))
 }
 
@@ -40,7 +40,8 @@ fn content_of_any_length_comes_back() {
         [0, 1, PIECE_CONTENT_BYTES - 1, PIECE_CONTENT_BYTES, PIECE_CONTENT_BYTES + 1, 300_000]
     {
         let disk = SimDisk::new(1);
-        let length = write_one(&disk, 5, bytes).unwrap();
+        write_one(&disk, 5, bytes).unwrap();
+        let length = CheckpointHeader { content_bytes: bytes as u64, ..header(5) }.file_bytes();
         assert_eq!(length, disk.read_file(&file_name(Kind::State, Lsn::new(5))).len() as u64);
         assert_eq!(newest_content(&disk), Some((5, content_of(5, bytes))), "{bytes}");
     }

@@ -95,7 +95,7 @@ pub(super) const DURABILITY: &[Mutation] = &[
         what: "a snapshot is installed with an older checkpoint",
         edits: &[(
             "driver/storage.rs",
-            "if state_lsn < beginning.at.lsn",
+            "if state_lsn < beginning.at.lsn.max(self.replica.horizon_lsn())",
             "let state_lsn = beginning.at.lsn; if false",
         )],
         test: "unit::a_checkpoint_before_the_start_of_the_log_is_not_offered",
