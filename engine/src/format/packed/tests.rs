@@ -137,9 +137,13 @@ fn damaged_frames_are_refused() {
         let forged = Frame { checksum: checksum(&damaged), ..frame };
         assert!(forged.unpack(&damaged).map_or(true, |plain| plain.len() == 8100));
     }
-    for plain_bytes in [1, 8099, 8101, u32::MAX] {
+    for plain_bytes in [1, 8099, 8101, 65_536] {
         assert_eq!(Frame { plain_bytes, ..frame }.unpack(&packed), Err(Fault::Body));
     }
+    // A longer frame is sparse, so its content must be batches.
+    let content = Frame { plain_bytes: u32::MAX, ..frame }.unpack(&packed).unwrap();
+    let batches = crate::format::sparse_frame::batches_in(&content, 0..u32::MAX.into());
+    assert_eq!(batches.err(), Some(Fault::Magic));
     // 100 MiB of zeros, as a short frame.
     let bomb = Compressor::new(1).unwrap().compress(&vec![0; 100 << 20]).unwrap();
     let bytes = to_u32(bomb.len());
@@ -169,7 +173,7 @@ fn impossible_tables_are_refused() {
         Frame { place: 9000, ..second },
         Frame { place: u64::MAX, ..second },
         Frame { plain_bytes: 0, ..second },
-        Frame { plain_bytes: 65537, ..second },
+        Frame { plain_bytes: u32::MAX, ..second },
         Frame { bytes: 0, ..second },
         Frame { bytes: 4097, ..second },
     ];
