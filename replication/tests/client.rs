@@ -13,7 +13,7 @@ use cairnlog_replication::{Epoch, Lsn};
 use tokio::time::timeout;
 
 const READ_KIND: u8 = 34;
-const WHOLE_READ_KIND: u8 = 45;
+const MARKED_READ_KIND: u8 = 48;
 
 type Log = Arc<Mutex<Vec<WireRecord>>>;
 
@@ -36,8 +36,8 @@ fn append(log: &Log, records: Vec<Vec<u8>>) -> (Lsn, Lsn) {
 async fn serve(lane: Lane, log: Log) {
     let (mut sender, mut receiver) = lane.split();
     while let Ok(Some(mut frame)) = receiver.receive().await {
-        // The client reads whole records: see "Envelopes" in PROTOCOL.md.
-        if frame[0] == WHOLE_READ_KIND {
+        // The client asks for whole records and for markers of gaps, of which this log has none.
+        if frame[0] == MARKED_READ_KIND {
             frame[0] = READ_KIND;
         }
         let responses = match decode_request(&frame).unwrap() {
