@@ -75,12 +75,6 @@ pub enum RepairStep {
         /// The file.
         name: String,
     },
-    /// Rename a checkpoint whose streams differ from what the records before it result in, or that
-    /// follows such a checkpoint. The next open rebuilds the streams from the records.
-    DiscardCheckpoint {
-        /// The file.
-        name: String,
-    },
     /// Accept that a replica has lost records and has not recovered them from its peers. The
     /// replica then counts towards quorums again. Records that it acknowledged may be on no other
     /// replica.
@@ -97,6 +91,12 @@ pub enum RepairStep {
         offset: u64,
         /// The records that the log had after this position, as far as the copy shows.
         lsns: LsnRange,
+    },
+    /// Rename a checkpoint whose streams differ from what the records before it result in, or that
+    /// follows such a checkpoint. The next open rebuilds the streams from the records.
+    DiscardCheckpoint {
+        /// The file.
+        name: String,
     },
 }
 
