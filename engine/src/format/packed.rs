@@ -14,10 +14,11 @@
 //!  FRAMES-2. A valid table describes frames in ascending order that lie inside the file and the
 //!      segment. Test: `impossible_tables_are_refused`.
 
+use std::cell::Cell;
 use std::io;
 use std::ops::Range;
 
-use zstd::bulk::{Compressor, decompress};
+use zstd::bulk::{Compressor, Decompressor};
 
 use super::bytes::{CHECKSUM_BYTES, checksum, open_block, put_block, to_u32, to_u64, to_usize};
 use super::layout::{Decoder, put};
@@ -229,6 +230,24 @@ pub fn unpack_object(bytes: &[u8], plain_bytes: u64) -> Result<Vec<u8>, Fault> {
         let place = to_usize(frame.place);
         plain.extend(frame.unpack(&bytes[place..place + to_usize(frame.bytes.into())])?);
     }
+    Ok(plain)
+}
+
+/// Decompresses a zstd frame into at most `plain_bytes`.
+///
+/// Each thread keeps its context, of about 100 KiB. A new one executes `cpuid`, which traps in a
+/// virtual machine, and then takes longer than a small frame.
+fn decompress(bytes: &[u8], plain_bytes: usize) -> io::Result<Vec<u8>> {
+    thread_local! {
+        static CONTEXT: Cell<Option<Decompressor<'static>>> = const { Cell::new(None) };
+    }
+    // The variable is gone if the destructor of another one reads a log.
+    let mut context = match CONTEXT.try_with(Cell::take) {
+        Ok(Some(context)) => context,
+        _ => Decompressor::new()?,
+    };
+    let plain = context.decompress(bytes, plain_bytes)?;
+    let _ = CONTEXT.try_with(|kept| kept.set(Some(context)));
     Ok(plain)
 }
 
