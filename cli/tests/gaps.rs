@@ -4,6 +4,7 @@ mod clusters;
 mod digests;
 mod reading;
 mod status;
+mod twin;
 
 use std::path::Path;
 use std::process::Command;

@@ -1,7 +1,8 @@
 //! A compacted log equals its *twin*: a log that gets the same random requests, and is never
 //! compacted. `comparing` has the comparisons.
 //!
-//! `CAIRNLOG_STATES` sets the number of cases, and `CAIRNLOG_SEED` the first seed.
+//! `CAIRNLOG_STATES` sets the number of cases, and `CAIRNLOG_SEED` the first seed. With
+//! `--nocapture`, a long run shows its progress.
 
 mod comparing;
 
@@ -20,6 +21,8 @@ use crate::common::{Random, config_of, sim};
 const STEPS: u64 = 70;
 /// A run ends after this many cases have failed.
 const FAILURES_MAX: usize = 20;
+/// A long run prints a line after each such number of cases.
+const CASES_PER_REPORT: u64 = 1000;
 const NAMES: [&str; 7] = ["a/0", "a/1", "a/2", "b/0", "b/1", "b/2", "c"];
 const MINUTE_MS: u64 = 60_000;
 /// Each record of a stream begins with this text, a number of six digits, and `>`.
@@ -66,6 +69,7 @@ struct Case {
 /// Shows that the cases test what they should.
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
+    passed_cases: u64,
     segments_erased: u64,
     segments_compacted: u64,
     /// The cases that ended early, because a stream of the compacted log expired later.
@@ -131,7 +135,7 @@ impl Case {
             17 => self.on_both(|log| log.trim(name, info.sequences.end)),
             18 => self.on_both(|log| log.commit(name, "consumer", sequence)),
             19 => self.on_both(|log| log.close_stream(name)),
-            20 => self.on_both(|log| Ok(log.log().append(b"plain").map(drop)?)),
+            20 => self.append_plain(name),
             21 => self.on_both(StreamLog::checkpoint),
             22 | 23 => self.read_slowly(info, sequence),
             24..=26 => self.append_in_one_batch(),
@@ -210,6 +214,13 @@ impl Case {
             let record_counts = parts.iter().flat_map(count_of).collect();
             self.appended.push(Appended { lsn, record_counts });
         }
+    }
+
+    /// Appends a record without a stream. Some look like an operation, and must stay all the same.
+    fn append_plain(&self, name: &str) {
+        let lookalike = format!(r#"{{"operation":"delete","stream":"{name}"}}"#);
+        let record = if self.markers.is_multiple_of(2) { "plain" } else { &lookalike };
+        self.on_both(|log| Ok(log.log().append(record.as_bytes()).map(drop)?));
     }
 
     /// An atomic append with envelopes. A producer sends it, and then retries it.
@@ -357,14 +368,20 @@ fn a_compacted_log_equals_its_twin() {
     for seed in first_seed..first_seed + cases {
         let result = std::panic::catch_unwind(|| Case::new(seed, totals).run());
         match result {
-            Ok(new_totals) => totals = new_totals,
-            Err(_) => failed_seeds.push(seed),
+            Ok(new) => totals = Totals { passed_cases: new.passed_cases + 1, ..new },
+            Err(_) => {
+                println!("failed: repeat with CAIRNLOG_STATES=1 CAIRNLOG_SEED={seed}");
+                failed_seeds.push(seed);
+            }
+        }
+        if (seed - first_seed + 1).is_multiple_of(CASES_PER_REPORT) {
+            println!("up to seed {seed}: {totals:?}, failed: {failed_seeds:?}");
         }
         if failed_seeds.len() == FAILURES_MAX {
             break;
         }
     }
-    println!("{cases} cases: {totals:?}");
+    println!("{} of {cases} cases passed: {totals:?}", totals.passed_cases);
     assert!(failed_seeds.is_empty(), "repeat with CAIRNLOG_SEED, one of {failed_seeds:?}");
     if cases >= 40 {
         assert!(totals.segments_erased > cases, "{totals:?}");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 
 use cairnlog_engine::errors::ReadError;
-use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::internals::{RecordOrigin, ReplicaStreams};
 use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::{
     StreamError, StreamInfo, StreamReader, StreamRecord, StreamRecords, is_operation,
@@ -15,7 +15,8 @@ use super::{Appended, Side};
 use crate::common::sim;
 use crate::streams::compacted::missing_records;
 
-/// All that is known about a record, apart from its epoch: each open starts a new one.
+/// All that is known about a record, apart from its epoch: each open starts a new one. A line of
+/// `cairnlog digest` hashes exactly this and the record's number, so equal facts give equal digests.
 type Facts = (Lsn, u64, Vec<u8>, Vec<u8>);
 
 fn facts_of(record: &Record) -> Facts {
@@ -140,23 +141,63 @@ pub(super) fn compare_whole_logs(compacted: &Side, twin: &Side) {
     assert_eq!([forward.skipped_records(), backward.skipped_records()], [removed_count; 2]);
 
     for expected in twin.log.log().iter(..).expect("nothing fails").map(facts) {
-        match found.binary_search_by_key(&expected.0, |facts| facts.0) {
-            // An operation that trims has a hint, which depends on the index.
-            Ok(index) => assert!(found[index] == expected || is_operation(&expected.3)),
-            Err(_) => assert!(expected.3 != b"plain", "the record at {} is gone", expected.0),
+        if let Ok(index) = found.binary_search_by_key(&expected.0, |facts| facts.0) {
+            // An operation that trims has a lower bound of an LSN: see `saved_table`.
+            assert!(found[index] == expected || is_operation(&expected.3));
         }
     }
 
-    let [table, twin_table] = [compacted, twin].map(|side| {
-        side.log.checkpoint().expect("nothing fails");
-        let checkpoint = side.log.log().newest_checkpoint().expect("nothing fails");
-        let mut bytes = Vec::new();
-        checkpoint.expect("it was taken").read_to_end(&mut bytes).expect("nothing fails");
-        bytes
-    });
+    assert!(plain_records(compacted) == plain_records(twin));
+
+    let [table, twin_table] = [compacted, twin].map(saved_table);
     let text = String::from_utf8_lossy;
     assert!(table == twin_table, "{:?}\n{:?}", text(&table), text(&twin_table));
     assert_eq!(missing_records(log), []);
+}
+
+/// The records that a digest file without a stream covers.
+fn plain_records(side: &Side) -> Vec<Facts> {
+    let mut records = side.log.log().iter(..).expect("nothing fails").skipping_removed();
+    let mut plain = Vec::new();
+    while let Some((record, origin)) = records.next_with_origin().expect("nothing fails") {
+        if origin == RecordOrigin::Plain {
+            let envelope = record.envelope().encoded().to_vec();
+            plain.push((record.lsn, record.time_ms, envelope, record.to_vec()));
+        }
+    }
+    plain
+}
+
+/// Takes a checkpoint, and returns its table with zeros for each stream's lower bound of its first
+/// LSN. Checks these bounds instead, which may differ between the logs: a trim takes its bound from
+/// the start of a batch in the index, and the background work of compaction can end a batch early.
+fn saved_table(side: &Side) -> Vec<u8> {
+    // The layout of the table: FORMAT.md, "Streams".
+    const METADATA_AT: usize = 20;
+    const STREAM_HEADER_BYTES: usize = 63;
+    let number = |bytes: &[u8]| bytes.iter().rfold(0, |sum, byte| sum << 8 | usize::from(*byte));
+
+    side.log.checkpoint().expect("nothing fails");
+    let checkpoint = side.log.log().newest_checkpoint().expect("nothing fails");
+    let mut table = Vec::new();
+    checkpoint.expect("it was taken").read_to_end(&mut table).expect("nothing fails");
+
+    let mut bounds = BTreeMap::new();
+    let mut at = METADATA_AT + number(&table[METADATA_AT - 4..METADATA_AT]);
+    while number(&table[at..at + 8]) != 0 {
+        let header = &mut table[at..at + STREAM_HEADER_BYTES];
+        bounds.insert(number(&header[..8]) as u64, number(&header[24..32]) as u64);
+        header[24..32].fill(0);
+        at += STREAM_HEADER_BYTES + number(&header[57..59]) + number(&header[59..]);
+    }
+    for info in side.streams() {
+        let bound = Lsn::new(bounds[&info.id.get()]);
+        let mut records = side.log.read(&info.name, info.sequences.start).expect("it is listed");
+        let first = records.next_record().expect("nothing fails");
+        let first_lsn = first.map_or(side.log.log().end_lsn(), |first| first.record.lsn);
+        assert!(bound <= first_lsn, "{bound} is no lower bound of {first_lsn}: {info:?}");
+    }
+    table
 }
 
 /// Opens both logs as replicas, for the queries that only a server has.
