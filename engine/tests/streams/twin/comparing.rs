@@ -16,7 +16,7 @@ use crate::common::sim;
 use crate::streams::compacted::missing_records;
 
 /// All that is known about a record, apart from its epoch: each open starts a new one. A line of
-/// `cairnlog digest` hashes exactly this and the record's number, so equal facts give equal digests.
+/// `cairnlog digest` hashes exactly this and the record's number, so the digests are equal too.
 type Facts = (Lsn, u64, Vec<u8>, Vec<u8>);
 
 fn facts_of(record: &Record) -> Facts {
