@@ -2,6 +2,7 @@
 
 mod compact;
 mod directories;
+mod repeating;
 mod search;
 
 use std::io::{BufRead, BufReader};

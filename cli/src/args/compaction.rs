@@ -1,5 +1,6 @@
 //! Flags of `compact` and `stream erase`.
 
+use cairnlog_engine::Lsn;
 use cairnlog_replication::backup::BackupUrl;
 use clap::Args as ClapArgs;
 
@@ -35,9 +36,10 @@ pub(crate) struct CompactArgs {
 /// older versions can no longer open or back up the log. Without --confirm, it changes nothing.
 ///
 /// It prints one line for each node and backup. The exit code is 0 only if the backup and every
-/// member, configured node and connected standby have erased, and no branch keeps STREAM. A node
-/// that is down erases by itself when it returns. With --dir, the log must not be in use, and a
-/// server must be the only member of its cluster.
+/// member, configured node and connected standby have erased, and no branch keeps STREAM or, without
+/// a name, any deleted stream. Otherwise the last line is the command to run next. A node that is
+/// down erases by itself when it returns. With --dir, the log must not be in use, and a server must
+/// be the only member of its cluster.
 ///
 /// The command cannot reach:
 ///   - deleted blocks of the device, and snapshots of the file system
@@ -68,10 +70,45 @@ pub(crate) struct EraseArgs {
     /// copy of records that were acknowledged at `local`.
     #[arg(long)]
     pub(crate) delete_copies: bool,
+    /// Without a name: list the branches that keep a deleted stream, but do not fail because of
+    /// them. The records that they inherit are not erased.
+    #[arg(long, conflicts_with = "stream")]
+    pub(crate) keep_branches: bool,
+    /// Wait for the erasure that an earlier run has started in these logs, instead of starting a
+    /// new one. That run prints the value. It covers only what was dead before the LSN. Other logs
+    /// start a new erasure.
+    #[arg(long, value_name = "LOG=LSN[,...]", value_delimiter = ',', value_parser = started_erasure,
+          conflicts_with = "stream")]
+    resume: Vec<(u32, Lsn)>,
     /// How long to wait for a node or a consumer that makes no progress.
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds(1..=86_400))]
     pub(crate) timeout: u64,
     /// Erase. Without this flag, the command only explains what it would do, and exits with code 1.
     #[arg(long)]
     pub(crate) confirm: bool,
+}
+
+impl EraseArgs {
+    /// The `end_lsn` of the erasure that `--resume` specifies for this log.
+    pub(crate) fn resumed_lsn(&self, log: u32) -> Option<Lsn> {
+        self.resume.iter().filter(|(number, _)| *number == log).map(|(_, lsn)| *lsn).max()
+    }
+
+    /// Fails if `--resume` specifies a log that is not among the `logs` of this run.
+    pub(crate) fn check_resumed_logs(&self, logs: &[u32]) -> Result<(), String> {
+        match self.resume.iter().find(|(log, _)| !logs.contains(log)) {
+            Some((log, _)) => Err(format!(
+                "--resume specifies log {log}, which does not exist or is excluded by --log"
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
+fn started_erasure(text: &str) -> Result<(u32, Lsn), &'static str> {
+    let numbers = text.split_once('=').map(|(log, lsn)| (log.parse(), lsn.parse()));
+    match numbers {
+        Some((Ok(log @ 1..), Ok(lsn @ 1..))) => Ok((log, Lsn::new(lsn))),
+        _ => Err("expected the number of a log and an LSN, for example 1=81234"),
+    }
 }

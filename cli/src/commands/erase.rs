@@ -12,6 +12,10 @@
 //!  ERASE-COMMAND-1. The exit code is 0 only if everything is erased. Tests: all of them.
 //!  ERASE-COMMAND-2. Nothing is erased unless the named stream was deleted by this run, in a log
 //!      that the erasure covers. Test: `a_mistyped_name_erases_nothing`.
+//!  ERASE-COMMAND-3. The next command resumes the erasure of a log only if this run has started or
+//!      resumed it, and no branch is in the way: the records of a branch die after that erasure.
+//!      Tests: `the_next_command_confirms_an_erasure_in_a_busy_log`,
+//!      `the_next_command_fails_while_a_branch_keeps_records`.
 
 mod backup;
 mod directory;
@@ -20,6 +24,7 @@ mod servers;
 
 use serde_json::{Value, json};
 
+use self::report::Report;
 use super::connecting;
 use crate::args::{EraseArgs, Location};
 use crate::exit::Failure;
@@ -41,7 +46,7 @@ pub(super) fn run(args: &EraseArgs) -> Result<(), Failure> {
     if report.is_erased() {
         return print(args, &report.to_text(None), &report.to_json(None));
     }
-    let next = next_command(args);
+    let next = next_command(args, &report);
     let _ = print(args, &report.to_text(Some(&next)), &report.to_json(Some(&next)));
     Err(Failure::no("not everything is erased"))
 }
@@ -73,7 +78,7 @@ fn explanation(args: &EraseArgs) -> String {
 
 /// The command that continues an unfinished erasure. It has no name, because a new stream may have
 /// taken that name.
-fn next_command(args: &EraseArgs) -> String {
+fn next_command(args: &EraseArgs, report: &Report) -> String {
     let mut flags: Vec<(&str, String)> = Vec::new();
     match &args.target.location {
         Location::Directory(path) => {
@@ -88,6 +93,7 @@ fn next_command(args: &EraseArgs) -> String {
     flags.extend(args.target.log.number.map(|log| ("log", log.to_string())));
     flags.extend(args.dead_for.map(|seconds| ("dead-for", seconds.to_string())));
     flags.extend(args.backup.iter().map(|url| ("backup", url.to_string())));
+    flags.extend(report.resume_value().map(|value| ("resume", value)));
 
     let mut command = "cairnlog stream erase --confirm".to_owned();
     for (flag, value) in flags {
@@ -96,12 +102,15 @@ fn next_command(args: &EraseArgs) -> String {
     if args.delete_copies {
         command += " --delete-copies";
     }
+    if args.keep_branches {
+        command += " --keep-branches";
+    }
     command
 }
 
 /// The text as one word of a shell.
 fn quoted(text: &str) -> String {
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:/".contains(c)) {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:/=".contains(c)) {
         return text.to_owned();
     }
     format!("'{}'", text.replace('\'', r"'\''"))

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use super::repeating::next_command;
 use super::search::search;
 use super::{
     ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, client, interleave, printed, read,
@@ -79,7 +80,10 @@ fn a_consumer_of_a_directory_is_named() {
     assert_ne!(search(log, MARKER), []);
 
     answer(cairnlog("stream remove-consumer", log).args(["--consumer", "audit"]));
-    assert_eq!(printed(&mut erase(log), 0), "dir      erased\n");
+    let unknown = erase(log).args(["--resume", "1=1000"]).output().unwrap();
+    assert!(complaint(&unknown).contains("no erasure up to LSN 1000"), "{unknown:?}");
+    let lines = printed(&mut next_command(&lines), 0);
+    assert!(lines.starts_with("dir      erased\nresumed  covers only what "), "{lines}");
     assert_erased(log);
 }
 
@@ -123,7 +127,7 @@ fn a_stopped_server_is_erased_in_all_logs() {
     assert!(complaint(&refused).contains("Use the server's directory, and --log"), "{refused:?}");
     let lines = printed(erase(log).args([&customer, "--log", "2"]), 1);
     assert!(lines.starts_with("node 2   erased\nbackup   not erased: "), "{lines}");
-    assert!(lines.ends_with(&format!("--dir {} --log 2\n", log.display())), "{lines}");
+    assert!(lines.contains(&format!("--dir {} --log 2 --resume 2=", log.display())), "{lines}");
     assert_erased(&log.join("logs/2"));
     assert_ne!(search(log, MARKER), []);
 

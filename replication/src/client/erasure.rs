@@ -69,8 +69,16 @@ impl Client {
     /// # Errors
     /// There is no leader, or it has an older version.
     pub async fn branches_keeping(&self, stream: &str) -> Result<Vec<String>, ClientError> {
-        let request = ErasureRequest::BranchesKeeping { stream: stream.to_owned() };
+        let request = ErasureRequest::BranchesKeeping { stream: Some(stream.to_owned()) };
         self.request_about_erasure(&request).await
+    }
+
+    /// Like [`branches_keeping`](Self::branches_keeping), for all deleted streams.
+    ///
+    /// # Errors
+    /// There is no leader, or it has an older version.
+    pub async fn branches_keeping_any(&self) -> Result<Vec<String>, ClientError> {
+        self.request_about_erasure(&ErasureRequest::BranchesKeeping { stream: None }).await
     }
 
     pub(crate) async fn request_node_erasure(

@@ -25,8 +25,9 @@ pub(crate) enum ErasureRequest {
     /// To any node. It refuses the request if `node_id` is that of another node. The response is a
     /// [`NodeErasure`].
     NodeErasure { node_id: Option<u64>, end_lsn: Lsn, copies: Copies },
-    /// To the leader. The response is a list of the branches that keep this deleted stream.
-    BranchesKeeping { stream: String },
+    /// To the leader. The response is a list of the branches that keep this deleted stream, or
+    /// any deleted stream.
+    BranchesKeeping { stream: Option<String> },
 }
 
 /// What a node does with its [copies](ErasureProgress::copies) of erased records.
@@ -158,7 +159,7 @@ mod tests {
             ErasureRequest::StartErasure { dead_for_ms: 5 },
             ErasureRequest::LogErasure { end_lsn, copies: Copies::Keep },
             ErasureRequest::NodeErasure { node_id: Some(2), end_lsn, copies: Copies::Delete },
-            ErasureRequest::BranchesKeeping { stream: "a".to_owned() },
+            ErasureRequest::BranchesKeeping { stream: Some("a".to_owned()) },
         ];
         let requests =
             requests.map(|request| (format!("{request:?}"), serde_json::to_vec(&request).unwrap()));

@@ -39,8 +39,21 @@ pub(super) const ERASE: &[Mutation] = &[
     },
     Mutation {
         what: "erase: a stream that a branch keeps counts as erased",
-        edits: &[("commands/erase/report.rs", "&& self.branches.is_empty()", "")],
+        edits: &[(
+            "commands/erase/report.rs",
+            "&& !self.branches.keys().any(|log| self.is_held_by_branch(*log))",
+            "",
+        )],
         test: "all::a_branch_is_named_until_it_is_deleted",
+    },
+    Mutation {
+        what: "erase: the next command resumes an erasure that a branch has outlived",
+        edits: &[(
+            "commands/erase/report.rs",
+            ".filter(|(log, _)| !self.is_held_by_branch(**log))",
+            "",
+        )],
+        test: "all::the_next_command_fails_while_a_branch_keeps_records",
     },
     Mutation {
         what: "erase: a replica appends without its cluster",

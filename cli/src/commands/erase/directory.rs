@@ -57,7 +57,7 @@ pub(super) fn erase(args: &EraseArgs, path: &Path) -> Result<Report, Failure> {
 
 fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Result<Report, Failure> {
     let mut report = Report::new(args);
-    let end_lsn = delete(args, &log, &mut report)
+    let end_lsn = prepare(args, &log, &mut report)
         .and_then(|()| Ok(erase_dead_records(args, &log, &mut report)?));
     log.close()?;
     if let (Some(end_lsn), Some(url)) = (end_lsn?, &args.backup) {
@@ -67,10 +67,25 @@ fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Resul
     Ok(report)
 }
 
-fn delete(args: &EraseArgs, log: &StreamLog, report: &mut Report) -> Result<(), Failure> {
-    let Some(stream) = &args.stream else { return Ok(()) };
-    log.delete(stream).map_err(not_deleted)?;
-    report.branches = log.branches_keeping(stream, BRANCHES_MAX)?;
+/// Deletes the stream and looks for branches, or checks the erasure that is resumed.
+fn prepare(args: &EraseArgs, log: &StreamLog, report: &mut Report) -> Result<(), Failure> {
+    args.check_resumed_logs(&[1])?;
+    if let Some(end_lsn) = args.resumed_lsn(1) {
+        if log.compaction().erase_lsn < end_lsn {
+            let text = format!("the log has no erasure up to LSN {end_lsn}: omit --resume");
+            return Err(Failure::no(text));
+        }
+        report.set_resumed(1, end_lsn);
+        return Ok(());
+    }
+    let branches = match &args.stream {
+        Some(stream) => {
+            log.delete(stream).map_err(not_deleted)?;
+            log.branches_keeping(stream, BRANCHES_MAX)?
+        }
+        None => log.branches_keeping_any(BRANCHES_MAX)?,
+    };
+    report.set_branches(1, branches);
     Ok(())
 }
 
@@ -80,9 +95,10 @@ fn erase_dead_records(
     log: &StreamLog,
     report: &mut Report,
 ) -> Result<Option<Lsn>, StreamError> {
-    let mut erasure = match args.dead_for {
-        None => with_progress(log, || log.erase())?,
-        Some(seconds) => {
+    let mut erasure = match (args.resumed_lsn(1), args.dead_for) {
+        (Some(end_lsn), _) => with_progress(log, || log.erase_before(end_lsn))?,
+        (None, None) => with_progress(log, || log.erase())?,
+        (None, Some(seconds)) => {
             let end_lsn = log.log().lsn_at_age(Duration::from_secs(seconds))?;
             if end_lsn <= Lsn::FIRST {
                 report.set_nothing_to_erase(1);
@@ -95,6 +111,7 @@ fn erase_dead_records(
         erasure = log.delete_copies(&erasure)?;
     }
     let end_lsn = erasure.end_lsn;
+    report.set_started(1, end_lsn);
     report.set(Subject::Directory, 1, erasure.into());
     Ok(Some(end_lsn))
 }

@@ -1,6 +1,6 @@
 //! Collects how far each node and backup has come in each log, and prints one line for each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairnlog_engine::Lsn;
 use cairnlog_replication::{ErasureProgress, ErasureState};
@@ -38,13 +38,52 @@ pub(super) struct Report {
     /// For each subject, its result in each log.
     entries: BTreeMap<Subject, BTreeMap<u32, Entry>>,
     stream: Option<String>,
-    /// The branches that keep `stream`.
-    pub(super) branches: Vec<String>,
+    /// For each log, the branches that keep `stream`, or else any deleted stream.
+    branches: BTreeMap<u32, Vec<String>>,
+    /// Whether the operator accepts these branches.
+    keeps_branches: bool,
+    /// For each log, the `end_lsn` of its erasure.
+    end_lsns: BTreeMap<u32, Lsn>,
+    /// The logs whose erasure an earlier run has started.
+    resumed_logs: BTreeSet<u32>,
 }
 
 impl Report {
     pub(super) fn new(args: &EraseArgs) -> Report {
-        Report { entries: BTreeMap::new(), stream: args.stream.clone(), branches: Vec::new() }
+        Report {
+            entries: BTreeMap::new(),
+            stream: args.stream.clone(),
+            branches: BTreeMap::new(),
+            keeps_branches: args.keep_branches,
+            end_lsns: BTreeMap::new(),
+            resumed_logs: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn set_branches(&mut self, log: u32, branches: Vec<String>) {
+        self.branches.insert(log, branches);
+    }
+
+    /// Notes that an erasure is in the log.
+    pub(super) fn set_started(&mut self, log: u32, end_lsn: Lsn) {
+        self.end_lsns.insert(log, end_lsn);
+    }
+
+    /// Notes that this run waits for the erasure of an earlier run.
+    pub(super) fn set_resumed(&mut self, log: u32, end_lsn: Lsn) {
+        self.end_lsns.insert(log, end_lsn);
+        self.resumed_logs.insert(log);
+    }
+
+    /// The value of `--resume` for the next run, if it can resume any log (ERASE-COMMAND-3).
+    pub(super) fn resume_value(&self) -> Option<String> {
+        let resumable = self.end_lsns.iter().filter(|(log, _)| !self.is_held_by_branch(**log));
+        let value = join(resumable.map(|(log, lsn)| format!("{log}={lsn}")), ",");
+        (!value.is_empty()).then_some(value)
+    }
+
+    fn is_held_by_branch(&self, log: u32) -> bool {
+        !self.keeps_branches && self.branches.get(&log).is_some_and(|names| !names.is_empty())
     }
 
     pub(super) fn set(&mut self, subject: Subject, log: u32, progress: ErasureProgress) {
@@ -104,11 +143,9 @@ impl Report {
 
     /// Whether a node or backup of this log is rewriting files. One step of that may take long.
     pub(super) fn is_working(&self, log: u32) -> bool {
-        self.entries.iter().any(|(subject, logs)| {
-            // A backup also reports work while it only looks for a checkpoint.
-            let has_work = |entry: &Entry| !subject.is_backup() || entry.progress.total > 0;
-            logs.get(&log).is_some_and(|entry| entry.is(ErasureState::Working) && has_work(entry))
-        })
+        let mut entries = self.entries.values().filter_map(|logs| logs.get(&log));
+        // Without a total, the work has not begun, and may never do so.
+        entries.any(|entry| entry.is(ErasureState::Working) && entry.progress.total > 0)
     }
 
     /// A number that changes while nodes catch up, and when one has erased.
@@ -120,7 +157,7 @@ impl Report {
     pub(super) fn is_erased(&self) -> bool {
         let mut entries = self.entries.values().flat_map(BTreeMap::values);
         !self.entries.is_empty()
-            && self.branches.is_empty()
+            && !self.branches.keys().any(|log| self.is_held_by_branch(*log))
             && entries.all(|entry| entry.is(ErasureState::Erased))
     }
 
@@ -145,10 +182,23 @@ impl Report {
             };
             lines.push((subject.label(), text));
         }
-        let stream = self.stream.as_deref().unwrap_or_default();
-        for branch in &self.branches {
-            let text = format!("{branch} keeps the name and records of {stream}: delete it");
+        let kept = match &self.stream {
+            Some(stream) => format!("{stream}: delete it"),
+            None if self.keeps_branches => "a deleted stream".to_owned(),
+            None => "a deleted stream: delete it, or add --keep-branches".to_owned(),
+        };
+        for branch in self.branches.values().flatten() {
+            let text = format!("{branch} keeps the name and records of {kept}");
             lines.push(("branch".to_owned(), text));
+        }
+        if !self.resumed_logs.is_empty() {
+            let end = |log| format!("LSN {} in log {log}", self.end_lsns[log]);
+            let ends = join(self.resumed_logs.iter().map(end), ", ");
+            let text = format!(
+                "covers only what was dead before {ends}. Later deletions need a run without \
+                 --resume"
+            );
+            lines.push(("resumed".to_owned(), text));
         }
         lines.extend(next.map(|command| ("next".to_owned(), command.to_owned())));
         lines.iter().map(|(label, text)| format!("{label:8} {text}\n")).collect()
@@ -160,6 +210,7 @@ impl Report {
             for (log, entry) in logs {
                 let mut result = json!(entry.progress);
                 result["log"] = json!(log);
+                result["end_lsn"] = json!(self.end_lsns.get(log));
                 match subject {
                     Subject::Node(node_id) => result["node_id"] = json!(node_id),
                     Subject::Backup(url) => {
@@ -174,7 +225,8 @@ impl Report {
         json!({
             "erased": self.is_erased(),
             "results": results,
-            "branches": self.branches,
+            "branches": self.branches.values().flatten().collect::<Vec<_>>(),
+            "resumed_logs": self.resumed_logs,
             "next": next,
         })
     }

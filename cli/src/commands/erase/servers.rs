@@ -34,6 +34,7 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
         Some(number) => vec![number],
         None => client.logs().await?,
     };
+    args.check_resumed_logs(&numbers)?;
     if let Some(stream) = &args.stream {
         delete(&client, stream, args.target.log.number).await?;
     }
@@ -82,7 +83,7 @@ async fn delete(client: &Client, stream: &str, log: Option<u32>) -> Result<(), F
     Ok(())
 }
 
-/// Starts the erasure in one log. `None` if the log has nothing to erase.
+/// Starts or resumes the erasure in one log. `None` if the log has nothing to erase.
 async fn start(
     args: &EraseArgs,
     cluster: &Cluster,
@@ -90,12 +91,21 @@ async fn start(
     report: &mut Report,
 ) -> Result<Option<StartedLog>, Failure> {
     let client = connecting::connect(cluster).await?;
-    // This comes first: a branch that is deleted after the start still keeps its records.
-    if let Some(stream) = &args.stream {
-        report.branches.extend(client.branches_keeping(stream).await?);
+    if let Some(end_lsn) = args.resumed_lsn(number) {
+        // The earlier run has looked for branches (ERASE-COMMAND-3).
+        report.set_resumed(number, end_lsn);
+        return Ok(Some(StartedLog { number, client, end_lsn }));
     }
-    let end_lsn = client.start_erasure(Duration::from_secs(args.dead_for.unwrap_or(0))).await?;
-    Ok(end_lsn.map(|end_lsn| StartedLog { number, client, end_lsn }))
+    // This comes first: a branch that is deleted after the start still keeps its records.
+    let branches = match &args.stream {
+        Some(stream) => client.branches_keeping(stream).await?,
+        None => client.branches_keeping_any().await?,
+    };
+    report.set_branches(number, branches);
+    let dead_for = Duration::from_secs(args.dead_for.unwrap_or(0));
+    let Some(end_lsn) = client.start_erasure(dead_for).await? else { return Ok(None) };
+    report.set_started(number, end_lsn);
+    Ok(Some(StartedLog { number, client, end_lsn }))
 }
 
 /// Asks the leaders until no further progress can be expected.

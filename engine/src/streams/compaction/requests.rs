@@ -53,6 +53,12 @@ impl ReplicaStreams {
         self.streams.with_table_and_lsn(|table| table.branches_keeping(stream, max))
     }
 
+    /// Like [`ReplicaStreams::branches_keeping`], for all deleted streams.
+    #[must_use]
+    pub fn branches_keeping_any(&self, max: usize) -> (Vec<String>, Lsn) {
+        self.streams.with_table_and_lsn(|table| table.branches_keeping_any(max))
+    }
+
     /// Tells compaction what the table says now. Returns the LSN that a checkpoint has to reach for
     /// an erasure or a repair, or 0.
     pub(in crate::streams) fn feed_compaction(&self) -> Lsn {

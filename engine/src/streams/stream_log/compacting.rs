@@ -117,6 +117,14 @@ impl StreamLog {
         self.query_durable(|streams| streams.branches_keeping(stream, max))
     }
 
+    /// Like [`StreamLog::branches_keeping`], for all deleted streams.
+    ///
+    /// # Errors
+    /// [`StreamError::Append`] if the log has failed.
+    pub fn branches_keeping_any(&self, max: usize) -> Result<Vec<String>, StreamError> {
+        self.query_durable(|streams| streams.branches_keeping_any(max))
+    }
+
     /// The LSN of the previous erasure if only consumers of the log have committed since, and
     /// otherwise `end_lsn`. A consumer cannot get past its own commit, so each new erasure would
     /// wait for it again.

@@ -173,11 +173,25 @@ impl StreamTable {
         let Some(source) = source.filter(|source| source.is_left_to_branches()) else {
             return Vec::new();
         };
+        self.branches_below(HashSet::from([source.id]), max)
+    }
+
+    /// Like [`StreamTable::branches_keeping`], for all deleted streams.
+    pub(in crate::streams) fn branches_keeping_any(&self, max: usize) -> Vec<String> {
+        if self.branch_counts.is_empty() {
+            return Vec::new();
+        }
+        let streams = self.sorted_slots.values().map(|slot| self.at(*slot));
+        let deleted = streams.filter(|stream| stream.is_left_to_branches());
+        self.branches_below(deleted.map(|stream| stream.id).collect(), max)
+    }
+
+    /// The names of up to `max` streams that are not deleted, and descend from these streams.
+    fn branches_below(&self, mut source_ids: HashSet<Lsn>, max: usize) -> Vec<String> {
         let streams = self.sorted_slots.iter().map(|(name, slot)| (name, self.at(*slot)));
         let mut branches: Vec<_> = streams.filter(|(_, one)| one.source_id().is_some()).collect();
         // A source has a lower id than its branches.
         branches.sort_unstable_by_key(|(_, branch)| branch.id);
-        let mut source_ids = HashSet::from([source.id]);
         let mut names = Vec::new();
         for (name, branch) in branches {
             if branch.source_id().is_some_and(|id| source_ids.contains(&id)) {

@@ -58,8 +58,10 @@ impl Log {
                 json(&NodeErasure { node_id: own_id, progress })
             }
             ErasureRequest::BranchesKeeping { stream } => {
-                let names =
-                    self.leader_view(move |streams| streams.branches_keeping(&stream, NAMES_MAX));
+                let names = self.leader_view(move |streams| match &stream {
+                    Some(stream) => streams.branches_keeping(stream, NAMES_MAX),
+                    None => streams.branches_keeping_any(NAMES_MAX),
+                });
                 json(&names.await?.unwrap_or_default())
             }
         };

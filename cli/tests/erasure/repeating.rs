@@ -1,0 +1,120 @@
+//! Runs of `stream erase` that follow an earlier run or deletion.
+
+use std::process::Command;
+
+use cairnlog_engine::Config;
+use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
+use serde_json::Value;
+
+use super::search::search;
+use super::{
+    CUSTOMER, MARKER, PATIENT, append_to, assert_erased, client, interleave, printed, read,
+    start_server,
+};
+use crate::common::serving::eventually;
+use crate::common::{Scratch, answer, assert_code, bare, cairnlog};
+
+/// The command in the last line of a report, with time for a slow machine.
+pub(super) fn next_command(report: &str) -> Command {
+    next_command_within(report, "120")
+}
+
+fn next_command_within(report: &str, seconds: &str) -> Command {
+    let (_, flags) = report.split_once("next     cairnlog stream erase ").unwrap();
+    let mut next = bare("stream erase");
+    next.args(flags.split_whitespace()).args(["--timeout", seconds]);
+    next
+}
+
+#[test]
+fn the_next_command_confirms_an_erasure_in_a_busy_log() {
+    let scratch = Scratch::new();
+    let node = start_server(&scratch.log(), &[]);
+    answer(client("log add", &node).args(["--prefix", "eu/", "--confirm", "2"]));
+    append_to(client("append", &node), "eu/orders", "one");
+    append_to(client("append", &node), CUSTOMER, MARKER);
+    let commit = |next: &str| {
+        answer(client("stream commit-log", &node).args(["--consumer", "audit", "--next", next]));
+    };
+    commit("1");
+    let erase = || client("stream erase", &node);
+    let first = printed(erase().args([CUSTOMER, "--confirm", "--timeout", "1"]), 1);
+    assert!(first.contains(" --resume 1=") && first.contains(",2="), "{first}");
+    eventually("an erasure that waits for the consumer", || {
+        let lines = printed(&mut next_command_within(&first, "1"), 1);
+        if lines.contains("consumer audit has not read") { Ok(()) } else { Err(lines) }
+    });
+    assert_ne!(search(&scratch.log(), MARKER), []);
+
+    // The consumer reads past the erasure, but never reaches the end of the log.
+    let status: Value = serde_json::from_str(&node.status()).unwrap();
+    commit(&status["commit_lsn"].to_string());
+    append_to(client("append", &node), "later", "text of a later customer");
+    answer(client("stream delete", &node).arg("later"));
+    let second = printed(&mut next_command(&first), 0);
+    assert!(second.starts_with("node 1   erased\nresumed  covers only what "), "{second}");
+    assert_erased(&scratch.log());
+
+    // Neither a new run nor an erasure that was never started counts as finished.
+    printed(erase().args(["--confirm", "--timeout", "1"]), 1);
+    printed(erase().args(["--confirm", "--timeout", "1", "--resume", "1=1000"]), 1);
+    assert_ne!(search(&scratch.log(), "a later customer"), []);
+    for wrong in ["3=5", "1=0", "5"] {
+        assert_code(&erase().args(["--confirm", "--resume", wrong]).output().unwrap(), 2);
+    }
+}
+
+/// Writes the customer's stream with the branch `copy`, and a living stream with another branch.
+fn write_branches(scratch: &Scratch) {
+    let log = StreamLog::open(scratch.log(), Config::with_segment_bytes(64 << 10)).unwrap();
+    for (source, record, branch) in [(CUSTOMER, MARKER, "copy"), ("orders", "one", "draft")] {
+        let append = StreamAppend::to(source).creating(StreamSettings::default());
+        log.append_all(&[append.records(&[record])]).unwrap();
+        let create = StreamAppend::to(branch).creating_new(StreamSettings::default());
+        log.append_all(&[create.branching(source, None)]).unwrap();
+    }
+    log.close().unwrap();
+}
+
+#[test]
+fn the_next_command_fails_while_a_branch_keeps_records() {
+    for has_server in [false, true] {
+        let scratch = Scratch::new();
+        write_branches(&scratch);
+        let node = has_server.then(|| start_server(&scratch.log(), &[]));
+        let command = |name| match &node {
+            Some(node) => client(name, node),
+            None => cairnlog(name, &scratch.log()),
+        };
+
+        let first = printed(command("stream erase").arg(CUSTOMER).args(PATIENT), 1);
+        let second = printed(&mut next_command(&first), 1);
+        let branch = "\nbranch   copy keeps the name and records of a deleted stream";
+        assert!(second.contains(branch) && !second.contains("draft"), "{second}");
+        let accepted = printed(next_command(&second).arg("--keep-branches"), 0);
+        assert!(accepted.contains(branch), "{accepted}");
+        assert_eq!(read(command("read"), "copy").trim_end(), MARKER);
+
+        answer(command("stream delete").arg("copy"));
+        printed(&mut next_command(&second), 0);
+        assert_erased(&scratch.log());
+    }
+}
+
+#[test]
+fn dead_for_erases_on_a_server_only_after_that_time() {
+    let scratch = Scratch::new();
+    let node = start_server(&scratch.log(), &[]);
+    let orders = interleave(|| client("append", &node), CUSTOMER, "orders");
+    answer(client("stream delete", &node).arg(CUSTOMER));
+    let erase = |age| answer(client("stream erase", &node).args(PATIENT).args(["--dead-for", age]));
+    erase("1h");
+    assert_ne!(search(&scratch.log(), MARKER), []);
+
+    eventually("records that have been dead for a second", || {
+        erase("1s");
+        let hits = search(&scratch.log(), MARKER);
+        if hits.is_empty() { Ok(()) } else { Err(format!("{hits:?}")) }
+    });
+    assert!(read(client("read", &node), "orders") == orders);
+}
