@@ -8,7 +8,7 @@ use std::io;
 use crate::format::batch;
 use crate::format::version::Fault;
 use crate::segment::fork::{ForkError, ForkReader};
-use crate::{IoFailure, Log};
+use crate::{IoFailure, Log, Lsn};
 
 impl ForkReader {
     /// Appends the records of the fork to the log that they were removed from. The log must end
@@ -20,13 +20,11 @@ impl ForkReader {
     /// # Errors
     /// See [`ForkError`]. After an error, some of the records may already have been appended.
     pub fn append_to(&mut self, log: &Log) -> Result<(), ForkError> {
+        self.check_not_compacted()?;
         while let Some((header, bytes)) = self.next_batch()? {
             if header.is_compacted() {
-                let error = io::Error::other(format!(
-                    "the records from LSN {} on were compacted, and their streams cannot be rebuilt",
-                    header.base_lsn
-                ));
-                return Err(IoFailure::new("re-append", "the records of a fork", error).into());
+                // The check has stopped early, at a batch that it could not read.
+                return Err(compacted_error(header.base_lsn));
             }
             if header.kind != batch::Kind::Records {
                 // Batches that only mark the start of an epoch are skipped, because the log has its
@@ -47,4 +45,21 @@ impl ForkReader {
         }
         Ok(())
     }
+
+    /// Checks that [`ForkReader::append_to`] will not stop at a compacted batch. Reads the rest of
+    /// the fork, and keeps the position.
+    ///
+    /// # Errors
+    /// The fork has a compacted batch. Other errors are left to the next read.
+    pub fn check_not_compacted(&mut self) -> Result<(), ForkError> {
+        self.find_compacted_lsn().map_or(Ok(()), |lsn| Err(compacted_error(lsn)))
+    }
+}
+
+fn compacted_error(lsn: Lsn) -> ForkError {
+    let error = io::Error::other(format!(
+        "the records from LSN {lsn} on were compacted, and their streams cannot be rebuilt. The \
+         fork can only be read"
+    ));
+    IoFailure::new("re-append", "the records of a fork", error).into()
 }

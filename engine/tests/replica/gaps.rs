@@ -298,9 +298,11 @@ fn the_fork_of_a_way_back_has_the_living_records_and_no_gaps() {
     }
     assert!(round > LAST_SHARED_ROUND + 1);
 
+    let mut fork = ForkReader::open_on(&node.disk, lsn, epoch).unwrap();
+    assert!(fork.check_not_compacted().is_err());
     node.lead(2);
-    let undone = ForkReader::open_on(&node.disk, lsn, epoch).unwrap().append_to(node.log());
-    assert!(undone.unwrap_err().to_string().contains("were compacted"));
+    assert!(fork.append_to(node.log()).unwrap_err().to_string().contains("were compacted"));
+    assert_eq!(node.log().end_lsn(), lsn);
 }
 
 /// DAMAGE-4.

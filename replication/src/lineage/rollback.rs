@@ -95,6 +95,8 @@ pub fn undo(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<LsnRange, Lineag
     if end_lsn != lsn {
         return Err(LineageError::Continued { lsn, end_lsn, epoch });
     }
+    // Refuse before the lineage or the epoch changes.
+    fork.check_not_compacted()?;
     let config = rollback_config(directory, fork.header().content_bytes);
 
     if others_of(directory) > 0 {

@@ -148,6 +148,15 @@ impl ForkReader {
         to_u64(HEADER_BYTES) + self.header.content_bytes
     }
 
+    /// The first LSN of the next compacted batch, unless an error comes first. Keeps the position.
+    pub(crate) fn find_compacted_lsn(&mut self) -> Option<Lsn> {
+        let offset = self.offset;
+        let mut headers = std::iter::from_fn(|| Some(self.next_batch().ok()??.0));
+        let compacted = headers.find(BatchHeader::is_compacted);
+        self.offset = offset;
+        compacted.map(|header| header.base_lsn)
+    }
+
     /// The next batch, verified; `None` at the end.
     pub(crate) fn next_batch(&mut self) -> Result<Option<(BatchHeader, BatchBytes)>, ForkError> {
         let offset = self.offset;
