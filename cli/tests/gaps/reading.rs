@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use cairnlog_engine::Lsn;
+use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::{Client, ClientConfig, ClientError, ErrorKind, ReadOptions};
 use tokio::runtime::Runtime;
 
@@ -129,7 +129,28 @@ fn a_client_fails_at_a_gap_unless_it_skips() {
     let skipped_records = gaps.iter().map(|gap| gap.end - gap.start).sum();
     let all = read(ReadOptions::default().with_to(Lsn::new(end)).with_skip_removed(true));
     assert_eq!(all, Read { lsns: lsns.clone(), skipped_records, error: None });
-    assert_eq!(runtime.block_on(client.lsn_at_time(1)), Ok(Lsn::new(lsns[0])));
+    node.stop();
+}
+
+#[test]
+fn a_search_by_time_does_not_skip_a_gap() {
+    let scratch = Scratch::new();
+    write_streams(&scratch.log());
+    compact(&scratch.log());
+    let reader = LogReader::open(scratch.log()).unwrap();
+    let records = reader.iter(..).unwrap().skipping_removed().map(Result::unwrap);
+    let records: Vec<(Lsn, u64)> = records.map(|record| (record.lsn, record.time_ms)).collect();
+    drop(reader);
+    let node = serve(&scratch.log(), &[]);
+    let runtime = Runtime::new().unwrap();
+    let client = connect(&runtime, &[&node]);
+
+    assert!(records[0].0 > Lsn::FIRST, "the log begins with a gap");
+    for &(_, time_ms) in &records {
+        let last_older = records.iter().rfind(|(_, other_ms)| *other_ms < time_ms);
+        let expected = last_older.map_or(Lsn::FIRST, |(lsn, _)| lsn.next());
+        assert_eq!(runtime.block_on(client.lsn_at_time(time_ms)), Ok(expected));
+    }
     node.stop();
 }
 

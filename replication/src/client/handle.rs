@@ -165,6 +165,9 @@ impl Client {
     /// since 1970. If there is none, the LSN of the next record. This is a binary search: it reads
     /// O(log n) records, each within the time limit of a call.
     ///
+    /// If compaction has removed the records just before that one, returns the start of their gap,
+    /// even if they were older. So a reader learns that it may have missed records.
+    ///
     /// # Errors
     /// As for [`Reader::next_record`].
     pub async fn lsn_at_time(&self, time_ms: u64) -> Result<Lsn, ClientError> {

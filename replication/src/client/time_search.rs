@@ -9,6 +9,9 @@
 //!      `lost_records_do_not_stop_a_search`.
 //!  TIME-SEARCH-2. Only committed records count. They are the same on every server, and never
 //!      change. `Search::run` ensures this.
+//!  TIME-SEARCH-3. If compaction has removed the records before that one, the result is the start
+//!      of their gap, because a client cannot learn their times. Test:
+//!      `a_search_by_time_does_not_skip_a_gap` in cli/tests/gaps/reading.rs.
 //!
 //! Bounds: O(log n) requests for n records. Each request has the time limit of a call.
 
@@ -17,8 +20,8 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::error::ClientError;
 use super::retry::{Idempotence, Route};
-use crate::Lsn;
 use crate::wire::request::{Outcome, Reason, Request, Response, Visibility};
+use crate::{Lsn, LsnRange};
 
 struct RecordTime {
     lsn: Lsn,
@@ -66,9 +69,29 @@ struct Search<'a> {
 impl Search<'_> {
     /// Searches on one server.
     async fn run(&mut self, time_ms: u64) -> Result<Lsn, ClientError> {
+        let skipped = self.bisect(time_ms).await?;
+        if skipped.is_empty() {
+            return Ok(skipped.end);
+        }
+        // TIME-SEARCH-3. The server reports a gap as if the log began behind it.
+        let first_lsn = self.status().await?["first_lsn"].as_u64().map_or(skipped.end, Lsn::new);
+        let start = skipped.start.max(first_lsn);
+        if start >= skipped.end {
+            return Ok(skipped.end);
+        }
+        match self.read(Some(start), Visibility::Durable).await {
+            Err(error) if matches!(error.reason(), Some(Reason::OutOfRange(_))) => Ok(start),
+            Err(error) if !is_unreadable(&error) => Err(error),
+            _ => Ok(skipped.end),
+        }
+    }
+
+    /// The range from behind the last record that is too old up to the first one that is not.
+    /// The server cannot read the records in it.
+    async fn bisect(&mut self, time_ms: u64) -> Result<LsnRange, ClientError> {
         // A server that lags catches up before it serves a read of committed records.
         let mut low = match self.read(None, Visibility::Committed).await {
-            Ok(Response::End(end_lsn)) => return Ok(end_lsn),
+            Ok(Response::End(end_lsn)) => return Ok(Lsn::FIRST..end_lsn),
             Ok(Response::Records(records)) => records.first().map_or(Lsn::FIRST, |first| first.lsn),
             Ok(_) => Lsn::FIRST,
             Err(error) if self.skips_unreadable && is_unreadable(&error) => Lsn::FIRST,
@@ -77,11 +100,15 @@ impl Search<'_> {
 
         // TIME-SEARCH-2. Below this LSN, durable records are committed, and reads never wait.
         let mut high = self.commit_lsn().await?;
+        let mut old_end = Lsn::FIRST;
         let mut found = None;
         while low < high {
             let middle = middle_of(low, high);
             match self.first_readable(middle, high).await? {
-                Some(record) if record.time_ms < time_ms => low = record.lsn.next(),
+                Some(record) if record.time_ms < time_ms => {
+                    low = record.lsn.next();
+                    old_end = low;
+                }
                 Some(record) => {
                     high = middle;
                     found = Some(record.lsn);
@@ -91,7 +118,7 @@ impl Search<'_> {
         }
         // No readable record is new enough. `low` is then the end of the log, or the first of its
         // trailing unreadable records, so that a read from there reports the error.
-        Ok(found.unwrap_or(low))
+        Ok(old_end..found.unwrap_or(low))
     }
 
     /// The first record of a range that the server can read.
@@ -163,15 +190,18 @@ impl Search<'_> {
         }
     }
 
-    /// Records below this LSN are committed, as far as the server knows.
-    async fn commit_lsn(&mut self) -> Result<Lsn, ClientError> {
+    async fn status(&mut self) -> Result<serde_json::Value, ClientError> {
         let Response::Json(status) = self.request(&Request::Status).await? else {
             return Err(ClientError::retryable(
                 "the server sent an unexpected response to a status request",
             ));
         };
-        let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
-        let commit_lsn = status["commit_lsn"].as_u64().map(Lsn::new);
+        Ok(serde_json::from_str(&status).unwrap_or_default())
+    }
+
+    /// Records below this LSN are committed, as far as the server knows.
+    async fn commit_lsn(&mut self) -> Result<Lsn, ClientError> {
+        let commit_lsn = self.status().await?["commit_lsn"].as_u64().map(Lsn::new);
         commit_lsn.ok_or_else(|| {
             ClientError::retryable("the server's status lacks the field `commit_lsn`")
         })
