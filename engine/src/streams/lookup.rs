@@ -15,6 +15,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::batch::for_each_record;
@@ -148,10 +149,20 @@ impl Streams {
     }
 
     /// Like [`Streams::sequence_at`], for a time in milliseconds since 1970.
-    pub(super) fn sequence_at_time(&self, name: &str, time_ms: u64) -> Result<u64, StreamError> {
+    pub(super) fn sequence_at_time(
+        self: &Arc<Self>,
+        name: &str,
+        time_ms: u64,
+    ) -> Result<u64, StreamError> {
         let stream = self.stream(name)?;
-        let lsn = self.view().lsn_at_time(time_ms)?;
-        self.sequence_at(&stream, lsn)
+        let view = self.view();
+        let lsn = view.lsn_at_time(time_ms)?;
+        let sequence = self.sequence_at(&stream, lsn)?;
+        if sequence > stream.first_sequence && lsn < view.horizon_lsn()? {
+            // The search has stepped over any record that compaction has wrongly removed.
+            self.check_not_missing(name, sequence - 1)?;
+        }
+        Ok(sequence)
     }
 
     /// The LSN of a committed record. `None` if the stream does not have the record.

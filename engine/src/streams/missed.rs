@@ -16,9 +16,11 @@
 
 use std::io::BufReader;
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::error::StreamError;
 use super::lookup::BatchRecords;
+use super::reading::StreamRecords;
 use super::shared::Streams;
 use super::table::{Stream, StreamTable};
 use crate::error::{Corruption, IoFailure, ReadError};
@@ -60,6 +62,24 @@ impl Streams {
             self.check_alive(&view, missed)?;
         }
         Ok(scanned?)
+    }
+
+    /// Fails if a record lives, but compaction has removed it (MISSED-2). Other reasons why it
+    /// cannot be read are left to those who read it.
+    pub(super) fn check_not_missing(
+        self: &Arc<Self>,
+        name: &str,
+        sequence: u64,
+    ) -> Result<(), StreamError> {
+        let records = StreamRecords::new(self, name, sequence);
+        match records.and_then(|mut records| records.next_record()) {
+            Err(StreamError::Read(ReadError::Corrupt(damage)))
+                if damage.fault == Fault::LivingRecord =>
+            {
+                Err(ReadError::Corrupt(damage).into())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Fails if the record is dead in a table that has reached the horizon.

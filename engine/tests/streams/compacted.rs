@@ -172,6 +172,17 @@ fn a_missing_living_record_is_damage() {
     let missing = missing_records(log.log());
     let missing: Vec<_> = missing.iter().map(|one| (&*one.stream, one.sequences.clone())).collect();
     assert_eq!(missing, [("middle", 0..1), ("end", 0..1)]);
+
+    // An index that is built from the damaged log does not know of these records.
+    log.close().unwrap();
+    for name in disk.files().iter().filter(|name| name.ends_with(".streams")) {
+        disk.remove_file(name);
+    }
+    let log = open(&disk);
+    for name in ["middle", "end"] {
+        let found = log.sequence_at_time(name, 0);
+        assert!(matches!(found, Err(StreamError::Read(ReadError::Corrupt(_)))), "{found:?}");
+    }
 }
 
 /// The last use of the stream is a record that compaction has removed. Its gap begins much earlier.

@@ -170,7 +170,7 @@ fn plain_records(side: &Side) -> Vec<Facts> {
 
 /// Takes a checkpoint, and returns its table with zeros for each stream's lower bound of its first
 /// LSN. Checks these bounds instead, which may differ between the logs: a trim takes its bound from
-/// the start of a batch in the index, and the background work of compaction can end a batch early.
+/// the start of a batch in the index, and the logs need not end their batches at the same records.
 fn saved_table(side: &Side) -> Vec<u8> {
     // The layout of the table: FORMAT.md, "Streams".
     const METADATA_AT: usize = 20;
