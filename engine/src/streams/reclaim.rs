@@ -23,6 +23,8 @@
 //!  RECLAIM-3. A record that belongs to no stream keeps its segment. Test: `plain_records_stay`.
 //!  RECLAIM-4. Dead records stay as long as another replica or the backup needs them, unless the
 //!     disk is full. Test: `dead_records_wait_for_others` in tests/replica/keeping.rs.
+//!  RECLAIM-5. A stream that expires when it is unused keeps the segment of its last use, unless
+//!     the disk is full. Test: `an_empty_stream_keeps_its_last_use`.
 //!
 //! Bounds: one pass reads [`SCAN_BYTES_MAX`] of the log. Passes take at most
 //! 1/[`PAUSE_FACTOR`] of the time. A saved table is read without keeping it in memory.
@@ -69,7 +71,8 @@ pub(super) struct ReclaimState {
     /// A checkpoint is needed that reaches this LSN; 0 if none is.
     unsaved_lsn: Lsn,
     /// Caches the first needed LSN of the checkpoint that was read last.
-    needed: NeededLsn,
+    needed_lsn: Lsn,
+    needed_key: NeededKey,
     /// All records before this LSN belong to streams.
     scanned_lsn: Lsn,
     /// The batch at this LSN has a record that belongs to no stream.
@@ -101,13 +104,13 @@ struct EndSample {
     time_ms: u64,
 }
 
-/// The first LSN that the streams of a checkpoint need.
-#[derive(Debug, Default)]
-struct NeededLsn {
+/// All that the first LSN which the streams of a checkpoint need depends on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct NeededKey {
     checkpoint_lsn: Lsn,
     /// The start of the log when the checkpoint was read.
     first_lsn: Lsn,
-    lsn: Lsn,
+    is_disk_full: bool,
 }
 
 /// The inputs of one pass.
@@ -215,15 +218,16 @@ impl ReplicaStreams {
         };
 
         let first_lsn = first_segment.header.base_lsn;
-        if state.needed.checkpoint_lsn != checkpoint_lsn || state.needed.first_lsn != first_lsn {
-            let lsn = read_needed_lsn(shared, checkpoint_lsn, first_lsn)
+        let key = NeededKey { checkpoint_lsn, first_lsn, is_disk_full: pass.is_disk_full };
+        if state.needed_key != key {
+            state.needed_lsn = read_needed_lsn(shared, key)
                 // If the checkpoint is damaged, the next pass has to use another one.
                 .inspect_err(|_| shared.scrub_checkpoint(checkpoint_lsn))
                 .map_err(|error| IoFailure::new("read", "the checkpoint of the streams", error))?;
-            state.needed = NeededLsn { checkpoint_lsn, first_lsn, lsn };
+            state.needed_key = key;
         }
         // A consumer of the log may have moved backward since the checkpoint.
-        let needed_lsn = state.needed.lsn.min(self.streams.with_table(StreamTable::consumed_lsn));
+        let needed_lsn = state.needed_lsn.min(self.streams.with_table(StreamTable::consumed_lsn));
 
         let segments = shared.segments.all();
         let dead_segments = segments.iter().take_while(|segment| {
@@ -332,7 +336,8 @@ fn has_plain_record(header: &BatchHeader, batch: &[u8]) -> bool {
 }
 
 /// Reads [`StreamTable::needed_lsn`] from a checkpoint.
-fn read_needed_lsn(shared: &LogShared, checkpoint_lsn: Lsn, first_lsn: Lsn) -> io::Result<Lsn> {
+fn read_needed_lsn(shared: &LogShared, key: NeededKey) -> io::Result<Lsn> {
+    let NeededKey { checkpoint_lsn, first_lsn, is_disk_full } = key;
     let reader = CheckpointReader::open(&*shared.disk, Kind::State, checkpoint_lsn, shared.log_id)?;
-    StreamTable::needed_lsn(&mut BufReader::new(reader), first_lsn)
+    StreamTable::needed_lsn(&mut BufReader::new(reader), first_lsn, is_disk_full)
 }

@@ -80,6 +80,8 @@ pub struct StreamsSummary {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Holder {
     Stream(String),
+    /// An empty stream that expires by the age of its last use.
+    LastUse(String),
     LogConsumer(String),
     PlainRecord(Lsn),
 }
@@ -96,6 +98,10 @@ impl Holder {
                      compact = true"
                 )
             }
+            Holder::LastUse(name) => format!(
+                "stream {name}, which expires by the time of its last use, {effect}. To free the \
+                 space, delete the stream, or set compact = true"
+            ),
             Holder::LogConsumer(name) => format!(
                 "consumer {name}, which reads the whole log, {effect}. To free the space, commit \
                  a later offset, or remove the consumer"
@@ -311,6 +317,17 @@ impl ReplicaStreams {
             && oldest_lsn < lsns.end
         {
             return Some(Holder::Stream(name.to_owned()));
+        }
+        let mut unused = None;
+        self.streams.scan_streams_with_limits(|stream| {
+            if stream.needed_use_lsn().is_some_and(|lsn| lsns.contains(&lsn)) {
+                unused = Some(Holder::LastUse(stream.name.to_string()));
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        });
+        if unused.is_some() {
+            return unused;
         }
         let (consumers, _) = self.streams.log_consumers();
         if let Some(consumer) =

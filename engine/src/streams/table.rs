@@ -494,7 +494,8 @@ impl StreamTable {
 
     /// The oldest LSN that a stream or a consumer of the whole log still needs.
     pub(super) fn first_needed_lsn(&self) -> Lsn {
-        let needed = self.streams.iter().filter_map(Stream::needed_lsn).min();
+        let needed_by = |stream: &Stream| [stream.needed_lsn(), stream.needed_use_lsn()];
+        let needed = self.streams.iter().flat_map(needed_by).flatten().min();
         needed.unwrap_or(self.end_lsn).min(self.consumed_lsn())
     }
 

@@ -48,10 +48,28 @@ pub(super) const GAPS: &[Mutation] = &[
         what: "gaps: the segment with the last use of a stream is dropped after an erasure",
         edits: &[(
             "streams/table/encoding.rs",
-            "if table.erase_lsn().is_some() && expires_unused",
-            "if table.erase_lsn().is_none() && expires_unused",
+            "let keeps_use = !is_disk_full || table.erase_lsn().is_some();",
+            "let keeps_use = !is_disk_full && table.erase_lsn().is_none();",
         )],
         test: "all::streams::compacted::a_use_in_a_gap_keeps_a_stream",
+    },
+    Mutation {
+        what: "gaps: the segment with the last use of a stream is dropped without compaction",
+        edits: &[(
+            "streams/table/encoding.rs",
+            "let keeps_use = !is_disk_full || table.erase_lsn().is_some();",
+            "let keeps_use = !is_disk_full && table.erase_lsn().is_some();",
+        )],
+        test: "all::streams::dead_front::an_empty_stream_keeps_its_last_use",
+    },
+    Mutation {
+        what: "gaps: a search by time steps over a missing record",
+        edits: &[(
+            "streams/lookup.rs",
+            "self.check_not_missing(name, sequence - 1)?;",
+            "let _ = self.check_not_missing(name, sequence - 1);",
+        )],
+        test: "all::streams::compacted::a_missing_living_record_is_damage",
     },
     Mutation {
         what: "gaps: a reader judges a missing record by its old table",

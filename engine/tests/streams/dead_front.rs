@@ -3,7 +3,9 @@
 
 use cairnlog_engine::answers::DropReason;
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
+use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::replica::Replica;
 use cairnlog_engine::sim::{Explorer, Scenario};
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
 use cairnlog_engine::{Config, Log, Lsn};
@@ -121,6 +123,64 @@ fn plain_records_stay() {
     pass(&disk, &log, 60);
     assert!((Lsn::new(2)..=plain).contains(&first_lsn(&log)), "{}", first_lsn(&log));
     assert_eq!(log.log().read(plain).unwrap().bytes(), b"plain");
+}
+
+/// A log whose stream `idle` is empty, expires after ten days, and was used before dead segments.
+fn log_with_idle_stream(disk: &SimDisk) -> StreamLog {
+    let log = open(disk);
+    create(&log, &["clock", "chat"]);
+    log.create("idle", StreamSettings::default().expire_idle_seconds(240 * 3600))
+        .expect("it is new");
+    log.append("idle", &["used"]).expect("nothing fails");
+    log.trim("idle", 1).expect("nothing fails");
+    fill(&log, "chat", 6);
+    log.delete("chat").expect("nothing fails");
+    log
+}
+
+/// The warning about what keeps the oldest segment of a closed log.
+fn held_back(disk: &SimDisk) -> Option<String> {
+    let copy = disk.after(PowerCut::KeepingAll);
+    let (replica, _) = Replica::open_on(sim(&copy), config()).expect("the log opens");
+    replica.set_commit_lsn(replica.log().durable_lsn());
+    let streams = ReplicaStreams::open(&replica).expect("nothing fails");
+    streams.keep_index().expect("nothing fails");
+    streams.summary().held_back
+}
+
+/// RECLAIM-5. After a restart, only the log knows when the stream was used.
+#[test]
+fn an_empty_stream_keeps_its_last_use() {
+    let disk = SimDisk::new(1);
+    let log = log_with_idle_stream(&disk);
+    pass(&disk, &log, 60);
+    log.drop_unused().unwrap();
+    log.close().unwrap();
+    let held_back = held_back(&disk);
+
+    let log = open(&disk);
+    pass(&disk, &log, 160);
+    assert!(log.info("idle").is_ok());
+    assert!(held_back.unwrap().starts_with("stream idle, which expires by the time of its last"));
+    pass(&disk, &log, 80);
+    assert!(log.info("idle").is_err());
+    assert!(log.log().stats().segments <= 2, "{:?}", log.log().stats());
+}
+
+/// RECLAIM-5.
+#[test]
+fn a_full_disk_gives_up_the_last_use() {
+    let disk = SimDisk::new(1);
+    let log = log_with_idle_stream(&disk);
+    pass(&disk, &log, 60);
+    assert_eq!(first_lsn(&log), Lsn::FIRST);
+    disk.set_free_bytes(Some(40 << 10));
+    while first_lsn(&log) == Lsn::FIRST && log.append("clock", &["x".repeat(9000)]).is_ok() {}
+    for _ in 0..4 {
+        disk.pass_ms(10_000);
+        log.set("clock", StreamSettings::default()).expect("it may free space");
+    }
+    assert!(first_lsn(&log) > Lsn::FIRST);
 }
 
 #[test]

@@ -185,18 +185,21 @@ impl StreamTable {
     ///
     /// # Errors
     /// As for [`StreamTable::read`].
-    pub(crate) fn needed_lsn(input: &mut dyn Read, first_lsn: Lsn) -> io::Result<Lsn> {
+    pub(crate) fn needed_lsn(
+        input: &mut dyn Read,
+        first_lsn: Lsn,
+        is_disk_full: bool,
+    ) -> io::Result<Lsn> {
         let mut needed_by_streams = Lsn::MAX;
         let table = StreamTable::read_with(input, |table, stream| {
             if let Some(lsn) = stream.needed_lsn_from(first_lsn) {
                 needed_by_streams = needed_by_streams.min(lsn);
             }
-            // A dropped record counts as older than any limit, and an erasure lets young ones go.
-            // So the gap that dates the last use stays, which costs little with compaction.
-            let expires_unused =
-                stream.expires_when_idle() || stream.options().delete_empty_seconds.is_some();
-            if table.erase_lsn().is_some() && expires_unused && stream.used_lsn() >= first_lsn {
-                needed_by_streams = needed_by_streams.min(stream.used_lsn());
+            // A full disk gives up the last use, unless compaction can free the space instead.
+            let keeps_use = !is_disk_full || table.erase_lsn().is_some();
+            if let Some(lsn) = stream.needed_use_lsn().filter(|lsn| keeps_use && *lsn >= first_lsn)
+            {
+                needed_by_streams = needed_by_streams.min(lsn);
             }
             Ok(())
         })?;

@@ -306,6 +306,14 @@ impl Stream {
         self.last_lsn.max(self.id).max(self.renewed_lsn())
     }
 
+    /// [`Stream::used_lsn`], if the stream expires by the age of that record. Its segment has to
+    /// stay even if the stream is empty, because a dropped record counts as older than any limit.
+    pub(crate) fn needed_use_lsn(&self) -> Option<Lsn> {
+        let expires_unused =
+            self.expires_when_idle() || self.options().delete_empty_seconds.is_some();
+        (expires_unused && !self.is_deleted).then(|| self.used_lsn())
+    }
+
     /// An upper bound for the LSNs of the stream's records: the LSN after its newest record. It is
     /// [`Lsn::MAX`] if that record is unknown, as when a repair discarded the last inherited one.
     pub(crate) fn records_end(&self) -> Lsn {
