@@ -6,18 +6,21 @@
 //! | --- | --- |
 //! | `CAIRNLOG_SEEDS` | number of seeds |
 //! | `CAIRNLOG_FIRST_SEED` | first seed; default 1 |
+//! | `CAIRNLOG_FAIL_FAST=1` | start no further seed after a failure |
 //! | `CAIRNLOG_SEED` | run only this seed |
 //! | `CAIRNLOG_TRACE=1` | print the events of that run |
 //! | `CAIRNLOG_OLDER_COPIES=1` | also restore directories from older copies |
 //!
-//! A failure prints its seed. Each run uses one thread. Several runs work in parallel, which does
-//! not change the output.
+//! A failure prints its seed and its reason in one line. Each run uses one thread. Several runs
+//! work in parallel, which does not change the results.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairnlog_replication::sim::{AppendReport, CompactionReport, Report, World};
+use cairnlog_replication::sim::{AppendReport, Broken, CompactionReport, Recovery, Report, World};
+use parking_lot::Mutex;
 
 fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
@@ -46,39 +49,50 @@ impl Statistics {
     }
 }
 
-fn run_of(seed: u64, world: World) -> Statistics {
-    let run =
-        world.run_with_append_report().map(|(cluster, appends)| Statistics { cluster, appends });
-    run.unwrap_or_else(|broken| panic!("seed {seed}: {broken}; CAIRNLOG_SEED={seed} runs it again"))
+fn run_of(world: World) -> Result<Statistics, Broken> {
+    world.run_with_append_report().map(|(cluster, appends)| Statistics { cluster, appends })
 }
 
-fn run(seed: u64) -> Statistics {
-    run_of(seed, world(seed))
+fn run(seed: u64) -> Result<Statistics, Broken> {
+    run_of(world(seed))
 }
 
-fn run_alone(seed: u64) -> Statistics {
+fn traced_if_requested(world: World) -> World {
     let is_traced = variable("CAIRNLOG_TRACE").is_some();
-    let world = world(seed);
-    run_of(seed, if is_traced { world.with_listener(|line| println!("{line}")) } else { world })
+    if is_traced { world.with_listener(|line| println!("{line}")) } else { world }
 }
 
-/// Runs the seeds in parallel, one on each processor, and adds up the reports. Fails with the
-/// lowest seed that failed.
-fn run_all<T: Default + Send>(seeds: u64, run: fn(u64) -> T, add: fn(&mut T, &T)) -> T {
+/// A long run prints its progress after this many seeds.
+const PROGRESS_SEEDS: u64 = 100;
+
+/// Runs the seeds in parallel, one on each processor, and adds up the reports. Prints each seed
+/// that fails, and fails after the last one.
+fn run_all<T: Default + Send>(
+    seeds: u64,
+    run: fn(u64) -> Result<T, Broken>,
+    add: fn(&mut T, &T),
+) -> T {
     let first = variable("CAIRNLOG_FIRST_SEED").unwrap_or(1);
+    let fails_fast = variable("CAIRNLOG_FAIL_FAST").is_some();
     let next = AtomicU64::new(first);
-    let failed = AtomicU64::new(u64::MAX);
+    let failed = Mutex::new(BTreeSet::new());
     let all = Mutex::new(T::default());
     let work = || {
         // Seeds are taken in order, so all below a failed one are finished too.
-        while failed.load(Ordering::Relaxed) == u64::MAX {
+        while !fails_fast || failed.lock().is_empty() {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed - first >= seeds {
                 return;
             }
-            match catch_unwind(AssertUnwindSafe(|| run(seed))) {
-                Ok(report) => add(&mut all.lock().expect("no panic while it is held"), &report),
-                Err(_) => _ = failed.fetch_min(seed, Ordering::Relaxed),
+            match catch_unwind(|| run(seed)).unwrap_or_else(|panic| Err(broken_by(&*panic))) {
+                Ok(report) => add(&mut all.lock(), &report),
+                Err(Broken(reason)) => {
+                    println!("seed {seed} failed: {}", reason.replace('\n', " "));
+                    failed.lock().insert(seed);
+                }
+            }
+            if seed.is_multiple_of(PROGRESS_SEEDS) {
+                println!("reached seed {seed}; failures so far: {}", failed.lock().len());
             }
         }
     };
@@ -89,15 +103,21 @@ fn run_all<T: Default + Send>(seeds: u64, run: fn(u64) -> T, add: fn(&mut T, &T)
         }
     });
     let failed = failed.into_inner();
-    assert_eq!(failed, u64::MAX, "CAIRNLOG_SEED={failed} is the lowest that failed");
-    all.into_inner().expect("no panic while the lock was held")
+    assert!(failed.is_empty(), "the seeds {failed:?} failed; CAIRNLOG_SEED=N runs one again");
+    all.into_inner()
+}
+
+fn broken_by(panic: &(dyn Any + Send)) -> Broken {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    let message = formatted.or_else(|| panic.downcast_ref::<&str>().copied());
+    Broken(format!("panic: {}", message.unwrap_or("no message")))
 }
 
 /// P1, P6, P7, P10. The faults include C10, K9 and N4, and K8 in clusters of five.
 #[test]
 fn no_promise_is_broken() {
     if let Some(seed) = variable("CAIRNLOG_SEED") {
-        println!("{:?}", run_alone(seed));
+        println!("{:?}", run_of(traced_if_requested(world(seed))).unwrap());
         return;
     }
     let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(if cfg!(debug_assertions) { 12 } else { 200 });
@@ -128,26 +148,30 @@ fn no_promise_is_broken() {
 const SHORT_COMPACTING_SEEDS: u64 = 8;
 
 /// Runs a cluster that compacts its log. Every third one restores directories from older copies.
-fn run_compacting(seed: u64) -> CompactionReport {
-    let mut world = World::compacting(seed, nodes_of(seed));
+/// Three of five have a backup and a disaster, and one of five has a standby.
+fn run_compacting(seed: u64) -> Result<CompactionReport, Broken> {
+    let world = World::compacting(seed, nodes_of(seed));
+    let mut world = match seed % 5 {
+        0 => world,
+        1 => world.with_backup().with_disaster(Recovery::ForcedPromotion),
+        2 => world.with_backup().with_disaster(Recovery::Restore),
+        3 => world.with_backup().with_disaster(Recovery::Rollback),
+        _ => world.with_standby(),
+    };
     if seed.is_multiple_of(3) {
         world = world.with_older_copies();
     }
     if seed > SHORT_COMPACTING_SEEDS {
         world = world.harsh();
     }
-    if variable("CAIRNLOG_TRACE").is_some() {
-        world = world.with_listener(|line| println!("{line}"));
-    }
-    let run = world.run_with_compaction_report();
-    run.unwrap_or_else(|broken| panic!("seed {seed}: {broken}; CAIRNLOG_SEED={seed} runs it again"))
+    traced_if_requested(world).run_with_compaction_report()
 }
 
 /// The same faults and promises, while clients delete streams, and nodes compact and erase.
 #[test]
 fn compaction_loses_no_living_record() {
     if let Some(seed) = variable("CAIRNLOG_SEED") {
-        println!("{:?}", run_compacting(seed));
+        println!("{:?}", run_compacting(seed).unwrap());
         return;
     }
     let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(SHORT_COMPACTING_SEEDS);
@@ -162,9 +186,24 @@ fn compaction_loses_no_living_record() {
         ("forced promotions", report.forced_promotions),
         ("rollbacks", report.rollbacks),
         ("refused rollbacks", report.refused_rollbacks),
+        ("backups through gaps", report.copied_with_gaps),
+        ("interrupted backups", report.interrupted_backups),
+        ("objects that a prune compacted", report.compacted_by_prunes),
+        ("records that a backup erased", report.erased_in_backups),
+        ("restores of a compacted log", report.restores),
+        ("new clusters after a forced promotion", report.continued_after_promotion),
+        ("new clusters after a rollback", report.continued_after_rollback),
+        ("new clusters after a restore", report.continued_after_restore),
     ];
     for (case, count) in cases {
         assert!(count >= seeds / 8, "{seeds} clusters had only {count} {case}");
+    }
+    let rare_cases = [
+        ("catch-ups of a standby through gaps", report.received_by_standbys),
+        ("horizons that moved during a catch-up", report.horizons_moved_in_catch_up),
+    ];
+    for (case, count) in rare_cases {
+        assert!(count >= seeds.div_ceil(50), "{seeds} clusters had only {count} {case}");
     }
     // Only harsh runs reach these cases reliably.
     assert!(report.repaired_with_gaps >= seeds / 50, "too few repairs of compacted segments");
@@ -175,8 +214,10 @@ fn compaction_loses_no_living_record() {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in [3, 4, 6] {
-        assert_eq!(run(seed), run(seed));
+        assert_eq!(run(seed).unwrap(), run(seed).unwrap());
     }
+    // This run has a backup, whose code also uses threads and the real clock.
+    assert_eq!(run_compacting(7).unwrap(), run_compacting(7).unwrap());
 }
 
 /// Most nodes are lost, an operator continues the log with another one, and the lost nodes return.

@@ -163,7 +163,7 @@ impl Object {
         horizon.map_or(Lsn::NONE, Lsn::new)
     }
 
-    pub(super) fn is_compacted(&self) -> bool {
+    pub(crate) fn is_compacted(&self) -> bool {
         self.horizon_lsn() > Lsn::NONE
     }
 

@@ -42,11 +42,15 @@ pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
 pub use plan::Restorable;
 pub use prune::{Kept, Pruned, prune};
 pub(crate) use remote::{RemoteSource, serve_copy_request};
+#[cfg(feature = "sim")]
+pub(crate) use restore::restore_on;
 pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};
 pub(crate) use source::{CachedRawReader, server_source_state};
 pub use source::{
     DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,
 };
+#[cfg(feature = "sim")]
+pub(crate) use store::MemoryStore;
 pub use store::{BackupUrl, Replaced, Store, StoreError, Version, open_store};
 pub use verify::{DamagedObject, Verified, verify};
 

@@ -213,6 +213,21 @@ pub fn restore(
     Ok(Restored { logs, ..main_log })
 }
 
+/// Builds the log of a backup on a simulated disk, up to `end_lsn`. The caller starts its lineage.
+#[cfg(feature = "sim")]
+pub(crate) fn restore_on(
+    store: &dyn Store,
+    disk: &cairnlog_engine::sim::SimDisk,
+    end_lsn: Lsn,
+) -> Result<(), RestoreError> {
+    use cairnlog_engine::replica::Replica;
+
+    let manifest = read_manifest(store)?;
+    let open = |config| Ok(Replica::open_on(std::sync::Arc::new(disk.clone()), config)?.0);
+    let builder = Builder::new(store, &manifest, end_lsn, RestoreOptions::default())?;
+    builder.build_with(&open, &mut |_| ())
+}
+
 /// Builds all logs in and below `folder`. `log_id` is the id of the log at the top of the backup.
 fn build_all(
     store: &dyn Store,

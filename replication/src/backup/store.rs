@@ -9,6 +9,8 @@
 //!           Test: `one_of_two_writers_replaces_an_object` in store/local.rs.
 
 mod local;
+#[cfg(feature = "sim")]
+mod memory;
 #[cfg(feature = "s3")]
 mod s3;
 
@@ -19,6 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) use local::LocalStore;
+#[cfg(feature = "sim")]
+pub(crate) use memory::MemoryStore;
 
 /// The name of an empty object. A directory store locks it during a compare-and-swap, and an S3
 /// store uses it to test conditional writes.

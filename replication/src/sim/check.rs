@@ -98,6 +98,32 @@ impl Checker {
         self.checked_lsns.remove(&node);
     }
 
+    /// Forgets all promises from `end_lsn` on, because an operator has continued the log in a new
+    /// cluster that may lack those records.
+    pub(super) fn handle_disaster(&mut self, end_lsn: Lsn) -> Result<(), Broken> {
+        let mut old = std::mem::take(self);
+        old.committed.split_off(&end_lsn.min(old.history.end_lsn()));
+        old.acknowledged.split_off(&end_lsn);
+        for record in old.committed.values() {
+            self.history.apply(record)?;
+        }
+        self.committed = old.committed;
+        self.acknowledged = old.acknowledged;
+        self.local_count = old.local_count;
+        Ok(())
+    }
+
+    /// Checks the records before `end_lsn` in a log that is not part of the cluster, but was copied
+    /// or restored from it.
+    pub(super) fn check_copy(
+        &mut self,
+        node: NodeId,
+        replica: &Replica,
+        end_lsn: Lsn,
+    ) -> Result<(), Broken> {
+        self.check_records(node, replica, DiskState::Intact, Lsn::FIRST..end_lsn).map(drop)
+    }
+
     /// A node reports all records below `commit_lsn` as committed.
     pub(super) fn handle_commit(
         &mut self,

@@ -17,4 +17,4 @@ pub mod world;
 
 pub use check::Broken;
 pub use report::{AppendReport, CompactionReport, Report};
-pub use world::World;
+pub use world::{Recovery, World};

@@ -135,6 +135,26 @@ pub struct CompactionReport {
     pub refused_rollbacks: u64,
     /// Forced promotions and rollbacks of a node that had not reached a received checkpoint.
     pub disasters_in_catch_up: u64,
+    /// Those of `received_with_gaps` that a standby has received.
+    pub received_by_standbys: u64,
+    /// Checkpoints that nodes have received before their logs had reached the previous one.
+    pub horizons_moved_in_catch_up: u64,
+    /// Copies that have added compacted objects to a backup.
+    pub copied_with_gaps: u64,
+    /// Copies, prunes and erasures that a failure of the store has interrupted.
+    pub interrupted_backups: u64,
+    /// Objects that prunes have compacted.
+    pub compacted_by_prunes: u64,
+    /// Records that were searched for in a backup that had erased them.
+    pub erased_in_backups: u64,
+    /// Restores of a backup that have yielded a compacted log.
+    pub restores: u64,
+    /// Clusters that have continued after a forced promotion.
+    pub continued_after_promotion: u64,
+    /// Clusters that have continued after a rollback.
+    pub continued_after_rollback: u64,
+    /// Clusters that have continued with a restored log.
+    pub continued_after_restore: u64,
 }
 
 impl CompactionReport {
@@ -151,5 +171,15 @@ impl CompactionReport {
         self.rollbacks += other.rollbacks;
         self.refused_rollbacks += other.refused_rollbacks;
         self.disasters_in_catch_up += other.disasters_in_catch_up;
+        self.received_by_standbys += other.received_by_standbys;
+        self.horizons_moved_in_catch_up += other.horizons_moved_in_catch_up;
+        self.copied_with_gaps += other.copied_with_gaps;
+        self.interrupted_backups += other.interrupted_backups;
+        self.compacted_by_prunes += other.compacted_by_prunes;
+        self.erased_in_backups += other.erased_in_backups;
+        self.restores += other.restores;
+        self.continued_after_promotion += other.continued_after_promotion;
+        self.continued_after_rollback += other.continued_after_rollback;
+        self.continued_after_restore += other.continued_after_restore;
     }
 }

@@ -11,7 +11,8 @@
 //! | `appends`, `tables` | append admission, and the stream and producer tables |
 //! | `clients`, `request` | the clients |
 //! | `faults`, `damage`, `lineages` | crashes, partitions, bad disks, and operators |
-//! | `compaction`, `disasters` | compaction and erasure, and recovery from a compacted log |
+//! | `compaction`, `backup` | compaction and erasure, on the nodes and in a backup |
+//! | `disasters`, `new_cluster` | recovery from a compacted log, and the cluster that follows |
 //! | `responses`, `notices`, `streams`, `recovered` | nothing: these modules check guarantees |
 //!
 //! Invariant WORLD-1. The same seed gives the same run. Test: `the_same_seed_gives_the_same_run`.
@@ -19,6 +20,7 @@
 //! Times are milliseconds of simulated time.
 
 mod appends;
+mod backup;
 mod clients;
 mod compaction;
 mod connections;
@@ -29,6 +31,7 @@ mod event_loop;
 mod faults;
 mod lineages;
 mod machine;
+mod new_cluster;
 mod notices;
 mod process;
 mod recovered;
@@ -40,10 +43,13 @@ mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::backup::Backup;
 use self::clients::Clients;
 use self::damage::TailLoss;
 use self::lineages::Split;
 use self::machine::{LogSettings, Machine};
+use self::new_cluster::Disaster;
+pub use self::new_cluster::Recovery;
 use self::process::Process;
 use self::register::{Register, RegisterRequest};
 use self::request::Request;
@@ -198,6 +204,12 @@ pub struct World {
     may_restore_older_copies: bool,
     /// See [`World::harsh`].
     is_harsh: bool,
+    /// See [`World::with_backup`].
+    backup: Option<Backup>,
+    /// See [`World::with_disaster`]. `None` once it has happened.
+    disaster: Option<Disaster>,
+    /// See [`World::with_standby`].
+    standby: Option<NodeId>,
 
     // What the faults have done so far.
     first_members: Members,
@@ -291,6 +303,9 @@ impl World {
             out_of_service_ms: random.pick(&[u64::MAX, 1000]),
             may_restore_older_copies: false,
             is_harsh: false,
+            backup: None,
+            disaster: None,
+            standby: None,
             first_members: machines
                 .iter()
                 .map(|(id, machine)| (*id, machine.incarnation))
@@ -323,6 +338,20 @@ impl World {
     #[must_use]
     pub fn with_older_copies(mut self) -> World {
         self.may_restore_older_copies = true;
+        self
+    }
+
+    /// Adds a *standby*: a node that copies the log, and that no other node has in its
+    /// configuration. It never votes. Does nothing in a cluster of fewer than three nodes.
+    #[must_use]
+    pub fn with_standby(mut self) -> World {
+        let nodes = self.machines.len() as u64;
+        if let Some(id) = NodeId::new(nodes + 1).filter(|_| nodes >= 3) {
+            self.machines.insert(id, Machine::new(self.random.number(), self.log_settings));
+            self.standby = Some(id);
+            self.removable = Some(id);
+            self.schedule(0, Event::Start { node: id });
+        }
         self
     }
 

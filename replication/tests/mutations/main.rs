@@ -35,7 +35,7 @@ static REPLICATION: Subject = Subject {
     folder: "replication",
     made_of: &["engine"],
     without: &[("replication/Cargo.toml", &["stateright"]), ("engine/Cargo.toml", &["proptest."])],
-    env: &[("CAIRNLOG_SEEDS", "200")],
+    env: &[("CAIRNLOG_SEEDS", "200"), ("CAIRNLOG_FAIL_FAST", "1")],
     mutations: &[
         admission::ADMISSION,
         backup_compaction::BACKUP_COMPACTION,

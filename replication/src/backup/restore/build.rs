@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::mpsc::sync_channel;
 
+use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::format::batch_prefix::prefix;
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
@@ -32,6 +33,9 @@ use crate::lineage::random;
 const WRITES_MAX: usize = 3;
 /// The target size of one write. A write may exceed it by one batch.
 const WRITE_BYTES: usize = 4 << 20;
+
+/// Opens or creates the replica that is built.
+type Open<'a> = dyn Fn(Config) -> Result<Replica, OpenError> + 'a;
 
 pub(super) struct Builder<'a> {
     store: &'a dyn Store,
@@ -78,7 +82,16 @@ impl<'a> Builder<'a> {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(), RestoreError> {
         std::fs::create_dir_all(folder)?;
-        let log = self.open_replica(folder)?;
+        self.build_with(&|config| Ok(Replica::open(folder, config)?.0), progress)
+    }
+
+    /// Builds the log in the replica that `open` returns.
+    pub(super) fn build_with(
+        &self,
+        open: &Open<'_>,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), RestoreError> {
+        let log = self.open_replica(open)?;
         self.install_horizon(&log.replica)?;
         self.append_objects(&log, progress)?;
 
@@ -204,7 +217,7 @@ impl<'a> Builder<'a> {
     }
 
     /// Opens the log as a follower's replica, at the start of the plan.
-    fn open_replica(&self, folder: &Path) -> Result<OpenLog, RestoreError> {
+    fn open_replica(&self, open: &Open<'_>) -> Result<OpenLog, RestoreError> {
         let (block_bytes, segment_bytes) = self.read_block_and_segment_bytes()?;
         let mut config = Config::default();
         // The log adopts the length of each segment in the backup, and the setting only lets it
@@ -226,7 +239,7 @@ impl<'a> Builder<'a> {
         config.prewrites_segments = false;
         config.hot_bytes_max = 0;
 
-        let (replica, _) = Replica::open(folder, config).map_err(to_log_error)?;
+        let replica = open(config).map_err(to_log_error)?;
         // A replica accepts batches only up to the epoch that it has promised.
         if self.plan.epoch > replica.epoch() {
             let incarnation = replica.identity().incarnation;

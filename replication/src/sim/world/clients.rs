@@ -146,6 +146,16 @@ impl Clients {
         self.producers.clear();
     }
 
+    /// Forgets all responses, because the log may have lost the records that they reported.
+    pub(super) fn start_over(&mut self) {
+        for producer in &mut self.producers {
+            producer.start_over(&mut self.records);
+        }
+        self.last_conditional = None;
+        self.acknowledged = Acknowledged::default();
+        self.read_lsns = [Lsn::NONE; READERS];
+    }
+
     fn add_producer(&mut self, workload: Workload, ack: Ack) {
         let producer = Producer::new(self.producers.len(), workload, ack, &mut self.records);
         self.producers.push(producer);

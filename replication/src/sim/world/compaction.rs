@@ -20,7 +20,7 @@ use cairnlog_engine::sim::read_segment;
 use cairnlog_engine::streams::{CompactionWait, StreamError};
 
 use super::request::{Change, Request};
-use super::{Work, World};
+use super::{Recovery, Work, World};
 use crate::protocol::node_id::NodeId;
 use crate::sim::record::{RecordHeader, SCRATCH_STREAMS, numbers_in_streams};
 use crate::sim::{Broken, CompactionReport};
@@ -72,8 +72,15 @@ impl World {
         self.machine_mut(id).advance_clock(now_ms);
         let replica = self.running(id).storage.replica();
         let is_catching_up = replica.log().durable_lsn() < replica.horizon_lsn();
-        if (is_catching_up && self.is_harsh) || self.random.per_mille(DISASTER_PER_MILLE) {
+        if (is_catching_up && self.is_harsh)
+            || self.due_recovery(id).is_some_and(|recovery| recovery != Recovery::Restore)
+            || self.random.per_mille(DISASTER_PER_MILLE)
+        {
             self.rehearse_disaster(id)?;
+        }
+        // A disaster ends all processes.
+        if self.process(id).is_none() {
+            return Ok(());
         }
         if self.is_harsh && !self.is_healed() && self.random.per_mille(DAMAGE_PER_MILLE) {
             self.damage_segment(id);
@@ -87,6 +94,10 @@ impl World {
         }
         // The checker also reads the new records here, before compaction can remove them.
         self.checkpoint_tables(id)?;
+        self.run_backup(id)?;
+        if self.process(id).is_none() {
+            return Ok(());
+        }
         if self.compact_unless_power_fails(id) {
             self.cut_power(id);
             return Ok(());
@@ -174,10 +185,7 @@ impl World {
 
     /// SIM-COMPACTION-2. Returns the number of records that were searched for.
     fn search_erased_records(&self, id: NodeId, end_lsn: Lsn) -> Result<u64, Broken> {
-        let dead_lsns = self.checker.history().deaths().dead_at(end_lsn);
-        let erased: BTreeSet<u64> = dead_lsns
-            .filter_map(|lsn| Some(RecordHeader::decode(self.checker.committed(lsn)?)?.number))
-            .collect();
+        let erased = self.numbers_of_dead_records(end_lsn);
         let disk = &self.machines[&id].disk;
         for name in disk.files() {
             let numbers = numbers_in_streams(&unpacked_content(disk, &name));
@@ -188,6 +196,14 @@ impl World {
             }
         }
         Ok(erased.len() as u64)
+    }
+
+    /// The numbers of the records that were dead when the log ended at `end_lsn`.
+    pub(super) fn numbers_of_dead_records(&self, end_lsn: Lsn) -> BTreeSet<u64> {
+        let dead_lsns = self.checker.history().deaths().dead_at(end_lsn);
+        dead_lsns
+            .filter_map(|lsn| Some(RecordHeader::decode(self.checker.committed(lsn)?)?.number))
+            .collect()
     }
 
     /// SIM-COMPACTION-3, after a scrub. Also makes the checker read the whole log again.
@@ -210,6 +226,7 @@ impl World {
         if segment != process.last_segment_with_gaps && replica.has_compacted(segment) {
             process.last_segment_with_gaps = segment;
             self.compaction_report.received_with_gaps += 1;
+            self.compaction_report.received_by_standbys += u64::from(self.standby == Some(id));
         }
     }
 

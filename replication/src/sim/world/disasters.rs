@@ -1,23 +1,28 @@
 //! Rehearses disasters in a cluster that compacts: all other nodes are lost, and an operator
 //! continues with one directory, as it is or rolled back. The cluster itself goes on, because the
-//! operator gets a copy of the disk.
+//! operator gets a copy of the disk. If a real disaster is due, `new_cluster` takes that copy.
 //!
 //! Invariants
 //!  SIM-DISASTERS-1. An intact directory can always continue alone, also in the middle of a
 //!      catch-up. A rollback is refused or succeeds, and never goes before the horizon.
 //!  SIM-DISASTERS-2. The log then has the streams of that moment, with all their records.
+//!  SIM-DISASTERS-3. A log with which a cluster continues, or that was restored, passes `verify`,
+//!      and lacks only records that were dead at its horizon.
 
 use std::sync::Arc;
 
 use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::replica::{NewLineage, Replica};
 use cairnlog_engine::{Config, Lsn};
 
-use super::World;
 use super::streams::check_all_records;
+use super::{Recovery, World};
+use crate::driver::cluster_state;
 use crate::protocol::node_id::NodeId;
+use crate::protocol::rollback_detection::ClusterState;
 use crate::sim::Broken;
 use crate::sim::check::DiskState;
 
@@ -42,19 +47,39 @@ impl World {
         let records_max = self.random.pick(&ROLLBACK_RECORDS_MAX);
         let target = committed_lsn.get().saturating_sub(self.random.below(records_max));
         let target_lsn = Lsn::new(target).max(Lsn::FIRST);
-        let rollback_lsn = self.random.per_mille(ROLLBACK_PER_MILLE).then_some(target_lsn);
+        let due_recovery = self.due_recovery(id).filter(|recovery| *recovery != Recovery::Restore);
+        let rolls_back = match due_recovery {
+            Some(recovery) => recovery == Recovery::Rollback,
+            None => self.random.per_mille(ROLLBACK_PER_MILLE),
+        };
+        let rollback_lsn = rolls_back.then_some(target_lsn);
         let failure = |text| Broken(format!("node {id}, alone from {rollback_lsn:?}: {text}"));
-        if !self.continue_with(&disk, rollback_lsn).map_err(failure)? {
+        if !self.continue_with(id, &disk, rollback_lsn).map_err(failure)? {
             self.compaction_report.refused_rollbacks += 1;
             return Ok(());
         }
-        self.check_survivor(&disk, committed_lsn).map_err(failure)?;
+        let end_lsn = self.check_survivor(&disk, committed_lsn).map_err(failure)?;
+        if !rolls_back && !is_catching_up && end_lsn < committed_lsn {
+            return Err(failure(format!(
+                "it ends at {end_lsn}, but had committed {committed_lsn}"
+            )));
+        }
 
         let report = &mut self.compaction_report;
         report.rollbacks += u64::from(rollback_lsn.is_some());
         report.forced_promotions += u64::from(rollback_lsn.is_none());
         report.disasters_in_catch_up += u64::from(is_catching_up);
-        Ok(())
+        if due_recovery.is_none() {
+            return Ok(());
+        }
+        let kept_lsn = self.verify_survivor(id, &disk, committed_lsn).map_err(failure)?;
+        self.start_new_cluster(id, disk, kept_lsn)
+    }
+
+    /// The ids that a directory gets when the operator continues with it as this node.
+    pub(super) fn new_lineage(&self, id: NodeId) -> NewLineage {
+        let incarnation = !self.machines[&id].incarnation;
+        NewLineage { lineage_id: self.log_settings.lineage_id + 1, incarnation }
     }
 
     fn open_survivor(&self, disk: &SimDisk) -> Result<Replica, String> {
@@ -66,12 +91,19 @@ impl World {
     }
 
     /// Begins a new lineage (SIM-DISASTERS-1). Returns false if the rollback is refused.
-    fn continue_with(&self, disk: &SimDisk, rollback_lsn: Option<Lsn>) -> Result<bool, String> {
+    pub(super) fn continue_with(
+        &self,
+        id: NodeId,
+        disk: &SimDisk,
+        rollback_lsn: Option<Lsn>,
+    ) -> Result<bool, String> {
         let replica = self.open_survivor(disk)?;
-        let new = NewLineage { lineage_id: 1, incarnation: 1 };
+        let new = self.new_lineage(id);
+        let members = [(id, new.incarnation)].into();
+        let cell = cluster_state::encode(&ClusterState { members, ..ClusterState::default() });
         let result = match rollback_lsn {
-            Some(lsn) => replica.roll_back(lsn, new, &[]).map(drop),
-            None => replica.begin_lineage(new, &[]),
+            Some(lsn) => replica.roll_back(lsn, new, &cell).map(drop),
+            None => replica.begin_lineage(new, &cell),
         };
         match result {
             Ok(()) => replica.close().map(|()| true).map_err(|error| error.to_string()),
@@ -84,8 +116,9 @@ impl World {
     }
 
     /// SIM-DISASTERS-2. The records from `committed_lsn` on may differ from those of the cluster.
-    fn check_survivor(&self, disk: &SimDisk, committed_lsn: Lsn) -> Result<(), String> {
-        let replica = self.open_survivor(disk)?;
+    /// Returns the end of the log, and leaves the disk as it is.
+    pub(super) fn check_survivor(&self, disk: &SimDisk, committed_lsn: Lsn) -> Result<Lsn, String> {
+        let replica = self.open_survivor(&disk.after(PowerCut::KeepingAll))?;
         let end_lsn = replica.log().durable_lsn();
         if end_lsn < replica.horizon_lsn() {
             return Err(format!("it ends at {end_lsn}, before {}", replica.horizon_lsn()));
@@ -96,6 +129,23 @@ impl World {
         if end_lsn <= committed_lsn {
             self.check_table_of_streams(&streams)?;
         }
-        check_all_records(&streams)
+        check_all_records(&streams).map(|()| end_lsn)
+    }
+
+    /// SIM-DISASTERS-3. Returns the LSN up to which the log certainly has the cluster's records.
+    pub(super) fn verify_survivor(
+        &mut self,
+        id: NodeId,
+        disk: &SimDisk,
+        committed_lsn: Lsn,
+    ) -> Result<Lsn, String> {
+        let report = verify_on(disk, &mut |_, _| ()).map_err(|error| error.to_string())?;
+        if !report.is_whole() || !report.lost.is_empty() {
+            return Err(format!("verify reports {report:?}"));
+        }
+        let kept_lsn = committed_lsn.max(report.horizon_lsn).min(report.end_lsn);
+        let replica = self.open_survivor(&disk.after(PowerCut::KeepingAll))?;
+        self.checker.check_copy(id, &replica, kept_lsn).map_err(|broken| broken.0)?;
+        Ok(kept_lsn)
     }
 }

@@ -121,6 +121,9 @@ impl World {
         let job = process.take_disk_job();
         let is_operation = matches!(job, DiskJob::Operation(_));
         let installs_snapshot = is_snapshot_install(&job);
+        let replica = process.storage.replica();
+        let awaited_lsn =
+            Some(replica.horizon_lsn()).filter(|lsn| replica.log().durable_lsn() < *lsn);
         let done =
             process.run_disk_job(job).map_err(|error| Broken(format!("node {id}: {error}")))?;
         if done.is_refusal() {
@@ -139,6 +142,9 @@ impl World {
             }
             Done::Began(promise, _) => {
                 self.checker.handle_epoch_start(promise.epoch, promise.leader.incarnation);
+            }
+            Done::Horizon { lsn: Some(lsn), .. } if awaited_lsn.is_some_and(|old| old < *lsn) => {
+                self.compaction_report.horizons_moved_in_catch_up += 1;
             }
             Done::Refilled => self.handle_refilled(id),
             _ => {}

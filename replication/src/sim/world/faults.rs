@@ -112,6 +112,7 @@ impl World {
             return self.promote(id);
         }
         if self.register.is_some()
+            && self.standby.is_none()
             && ids.len() > 3
             && self.random.per_mille(MEMBERSHIP_CHANGES_PER_MILLE)
         {
@@ -232,7 +233,7 @@ impl World {
     fn lose_directory(&mut self, id: NodeId) {
         let permanent_members = self.machines.len() - usize::from(self.removable.is_some());
         let lost_max = (permanent_members - 1) / 2;
-        let is_one_too_many = !self.lost.contains(&id) && self.lost.len() >= lost_max;
+        let is_one_too_many = self.lost.len() + usize::from(!self.lost.contains(&id)) > lost_max;
         if is_one_too_many || !self.may_lose_data(id) {
             return;
         }
@@ -377,7 +378,7 @@ impl World {
         let needs_promotion = !has_leader_or_candidate || self.now_ms == LAST_PROMOTION_MS;
         if self.register.is_none() && needs_promotion {
             let mut voters = self.node_ids();
-            voters.retain(|id| !self.lost.contains(id));
+            voters.retain(|id| !self.lost.contains(id) && self.standby != Some(*id));
             let id = self.random.pick(&voters);
             self.promote(id)?;
         }

@@ -16,7 +16,7 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 const COMPACTED_SEGMENT_BYTES: u64 = 128 << 10;
 pub(super) const BLOCK_BYTES: u32 = 512;
 /// The id of the cluster's log.
-const LOG_ID: u128 = 0xca1;
+pub(super) const LOG_ID: u128 = 0xca1;
 
 pub(super) struct Machine {
     pub(super) disk: SimDisk,
@@ -42,9 +42,14 @@ impl Machine {
         let disk = SimDisk::new(seed);
         let opened = Replica::open_on(Arc::new(disk.clone()), settings.config());
         let (replica, _) = opened.expect("an empty disk opens");
+        Machine::with_disk(disk, replica.identity().incarnation)
+    }
+
+    /// A machine with the directory on `disk`, whose node has not started.
+    fn with_disk(disk: SimDisk, incarnation: u128) -> Machine {
         Machine {
             disk,
-            incarnation: replica.identity().incarnation,
+            incarnation,
             is_full: false,
             lineages: Lineages::default(),
             first_segment: 0,
@@ -52,6 +57,11 @@ impl Machine {
             clock_ms: 0,
             process: None,
         }
+    }
+
+    /// Replaces the disk by one whose clocks need no catching up, with another directory.
+    pub(super) fn replace_disk(&mut self, disk: SimDisk, incarnation: u128) {
+        *self = Machine { clock_ms: self.clock_ms, ..Machine::with_disk(disk, incarnation) };
     }
 
     /// Lets the time since the last call pass on the clocks of the disk.
@@ -78,6 +88,8 @@ pub(super) struct LogSettings {
     pub(super) packs: bool,
     /// The undo window; `None` if the run does not compact.
     pub(super) undo_seconds: Option<u64>,
+    /// The lineage of new directories.
+    pub(super) lineage_id: u128,
 }
 
 impl LogSettings {
@@ -90,6 +102,7 @@ impl LogSettings {
             has_parity: random.per_mille(500),
             packs: false,
             undo_seconds: None,
+            lineage_id: LOG_ID,
         }
     }
 
@@ -118,7 +131,7 @@ impl LogSettings {
         config.parity = self.has_parity;
         config.pack = self.packs;
         config.log_id = Some(LOG_ID);
-        config.lineage_id = Some(LOG_ID);
+        config.lineage_id = Some(self.lineage_id);
         config
     }
 }

@@ -3,7 +3,7 @@
 //! It has the event loop of a server. Queues take the place of the server's threads and
 //! connections.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -38,6 +38,8 @@ use crate::sim::random::Random;
 
 /// A node connects to the others within this time after its start.
 const CONNECT_DELAY_MS_MAX: u64 = 50;
+/// A standby checks at this interval whether its cluster exists.
+const STANDBY_DELAY_MS: u64 = 500;
 
 pub(super) struct Process {
     /// Unique in a run, so that events for an earlier process of the node are dropped.
@@ -106,6 +108,13 @@ impl World {
     /// Starts a node unless it runs, and connects it to the others.
     pub(super) fn start(&mut self, id: NodeId) -> Result<(), Broken> {
         if self.process(id).is_some() {
+            return Ok(());
+        }
+        // An operator adds a standby to a cluster that exists.
+        let is_too_early = self.standby == Some(id)
+            && self.processes().all(|(_, process)| process.node().settings.members.is_empty());
+        if is_too_early {
+            self.schedule(self.now_ms + STANDBY_DELAY_MS, Event::Start { node: id });
             return Ok(());
         }
         let Some(replica) = self.open(id)? else { return Ok(()) };
@@ -217,11 +226,13 @@ impl World {
             random: Box::new(move || random.number()),
             notices: Some(notice_sender),
         };
+        let mut configured: BTreeSet<NodeId> = self.machines.keys().copied().collect();
+        configured.retain(|node| *node == settings.node || self.standby != Some(*node));
         let setup = Setup {
             settings,
             storage: Arc::clone(storage),
             directory: PathBuf::new(),
-            configured: self.machines.keys().copied().collect(),
+            configured,
             segment_lengths: SegmentLengths::constant(self.log_settings.segment_bytes()),
             retain_for_followers_bytes: self.log_settings.retain_for_followers_bytes,
             out_of_service_ms: self.out_of_service_ms,

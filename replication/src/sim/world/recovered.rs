@@ -61,6 +61,6 @@ impl World {
             }
             self.checker.check_final_log(id, replica)?;
         }
-        Ok(())
+        self.check_final_backup()
     }
 }

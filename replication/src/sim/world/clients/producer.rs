@@ -186,6 +186,12 @@ impl Producer {
         self.next_lane_ms = now_ms + random.below(PAUSE_MS_MAX);
     }
 
+    /// Continues under a new id, and no longer knows the position of the jobs.
+    pub(super) fn start_over(&mut self, factory: &mut RecordFactory) {
+        self.restart(factory);
+        self.position = 0;
+    }
+
     /// Abandons the unacknowledged appends, and continues under a new id.
     fn restart(&mut self, factory: &mut RecordFactory) {
         self.id = factory.producer_id();
