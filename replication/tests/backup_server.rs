@@ -1,5 +1,7 @@
 //! Backups that servers write all the time.
 
+mod pruning;
+
 use std::path::Path;
 use std::time::Duration;
 

@@ -30,6 +30,7 @@ settings: {}
 #  retain_bytes: 8GB
 #  log_format: json
 #  backup_to: s3://bucket/prefix
+#  backup_keep_for: 30d
 
 # Further variables of the server, as in a container. For example the keys of the bucket in `backup_to`.
 env: []

@@ -127,6 +127,11 @@ pub(crate) struct ServeArgs {
     /// Interval at which new records are copied to the backup, 1 to 86400. [default: 2]
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=86400))]
     pub(crate) backup_interval_seconds: Option<u64>,
+    /// Prune the backup regularly, as `backup prune --keep-for` does: keep only what is needed to
+    /// restore the log to any time within this period, for example 30d. Set the same value on all
+    /// nodes. [default: keep everything]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 1000))]
+    pub(crate) backup_keep_for: Option<u64>,
     /// Format of the events on standard error. Each event is one line, with its time in UTC.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) log_format: Format,

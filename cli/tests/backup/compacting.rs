@@ -2,8 +2,8 @@
 
 use super::{back_up, backup, client, object, refusal, restore};
 use crate::common::serving::{eventually, text};
-use crate::common::{Scratch, cairnlog};
-use crate::gaps::{KEPT_RECORDS, compact, serve, write_streams};
+use crate::common::{Scratch, cairnlog, feed};
+use crate::gaps::{KEPT_RECORDS, compact, serve, write_log, write_streams};
 use crate::moto::{BUCKET, Moto};
 
 fn kept_records() -> String {
@@ -37,6 +37,43 @@ fn a_stream_is_restored_from_the_backup_of_a_compacted_server() {
     let node = serve(restored, &[]);
     let kept = client("read", &node).args(["--stream", "kept"]).output().unwrap();
     assert_eq!(text(kept), kept_records());
+}
+
+#[test]
+fn a_server_sends_the_checkpoint_at_its_horizon() {
+    let scratch = Scratch::new();
+    let url = &*scratch.path().join("backup");
+    write_log(&scratch.log());
+    compact(&scratch.log());
+    // The server takes a later checkpoint when it stops.
+    let node = serve(&scratch.log(), &[]);
+    text(feed(&mut client("append", &node), b"later\n"));
+    node.stop();
+    let node = serve(&scratch.log(), &[]);
+    back_up(&mut client("backup", &node), url);
+    let range = &object(&mut backup("list", url), 0)["ranges"][0];
+    assert_eq!(range["checkpoints"], 2, "{range}");
+    assert_eq!(range["restorable_from_lsn"], range["horizon_lsn"], "{range}");
+}
+
+#[test]
+fn a_server_prunes_its_backup() {
+    let scratch = Scratch::new();
+    let url = scratch.path().join("backup");
+    write_streams(&scratch.log());
+    let said = refusal(cairnlog("serve", &scratch.log()).args(["--backup-keep-for", "1s"]), 2);
+    assert!(said.contains("set `backup_to` too"), "{said}");
+
+    let mut flags = vec!["--backup-to", url.to_str().unwrap(), "--backup-interval-seconds", "1"];
+    flags.extend(["--backup-keep-for", "1s", "--compact", "on", "--undo-seconds", "1"]);
+    // The backup has the dead records before the server can remove them.
+    back_up(&mut cairnlog("backup", &scratch.log()), &url);
+    let node = serve(&scratch.log(), &flags);
+    eventually("the server has compacted the backup", || {
+        std::fs::metadata(url.join("compacted.json")).map_err(|error| error.to_string())
+    });
+    assert!(object(&mut backup("list", &url), 0)["ranges"][0]["horizon_lsn"].as_u64() > Some(0));
+    node.stop();
 }
 
 #[test]

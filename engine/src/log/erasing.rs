@@ -29,6 +29,13 @@ use crate::segment::fork::{ForkError, ForkReader};
 use crate::{Epoch, Log, Lsn};
 
 impl Log {
+    /// The present time for deletion by age, in milliseconds since 1970. It follows a forward jump
+    /// of the wall clock by at most an hour.
+    #[must_use]
+    pub fn trusted_time_ms(&self) -> u64 {
+        self.shared().trusted_time_ms()
+    }
+
     /// The first record that is at most this old, or else the end of the log. As for retention, a
     /// wall clock that has jumped ahead is not trusted.
     ///

@@ -108,4 +108,18 @@ impl DirectoryReader {
         let (checkpoint, _damaged) = newest(disk, Kind::State, &lsns, log_id, &|| ());
         Ok(checkpoint)
     }
+
+    /// The oldest undamaged checkpoint at or after the horizon of compaction.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn horizon_checkpoint(&self) -> Result<Option<CheckpointReader>, ReadError> {
+        let snapshot = self.reader.snapshot();
+        let horizon_lsn = self.reader.horizon_lsn()?;
+        let mut lsns = self.reader.checkpoints()?;
+        lsns.retain(|lsn| *lsn >= horizon_lsn);
+        // The first valid one of this list is the oldest.
+        lsns.reverse();
+        Ok(newest(&*snapshot.disk, Kind::State, &lsns, snapshot.superblock.log_id, &|| ()).0)
+    }
 }

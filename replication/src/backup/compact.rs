@@ -12,6 +12,9 @@
 //!             Test: `an_overtaken_prune_lists_no_deleted_object`.
 //!  COMPACT-3. Only segments that end at or before the checkpoint are compacted, as in a log. A
 //!             copier never changes the objects of such a segment.
+//!  COMPACT-4. A round reads the objects that are listed after its cut. Until then, a prune by an
+//!             earlier checkpoint can replace them, and keep records that this round must remove.
+//!             Test: `an_erasure_follows_a_prune_that_overtakes_it`.
 //!
 //! Bounds: the living records of one checkpoint, a second table of streams while that is checked,
 //! the manifest, and a few copies of one object.
@@ -23,7 +26,7 @@ mod history;
 mod object;
 mod unlisted;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::format::living::LivingRecords;
@@ -32,13 +35,14 @@ use cairnlog_engine::internals::LivingStreams;
 use cairnlog_engine::{Config, Lsn};
 
 use super::edit::{Edited, edit_manifest};
-use super::fetch::{read_checkpoint, read_intact};
+use super::fetch::{read_checkpoint, read_intact, read_manifest};
 use super::manifest::{Checkpoint, FORMAT_COMPACTED, Manifest, Object, Span};
 use super::plan::Cut;
 use super::store::Store;
 use super::{BackupError, Progress};
 use history::LastRound;
 use object::{Filter, Gain, Rewritten};
+pub(super) use unlisted::delete_late_uploads;
 
 /// New objects are listed this often. Each change of the manifest makes a running copier repeat its
 /// last step.
@@ -55,8 +59,8 @@ pub(super) struct Round<'a> {
     gain: Gain,
     /// The newest segment that the round covers; 0 for none.
     last_segment: u64,
-    /// The objects to read, oldest first.
-    objects: Vec<Object>,
+    /// The [`Object::range_name`] of each object to read.
+    ranges: BTreeSet<String>,
     last_round: LastRound,
 }
 
@@ -85,10 +89,11 @@ impl<'a> Round<'a> {
         let last_round = LastRound::load(store)?;
         let span = span_of_oldest_checkpoint(after_cut, checkpoint)?;
         let last_segment = span.last_segment_before(end_lsn);
-        let mut objects = span.objects_through(last_segment).to_vec();
-        objects.retain(|object| last_round.is_due(object, checkpoint));
+        let objects = span.objects_through(last_segment).iter();
+        let due = objects.filter(|object| last_round.is_due(object, checkpoint));
+        let ranges = due.map(Object::range_name).collect();
         let living = living.records;
-        Ok(Some(Round { store, cut, living, gain: Gain::Third, last_segment, objects, last_round }))
+        Ok(Some(Round { store, cut, living, gain: Gain::Third, last_segment, ranges, last_round }))
     }
 
     /// The round of an erasure: it removes every dead record up to the end of `last_segment`.
@@ -105,12 +110,12 @@ impl<'a> Round<'a> {
         let last_segment = last_segment.max(span.start_place().segment);
         // The horizon of an object proves nothing here: a server may have compacted the segment
         // while a copier was in the middle of the object.
-        let objects = span.objects_through(last_segment).to_vec();
-        Ok(Round { store, cut, living, gain: Gain::Any, last_segment, objects, last_round })
+        let ranges = span.objects_through(last_segment).iter().map(Object::range_name).collect();
+        Ok(Round { store, cut, living, gain: Gain::Any, last_segment, ranges, last_round })
     }
 
     pub(super) fn has_objects(&self) -> bool {
-        !self.objects.is_empty()
+        !self.ranges.is_empty()
     }
 
     /// Checks the checkpoint, applies the cut, and compacts. `manifest` is the one before the cut.
@@ -119,25 +124,55 @@ impl<'a> Round<'a> {
         manifest: &Manifest,
         observer: &mut Observer<'_>,
     ) -> Result<Compacted, BackupError> {
-        let Round { store, cut, .. } = self;
+        let mut uploaded = Vec::new();
+        let error = match self.compact(manifest, &mut uploaded, observer) {
+            Ok(compacted) => return Ok(compacted),
+            Err(error) => error,
+        };
+        // An erasure may have overtaken this round. After an error, the next round deletes them.
+        let _ = delete_late_uploads(self.store, uploaded);
+        match error {
+            // Nothing is corrupt: another process has replaced or removed the object.
+            BackupError::Damaged { name, .. }
+                if read_manifest(self.store).is_ok_and(|current| !current.lists(&name))
+                    && manifest.lists(&name) =>
+            {
+                Err(BackupError::Busy)
+            }
+            error => Err(error),
+        }
+    }
+
+    /// The steps of [`Round::run`]. Adds the name of each new object to `uploaded`.
+    fn compact(
+        &self,
+        manifest: &Manifest,
+        uploaded: &mut Vec<String>,
+        observer: &mut Observer<'_>,
+    ) -> Result<Compacted, BackupError> {
+        let Round { store, cut, .. } = *self;
         let lsn = Lsn::new(cut.checkpoint.lsn);
         if self.living.horizon_lsn() != lsn {
             return Err(BackupError::TableDiffers(lsn));
         }
-        check::check_checkpoint(store, manifest, &cut.checkpoint, self.last_round.lsn(), observer)?;
+        check::check_checkpoint(store, manifest, &cut.checkpoint, &self.last_round, observer)?;
         // This also locks out older programs, before the first compacted object exists.
         let edited =
             edit_manifest(store, FORMAT_COMPACTED, &|current| current.cut(cut), &mut |_| ())?;
         let block_bytes = read_block_bytes(store, &edited.manifest)?;
         let filter = Filter { living: &self.living, block_bytes };
+        let listed = edited.manifest.spans.iter().flat_map(|span| &span.objects);
+        let objects: Vec<_> =
+            listed.filter(|object| self.ranges.contains(&object.range_name())).cloned().collect();
 
         let mut compacted = Compacted { edited, objects: 0, freed_bytes: 0 };
         let mut pending = BTreeMap::new();
         let mut committed_at = Instant::now();
-        let total_bytes = self.objects.iter().map(|object| object.bytes).sum();
+        let total_bytes = objects.iter().map(|object| object.bytes).sum();
         let mut done_bytes = 0;
-        for old in &self.objects {
+        for old in &objects {
             if let Some(new) = object::rewrite(store, old, filter, self.gain)? {
+                uploaded.push(new.object.name());
                 pending.insert(old.name(), new);
             }
             if committed_at.elapsed() > COMMIT_INTERVAL {

@@ -25,6 +25,10 @@
 //!          Test: `both_manifests_are_raised_before_the_first_envelope` in tests/envelopes.rs.
 //!  COPY-5. A copy that adds compacted objects also adds a checkpoint at or after their horizon, or
 //!          fails. Test: `a_copy_through_gaps_brings_its_checkpoint` in tests/backup_compaction.rs.
+//!  COPY-6. No replay can check that checkpoint, so it is the one that the log has checked itself.
+//!          Test: `a_checkpoint_behind_gaps_is_checked` in tests/backup_compaction.rs.
+//!  COPY-7. A copy that fails deletes its objects if an erasure may have passed them meanwhile.
+//!          Test: `a_late_copy_leaves_no_erased_text` in tests/backup_compaction.rs.
 
 mod batches;
 mod checkpoints;
@@ -36,6 +40,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::format::packed::pack_object;
 
 use super::BackupError;
+use super::compact::delete_late_uploads;
 use super::manifest::{
     FORMAT_COMPRESSED, FORMAT_UNCOMPRESSED, MANIFEST, MANIFEST_COPY, Manifest, Span,
 };
@@ -57,6 +62,9 @@ const MANIFEST_COPY_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) const REMOVED_MS: u64 = 600_000;
 /// The copier stops trying to delete an object this long after the manifest stopped listing it.
 const ABANDON_DELETION_MS: u64 = 1_200_000;
+/// A continuous backup deletes objects for at most this long before each copy. A prune can unlist
+/// years of objects at once.
+const DELETION_TIME_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of attempts for a copy that races with other copiers or with retention.
 const ATTEMPTS_MAX: usize = 5;
 
@@ -116,6 +124,10 @@ pub struct Copier {
     saved_at: Option<Instant>,
     save_time: Duration,
     manifest_copy_saved_at: Option<Instant>,
+    /// A checkpoint is copied when the backup's newest checkpoint is this old.
+    checkpoint_interval: Duration,
+    /// The objects whose upload the current attempt has begun.
+    uploaded: Vec<String>,
     /// Whether a backup exists or has existed at this address. If so, a missing manifest is an
     /// error, and the copier never starts a new backup.
     has_backup: bool,
@@ -151,7 +163,8 @@ impl Compression {
     }
 }
 
-/// When to copy the newest checkpoint and to refresh the spare copy of the manifest.
+/// When to copy the newest checkpoint, to refresh the spare copy of the manifest, and to finish all
+/// deletions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ExtrasPolicy {
     Always,
@@ -172,6 +185,8 @@ impl Copier {
             saved_at: None,
             save_time: Duration::ZERO,
             manifest_copy_saved_at: None,
+            checkpoint_interval: checkpoints::CHECKPOINT_INTERVAL_MAX,
+            uploaded: Vec::new(),
             has_backup: false,
             last_deletion_failed: false,
             notes: Vec::new(),
@@ -235,7 +250,9 @@ impl Copier {
         let mut bytes = 0;
 
         loop {
-            let error = match self.copy_once(source, extras, progress) {
+            let attempt = self.copy_once(source, extras, progress);
+            let uploaded = std::mem::take(&mut self.uploaded);
+            let error = match attempt {
                 Ok(copied) => {
                     bytes += copied.bytes;
                     match self.uncovered_horizon() {
@@ -243,7 +260,11 @@ impl Copier {
                         None => return Ok(Copied { bytes, ..copied }),
                     }
                 }
-                Err(error) => error,
+                Err(error) => {
+                    // COPY-7. After an error, the next prune or erasure deletes them.
+                    let _ = delete_late_uploads(&*self.store, uploaded);
+                    error
+                }
             };
             // Reload the manifest next time: another copier may have replaced it.
             self.cached = None;
@@ -296,7 +317,7 @@ impl Copier {
         let previous = self.load(&state)?.clone();
         // Objects are deleted before the manifest changes. At this point every entry of `removed`
         // is in a stored manifest, so no copier needs these objects any more.
-        self.delete_unlisted_objects(now_ms());
+        self.delete_unlisted_objects(now_ms(), extras);
 
         let mut checkpoint = None;
         if extras == ExtrasPolicy::Always || self.is_checkpoint_due() {
@@ -308,8 +329,9 @@ impl Copier {
         let mut copied_bytes = 0;
         if self.prepare_span(source, &state)? {
             copied_bytes = self.copy_batches(source, &state, progress)?;
+            self.copy_horizon_checkpoint(source)?;
             if let Some(checkpoint) = checkpoint {
-                self.copy_checkpoint(checkpoint, &state)?;
+                self.copy_checkpoint(checkpoint, state.first_lsn)?;
             }
             if self.uncovered_horizon().is_none() {
                 // Use the source's `complete_ms` even if it moves backwards, because the previous
@@ -437,11 +459,16 @@ impl Copier {
     }
 
     /// Deletes the objects that the manifest stopped listing [`REMOVED_MS`] ago. After an error,
-    /// the remaining objects are left for the next copy.
-    fn delete_unlisted_objects(&mut self, now_ms: u64) {
+    /// or after [`DELETION_TIME_MAX`], the remaining objects are left for the next copy.
+    fn delete_unlisted_objects(&mut self, now_ms: u64, extras: ExtrasPolicy) {
         let store = Arc::clone(&self.store);
+        let start = Instant::now();
         let mut error = None;
         self.manifest().removed.retain(|(name, removed_ms)| {
+            let is_in_a_hurry = extras == ExtrasPolicy::WhenDue && error.is_none();
+            if is_in_a_hurry && start.elapsed() > DELETION_TIME_MAX {
+                return true;
+            }
             let age_ms = now_ms.saturating_sub(*removed_ms);
             if age_ms > REMOVED_MS && error.is_none() {
                 match store.delete(name) {

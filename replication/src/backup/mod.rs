@@ -3,8 +3,9 @@
 //! - [`Copier`] updates a backup incrementally. A server with `ServerConfig::backup` does so
 //!   continuously.
 //! - [`restore`] builds a log from a backup, up to its end, an LSN or a time.
-//! - [`verify`] finds damaged objects, and [`prune`] deletes and compacts old objects. The
-//!   [`Manifest`] lists the objects in a backup.
+//! - [`verify`] finds damaged objects, and [`prune`] deletes and compacts old objects. A server
+//!   with `ServerConfig::backup_keep_for` prunes by itself. The [`Manifest`] lists the objects in a
+//!   backup.
 //! - [`erase`] removes deleted records from a backup.
 //!
 //! A server with several logs has a backup for each, all at one address: see [`LogStore`].
@@ -40,6 +41,7 @@ pub(crate) use logs::has_log;
 pub use logs::{LogStore, directories, directory_of, logs_in};
 pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
 pub use plan::Restorable;
+pub(crate) use prune::prune_before;
 pub use prune::{Kept, Pruned, prune};
 pub(crate) use remote::{RemoteSource, serve_copy_request};
 #[cfg(feature = "sim")]

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::compact::{Compacted, Round};
+use super::compact::{Compacted, Observer, Round};
 use super::edit::{Edited, edit_manifest};
 use super::logs::logs_in;
 use super::manifest::{FORMAT_COMPACTED, MANIFEST, Manifest};
@@ -67,7 +67,10 @@ pub fn prune(
     let mut policy = Policy { checkpoints: kept.checkpoints.max(1), since_ms };
     let mut total = Pruned::default();
     for (_, store) in logs_in(store)? {
-        let pruned = prune_log(&store, policy, mode, progress)?;
+        let pruned = prune_log(&store, policy, mode, &mut |current| {
+            progress(current);
+            Ok(())
+        })?;
         let objects = pruned.objects.into_iter();
         total.objects.extend(objects.map(|(name, bytes)| (store.path(&name), bytes)));
         total.compacted_objects += pruned.compacted_objects;
@@ -84,6 +87,16 @@ pub fn prune(
         }
     }
     Ok(total)
+}
+
+/// Prunes the backup of one log, so that it can still be restored to any time from `since_ms` on.
+pub(crate) fn prune_before(
+    store: &dyn Store,
+    since_ms: u64,
+    observer: &mut Observer<'_>,
+) -> Result<(), BackupError> {
+    let policy = Policy { checkpoints: 1, since_ms: Some(since_ms) };
+    prune_log(store, policy, Mode::Delete, observer).map(drop)
 }
 
 /// [`Kept`] with a point in time, in milliseconds since 1970, instead of a period.
@@ -103,7 +116,7 @@ fn prune_log(
     store: &dyn Store,
     policy: Policy,
     mode: Mode,
-    progress: &mut dyn FnMut(Progress),
+    observer: &mut Observer<'_>,
 ) -> Result<Pruned, BackupError> {
     let (bytes, _) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
     let (manifest, format) = Manifest::decode_with_format(&bytes)?;
@@ -128,11 +141,10 @@ fn prune_log(
         return Ok(planned.into());
     }
     let Some(round) = round else {
+        // The deletions are not interrupted, because the manifest has already changed.
+        let progress = &mut |current| _ = observer(current);
         return Ok(edit_manifest(store, format, &apply_cut, progress)?.into());
     };
-    let Compacted { edited, objects, freed_bytes } = round.run(&manifest, &mut |current| {
-        progress(current);
-        Ok(())
-    })?;
+    let Compacted { edited, objects, freed_bytes } = round.run(&manifest, observer)?;
     Ok(Pruned { compacted_objects: objects, compaction_freed_bytes: freed_bytes, ..edited.into() })
 }

@@ -8,7 +8,6 @@ use std::io::{self, Cursor, Read};
 
 use bytes::Bytes;
 use cairnlog_engine::Lsn;
-use cairnlog_engine::answers::CheckpointReader;
 use cairnlog_engine::replica::LogPosition;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +25,10 @@ const RESPONSE_BYTES: usize = 1 << 20;
 const OPEN_TRANSFERS_MAX: usize = 4;
 /// A checkpoint is sent with a header: its LSN and its time, each as a little-endian `u64`.
 const CHECKPOINT_HEADER_BYTES: usize = 16;
+/// In the request for the first part of a checkpoint, these LSNs select which one is sent. A server
+/// has no checkpoint at either of them.
+const NEWEST_CHECKPOINT: Lsn = Lsn::NONE;
+const HORIZON_CHECKPOINT: Lsn = Lsn::FIRST;
 
 /// The state of a log as JSON.
 #[derive(Serialize, Deserialize)]
@@ -98,16 +101,16 @@ pub(crate) fn serve_copy_request(
         }
         CopyPart::Pieces(from) => CachedRawReader::default()
             .read(from, RESPONSE_BYTES, || storage.replica().read_raw(from)),
-        CopyPart::Checkpoint => read_checkpoint_part(storage, Lsn::NONE, 0, u64::MAX),
+        CopyPart::Checkpoint => read_checkpoint_part(storage, NEWEST_CHECKPOINT, 0, u64::MAX),
         CopyPart::CheckpointPart { lsn, from } => {
             read_checkpoint_part(storage, lsn, from, RESPONSE_BYTES as u64)
         }
     }
 }
 
-/// Reads up to `bytes_max` bytes of the newest checkpoint, starting at offset `from`. Offsets
-/// include the header. `None` if there is no checkpoint, or if its LSN is not `lsn`. [`Lsn::NONE`]
-/// matches any checkpoint.
+/// Reads up to `bytes_max` bytes of a checkpoint, starting at offset `from`. Offsets include the
+/// header. `None` if there is no such checkpoint. A transfer begins with the newest checkpoint, or
+/// with [`HORIZON_CHECKPOINT`].
 fn read_checkpoint_part(
     storage: &Storage,
     lsn: Lsn,
@@ -129,9 +132,13 @@ fn read_checkpoint_part(
         // client starts over.
         None if from > 0 => return Ok(None),
         None => {
-            let newest = storage.replica().log().newest_checkpoint()?;
-            let is_wanted = |found: &CheckpointReader| [Lsn::NONE, found.lsn()].contains(&lsn);
-            let Some(checkpoint) = newest.filter(is_wanted) else { return Ok(None) };
+            let checkpoint = if lsn == HORIZON_CHECKPOINT {
+                storage.replica().horizon_checkpoint()
+            } else {
+                let newest = storage.replica().log().newest_checkpoint()?;
+                newest.filter(|found| [NEWEST_CHECKPOINT, found.lsn()].contains(&lsn))
+            };
+            let Some(checkpoint) = checkpoint else { return Ok(None) };
             let lsn = checkpoint.lsn();
             let header = [lsn.get(), checkpoint.time_ms()].map(u64::to_le_bytes).concat();
             (lsn, Cursor::new(header).chain(checkpoint))
@@ -160,6 +167,38 @@ impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> RemoteSource<A> {
     /// `request` fetches one part of the log from a server.
     pub(crate) fn new(request: A) -> RemoteSource<A> {
         RemoteSource { request, has_parts: false }
+    }
+
+    fn fetch_checkpoint(&mut self, selected: Lsn) -> Result<Option<SourceCheckpoint>, SourceError> {
+        let mut bytes = Vec::new();
+        let mut lsn = selected;
+        loop {
+            let part = if self.has_parts {
+                CopyPart::CheckpointPart { lsn, from: bytes.len() as u64 }
+            } else {
+                CopyPart::Checkpoint
+            };
+            let Some(response) = (self.request)(part)? else {
+                if bytes.is_empty() {
+                    return Ok(None);
+                }
+                // The server has a newer checkpoint by now, so the transfer starts again.
+                bytes = Vec::new();
+                lsn = selected;
+                continue;
+            };
+
+            bytes.extend_from_slice(&response);
+            let (lsn_bytes, rest) = bytes.split_first_chunk::<8>().ok_or_else(invalid_response)?;
+            lsn = Lsn::new(u64::from_le_bytes(*lsn_bytes));
+            let is_last_part = !self.has_parts || response.len() < RESPONSE_BYTES;
+            if is_last_part {
+                let time_bytes = rest.first_chunk::<8>().ok_or_else(invalid_response)?;
+                let time_ms = u64::from_le_bytes(*time_bytes);
+                let content = Box::new(Cursor::new(bytes.split_off(CHECKPOINT_HEADER_BYTES)));
+                return Ok(Some(SourceCheckpoint { lsn, time_ms, content }));
+            }
+        }
     }
 }
 
@@ -202,34 +241,10 @@ impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for Remote
     }
 
     fn checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
-        let mut bytes = Vec::new();
-        let mut lsn = Lsn::NONE;
-        loop {
-            let part = if self.has_parts {
-                CopyPart::CheckpointPart { lsn, from: bytes.len() as u64 }
-            } else {
-                CopyPart::Checkpoint
-            };
-            let Some(response) = (self.request)(part)? else {
-                if bytes.is_empty() {
-                    return Ok(None);
-                }
-                // The server has a newer checkpoint by now, so the transfer starts again.
-                bytes = Vec::new();
-                lsn = Lsn::NONE;
-                continue;
-            };
+        self.fetch_checkpoint(NEWEST_CHECKPOINT)
+    }
 
-            bytes.extend_from_slice(&response);
-            let (lsn_bytes, rest) = bytes.split_first_chunk::<8>().ok_or_else(invalid_response)?;
-            lsn = Lsn::new(u64::from_le_bytes(*lsn_bytes));
-            let is_last_part = !self.has_parts || response.len() < RESPONSE_BYTES;
-            if is_last_part {
-                let time_bytes = rest.first_chunk::<8>().ok_or_else(invalid_response)?;
-                let time_ms = u64::from_le_bytes(*time_bytes);
-                let content = Box::new(Cursor::new(bytes.split_off(CHECKPOINT_HEADER_BYTES)));
-                return Ok(Some(SourceCheckpoint { lsn, time_ms, content }));
-            }
-        }
+    fn horizon_checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
+        self.fetch_checkpoint(HORIZON_CHECKPOINT)
     }
 }

@@ -112,6 +112,15 @@ pub trait Source {
     /// # Errors
     /// [`SourceError`]
     fn checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError>;
+
+    /// The checkpoint by which the log was compacted, and which it has checked against its records
+    /// before. Called only after [`Source::read`] has returned compacted batches.
+    ///
+    /// # Errors
+    /// [`SourceError`]
+    fn horizon_checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
+        Ok(None)
+    }
 }
 
 /// Caches a reader between calls, because a read usually continues where the previous one ended.
@@ -291,5 +300,9 @@ impl Source for DirectorySource {
 
     fn checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
         Ok(self.reader.newest_checkpoint()?.map(SourceCheckpoint::from))
+    }
+
+    fn horizon_checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
+        Ok(self.reader.horizon_checkpoint()?.map(SourceCheckpoint::from))
     }
 }

@@ -232,7 +232,7 @@ kinds! {
     68 => ExpiryPaused: Warn, "expiry_paused",
         "stream expiry is paused after a restore or rollback: resume it with `cairnlog stream \
          resume-expiry`";
-    /// The backup cannot be written or read. The server keeps trying. `reason`.
+    /// The backup cannot be written, read or pruned. The server keeps trying. `reason`.
     61 => BackupFails: Error, "backup_fails", "the log cannot be backed up";
     /// The backup can be written again.
     62 => BackupWorks: Info, "backup_works", "the backup works again";

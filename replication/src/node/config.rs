@@ -84,6 +84,10 @@ pub struct ServerConfig {
     pub backup: Option<BackupUrl>,
     /// Pause between two copies of the end of the log. Default: 2 s.
     pub backup_interval: Duration,
+    /// If set, the leader prunes the backup regularly, and keeps what is needed to restore the log
+    /// to any time within this period. Should be the same on all nodes. Default: `None`, the backup
+    /// keeps everything.
+    pub backup_keep_for: Option<Duration>,
     /// Who decides which node leads. Default: [`Coordination::Manual`], without automatic failover.
     pub coordination: Coordination,
     /// Receives the events of this server, made by
@@ -121,6 +125,7 @@ impl ServerConfig {
             gso: true,
             backup: None,
             backup_interval: Duration::from_secs(2),
+            backup_keep_for: None,
             coordination: Coordination::Manual,
             events: None,
             build_commit: None,
@@ -154,6 +159,7 @@ impl ServerConfig {
         with_gso(gso: bool),
         with_backup(backup: BackupUrl => Some(backup)),
         with_backup_interval(backup_interval: Duration),
+        with_backup_keep_for(backup_keep_for: Duration => Some(backup_keep_for)),
         with_coordination(coordination: Coordination),
         with_events(events: EventSender => Some(events)),
         with_build_commit(build_commit: impl Into<String> => Some(build_commit.into())),
@@ -201,6 +207,12 @@ impl ServerConfig {
         if matches!(self.backup, Some(BackupUrl::Bucket(..))) && !cfg!(feature = "s3") {
             return invalid(
                 "cannot back up to a bucket: this program was built without the feature `s3`"
+                    .to_owned(),
+            );
+        }
+        if self.backup_keep_for.is_some() && self.backup.is_none() {
+            return invalid(
+                "`backup_keep_for` is set, but the server has no backup: set `backup_to` too"
                     .to_owned(),
             );
         }

@@ -56,7 +56,7 @@ pub struct BackupStatus {
     /// Milliseconds since the backup was last caught up with the committed records. If it never
     /// was, milliseconds since the server started backing up.
     pub age_ms: u64,
-    /// Why the backup cannot be written or read.
+    /// Why the backup cannot be written, read or pruned.
     pub error: Option<String>,
 }
 

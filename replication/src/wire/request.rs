@@ -103,7 +103,8 @@ layout! {
         2 => Checkpoint,
         /// Up to 1 MiB of the bytes of [`CopyPart::Checkpoint`].
         3 => CheckpointPart {
-            /// The checkpoint whose copy has begun, or 0 for the newest checkpoint.
+            /// The checkpoint whose copy has begun. In the first request, 0 for the newest
+            /// checkpoint, or 1 for that at the horizon of compaction.
             lsn: Lsn,
             /// The offset of the first byte.
             from: u64,

@@ -7,7 +7,7 @@ use cairnlog_replication::backup::{RestoreOptions, Target, read_manifest, verify
 use super::{Fixture, MARKER, config, failing_after, hooked, store_at, streams_in};
 
 /// A log that has erased records which its backup has not copied. The backup ends inside a gap.
-fn erased_ahead_of_its_backup() -> Fixture {
+pub(super) fn erased_ahead_of_its_backup() -> Fixture {
     let fixture = Fixture::with(config());
     fixture.fill(MARKER, 1);
     fixture.append(MARKER, MARKER.as_bytes());

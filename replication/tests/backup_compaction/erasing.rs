@@ -1,10 +1,13 @@
 //! Erasures in a backup.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
+use std::time::Duration;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::StreamAppend;
-use cairnlog_replication::backup::{BackupErasure, BackupError, read_manifest};
+use cairnlog_replication::backup::{
+    BackupErasure, BackupError, Kept, Pruned, Store, prune, read_manifest,
+};
 
 use super::{
     Fixture, MARKER, failing_after, files_in, files_with_marker, hooked, prune_all, store_at,
@@ -138,6 +141,107 @@ fn an_interrupted_erasure_leaves_all_living_records() {
             break;
         }
     }
+}
+
+/// The store of the fixture. `other_process` runs before its first such operation in `folder`.
+fn overtaken(
+    fixture: &Arc<Fixture>,
+    (overtaken_operation, folder): (&'static str, &'static str),
+    other_process: impl Fn(&Fixture) + Send + Sync + 'static,
+) -> Arc<dyn Store> {
+    let (shared, once) = (Arc::clone(fixture), Once::new());
+    hooked(&fixture.store, move |operation, name, _| {
+        if operation == overtaken_operation && name.starts_with(folder) {
+            once.call_once(|| other_process(&shared));
+        }
+        true
+    })
+}
+
+fn erase_marker(fixture: &Fixture, end_lsn: Lsn) {
+    let erased = fixture.erase_in(Arc::clone(&fixture.store), end_lsn).unwrap();
+    assert!(erased.restorable_from_lsn().is_some());
+    assert_eq!(files_with_marker(&fixture.backup()), [""; 0]);
+}
+
+/// A backup in whose first checkpoint [`MARKER`] lives among dead records, and the `end_lsn` of an
+/// erasure before the second one.
+fn with_two_checkpoints() -> (Arc<Fixture>, Lsn) {
+    let fixture = Fixture::paused();
+    fixture.turn_compaction_on();
+    for _ in 0..12 {
+        fixture.fill("other", 1);
+        fixture.append(MARKER, MARKER.as_bytes());
+    }
+    fixture.log.delete("other").unwrap();
+    fixture.back_up();
+    fixture.log.delete(MARKER).unwrap();
+    let end_lsn = append_erasure(&fixture);
+    fixture.back_up();
+    (Arc::new(fixture), end_lsn)
+}
+
+fn prune_by_first_checkpoint(store: &dyn Store) -> Result<Pruned, BackupError> {
+    prune(store, Kept { checkpoints: 2, time: Some(Duration::ZERO) }, true, &mut |_| ())
+}
+
+#[test]
+fn an_erasure_follows_a_prune_that_overtakes_it() {
+    for deletes in [false, true] {
+        let (fixture, end_lsn) = with_two_checkpoints();
+        // The prune lists its objects, and may stop before it has deleted the old ones.
+        let store = overtaken(&fixture, ("read", "checkpoints/"), move |fixture| {
+            let store =
+                hooked(&fixture.store, move |operation, _, _| deletes || operation != "delete");
+            assert_eq!(prune_by_first_checkpoint(&*store).is_ok(), deletes);
+            assert!(fixture.manifest().spans[0].horizon_lsn() > Lsn::NONE);
+        });
+        assert!(fixture.erase_in(store, end_lsn).unwrap().restorable_from_lsn().is_some());
+        assert_eq!(files_with_marker(&fixture.backup()), [""; 0]);
+        fixture.assert_restores(&*fixture.store);
+    }
+}
+
+#[test]
+fn a_late_prune_leaves_no_erased_text() {
+    let (fixture, end_lsn) = with_two_checkpoints();
+    let store =
+        overtaken(&fixture, ("write", "segments/"), move |fixture| erase_marker(fixture, end_lsn));
+    let result = prune_by_first_checkpoint(&*store);
+    assert!(matches!(result, Err(BackupError::Busy)), "{result:?}");
+    assert_eq!(files_with_marker(&fixture.backup()), [""; 0]);
+    fixture.assert_restores(&*fixture.store);
+}
+
+#[test]
+fn a_late_copy_leaves_no_erased_text() {
+    for folder in ["segments/", "checkpoints/"] {
+        let fixture = Arc::new(Fixture::paused());
+        fixture.fill("old", 1);
+        fixture.back_up();
+        fixture.fill(MARKER, 2);
+        fixture.log.checkpoint().unwrap();
+        let store = overtaken(&fixture, ("write", folder), |fixture| {
+            fixture.log.delete(MARKER).unwrap();
+            erase_marker(fixture, append_erasure(fixture));
+        });
+        fixture.copy_to(store, true).unwrap();
+        assert_eq!(files_with_marker(&fixture.backup()), [""; 0], "{folder}");
+        fixture.assert_restores(&*fixture.store);
+    }
+}
+
+#[test]
+fn a_failed_copy_keeps_the_object_that_another_one_is_about_to_list() {
+    let fixture = Arc::new(Fixture::with_deleted_stream());
+    prune_all(&*fixture.store).unwrap();
+    fixture.append("kept", b"both copy this record");
+    let before = files_in(&fixture.backup()).len();
+    let failing = hooked(&fixture.store, |operation, name, _| {
+        (operation, name) != ("write", "manifest.json")
+    });
+    fixture.copy_to(failing, false).unwrap_err();
+    assert_eq!(files_in(&fixture.backup()).len(), before + 1);
 }
 
 /// Appends, trims and deletes at random, between copies, prunes and erasures.

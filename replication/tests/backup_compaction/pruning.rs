@@ -12,6 +12,7 @@ use cairnlog_replication::backup::{
     SourceState, prune, verify,
 };
 
+use super::copying::erased_ahead_of_its_backup;
 use super::{Fixture, MARKER, failing_after, files_in, hooked, prune_all, store_at};
 
 #[test]
@@ -121,6 +122,27 @@ impl Source for Flipped {
         content[at] ^= 1;
         Ok(Some(SourceCheckpoint { content: Box::new(Cursor::new(content)), ..checkpoint }))
     }
+
+    fn horizon_checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
+        self.0.horizon_checkpoint()
+    }
+}
+
+/// Copies a checkpoint with a flipped bit.
+fn back_up_wrong_checkpoint(fixture: &Fixture) {
+    fixture.fill("later", 1);
+    fixture.log.checkpoint().unwrap();
+    let mut copier = Copier::new(Arc::clone(&fixture.store));
+    copier.copy(&mut Flipped(fixture.source()), true, &mut |_| ()).unwrap();
+    fixture.wait_past_checkpoint();
+}
+
+#[track_caller]
+fn assert_prune_refuses_checkpoint(fixture: &Fixture) {
+    let before = files_in(&fixture.backup());
+    let error = prune_all(&*fixture.store).unwrap_err();
+    assert!(matches!(error, BackupError::TableDiffers(lsn) if lsn == fixture.end_lsn()), "{error}");
+    assert!(files_in(&fixture.backup()) == before);
 }
 
 #[test]
@@ -131,20 +153,43 @@ fn a_wrong_checkpoint_removes_nothing() {
         if was_compacted {
             prune_all(&*fixture.store).unwrap();
         }
-        fixture.fill("later", 1);
-        fixture.log.checkpoint().unwrap();
-        let mut copier = Copier::new(Arc::clone(&fixture.store));
-        copier.copy(&mut Flipped(fixture.source()), true, &mut |_| ()).unwrap();
-        fixture.wait_past_checkpoint();
-
-        let before = files_in(&fixture.backup());
-        let error = prune_all(&*fixture.store).unwrap_err();
-        assert!(
-            matches!(error, BackupError::TableDiffers(lsn) if lsn == fixture.end_lsn()),
-            "{error}"
-        );
-        assert!(files_in(&fixture.backup()) == before);
+        back_up_wrong_checkpoint(&fixture);
+        assert_prune_refuses_checkpoint(&fixture);
     }
+}
+
+#[test]
+fn a_checkpoint_behind_gaps_is_checked() {
+    let fixture = erased_ahead_of_its_backup();
+    back_up_wrong_checkpoint(&fixture);
+    assert_prune_refuses_checkpoint(&fixture);
+}
+
+#[test]
+fn a_damaged_description_of_the_last_round_skips_no_check() {
+    let fixture = Fixture::with_deleted_stream();
+    back_up_wrong_checkpoint(&fixture);
+    let round = format!(r#"{{"lsn":{},"time_ms":1,"segment":0}}"#, fixture.end_lsn());
+    fixture.store.put("compacted.json", round.into_bytes()).unwrap();
+    assert_prune_refuses_checkpoint(&fixture);
+}
+
+#[test]
+fn the_deletions_of_a_prune_do_not_hold_up_the_copying() {
+    let fixture = Fixture::with_deleted_stream();
+    let mut manifest = fixture.manifest();
+    manifest.removed = (0..6).map(|number| (format!("segments/{number}"), 0)).collect();
+    fixture.store.put("manifest.json", manifest.encode()).unwrap();
+    let slow = hooked(&fixture.store, |operation, _, _| {
+        if operation == "delete" {
+            std::thread::sleep(Duration::from_millis(400));
+        }
+        true
+    });
+    fixture.copy_to(slow, false).unwrap();
+    assert!(fixture.manifest().removed.len() >= 3, "the rest is left for the next copy");
+    fixture.copy_to(Arc::clone(&fixture.store), true).unwrap();
+    assert_eq!(fixture.manifest().removed, []);
 }
 
 #[test]

@@ -8,6 +8,7 @@
 
 mod admission;
 mod backup_compaction;
+mod backup_pruning;
 mod basins;
 mod catching_up;
 mod digests;
@@ -39,6 +40,7 @@ static REPLICATION: Subject = Subject {
     mutations: &[
         admission::ADMISSION,
         backup_compaction::BACKUP_COMPACTION,
+        backup_pruning::BACKUP_PRUNING,
         basins::BASINS,
         durability::DURABILITY,
         peer_repair::PEER_REPAIR,

@@ -5,6 +5,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::internals::ReplayedTable;
 
 use super::Observer;
+use super::history::LastRound;
 use crate::backup::fetch::{read_checkpoint, read_intact};
 use crate::backup::manifest::{Checkpoint, Manifest, Object, Span};
 use crate::backup::pieces::PieceCursor;
@@ -12,12 +13,11 @@ use crate::backup::store::Store;
 use crate::backup::{BackupError, Progress};
 
 /// Fails if the records of the backup lead to another table than that in `checkpoint`.
-/// `checked_lsn` is the checkpoint that has passed this check last.
 pub(super) fn check_checkpoint(
     store: &dyn Store,
     manifest: &Manifest,
     checkpoint: &Checkpoint,
-    checked_lsn: Lsn,
+    last_round: &LastRound,
     observer: &mut Observer<'_>,
 ) -> Result<(), BackupError> {
     let lsn = Lsn::new(checkpoint.lsn);
@@ -25,6 +25,10 @@ pub(super) fn check_checkpoint(
     let span = span.ok_or(BackupError::Busy)?;
     let objects = &span.objects[..span.objects.partition_point(|object| object.start.lsn < lsn)];
     let horizon_lsn = objects.iter().map(Object::horizon_lsn).max().unwrap_or(Lsn::NONE);
+    // The description of the last round has no checksum, so it counts only if the manifest agrees.
+    let mut candidates = span.checkpoints.iter().filter(|known| known.lsn <= checkpoint.lsn);
+    let checked = candidates.find(|known| last_round.has_checked(known));
+    let checked_lsn = checked.map_or(Lsn::NONE, |checked| Lsn::new(checked.lsn));
     let start_lsn = span.start_place().lsn.max(horizon_lsn).max(checked_lsn);
     let Some(mut table) = table_from(store, span, start_lsn, lsn)? else { return Ok(()) };
 

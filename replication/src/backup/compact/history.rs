@@ -5,7 +5,6 @@
 //! from the object's end to the checkpoint of the round. So each object is read a few dozen times
 //! at most, and a dead record stays at most as long again as it has lived.
 
-use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::manifest::{Checkpoint, Object};
@@ -39,8 +38,9 @@ impl LastRound {
         store.put(LAST_ROUND, serde_json::to_vec(self).expect("numbers always serialize"))
     }
 
-    pub(super) fn lsn(&self) -> Lsn {
-        Lsn::new(self.lsn)
+    /// Whether this is the checkpoint that the round has checked.
+    pub(super) fn has_checked(&self, checkpoint: &Checkpoint) -> bool {
+        (self.lsn, self.time_ms) == (checkpoint.lsn, checkpoint.time_ms)
     }
 
     /// Whether a round with this checkpoint reads the object.

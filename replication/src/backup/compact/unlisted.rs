@@ -7,13 +7,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::format::packed::{unpack_object, unpacked_bytes};
 
 use super::object::Filter;
 use crate::backup::BackupError;
 use crate::backup::fetch::read_manifest;
-use crate::backup::manifest::{CHECKPOINTS, Object, SEGMENTS};
+use crate::backup::manifest::{
+    CHECKPOINTS, FORMAT_COMPACTED, MANIFEST, Manifest, Object, SEGMENTS,
+};
 use crate::backup::store::{OBJECT_BYTES_MAX, Store};
+
+/// The part of a backup to which no copier adds objects any more.
+#[derive(Clone, Copy)]
+struct Settled<'a> {
+    manifest: &'a Manifest,
+    /// The LSN of the oldest checkpoint.
+    horizon_lsn: u64,
+    /// A complete segment that ends at or before that checkpoint.
+    last_segment: u64,
+}
 
 /// Deletes the unlisted objects of the segments up to `last_segment`, and the unlisted checkpoints
 /// before that of `filter`, which must be the oldest one of the backup.
@@ -22,42 +35,77 @@ pub(super) fn delete_unlisted(
     filter: Filter<'_>,
     last_segment: u64,
 ) -> Result<(), BackupError> {
-    let mut segments = store.list(SEGMENTS)?;
-    let mut checkpoints = store.list(CHECKPOINTS)?;
+    let mut names = Vec::new();
+    for folder in [CHECKPOINTS, SEGMENTS] {
+        names.extend(store.list(folder)?.iter().map(|name| format!("{folder}/{name}")));
+    }
     // The manifest is read last, so that it has everything that was listed before the names were.
-    let manifest = read_manifest(store)?;
-    let listed: BTreeSet<_> = manifest.object_refs().map(|object| object.name).collect();
-    let objects = manifest.spans.iter().flat_map(|span| &span.objects);
-    let by_range: BTreeMap<_, _> = objects.map(|object| (object.range_name(), object)).collect();
-    let horizon_lsn = filter.living.horizon_lsn().get();
+    let manifest = &read_manifest(store)?;
+    let settled =
+        Settled { manifest, horizon_lsn: filter.living.horizon_lsn().get(), last_segment };
+    settled.delete_unlisted(store, names, &|name, listed| {
+        is_free_of_dead_records(store, name, listed, filter)
+    })
+}
 
-    checkpoints.retain(|name| number_in(name).is_some_and(|lsn| lsn < horizon_lsn));
-    for name in checkpoints {
-        let name = format!("{CHECKPOINTS}/{name}");
-        if !listed.contains(&name) {
-            store.delete(&name)?;
-        }
+/// Deletes those uploads of a failed copy or prune that can never be listed. An erasure may have
+/// looked for unlisted objects before they arrived.
+pub(in crate::backup) fn delete_late_uploads(
+    store: &dyn Store,
+    names: Vec<String>,
+) -> Result<(), BackupError> {
+    if names.is_empty() {
+        return Ok(());
     }
-    // A copier adds objects only to later segments.
-    segments.retain(|name| number_in(name).is_some_and(|segment| segment <= last_segment));
-    for name in segments {
-        let name = format!("{SEGMENTS}/{name}");
-        if listed.contains(&name) {
-            continue;
-        }
-        // Another prune lists only the compacted form of a listed object, by a checkpoint that the
-        // backup still has.
-        let is_awaited = match Object::range_and_horizon_in(&name) {
-            Some((range, lsn)) if lsn >= horizon_lsn && by_range.contains_key(range) => {
-                is_free_of_dead_records(store, &name, by_range[range], filter)?
+    let (bytes, _) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
+    let (manifest, format) = &Manifest::decode_with_format(&bytes)?;
+    let span = manifest.spans.iter().find(|span| !span.checkpoints.is_empty());
+    // An erasure raises the format, and keeps a checkpoint.
+    let Some(span) = span.filter(|_| *format >= FORMAT_COMPACTED) else { return Ok(()) };
+    let horizon_lsn = span.checkpoints[0].lsn;
+    let last_segment =
+        span.last_segment_before(Lsn::new(horizon_lsn)).max(span.start_place().segment);
+    Settled { manifest, horizon_lsn, last_segment }.delete_unlisted(store, names, &|_, _| Ok(true))
+}
+
+/// Whether an unlisted object may be the compacted form of the listed one with the same range.
+type MayReplace<'a> = dyn Fn(&str, &Object) -> Result<bool, BackupError> + 'a;
+
+impl Settled<'_> {
+    /// Deletes those of `names` that lie in this part, and that nobody lists or is about to list.
+    fn delete_unlisted(
+        self,
+        store: &dyn Store,
+        names: Vec<String>,
+        may_replace: &MayReplace<'_>,
+    ) -> Result<(), BackupError> {
+        let listed: BTreeSet<_> = self.manifest.object_refs().map(|object| object.name).collect();
+        let objects = self.manifest.spans.iter().flat_map(|span| &span.objects);
+        let by_range: BTreeMap<_, _> =
+            objects.map(|object| (object.range_name(), object)).collect();
+        for name in names.into_iter().filter(|name| self.contains(name) && !listed.contains(name)) {
+            // Another prune lists only the compacted form of a listed object, by a checkpoint that
+            // the backup still has.
+            let is_awaited = match Object::range_and_horizon_in(&name) {
+                Some((range, lsn)) if lsn >= self.horizon_lsn && by_range.contains_key(range) => {
+                    may_replace(&name, by_range[range])?
+                }
+                _ => false,
+            };
+            if !is_awaited {
+                store.delete(&name)?;
             }
+        }
+        Ok(())
+    }
+
+    fn contains(self, name: &str) -> bool {
+        match name.split_once('/') {
+            Some((CHECKPOINTS, rest)) => number_in(rest).is_some_and(|lsn| lsn < self.horizon_lsn),
+            Some((SEGMENTS, rest)) => number_in(rest).is_some_and(|at| at <= self.last_segment),
             _ => false,
-        };
-        if !is_awaited {
-            store.delete(&name)?;
         }
     }
-    Ok(())
 }
 
 /// The segment or the LSN with which a name begins.

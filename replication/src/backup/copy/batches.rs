@@ -13,6 +13,7 @@
 use std::collections::VecDeque;
 use std::panic::resume_unwind;
 use std::sync::Arc;
+use std::sync::mpsc::channel;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
@@ -73,7 +74,8 @@ impl Copier {
         let start = self.manifest().end_place().unwrap_or_default();
         let mut next = self.read_first_object(source, start, state.commit_lsn)?;
 
-        thread::scope(|scope| {
+        let (name_sender, names) = channel();
+        let result = thread::scope(|scope| {
             let mut copied_bytes = 0;
             let mut uploads = VecDeque::new();
             while let Some(ObjectToUpload { new, content }) = next {
@@ -89,9 +91,10 @@ impl Copier {
                 // Compacted batches are mostly padding.
                 let compression =
                     if horizon_lsn > Lsn::NONE { Compression::On } else { compression };
-                let store = &store;
+                let (store, name_sender) = (&store, &name_sender);
                 let thread = scope.spawn(move || {
                     let object = object.with_content(&content, horizon_lsn);
+                    name_sender.send(object.name()).expect("the receiver outlives the threads");
                     store.put(&object.name(), compression.apply(content))?;
                     Ok(object)
                 });
@@ -101,7 +104,9 @@ impl Copier {
             }
             self.finish_uploads(&mut uploads, 0)?;
             Ok(copied_bytes)
-        })
+        });
+        self.uploaded.extend(names.try_iter());
+        result
     }
 
     /// Waits for the oldest uploads until at most `remaining` are left, and adds their objects to

@@ -10,16 +10,21 @@ use cairnlog_engine::Lsn;
 use super::{Copier, OBJECT_BYTES};
 use crate::backup::BackupError;
 use crate::backup::manifest::{Checkpoint, digest};
-use crate::backup::source::{SourceCheckpoint, SourceState};
+use crate::backup::source::{Source, SourceCheckpoint};
 use crate::events::now_ms;
 
-/// A checkpoint is copied when the backup's newest checkpoint is this old.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3600);
+/// A checkpoint is copied at the latest when the backup's newest checkpoint is this old.
+pub(super) const CHECKPOINT_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// A checkpoint is also copied when the log has grown this much since the backup's newest
 /// checkpoint.
 const CHECKPOINT_BYTES: u64 = 1 << 30;
 
 impl Copier {
+    /// Copies a checkpoint at this interval, if that is shorter than the usual one.
+    pub(crate) fn with_checkpoint_interval(self, interval: Duration) -> Copier {
+        Copier { checkpoint_interval: interval.min(CHECKPOINT_INTERVAL_MAX), ..self }
+    }
+
     /// The horizon of the newest objects, if the backup has no checkpoint to restore them with.
     pub(super) fn uncovered_horizon(&mut self) -> Option<Lsn> {
         let span = self.manifest().spans.last()?;
@@ -27,22 +32,47 @@ impl Copier {
     }
 
     pub(super) fn is_checkpoint_due(&mut self) -> bool {
+        let interval = self.checkpoint_interval;
         let Some(span) = self.manifest().spans.last() else { return true };
         let Some(last) = span.checkpoints.last() else { return true };
         let age = Duration::from_millis(now_ms().saturating_sub(last.time_ms));
         let newer_objects =
             span.objects.iter().rev().take_while(|object| object.end.lsn.get() > last.lsn);
         span.lacks_checkpoint()
-            || age > CHECKPOINT_INTERVAL
+            || age > interval
             || newer_objects.map(|object| object.bytes).sum::<u64>() > CHECKPOINT_BYTES
     }
 
+    /// Copies the checkpoint by which the log has compacted the newest objects (COPY-6).
+    pub(super) fn copy_horizon_checkpoint(
+        &mut self,
+        source: &mut dyn Source,
+    ) -> Result<(), BackupError> {
+        let span = self.manifest().spans.last().expect("`prepare_span` ensures a span");
+        if !span.lacks_checkpoint() {
+            return Ok(());
+        }
+        // The log may since have dropped segments with records that live in that checkpoint, so its
+        // present start is too late for a restore.
+        let first_lsn = match (span.checkpoints.last(), span.start) {
+            (Some(previous), _) => Lsn::new(previous.first_lsn),
+            (None, None) => Lsn::FIRST,
+            // The backup may never have had those segments. Only the newest checkpoint fits it.
+            (None, Some(_)) => return Ok(()),
+        };
+        match source.horizon_checkpoint()? {
+            Some(checkpoint) => self.copy_checkpoint(checkpoint, first_lsn),
+            None => Ok(()),
+        }
+    }
+
     /// Copies a checkpoint, if it is newer than the backup's newest checkpoint, is not before the
-    /// horizon of any object, and the backup contains the records that it covers.
+    /// horizon of any object, and the backup contains the records that it covers. A restore to it
+    /// begins at `first_lsn`.
     pub(super) fn copy_checkpoint(
         &mut self,
         mut source: SourceCheckpoint,
-        state: &SourceState,
+        first_lsn: Lsn,
     ) -> Result<(), BackupError> {
         let span = self.manifest().spans.last().expect("`prepare_span` ensures a span");
         // Compare the times too, because a checkpoint can be rewritten at the same LSN.
@@ -57,7 +87,7 @@ impl Copier {
         let mut checkpoint = Checkpoint {
             lsn: source.lsn.get(),
             time_ms: source.time_ms,
-            first_lsn: state.first_lsn.get(),
+            first_lsn: first_lsn.min(source.lsn).get(),
             parts: Vec::new(),
         };
         loop {
@@ -72,6 +102,7 @@ impl Copier {
             }
             checkpoint.parts.push((content.len() as u64, digest(&content)));
             let name = checkpoint.names().last().expect("a part was added");
+            self.uploaded.push(name.clone());
             self.store.put(&name, self.compression.apply(content))?;
         }
         self.add_checkpoint(checkpoint);

@@ -2,7 +2,7 @@
 //!
 //! Only the leader writes to the backup. The other nodes read the manifest, so that each node knows
 //! how old the backup is, and which records the backup still needs. A new leader continues where
-//! the last one stopped.
+//! the last one stopped. `pruning` and `erasing` remove old objects meanwhile, one at a time.
 //!
 //! The *store* is the directory or bucket that holds the backup, and its *address* identifies it.
 //! The *manifest* lists the content of the backup. A *step* is one round of copying, or of reading
@@ -21,6 +21,7 @@
 //! ends with the server, and does not keep the log open while it waits for the store.
 
 mod erasing;
+mod pruning;
 
 use std::sync::{Arc, Weak};
 use std::thread::sleep;
@@ -30,6 +31,7 @@ use cairnlog_engine::LogPosition;
 use cairnlog_engine::internals::set_thread_nice;
 
 use self::erasing::Erasure;
+use self::pruning::Pruner;
 use crate::backup::{
     BackupError, BackupPlace, BackupUrl, CachedRawReader, Copied, Copier, LogStore, Source,
     SourceCheckpoint, SourceError, SourceState, has_log, open_store, server_source_state,
@@ -55,7 +57,7 @@ pub(in crate::node) struct BackupState {
     copied: Copied,
     /// When this server began to back up.
     started_ms: u64,
-    /// The error of the last step, if that step failed.
+    /// The error of the last step, or else of the last prune.
     error: Option<String>,
     /// The erasure that was requested last.
     erasure: Option<Erasure>,
@@ -71,10 +73,11 @@ pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let interval = config.backup_interval;
     let log_number = log.number();
     let is_packed = config.engine.pack;
+    let pruner = config.backup_keep_for.map(Pruner::new);
     let thread = std::thread::Builder::new().name("cairnlog-backup".to_owned());
     thread.spawn(move || {
         let source = ServerSource::new(weak_log);
-        BackupThread { url, interval, log_number, is_packed, source, copier: None }.run();
+        BackupThread { url, interval, log_number, is_packed, source, copier: None, pruner }.run();
     })?;
     Ok(())
 }
@@ -88,6 +91,8 @@ struct BackupThread {
     source: ServerSource,
     /// `None` until the store has been opened.
     copier: Option<Copier>,
+    /// `None` if the backup keeps everything.
+    pruner: Option<Pruner>,
 }
 
 /// What a node knows at the start of a step.
@@ -112,7 +117,9 @@ impl BackupThread {
             let Some(log) = self.source.running_log() else { return };
             let leads = log.leads();
             let is_new_leader = leads && !led_at_last_step;
-            let erase_lsn = log.requested_backup_erasure();
+            // A prune stops when it sees the request.
+            let is_pruning = self.pruner.as_ref().is_some_and(Pruner::is_running);
+            let erase_lsn = log.requested_backup_erasure().filter(|_| !is_pruning);
             if Instant::now() < due && !is_new_leader && erase_lsn.is_none() {
                 continue;
             }
@@ -148,7 +155,11 @@ impl BackupThread {
                 };
                 log.start_backup_erasure(store, end_lsn);
             }
-            log.record_backup_result(result);
+            let prune_error = self.pruner.as_mut().and_then(|pruner| {
+                let copier = self.copier.as_ref().filter(|_| leads && result.is_ok());
+                pruner.advance(&log, copier.map(Copier::store))
+            });
+            log.record_backup_result(result, prune_error);
         }
     }
 
@@ -192,7 +203,10 @@ impl BackupThread {
             first_log.look(&mut self.source.of_first_log())?;
         }
         let store = Arc::new(LogStore::new(store, self.log_number));
-        Ok(Copier::new(store).with_packing(self.is_packed))
+        // A prune can cut the backup only at a checkpoint.
+        let checkpoint_interval = self.pruner.as_ref().map_or(Duration::MAX, Pruner::interval);
+        let copier = Copier::new(store).with_checkpoint_interval(checkpoint_interval);
+        Ok(copier.with_packing(self.is_packed))
     }
 }
 
@@ -228,28 +242,31 @@ impl Log {
 
     /// Updates the status and the retention. Emits an event if the backup has begun to fail, or
     /// works again.
-    fn record_backup_result(&self, result: Result<Copied, BackupError>) {
+    fn record_backup_result(
+        &self,
+        result: Result<Copied, BackupError>,
+        prune_error: Option<String>,
+    ) {
         let mut state = self.backup.lock();
         let was_failing = state.error.take().is_some();
-        match result {
+        state.error = match result {
             Ok(copied) => {
                 state.copied = copied;
                 self.storage.set_backup_segment(copied.next_segment);
-                if was_failing {
-                    self.site.event_sink.emit(Event::new(EventKind::BackupWorks));
-                }
+                prune_error
             }
             // A follower may start before the first copy.
-            Err(BackupError::Missing) => {}
-            Err(error) => {
-                let error = error.to_string();
-                if !was_failing {
-                    let event = Event::new(EventKind::BackupFails).text("reason", error.clone());
-                    self.site.event_sink.emit(event);
-                }
-                state.error = Some(error);
+            Err(BackupError::Missing) => return,
+            Err(error) => Some(error.to_string()),
+        };
+        let event = match &state.error {
+            Some(error) if !was_failing => {
+                Event::new(EventKind::BackupFails).text("reason", error.clone())
             }
-        }
+            None if was_failing => Event::new(EventKind::BackupWorks),
+            _ => return,
+        };
+        self.site.event_sink.emit(event);
     }
 }
 
@@ -306,5 +323,9 @@ impl Source for ServerSource {
     fn checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
         let newest = self.storage()?.replica().log().newest_checkpoint()?;
         Ok(newest.map(SourceCheckpoint::from))
+    }
+
+    fn horizon_checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
+        Ok(self.storage()?.replica().horizon_checkpoint().map(SourceCheckpoint::from))
     }
 }

@@ -175,7 +175,7 @@ pub(super) const LOG_METRICS: &[Metric] = &[
     Metric {
         name: "backup_fails",
         source: IsSet("/backup/error"),
-        help: "Whether the backup cannot be written or read.",
+        help: "Whether the backup cannot be written, read or pruned.",
     },
     Metric { name: "streams", source: Field("/streams/streams"), help: "Number of streams." },
     Metric {

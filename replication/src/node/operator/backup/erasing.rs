@@ -75,6 +75,12 @@ impl Log {
         backup.erasure.as_ref().filter(|last| last.stage.is_none()).map(|last| last.end_lsn)
     }
 
+    /// Whether an attempt is requested or running.
+    pub(super) fn is_erasing_backup(&self) -> bool {
+        let backup = self.backup.lock();
+        backup.erasure.as_ref().is_some_and(|last| !matches!(last.stage, Some(Stage::Finished(_))))
+    }
+
     /// Starts the requested attempt, after a copy to `store`. If that copy has failed, so does the
     /// attempt.
     pub(super) fn start_backup_erasure(

@@ -1,0 +1,142 @@
+//! Prunes the server's own backup regularly, so that it stops growing when the log does.
+//!
+//! The leader of each log prunes the backup of that log, on a second thread, while the backup
+//! thread goes on copying. The two share the manifest by compare-and-swap, as two processes would.
+//!
+//! Invariants, with their tests in tests/backup_server/pruning.rs
+//!  AUTOPRUNE-1. The log can be restored to any time within the period, by a clock that does not
+//!      follow a jump. Test: `a_backup_levels_off_without_an_operator`.
+//!  AUTOPRUNE-2. A prune starts only after a successful copy, so the backup is that of this log.
+//!  AUTOPRUNE-3. A failure is reported until a prune succeeds, and does not stop the copying.
+//!      Test: `a_failed_prune_is_reported`.
+//!
+//! Threads: at most one pruning thread for each log, with a low priority. It stops early if the
+//! node no longer leads, or if an erasure is requested.
+//! Crash: nothing is stored. A node prunes as soon as it leads.
+
+use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::internals::set_thread_nice;
+
+use super::NICE;
+use crate::backup::{BackupError, Store, prune_before};
+use crate::node::Log;
+
+/// The number of prunes in each period, if [`INTERVAL_MIN`] and [`INTERVAL_MAX`] allow it.
+const PRUNES_PER_PERIOD: u32 = 8;
+/// Each prune makes the copier repeat a step, so the copier needs time between two of them.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The longest pause after a failure that may pass by itself. Other failures are found only after
+/// much reading, and wait for the whole interval.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Decides when the backup of one log is pruned.
+pub(super) struct Pruner {
+    period: Duration,
+    due: Instant,
+    thread: Option<JoinHandle<Outcome>>,
+    /// Why the last prune has failed.
+    error: Option<String>,
+}
+
+enum Outcome {
+    Pruned,
+    Stopped,
+    Failed(BackupError),
+}
+
+impl Pruner {
+    pub(super) fn new(period: Duration) -> Pruner {
+        Pruner { period, due: Instant::now(), thread: None, error: None }
+    }
+
+    /// The pause between two prunes.
+    pub(super) fn interval(&self) -> Duration {
+        (self.period / PRUNES_PER_PERIOD).clamp(INTERVAL_MIN, INTERVAL_MAX)
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.thread.as_ref().is_some_and(|thread| !thread.is_finished())
+    }
+
+    /// Takes the result of a prune that has ended, and starts the next one if it is due. `store` is
+    /// given if this node has just copied to it. Returns the failure to report.
+    pub(super) fn advance(
+        &mut self,
+        log: &Arc<Log>,
+        store: Option<Arc<dyn Store>>,
+    ) -> Option<String> {
+        if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
+            match thread.join() {
+                Ok(outcome) => self.handle(outcome),
+                Err(_) => self.fail("an internal error has stopped it", self.interval()),
+            }
+        }
+        if !log.leads() {
+            // The next leader reports on its own prunes.
+            self.error = None;
+            self.due = Instant::now();
+        }
+        if let Some(store) = store
+            && self.thread.is_none()
+            && Instant::now() >= self.due
+            && may_prune(log)
+        {
+            self.start(log, store);
+        }
+        self.error.clone()
+    }
+
+    fn start(&mut self, log: &Arc<Log>, store: Arc<dyn Store>) {
+        let period_ms = u64::try_from(self.period.as_millis()).unwrap_or(u64::MAX);
+        let since_ms = log.engine().trusted_time_ms().saturating_sub(period_ms);
+        let log = Arc::downgrade(log);
+        let thread = std::thread::Builder::new().name("cairnlog-prune".to_owned());
+        match thread.spawn(move || prune(&log, &*store, since_ms)) {
+            Ok(thread) => self.thread = Some(thread),
+            Err(error) => self.fail(&error.to_string(), RETRY_PAUSE_MAX),
+        }
+    }
+
+    fn handle(&mut self, outcome: Outcome) {
+        match outcome {
+            Outcome::Pruned => {
+                self.error = None;
+                self.due = Instant::now() + self.interval();
+            }
+            // The prune is still due.
+            Outcome::Stopped => {}
+            Outcome::Failed(error @ (BackupError::Store(_) | BackupError::Busy)) => {
+                self.fail(&error.to_string(), RETRY_PAUSE_MAX);
+            }
+            Outcome::Failed(error) => self.fail(&error.to_string(), self.interval()),
+        }
+    }
+
+    fn fail(&mut self, reason: &str, pause: Duration) {
+        self.error = Some(format!("new records are copied, but pruning has failed: {reason}"));
+        self.due = Instant::now() + pause.min(self.interval());
+    }
+}
+
+fn may_prune(log: &Log) -> bool {
+    log.leads() && !log.site.is_shutting_down() && !log.is_erasing_backup()
+}
+
+/// The pruning thread. It does not keep the log open.
+fn prune(log: &Weak<Log>, store: &dyn Store, since_ms: u64) -> Outcome {
+    set_thread_nice(NICE);
+    let mut is_stopped = false;
+    let result = prune_before(store, since_ms, &mut |_| {
+        is_stopped = !log.upgrade().is_some_and(|log| may_prune(&log));
+        if is_stopped { Err(BackupError::Busy) } else { Ok(()) }
+    });
+    match result {
+        Ok(()) => Outcome::Pruned,
+        Err(_) if is_stopped => Outcome::Stopped,
+        Err(error) => Outcome::Failed(error),
+    }
+}
