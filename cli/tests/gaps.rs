@@ -3,6 +3,7 @@
 mod clusters;
 mod digests;
 mod reading;
+mod repairs;
 mod status;
 mod twin;
 

@@ -26,6 +26,7 @@
 //! Crash: recovery is the same as for a standalone log, except that it does not start a new epoch.
 
 mod appending;
+mod checkpoint_repair;
 mod directory_reader;
 mod lineage;
 mod raw_reader;
@@ -47,6 +48,7 @@ use crate::sync::atomic::Ordering;
 use crate::{Config, Log, Lsn, RecoveryReport, layout};
 
 pub use appending::RawError;
+pub use checkpoint_repair::{CheckpointRepair, WantedCheckpoint};
 pub use directory_reader::DirectoryReader;
 pub use lineage::NewLineage;
 pub use raw_reader::{Raw, RawReader};

@@ -61,7 +61,7 @@ pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
 /// Suffix of a segment that the scrub (the background check) is repairing. It differs from
 /// [`TEMPORARY_SUFFIX`], because a truncation may write the same segment at the same time.
 pub(crate) const SCRUB_SUFFIX: &str = ".mend.tmp";
-/// Suffix of a segment that is being repaired with data of other replicas.
+/// Suffix of a segment or a checkpoint that is being repaired with data of other replicas.
 pub(crate) const SEGMENT_REPAIR_SUFFIX: &str = ".splice.tmp";
 
 /// Separates the name of a replaced file from the number of its old version.
@@ -188,9 +188,9 @@ fn classify_derived(name: &str) -> Option<Name> {
 
     let repaired_name =
         name.strip_suffix(SCRUB_SUFFIX).or(name.strip_suffix(SEGMENT_REPAIR_SUFFIX));
-    let unfinished = match repaired_name.and_then(segment::parse_file_name) {
-        Some(number) => Name::Segment(number),
-        None => classify(name.strip_suffix(TEMPORARY_SUFFIX)?),
+    let unfinished = match repaired_name.and_then(classify_by_suffix) {
+        Some(repaired @ (Name::Segment(_) | Name::Transfer(_))) => repaired,
+        _ => classify(name.strip_suffix(TEMPORARY_SUFFIX)?),
     };
     // The engine never creates temporary files of the kinds in the first arm, so such a name is
     // foreign.

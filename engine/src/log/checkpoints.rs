@@ -152,6 +152,8 @@ impl Log {
                     continue;
                 }
                 if horizon_lsn > Lsn::NONE {
+                    // A replica now wants the checkpoint of another one.
+                    shared.mark_checkpoints_damaged(lsns);
                     return Err(no_checkpoint_since(horizon_lsn, damage_notes));
                 }
                 if !lsns.is_empty() && shared.front().lsn > Lsn::FIRST {
@@ -161,12 +163,7 @@ impl Log {
             }
 
             // Checkpoints are tried newest first, and each damaged one produces one note.
-            let damaged = &lsns[..damage_notes.len()];
-            if !damaged.is_empty() {
-                let mut maintenance = shared.lock_maintenance();
-                maintenance.damaged_checkpoints.retain(|lsn| !damaged.contains(lsn));
-                maintenance.damaged_checkpoints.extend(damaged);
-            }
+            shared.mark_checkpoints_damaged(&lsns[..damage_notes.len()]);
             return Ok(reader);
         }
     }
@@ -203,6 +200,14 @@ impl LogShared {
             None if maintenance.checkpoints.is_empty() => Lsn::MAX,
             // All checkpoints are damaged, so the state is rebuilt from the first record.
             None => Lsn::NONE,
+        }
+    }
+
+    fn mark_checkpoints_damaged(&self, lsns: &[Lsn]) {
+        if !lsns.is_empty() {
+            let mut maintenance = self.lock_maintenance();
+            maintenance.damaged_checkpoints.retain(|lsn| !lsns.contains(lsn));
+            maintenance.damaged_checkpoints.extend(lsns);
         }
     }
 

@@ -152,21 +152,29 @@ impl LogShared {
         self.compaction.pinned_lsn.store(lsn.get(), Ordering::SeqCst);
     }
 
-    /// Asks compaction to advance the horizon to `lsn` or later, for the repair of a segment.
+    /// Notes that the repair of a segment needs the checkpoint of another replica at `lsn` or later
+    /// as the horizon.
     pub(crate) fn request_horizon(&self, segment: u64, lsn: Lsn) {
         *self.compaction.repair_request.lock() = Some((segment, lsn));
     }
 
-    /// The records that are alive in the checkpoint at the horizon.
-    pub(crate) fn living_at_horizon(&self) -> io::Result<LivingRecords> {
-        let read_living = *self.compaction.read_living.lock();
-        read_living.ok_or_else(|| io::Error::other("the streams of the log are not open"))?(self)
+    pub(crate) fn forget_requested_horizon(&self) {
+        *self.compaction.repair_request.lock() = None;
     }
 
     /// The horizon that a repair still needs, if any.
     pub(crate) fn requested_horizon(&self) -> Option<Lsn> {
         let (segment, lsn) = (*self.compaction.repair_request.lock())?;
-        (lsn > self.horizon_lsn() && self.scrub.fault_of(segment).is_some()).then_some(lsn)
+        self.scrub.fault_of(segment).map(|_| lsn)
+    }
+
+    /// The records that are alive in the checkpoint at the horizon, for the repair of a segment. If
+    /// that checkpoint is unusable, another one is requested.
+    pub(crate) fn living_at_horizon(&self, segment: u64) -> io::Result<LivingRecords> {
+        let read_living = *self.compaction.read_living.lock();
+        let read_living =
+            read_living.ok_or_else(|| io::Error::other("the streams of the log are not open"))?;
+        read_living(self).inspect_err(|_| self.request_horizon(segment, self.horizon_lsn()))
     }
 
     /// Moves the horizon to the checkpoint at `lsn`, which the caller has checked.

@@ -82,7 +82,8 @@ pub enum SegmentRepairError {
     #[error(transparent)]
     Io(#[from] IoFailure),
     /// A replica has compacted the segment, and this one first needs a checkpoint at or after this
-    /// LSN as its horizon. Compaction sees to that. Try another replica, or again later.
+    /// LSN as its horizon. Try another replica, or supply the
+    /// [wanted checkpoint](crate::replica::Replica::wanted_checkpoint) and start again.
     #[error("cannot repair the compacted segment before this node has a checkpoint at LSN {0}")]
     NeedsCheckpoint(Lsn),
 }
@@ -448,6 +449,8 @@ impl SegmentRepair {
         let shared = &self.shared;
         shared.find_older_epochs(maintenance.superblock.current().first_epoch);
         shared.scrub.forget(self.segment.number());
+        // Other repairs that need a checkpoint say so at their next attempt.
+        shared.forget_requested_horizon();
 
         let mut counters = shared.counters.lock();
         counters.segments_spliced += 1;

@@ -30,7 +30,7 @@
 
 use std::io::{self, Write};
 
-use super::Replica;
+use super::{Replica, WantedCheckpoint};
 use crate::checkpoint::{self, CheckpointReader, PieceWriter, remove_transfers};
 use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
 use crate::epoch::Epoch;
@@ -117,12 +117,9 @@ impl Replica {
     /// before it accepts the compacted batches of this log.
     #[must_use]
     pub fn horizon_checkpoint(&self) -> Option<CheckpointReader> {
-        let shared = self.shared();
-        let mut lsns = self.log().checkpoints();
-        lsns.retain(|lsn| *lsn >= shared.horizon_lsn());
-        lsns.reverse();
-        // The first valid one of this list is the oldest.
-        checkpoint::newest(&*shared.disk, Kind::State, &lsns, shared.log_id, &|| ()).0
+        let any =
+            WantedCheckpoint { lsn_min: Lsn::NONE, lsn_max: Lsn::MAX, must_be_horizon: false };
+        self.checkpoint_for(any)
     }
 
     /// Receives a checkpoint of another replica. It becomes a checkpoint of this log with

@@ -19,7 +19,6 @@
 
 mod check;
 mod planning;
-mod repairs;
 mod requests;
 mod round;
 mod status;
@@ -73,8 +72,6 @@ struct Inputs {
     is_disk_full: bool,
     /// Whether a repair has discarded records, and no operator has accepted that loss.
     has_loss: bool,
-    /// The LSN that the horizon has to reach before a segment can be repaired.
-    repair_lsn: Option<Lsn>,
     /// The name and the position of the slowest consumer of the whole log.
     slowest_consumer: Option<(String, Lsn)>,
 }
@@ -109,16 +106,15 @@ impl Compactor {
         });
         let job: Weak<Compactor> = Arc::downgrade(&compactor);
         *shared.scrub.job.lock() = Some(job);
-        *shared.compaction.read_living.lock() = Some(repairs::living_at_horizon);
+        *shared.compaction.read_living.lock() = Some(round::living_at_horizon);
         compactor
     }
 
     /// Changes the inputs, and makes a step due if that may allow a round.
     fn change_inputs(&self, change: impl FnOnce(&mut Inputs)) {
         let mut inputs = self.inputs.lock();
-        let triggers = |inputs: &Inputs| {
-            (inputs.erase_lsn, inputs.undo_checkpoint_lsn, inputs.is_disk_full, inputs.repair_lsn)
-        };
+        let triggers =
+            |inputs: &Inputs| (inputs.erase_lsn, inputs.undo_checkpoint_lsn, inputs.is_disk_full);
         let before = triggers(&inputs);
         change(&mut inputs);
         let is_changed = before != triggers(&inputs);
@@ -193,13 +189,6 @@ impl Compactor {
         work.erasure_wait = work.erasure_failure.take();
         if inputs.erase_lsn.is_none() || self.shared.check_changes_allowed().is_err() {
             return Ok(false);
-        }
-        // This removes nothing, so it is done even if compaction is paused.
-        if let Some(lsn) = self.pending_repair()
-            && self.committed_lsn() >= self.shared.horizon_lsn()
-        {
-            work.round = Some(self.plan_repair(lsn)?);
-            return Ok(true);
         }
         if self.shared.config.compact == Some(false) {
             return Err(CompactionWait::Paused);

@@ -143,9 +143,6 @@ impl ReplicaStreams {
         let erasure_lsn = self.feed_compaction();
         let Some(undo_ms) = shared.undo_seconds().map(|seconds| seconds.saturating_mul(1000))
         else {
-            // While compaction is paused, a repair may still need a checkpoint as the horizon.
-            let repair_lsn = shared.requested_horizon().unwrap_or(Lsn::NONE);
-            shared.checkpoints.unsaved_lsn.store(repair_lsn.get(), Ordering::Release);
             self.compact_if_threadless();
             return None;
         };

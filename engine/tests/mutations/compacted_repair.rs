@@ -22,13 +22,31 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
         test: "segment_repair::compacted::the_horizon_rises",
     },
     Mutation {
-        what: "compacted repair: the check of the checkpoint reads the damaged segment",
+        what: "compacted repair: an unchecked checkpoint of a peer becomes the horizon",
         edits: &[(
-            "streams/compaction/round.rs",
-            "let is_repair = self.purpose == Purpose::Repair;",
-            "let is_repair = false;",
+            "replica/checkpoint_repair.rs",
+            "(*lsn == horizon_lsn || !wanted.must_be_horizon)",
+            "*lsn >= horizon_lsn",
         )],
-        test: "segment_repair::compacted::the_horizon_rises",
+        test: "segment_repair::compacted::only_a_checked_checkpoint",
+    },
+    Mutation {
+        what: "compacted repair: a checkpoint of uncommitted records becomes the horizon",
+        edits: &[(
+            "replica/checkpoint_repair.rs",
+            "shared.commit_lsn().min(shared.progress.durable_lsn())",
+            "shared.progress.durable_lsn()",
+        )],
+        test: "segment_repair::compacted::a_checkpoint_ahead_of_the_committed",
+    },
+    Mutation {
+        what: "compacted repair: a replica without a checkpoint asks for none",
+        edits: &[(
+            "replica/checkpoint_repair.rs",
+            "maintenance.intact_checkpoints().all(|lsn| lsn < start_lsn)",
+            "false",
+        )],
+        test: "segment_repair::compacted::a_replica_that_has_lost_all_checkpoints",
     },
     Mutation {
         what: "compacted repair: erased records come back",

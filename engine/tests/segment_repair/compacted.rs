@@ -1,14 +1,16 @@
 //! Repairs between replicas of which one has compacted the segment.
 
-use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::replica::{CompactionHolds, RepairedSegment, SegmentRepairError};
+use cairnlog_engine::replica::{
+    CompactionHolds, RepairedSegment, SegmentRepairError, WantedCheckpoint,
+};
 use cairnlog_engine::sim::read_segment;
 use cairnlog_engine::streams::{
     CompactionWait, ReplicaStreams, StreamAppend, StreamError, StreamSettings, StreamSubmission,
 };
+use cairnlog_engine::{ChangeError, Lsn};
 
 use super::pair::{Node, mend, replica_config};
 use crate::common::Parity;
@@ -98,6 +100,32 @@ fn erase(node: &Node, end_lsn: Lsn) {
     assert!(node.replica.has_compacted(SEGMENT) && !has_marker(node));
 }
 
+/// Gives a node the checkpoint that it wants.
+fn supply_checkpoint(node: &Node, supplier: &Node) {
+    let wanted = node.replica.wanted_checkpoint().expect("the node wants a checkpoint");
+    let mut reader = supplier.replica.checkpoint_for(wanted).expect("the supplier has one");
+    let mut repair = node.replica.repair_checkpoint(reader.lsn()).expect("it is committed");
+    std::io::copy(&mut reader, &mut repair).expect("the disks work");
+    repair.finish().expect("the disk works");
+    assert_eq!(node.replica.wanted_checkpoint(), None);
+    assert!(!node.disk.files().iter().any(|name| name.contains(".transfer")));
+}
+
+/// The files of the checkpoints of the streams.
+fn checkpoint_files(node: &Node) -> Vec<String> {
+    let mut names = node.disk.files();
+    names.retain(|name| name.ends_with(".checkpoint") || name.ends_with(".horizon"));
+    assert!(!names.is_empty(), "{:?}", node.disk.files());
+    names
+}
+
+/// Opens a node again, and tells it that all its records are committed.
+fn restarted(node: Node) -> Node {
+    let node = node.reopened();
+    node.replica.set_commit_lsn(node.log().durable_lsn());
+    node
+}
+
 fn has_marker(node: &Node) -> bool {
     let bytes = read_segment(&node.disk, SEGMENT);
     bytes.windows(MARKER.len()).any(|window| window == MARKER.as_bytes())
@@ -124,7 +152,9 @@ fn the_horizon_rises_before_a_compacted_batch_is_accepted() {
         erase(&compacted, end_lsn);
         slower.flip(SEGMENT, slower.batches(SEGMENT)[10] + 8);
         slower.flip(SEGMENT, offset);
-        let slower = slower.reopened();
+        // Without a checkpoint after the damage, the node cannot reach the horizon by itself.
+        checkpoint_files(&slower).iter().for_each(|name| slower.disk.remove_file(name));
+        let slower = restarted(slower);
         slower.scrub();
         assert_eq!(slower.replica.damaged_segments(), [SEGMENT]);
 
@@ -135,7 +165,7 @@ fn the_horizon_rises_before_a_compacted_batch_is_accepted() {
             "{refused:?}"
         );
         assert_eq!(slower.replica.horizon_lsn(), Lsn::NONE);
-        run_compaction(&slower);
+        supply_checkpoint(&slower, &compacted);
         assert_eq!(slower.replica.horizon_lsn(), horizon_lsn);
         assert!(!slower.replica.has_compacted(1), "compaction is still paused");
 
@@ -144,6 +174,59 @@ fn the_horizon_rises_before_a_compacted_batch_is_accepted() {
         assert_repaired(&slower);
         assert_repaired(&slower.reopened());
     }
+}
+
+#[test]
+fn a_replica_that_has_lost_all_checkpoints_gets_one_from_another() {
+    for removes in [false, true] {
+        let ([erased, slower], end_lsn) = pair_with_erasure();
+        erase(&erased, end_lsn);
+        assert_eq!(erased.replica.wanted_checkpoint(), None);
+        for name in checkpoint_files(&erased) {
+            if removes {
+                erased.disk.remove_file(&name);
+            } else {
+                erased.disk.flip_bit(&name, 100);
+            }
+        }
+        let erased = restarted(erased);
+        assert!(ReplicaStreams::open(&erased.replica).is_err());
+
+        supply_checkpoint(&erased, &slower);
+        assert_repaired(&erased);
+        assert_repaired(&erased.reopened());
+    }
+}
+
+/// CHECKPOINT-REPAIR-1.
+#[test]
+fn a_checkpoint_ahead_of_the_committed_records_is_refused() {
+    let ([leader, _], _) = pair_with_erasure();
+    let committed_lsn = leader.log().durable_lsn();
+    leader.log().append(b"not committed").expect("it leads");
+    let refused = leader.replica.repair_checkpoint(committed_lsn.next());
+    assert!(matches!(refused, Err(ChangeError::OutOfRange { .. })), "{refused:?}");
+
+    // A crash leaves the file of an unfinished repair behind.
+    let unfinished = leader.replica.repair_checkpoint(committed_lsn).expect("it is committed");
+    std::mem::forget(unfinished);
+    let has_transfer =
+        |node: &Node| node.disk.files().iter().any(|name| name.contains(".transfer"));
+    assert!(has_transfer(&leader));
+    assert!(!has_transfer(&leader.reopened()));
+}
+
+/// CHECKPOINT-REPAIR-2.
+#[test]
+fn only_a_checked_checkpoint_is_supplied_for_a_repair() {
+    let ([compacted, slower], end_lsn) = pair_with_erasure();
+    erase(&compacted, end_lsn);
+    let wanted = WantedCheckpoint { lsn_min: end_lsn, lsn_max: Lsn::MAX, must_be_horizon: true };
+    assert!(slower.replica.checkpoint_for(wanted).is_none());
+    let supplied = compacted.replica.checkpoint_for(wanted).expect("it has a horizon");
+    assert_eq!(supplied.lsn(), compacted.replica.horizon_lsn());
+    let too_early = WantedCheckpoint { lsn_max: end_lsn, ..wanted };
+    assert!(compacted.replica.checkpoint_for(too_early).is_none());
 }
 
 /// COMPACTED-REPAIR-2.

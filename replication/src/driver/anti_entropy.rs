@@ -3,23 +3,27 @@
 //! events, and exits when the event loop ends. A damaged segment is repaired with byte *ranges*
 //! from peers, which send each range in several *parts*.
 //!
-//! Limits: one segment in repair, and one cached range that peers fetch in parts. After a crash,
-//! the engine discards an unfinished repair.
+//! Limits: one segment or checkpoint in repair, one cached range that peers fetch in parts, and one
+//! open checkpoint for each peer. After a crash, the engine discards an unfinished repair.
 
+use std::io::Write;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
-use cairnlog_engine::replica::{LogPosition, SegmentRepair, SegmentRepairError};
+use cairnlog_engine::replica::{CheckpointRepair, LogPosition, SegmentRepair, SegmentRepairError};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::disk_thread::RETRY_PAUSE;
 use super::event::Event;
+use super::snapshot_sender::SnapshotSender;
 use super::storage::Storage;
+use crate::protocol::anti_entropy::checkpoint::{CheckpointPart, CheckpointRequest};
 use crate::protocol::anti_entropy::repair::RepairStep;
 use crate::protocol::anti_entropy::{
     Job, PART_BYTES_MAX, RANGE_BYTES, RANGE_BYTES_MAX, RangeRequest,
 };
 use crate::protocol::message::Message;
+use crate::protocol::node_id::NodeId;
 
 /// A range that a peer fetches in parts.
 #[derive(Debug)]
@@ -34,10 +38,12 @@ struct CachedRange {
 pub(crate) struct RepairWorker {
     repair: Option<SegmentRepair>,
     cached: Option<CachedRange>,
+    received_checkpoint: Option<CheckpointRepair>,
+    sent_checkpoints: SnapshotSender,
 }
 
 impl RepairWorker {
-    /// Runs a job, and returns the event that reports its result. `None` for [`Job::GiveUp`].
+    /// Runs a job, and returns the event that reports its result, if it has one.
     pub(crate) fn run(&mut self, storage: &Storage, job: Job) -> Option<Event> {
         let step = match job {
             Job::Open(segment) => self.open(storage, segment),
@@ -56,6 +62,19 @@ impl RepairWorker {
             Job::ReadRange(peer, request) => {
                 let response = self.read_part(storage, request);
                 return Some(Event::RangeRead { peer, response });
+            }
+            Job::ReadCheckpoint(peer, request) => {
+                let missing = CheckpointPart { number: request.number, ..Default::default() };
+                let part = self.read_checkpoint_part(storage, peer, request).unwrap_or(missing);
+                return Some(Event::RangeRead { peer, response: Message::Checkpoint(part) });
+            }
+            Job::WriteCheckpoint { offset, part } => {
+                let has_succeeded = self.write_checkpoint_part(storage, offset, &part).is_some();
+                return Some(Event::CheckpointPartWritten { has_succeeded });
+            }
+            Job::DiscardCheckpoint => {
+                self.received_checkpoint = None;
+                return None;
             }
         };
         Some(Event::RepairAdvanced(step))
@@ -128,6 +147,45 @@ impl RepairWorker {
             self.cached = None;
         }
         Message::Range { number, total: total as u64, bytes }
+    }
+
+    /// The requested part of a checkpoint. `None` if there is no such checkpoint, or it cannot be
+    /// read.
+    fn read_checkpoint_part(
+        &mut self,
+        storage: &Storage,
+        peer: NodeId,
+        request: CheckpointRequest,
+    ) -> Option<CheckpointPart> {
+        let CheckpointRequest { number, wanted, offset } = request;
+        if offset == 0 {
+            self.sent_checkpoints.start(peer, number, storage.replica().checkpoint_for(wanted));
+        }
+        let (lsn, total) = self.sent_checkpoints.describe(peer)?;
+        let bytes = self.sent_checkpoints.read(peer, number, offset, PART_BYTES_MAX)?;
+        Some(CheckpointPart { number, lsn, total, bytes })
+    }
+
+    /// Writes a part of a peer's checkpoint, and installs the checkpoint after the last part. `None`
+    /// if the log has refused either.
+    fn write_checkpoint_part(
+        &mut self,
+        storage: &Storage,
+        offset: u64,
+        part: &CheckpointPart,
+    ) -> Option<()> {
+        if offset == 0 {
+            // The unfinished checkpoint is discarded before the new one is created.
+            self.received_checkpoint = None;
+            self.received_checkpoint = storage.replica().repair_checkpoint(part.lsn).ok();
+        }
+        let mut received = self.received_checkpoint.take()?;
+        received.write_all(&part.bytes).ok()?;
+        if offset + (part.bytes.len() as u64) < part.total {
+            self.received_checkpoint = Some(received);
+            return Some(());
+        }
+        received.finish().ok()
     }
 }
 

@@ -117,11 +117,13 @@ pub(crate) enum Event {
     },
     /// A job of the repair thread has ended.
     RepairAdvanced(RepairStep),
-    /// A part of a range was read for a peer that repairs a segment.
+    /// The repair thread has written a part of a peer's checkpoint, or has failed to.
+    CheckpointPartWritten { has_succeeded: bool },
+    /// A part of a range or of a checkpoint was read for a peer that repairs its log.
     RangeRead {
         /// The receiver.
         peer: NodeId,
-        /// The [`Message::Range`] to send.
+        /// The [`Message::Range`] or [`Message::Checkpoint`] to send.
         response: Message,
     },
     /// The register has responded to a request for an epoch, or has not responded in time.
@@ -172,7 +174,9 @@ impl Event {
             Event::Message { message, .. } => {
                 !message.is_datagram() && !message.is_for_anti_entropy()
             }
-            Event::RepairAdvanced(_) | Event::RangeRead { .. } => false,
+            Event::RepairAdvanced(_)
+            | Event::CheckpointPartWritten { .. }
+            | Event::RangeRead { .. } => false,
             _ => true,
         }
     }

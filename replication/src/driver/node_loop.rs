@@ -348,6 +348,9 @@ impl NodeLoop {
             }
 
             Event::RepairAdvanced(step) => self.handle_repair_step(step),
+            Event::CheckpointPartWritten { has_succeeded } => {
+                self.anti_entropy.handle_checkpoint_written(self.now_ms, has_succeeded);
+            }
             Event::RangeRead { peer, response } => {
                 self.send(peer, response);
                 self.anti_entropy.handle_range_read(peer);

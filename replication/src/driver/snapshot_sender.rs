@@ -1,4 +1,5 @@
-//! Reads checkpoints for replicas that need records which this log has trimmed or compacted.
+//! Reads checkpoints for replicas that need records which this log has trimmed or compacted, or
+//! that have lost their own checkpoints.
 //!
 //! Terms
 //!
@@ -60,14 +61,21 @@ impl SnapshotSender {
         peer: NodeId,
         flow: u64,
     ) -> Option<(Lsn, u64)> {
+        self.start(peer, flow, storage.replica().horizon_checkpoint());
+        self.describe(peer)
+    }
+
+    /// Replaces the open checkpoint of a peer by this one, unless that is too large to send.
+    pub(crate) fn start(&mut self, peer: NodeId, flow: u64, reader: Option<CheckpointReader>) {
         self.open.remove(&peer);
-        let reader = storage.replica().horizon_checkpoint()?;
-        let (lsn, bytes) = (reader.lsn(), reader.content_bytes());
-        if bytes > STATE_BYTES_MAX {
-            return None;
+        if let Some(reader) = reader.filter(|reader| reader.content_bytes() <= STATE_BYTES_MAX) {
+            self.open.insert(peer, OpenCheckpoint { flow, reader, offset: 0 });
         }
-        self.open.insert(peer, OpenCheckpoint { flow, reader, offset: 0 });
-        Some((lsn, bytes))
+    }
+
+    /// The LSN and the size of the checkpoint that is open for a peer.
+    pub(crate) fn describe(&self, peer: NodeId) -> Option<(Lsn, u64)> {
+        self.open.get(&peer).map(|open| (open.reader.lsn(), open.reader.content_bytes()))
     }
 
     /// Reads the next chunk, of at most `bytes_max`. `None` if `offset` does not continue the

@@ -1,6 +1,6 @@
 //! Keeps sealed segments identical on all replicas: compares their digests with those of the peers,
-//! and serves the ranges that peers request. `repair` fetches the damaged parts of this replica.
-//! Replication and elections never wait for this work.
+//! and serves the ranges that peers request. `repair` fetches the damaged parts of this replica,
+//! and `checkpoint` a checkpoint that it lacks. Replication and elections never wait for this work.
 //!
 //! A *sealed* segment is complete and immutable, and its *digest* is a hash of its content.
 //!
@@ -24,6 +24,7 @@
 //!
 //! Times are milliseconds of a monotonic clock.
 
+pub(crate) mod checkpoint;
 pub(crate) mod repair;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -31,6 +32,7 @@ use std::collections::{BTreeMap, VecDeque};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::{LogPosition, SealedDigest};
 
+use self::checkpoint::{CheckpointFetch, CheckpointPart, CheckpointRequest};
 use self::repair::PeerRepair;
 use super::message::Message;
 use super::node_id::NodeId;
@@ -64,7 +66,8 @@ pub(crate) enum RepairTask {
     /// Looks up this replica's digests of the segments in a peer's `digests`, which start at
     /// `first_segment`. Result: [`AntiEntropy::handle_compared`].
     Compare { peer: NodeId, first_segment: u64, digests: Vec<SealedDigest> },
-    /// Looks up which segments are damaged. Result: [`AntiEntropy::handle_damaged`].
+    /// Looks up whether the log wants a checkpoint, and which segments are damaged. Results:
+    /// [`AntiEntropy::handle_wanted_checkpoint`] if it does, then [`AntiEntropy::handle_damaged`].
     FindDamage,
     /// Reads or repairs a segment.
     RunJob(Job),
@@ -91,6 +94,14 @@ pub(crate) enum Job {
     /// Reads a part of a range and sends it as [`Message::Range`]. Result:
     /// [`AntiEntropy::handle_range_read`].
     ReadRange(NodeId, RangeRequest),
+    /// Reads a part of a checkpoint and sends it as [`Message::Checkpoint`]. Result:
+    /// [`AntiEntropy::handle_range_read`].
+    ReadCheckpoint(NodeId, CheckpointRequest),
+    /// Writes a part of a peer's checkpoint, and installs the checkpoint after its last part.
+    /// Result: [`AntiEntropy::handle_checkpoint_written`].
+    WriteCheckpoint { offset: u64, part: CheckpointPart },
+    /// Removes the parts that were written. It has no result.
+    DiscardCheckpoint,
 }
 
 /// A range that a peer requests.
@@ -171,9 +182,10 @@ pub(crate) struct AntiEntropy {
     /// The mismatches, by segment.
     disputes: BTreeMap<u64, Dispute>,
     repair: PeerRepair,
-    /// The peers for which a range is being read. The value is the peer's next request, if one
-    /// arrived during the read.
-    range_reads: BTreeMap<NodeId, Option<RangeRequest>>,
+    fetch: CheckpointFetch,
+    /// The peers for which a range or a checkpoint is being read. The value is the job for the
+    /// peer's next request, if one arrived during the read.
+    range_reads: BTreeMap<NodeId, Option<Job>>,
     tasks: VecDeque<RepairTask>,
 }
 
@@ -186,6 +198,7 @@ impl AntiEntropy {
             voters: Voters::default(),
             disputes: BTreeMap::new(),
             repair: PeerRepair::new(now_ms),
+            fetch: CheckpointFetch::default(),
             range_reads: BTreeMap::new(),
             tasks: VecDeque::new(),
         }
@@ -229,8 +242,12 @@ impl AntiEntropy {
                 self.tasks.push_back(RepairTask::Compare { peer: from, first_segment, digests });
             }
             Message::AskRange { number, at, to, skip } => {
-                self.handle_range_request(from, RangeRequest { number, at, to, skip });
+                self.read_for(from, Job::ReadRange(from, RangeRequest { number, at, to, skip }));
             }
+            Message::AskCheckpoint(request) => {
+                self.read_for(from, Job::ReadCheckpoint(from, request));
+            }
+            Message::Checkpoint(part) => self.handle_checkpoint_part(now_ms, from, part),
             Message::Range { number, total, bytes } => {
                 self.handle_range(now_ms, from, number, total, bytes);
             }
@@ -238,21 +255,21 @@ impl AntiEntropy {
         }
     }
 
-    fn handle_range_request(&mut self, from: NodeId, request: RangeRequest) {
+    fn read_for(&mut self, from: NodeId, job: Job) {
         if let Some(queued_request) = self.range_reads.get_mut(&from) {
             // A read for this peer is in progress, so queue the request. It replaces any request
             // that is already queued, which the peer has abandoned (DIGEST-3).
-            *queued_request = Some(request);
+            *queued_request = Some(job);
         } else {
             self.range_reads.insert(from, None);
-            self.tasks.push_back(RepairTask::RunJob(Job::ReadRange(from, request)));
+            self.tasks.push_back(RepairTask::RunJob(job));
         }
     }
 
-    /// Result of [`Job::ReadRange`].
+    /// Result of [`Job::ReadRange`] and [`Job::ReadCheckpoint`].
     pub(crate) fn handle_range_read(&mut self, peer: NodeId) {
         if let Some(queued_request) = self.range_reads.remove(&peer).flatten() {
-            self.handle_range_request(peer, queued_request);
+            self.read_for(peer, queued_request);
         }
     }
 
@@ -339,13 +356,16 @@ impl AntiEntropy {
                 self.tasks.push_back(RepairTask::Send(*peer, message));
             }
         }
-        self.continue_repair(now_ms);
+        self.continue_fetch(now_ms);
+        if !self.fetch.is_running() {
+            self.continue_repair(now_ms);
+        }
     }
 
     /// When [`AntiEntropy::handle_timeout`] is due.
     pub(crate) fn poll_timeout(&self) -> u64 {
         let due_ms = self.peers.values().filter_map(|progress| progress.due_ms).min();
-        due_ms.unwrap_or(u64::MAX).min(self.repair.due_ms())
+        due_ms.unwrap_or(u64::MAX).min(self.fetch.due_ms().unwrap_or(self.repair.due_ms()))
     }
 
     /// The numbers of the segments in [`AntiEntropy::mismatches`].

@@ -22,6 +22,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LogPosition, Promise, SealedDigest};
 
+use super::anti_entropy::checkpoint::{CheckpointPart, CheckpointRequest};
 use super::anti_entropy::{DIGESTS_MAX, PART_BYTES_MAX};
 use super::divergence::Summary;
 use super::gaps::GapMessage;
@@ -330,6 +331,13 @@ layout! {
         ///
         /// Durable before: the promise.
         12 => Fenced(Promise),
+        /// Anti-entropy: requests a part of a checkpoint, which the compacted log of the sender
+        /// needs and cannot rebuild.
+        36 => AskCheckpoint(CheckpointRequest),
+        /// Anti-entropy: the response to [`Message::AskCheckpoint`].
+        ///
+        /// Durable before: the checkpoint. Its content is committed.
+        37 => Checkpoint(CheckpointPart),
     }
 }
 
@@ -368,8 +376,9 @@ impl Message {
 
     /// Whether [`AntiEntropy`](super::anti_entropy::AntiEntropy) handles this message.
     pub(crate) fn is_for_anti_entropy(&self) -> bool {
-        use Message::{AskDigests, AskRange, Digests, Range};
+        use Message::{AskCheckpoint, AskDigests, AskRange, Checkpoint, Digests, Range};
         matches!(self, AskDigests { .. } | Digests { .. } | AskRange { .. } | Range { .. })
+            || matches!(self, AskCheckpoint(_) | Checkpoint(_))
     }
 }
 

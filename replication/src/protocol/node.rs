@@ -282,7 +282,16 @@ impl Node {
         if let Some(promise) = message.promise_of_sender() {
             self.raise_max_known_epoch(promise.epoch);
         }
+        self.dispatch_message(now_ms, from, message, own_summary);
+    }
 
+    fn dispatch_message(
+        &mut self,
+        now_ms: u64,
+        from: NodeId,
+        message: Message,
+        own_summary: &Summary,
+    ) {
         match message {
             Message::Hello { summary, wants_summary } => {
                 if wants_summary {
@@ -345,7 +354,9 @@ impl Node {
             | Message::AskDigests { .. }
             | Message::Digests { .. }
             | Message::AskRange { .. }
-            | Message::Range { .. } => {}
+            | Message::Range { .. }
+            | Message::AskCheckpoint(_)
+            | Message::Checkpoint(_) => {}
         }
     }
 

@@ -33,8 +33,8 @@ impl LogShared {
 }
 
 impl SegmentRepair {
-    /// Fails unless the log has reached its horizon, and that is at or after `lsn`. Compaction then
-    /// advances the horizon for a later attempt (COMPACTED-REPAIR-1).
+    /// Fails unless the log has reached its horizon, and that is at or after `lsn`. The replica then
+    /// wants the checkpoint of another one for a later attempt (COMPACTED-REPAIR-1).
     pub(super) fn require_horizon(&self, lsn: Lsn) -> Result<(), SegmentRepairError> {
         let horizon_lsn = self.shared.horizon_lsn();
         if (lsn..=self.shared.progress.durable_lsn()).contains(&horizon_lsn) {
@@ -96,7 +96,7 @@ impl SegmentRepair {
         // COMPACTED-REPAIR-2. An unfinished erasure never returns to a segment that it has passed.
         let is_erased = self.segment.header.base_lsn < shared.erased_lsn();
         if is_erased || self.segment.extent().is_compacted() {
-            let living = shared.living_at_horizon()?;
+            let living = shared.living_at_horizon(self.segment.number())?;
             return write_compacted(&*shared.disk, fetched, source, digest, &living, &progress);
         }
         Ok((rewrite(&*shared.disk, fetched, source, Storage::Packed, &progress)?, digest))

@@ -25,14 +25,13 @@ pub(super) struct TableCheck {
 
 impl TableCheck {
     /// Starts at the first record if nothing was removed yet, and otherwise at the oldest
-    /// checkpoint from the horizon on. Never starts before `from_lsn`.
+    /// checkpoint from the horizon on.
     pub(super) fn begin(
         shared: &LogShared,
         view: &View,
-        from_lsn: Lsn,
         checkpoint_lsn: Lsn,
     ) -> Result<TableCheck, StreamError> {
-        let start_lsn = view.first_lsn().max(shared.horizon_lsn()).max(from_lsn);
+        let start_lsn = view.first_lsn().max(shared.horizon_lsn());
         let mut checkpoint = None;
         if start_lsn > Lsn::FIRST {
             let mut lsns: Vec<Lsn> = shared.lock_maintenance().intact_checkpoints().collect();

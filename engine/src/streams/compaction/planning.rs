@@ -58,7 +58,6 @@ impl History {
                 self.full_disk_obstacle =
                     obstacle.map(|obstacle| (round.checkpoint_lsn(), obstacle));
             }
-            Purpose::Repair => {}
             Purpose::Erasure(end_lsn) => {
                 self.erasure_obstacle = obstacle.map(|obstacle| (end_lsn, obstacle));
             }

@@ -60,7 +60,7 @@ impl ReplicaStreams {
     }
 
     /// Tells compaction what the table says now. Returns the LSN that a checkpoint has to reach for
-    /// an erasure or a repair, or 0.
+    /// an erasure, or 0.
     pub(in crate::streams) fn feed_compaction(&self) -> Lsn {
         let shared = self.log.shared();
         let mut live = self.streams.lock();
@@ -76,17 +76,15 @@ impl ReplicaStreams {
         drop(live);
 
         shared.compaction.is_on.store(erase_lsn.is_some(), Ordering::Release);
-        let repair_lsn = self.compactor.pending_repair();
         shared.compaction.erase_lsn.store(erase_lsn.map_or(0, Lsn::get), Ordering::SeqCst);
         self.compactor.change_inputs(|inputs| {
             inputs.erase_lsn = erase_lsn;
             inputs.has_loss = has_loss;
-            inputs.repair_lsn = repair_lsn;
             inputs.slowest_consumer = slowest_consumer;
         });
         let end_lsn = self.compactor.pending_erasure();
         let segments_end = end_lsn.and_then(|lsn| self.compactor.erasure_segments_end(lsn));
-        segments_end.map(Lsn::next).max(repair_lsn).unwrap_or(Lsn::NONE)
+        segments_end.map_or(Lsn::NONE, Lsn::next)
     }
 
     /// Tells compaction the newest checkpoint whose deletions can no longer be undone.

@@ -10,7 +10,6 @@ use std::collections::VecDeque;
 use std::io::{self, BufReader};
 
 use super::check::TableCheck;
-use super::repairs::end_of_damage;
 use super::status::{CompactionStatus, CompactionWait};
 use super::{Compactor, failure};
 use crate::Lsn;
@@ -18,6 +17,7 @@ use crate::checkpoint::CheckpointReader;
 use crate::error::is_full;
 use crate::events::event;
 use crate::format::checkpoint::Kind;
+use crate::format::living::LivingRecords;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
 use crate::segment::compacting::Estimate;
@@ -32,8 +32,6 @@ pub(super) enum Purpose {
     FullDisk,
     /// Every dead record goes. The value is the `end_lsn` of the erasure.
     Erasure(Lsn),
-    /// Only the horizon advances, so that a segment can be repaired with compacted batches.
-    Repair,
 }
 
 /// Where and why a round has left out segments.
@@ -87,8 +85,7 @@ impl Round {
             return Ok(true);
         }
         // An erasure also needs the horizon to remove the earlier checkpoints.
-        let needs_horizon = matches!(self.purpose, Purpose::Erasure(_) | Purpose::Repair)
-            || !self.chosen.is_empty();
+        let needs_horizon = matches!(self.purpose, Purpose::Erasure(_)) || !self.chosen.is_empty();
         if needs_horizon && shared.horizon_lsn() < self.checkpoint_lsn() {
             self.advance_horizon(compactor)?;
             return Ok(true);
@@ -125,7 +122,6 @@ impl Round {
             Purpose::Routine => estimate.new_file_bytes <= estimate.file_bytes / 3 * 2,
             Purpose::FullDisk => estimate.new_file_bytes <= estimate.file_bytes / 10 * 9,
             Purpose::Erasure(_) => true,
-            Purpose::Repair => false,
         };
         estimate.dead_records > 0 && gains_enough
     }
@@ -160,13 +156,7 @@ impl Round {
         let lsn = self.checkpoint_lsn();
         let check = match &mut self.check {
             Some(check) => check,
-            None => {
-                // The damage that a repair is about cannot be replayed, like a lost range.
-                let is_repair = self.purpose == Purpose::Repair;
-                let from_lsn = if is_repair { end_of_damage(shared, lsn) } else { Lsn::NONE };
-                let check = TableCheck::begin(shared, view, from_lsn, lsn).map_err(failure)?;
-                self.check.insert(check)
-            }
+            None => self.check.insert(TableCheck::begin(shared, view, lsn).map_err(failure)?),
         };
         if check.step(shared, view)? {
             self.check = None;
@@ -239,4 +229,16 @@ pub(super) fn read_living(shared: &LogShared, lsn: Lsn) -> Result<LivingStreams,
         return Err(CompactionWait::TableDiffers(lsn));
     }
     Ok(living)
+}
+
+/// The records that are alive in the checkpoint at the horizon, for the repair of a segment.
+pub(super) fn living_at_horizon(shared: &LogShared) -> io::Result<LivingRecords> {
+    let lsn = shared.horizon_lsn();
+    let reader = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id)?;
+    match LivingStreams::read(&mut BufReader::new(reader))? {
+        Some(living) if living.records.horizon_lsn() == lsn => Ok(living.records),
+        _ => Err(io::Error::other(format!(
+            "the checkpoint at LSN {lsn} does not say which records are alive"
+        ))),
+    }
 }

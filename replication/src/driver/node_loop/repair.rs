@@ -33,6 +33,9 @@ impl NodeLoop {
                 self.anti_entropy.handle_compared(now_ms, peer, first_segment, &compared);
             }
             RepairTask::FindDamage => {
+                if let Some(wanted) = replica.wanted_checkpoint() {
+                    self.anti_entropy.handle_wanted_checkpoint(now_ms, wanted);
+                }
                 self.anti_entropy.handle_damaged(now_ms, &replica.damaged_segments());
             }
             RepairTask::RunJob(job) => self.outputs.jobs.send(job).map_err(|_| thread_ended())?,

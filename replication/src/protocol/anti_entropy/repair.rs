@@ -103,6 +103,12 @@ impl PeerRepair {
         PeerRepair { next_search_ms, last_number: 0, current: None, failed: BTreeMap::new() }
     }
 
+    /// Makes all failed repairs due, because their obstacle may be gone.
+    pub(super) fn retry_at_once(&mut self, now_ms: u64) {
+        self.failed.clear();
+        self.next_search_ms = now_ms;
+    }
+
     /// When the next search starts, or the request in flight times out. [`u64::MAX`] while the
     /// repair thread works.
     pub(super) fn due_ms(&self) -> u64 {
@@ -144,7 +150,7 @@ impl AntiEntropy {
     pub(crate) fn handle_damaged(&mut self, now_ms: u64, segments: &[u64]) {
         let repair = &mut self.repair;
         repair.failed.retain(|_, retry_ms| *retry_ms > now_ms);
-        if repair.current.is_some() || self.peers.is_empty() {
+        if repair.current.is_some() || self.fetch.is_running() || self.peers.is_empty() {
             return;
         }
         let next = segments.iter().find(|segment| !repair.failed.contains_key(segment));

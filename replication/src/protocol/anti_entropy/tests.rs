@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::replica::Wanted;
+use cairnlog_engine::replica::{Wanted, WantedCheckpoint};
 
 use super::*;
 use crate::protocol::anti_entropy::repair::RepairStep;
@@ -290,4 +290,49 @@ fn a_majority_identifies_the_differing_node() {
         compare(&mut anti_entropy, 2, 9, 1);
         assert_eq!(anti_entropy.mismatches(), [mismatch(None)]);
     }
+}
+
+/// The peer that is asked for a part of a checkpoint, and the request.
+fn asked_for_checkpoint(anti_entropy: &mut AntiEntropy) -> (NodeId, CheckpointRequest) {
+    match &tasks(anti_entropy)[..] {
+        [RepairTask::Send(to, Message::AskCheckpoint(request))] => (*to, *request),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// FETCH-3.
+#[test]
+fn a_checkpoint_comes_from_one_peer() {
+    let mut anti_entropy = anti_entropy(3);
+    let wanted =
+        WantedCheckpoint { lsn_min: Lsn::new(10), lsn_max: Lsn::new(20), must_be_horizon: true };
+    let part =
+        |number, lsn| CheckpointPart { number, lsn: Lsn::new(lsn), total: 4, bytes: vec![7; 2] };
+    anti_entropy.handle_wanted_checkpoint(0, wanted);
+    anti_entropy.handle_damaged(0, &[3]);
+    let (silent, _) = asked_for_checkpoint(&mut anti_entropy);
+
+    // The second peer sends a part of another checkpoint after the first part.
+    let now_ms = anti_entropy.poll_timeout();
+    anti_entropy.handle_timeout(now_ms);
+    let (changing, request) = asked_for_checkpoint(&mut anti_entropy);
+    anti_entropy.handle_message(now_ms, silent, Message::Checkpoint(part(request.number, 12)));
+    anti_entropy.handle_message(now_ms, changing, Message::Checkpoint(part(request.number, 15)));
+    let job = Job::WriteCheckpoint { offset: 0, part: part(request.number, 15) };
+    assert_eq!(tasks(&mut anti_entropy), [RepairTask::RunJob(job)]);
+    anti_entropy.handle_checkpoint_written(now_ms, true);
+    let continued = CheckpointRequest { offset: 2, ..request };
+    assert_eq!(asked_for_checkpoint(&mut anti_entropy), (changing, continued));
+    anti_entropy.handle_message(now_ms, changing, Message::Checkpoint(part(request.number, 16)));
+
+    for offset in [0, 2] {
+        let (peer, request) = asked_for_checkpoint(&mut anti_entropy);
+        assert!(peer != silent && peer != changing && request.offset == offset);
+        anti_entropy.handle_message(now_ms, peer, Message::Checkpoint(part(request.number, 20)));
+        let job = Job::WriteCheckpoint { offset, part: part(request.number, 20) };
+        assert_eq!(tasks(&mut anti_entropy), [RepairTask::RunJob(job)]);
+        anti_entropy.handle_checkpoint_written(now_ms, true);
+    }
+    anti_entropy.handle_timeout(now_ms);
+    assert_eq!(tasks(&mut anti_entropy), [RepairTask::FindDamage]);
 }

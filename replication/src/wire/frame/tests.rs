@@ -1,7 +1,10 @@
 //! Every message as bytes, and any bytes as a message.
 
+use cairnlog_engine::replica::WantedCheckpoint;
+
 use super::*;
 use crate::golden_tests::assert_kept;
+use crate::protocol::anti_entropy::checkpoint::{CheckpointPart, CheckpointRequest};
 use crate::protocol::divergence::Summary;
 use crate::protocol::gaps::GapMessage;
 use crate::protocol::lease::LeaderLease;
@@ -146,7 +149,7 @@ fn messages_of_failover() -> Vec<Message> {
     ]
 }
 
-fn messages_about_gaps() -> [Message; 5] {
+fn messages_about_gaps() -> impl Iterator<Item = Message> {
     let position = LogPosition { segment: 7, offset: 4096, ..LogPosition::START };
     let messages = [
         GapMessage::AskHorizon { flow: 3 },
@@ -155,7 +158,13 @@ fn messages_about_gaps() -> [Message; 5] {
         GapMessage::AskPosition { number: 8, at: (7, 4096).into() },
         GapMessage::Position { number: 8, position },
     ];
-    messages.map(Message::Gap)
+    let wanted =
+        WantedCheckpoint { lsn_min: Lsn::new(4), lsn_max: Lsn::new(9), must_be_horizon: true };
+    let part = CheckpointPart { number: 2, lsn: Lsn::new(5), total: 7, bytes: b"table".to_vec() };
+    messages.map(Message::Gap).into_iter().chain([
+        Message::AskCheckpoint(CheckpointRequest { number: 2, wanted, offset: 3 }),
+        Message::Checkpoint(part),
+    ])
 }
 
 fn all_messages() -> impl Iterator<Item = Message> {
