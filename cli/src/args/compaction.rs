@@ -36,10 +36,10 @@ pub(crate) struct CompactArgs {
 /// older versions can no longer open or back up the log. Without --confirm, it changes nothing.
 ///
 /// It prints one line for each node and backup. The exit code is 0 only if the backup and every
-/// member, configured node and connected standby have erased, and no branch keeps STREAM or, without
-/// a name, any deleted stream. Otherwise the last line is the command to run next. A node that is
-/// down erases by itself when it returns. With --dir, the log must not be in use, and a server must
-/// be the only member of its cluster.
+/// member, configured node and connected standby have erased, and no branch keeps STREAM or,
+/// without a name, any deleted stream. Otherwise the last line is the command to run next. A node
+/// that is down erases by itself when it returns. With --dir, the log must not be in use, and a
+/// server must be the only member of its cluster.
 ///
 /// The command cannot reach:
 ///   - deleted blocks of the device, and snapshots of the file system

@@ -49,8 +49,9 @@ layout! {
 
 impl Replica {
     /// The checkpoint that this replica needs from another one now, if any. Get it there with
-    /// [`Replica::checkpoint_for`], and pass it to [`Replica::repair_checkpoint`]. Does not wait for
-    /// the disk, and may miss the need while the log is busy with its files: call it periodically.
+    /// [`Replica::checkpoint_for`], and pass it to [`Replica::repair_checkpoint`]. Does not wait
+    /// for the disk, and may miss the need while the log is busy with its files: call it
+    /// periodically.
     #[must_use]
     pub fn wanted_checkpoint(&self) -> Option<WantedCheckpoint> {
         let shared = self.shared();

@@ -166,8 +166,8 @@ impl RepairWorker {
         Some(CheckpointPart { number, lsn, total, bytes })
     }
 
-    /// Writes a part of a peer's checkpoint, and installs the checkpoint after the last part. `None`
-    /// if the log has refused either.
+    /// Writes a part of a peer's checkpoint, and installs the checkpoint after the last part.
+    /// `None` if the log has refused either.
     fn write_checkpoint_part(
         &mut self,
         storage: &Storage,

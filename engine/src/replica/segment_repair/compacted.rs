@@ -33,8 +33,8 @@ impl LogShared {
 }
 
 impl SegmentRepair {
-    /// Fails unless the log has reached its horizon, and that is at or after `lsn`. The replica then
-    /// wants the checkpoint of another one for a later attempt (COMPACTED-REPAIR-1).
+    /// Fails unless the log has reached its horizon, and that is at or after `lsn`. The replica
+    /// then wants the checkpoint of another one for a later attempt (COMPACTED-REPAIR-1).
     pub(super) fn require_horizon(&self, lsn: Lsn) -> Result<(), SegmentRepairError> {
         let horizon_lsn = self.shared.horizon_lsn();
         if (lsn..=self.shared.progress.durable_lsn()).contains(&horizon_lsn) {
