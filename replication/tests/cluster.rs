@@ -144,8 +144,10 @@ fn no_promise_is_broken() {
     assert!(appends.lanes_in_pauses >= seeds / 30, "too few appends have reached an idle log");
 }
 
-/// The number of compacting clusters in a short run. Each later seed is a harsh run.
-const SHORT_COMPACTING_SEEDS: u64 = 8;
+/// The number of compacting clusters in a short run.
+const SHORT_COMPACTING_SEEDS: u64 = 15;
+/// The seeds after this one are harsh runs.
+const LAST_MILD_SEED: u64 = 8;
 
 /// Runs a cluster that compacts its log. Every third one restores directories from older copies.
 /// Three of five have a backup and a disaster, and one of five has a standby.
@@ -161,7 +163,7 @@ fn run_compacting(seed: u64) -> Result<CompactionReport, Broken> {
     if seed.is_multiple_of(3) {
         world = world.with_older_copies();
     }
-    if seed > SHORT_COMPACTING_SEEDS {
+    if seed > LAST_MILD_SEED {
         world = world.harsh();
     }
     traced_if_requested(world).run_with_compaction_report()
@@ -201,13 +203,12 @@ fn compaction_loses_no_living_record() {
     let rare_cases = [
         ("catch-ups of a standby through gaps", report.received_by_standbys),
         ("horizons that moved during a catch-up", report.horizons_moved_in_catch_up),
+        ("repairs of compacted segments", report.repaired_with_gaps),
+        ("disasters during a catch-up", report.disasters_in_catch_up),
     ];
     for (case, count) in rare_cases {
         assert!(count >= seeds.div_ceil(50), "{seeds} clusters had only {count} {case}");
     }
-    // Only harsh runs reach these cases reliably.
-    assert!(report.repaired_with_gaps >= seeds / 50, "too few repairs of compacted segments");
-    assert!(report.disasters_in_catch_up >= seeds / 50, "too few disasters during a catch-up");
 }
 
 /// WORLD-1.

@@ -41,6 +41,8 @@ const KEPT_CHECKPOINTS: [usize; 3] = [1, 1, 3];
 const RESTORE_PER_MILLE: u64 = 350;
 /// The share of restores that end before the end of the backup.
 const EARLIER_POINT_PER_MILLE: u64 = 500;
+/// The longest atomic append creates a stream, adds a record, and commits a position.
+const APPEND_RECORDS_MAX: u64 = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Backup {
@@ -261,7 +263,10 @@ impl World {
 
         self.verify_survivor(id, &disk, end_lsn).map_err(failure)?;
         let restored_lsn = self.check_survivor(&disk, end_lsn).map_err(failure)?;
-        if restored_lsn != end_lsn {
+        // A restore drops an atomic append that `end_lsn` would split.
+        let is_at_end = self.restorable_lsns().is_some_and(|lsns| lsns.end == end_lsn);
+        let dropped_max = if is_at_end { 0 } else { APPEND_RECORDS_MAX - 1 };
+        if !(restored_lsn..=restored_lsn.plus(dropped_max)).contains(&end_lsn) {
             return Err(failure(format!("it ends at LSN {restored_lsn}")));
         }
         self.compaction_report.restores += u64::from(self.has_gaps_in(Lsn::NONE..end_lsn));
