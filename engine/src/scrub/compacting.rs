@@ -77,8 +77,9 @@ impl LogShared {
                 return Err(interrupted());
             }
             self.segments.handle_protected(segment, digest, false);
-            // Readers must not get erased records from memory.
+            // Readers and other replicas must not get erased records from memory.
             self.tail_cache.evict_before(segment.extent().end_lsn);
+            self.replication_buffer.evict_through(segment.number());
             Ok(())
         })
     }

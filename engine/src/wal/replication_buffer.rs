@@ -161,6 +161,14 @@ impl ReplicationBuffer {
         std::mem::take(&mut state.pieces)
     }
 
+    /// Drops the pieces of a sealed segment, and of the earlier ones.
+    pub(crate) fn evict_through(&self, segment: u64) {
+        let mut state = self.state.lock();
+        let count = state.pieces.partition_point(|piece| piece.end.segment <= segment);
+        let dropped_bytes: usize = state.pieces.drain(..count).map(|piece| piece.bytes.len()).sum();
+        state.bytes -= dropped_bytes;
+    }
+
     /// Drops all pieces. The log ends at `end` from now on.
     pub(crate) fn restart(&self, end: LogPosition) {
         let mut state = self.state.lock();
