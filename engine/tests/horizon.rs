@@ -7,4 +7,5 @@ mod erasure;
 mod fixture;
 mod full_disk;
 mod offline;
+mod rounds;
 mod segments;

@@ -51,3 +51,20 @@ fn compaction_waits_until_the_last_old_node_is_upgraded() {
     let refused = backup.arg("--to").arg(scratch.log()).output().unwrap();
     assert!(complaint(&refused).contains("(format level 6)"), "{refused:?}");
 }
+
+#[test]
+fn a_log_with_compaction_refuses_an_old_node() {
+    let Some(released) = released() else { return };
+    let mut cluster = Cluster::new(Loopback, &[]);
+    eventually("an erasure", || {
+        feed(&mut cluster.client("append --stream orders --create", &[1]), b"one\n");
+        let erased = cluster.client("stream erase --confirm", &[1]).output().unwrap();
+        if erased.status.success() { Ok(()) } else { Err(format!("{erased:?}")) }
+    });
+
+    cluster.nodes.remove(&3).unwrap().stop();
+    std::fs::remove_dir_all(cluster.directory(3)).unwrap();
+    cluster.programs.insert(3, released);
+    cluster.start(3);
+    cluster.nodes[&1].wait_for_log(&["peer_too_old"]);
+}

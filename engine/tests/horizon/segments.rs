@@ -1,13 +1,18 @@
 //! Damage in a segment before and after its compaction, and files that still describe the original.
 
+use cairnlog_engine::Log;
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::format::compacted::LivingDigest;
+use cairnlog_engine::internals::LivingStreams;
 use cairnlog_engine::offline::repair_on;
-use cairnlog_engine::streams::CompactionWait;
+use cairnlog_engine::streams::{CompactionWait, StreamSettings};
 
 use super::fixture::{
-    DOOMED, Fixture, assert_intact, assert_unmarked, content_of, erase, files_ending,
-    mixed_segment, open, positions, verify,
+    DOOMED, Fixture, MARKER, assert_intact, assert_unmarked, config, content_of, erase,
+    files_ending, mixed_segment, open, positions, verify,
 };
+use crate::common::sim;
 
 /// The generator of CRC-32. Adding it to any five bytes keeps their checksum.
 const GENERATOR: [u8; 5] = [0x41, 0x06, 0x71, 0xdb, 0x01];
@@ -33,6 +38,35 @@ fn a_changed_record_gets_no_fresh_checksum() {
     erase(&log);
     log.close().unwrap();
     fixture.assert_living();
+}
+
+/// A new file must have the living digest of the old one.
+#[test]
+fn the_living_digest_changes_only_with_a_living_record() {
+    let fixture = Fixture::new(1, 2);
+    let log = open(&fixture.disk);
+    log.delete(DOOMED).unwrap();
+    log.checkpoint().unwrap();
+    let log = log.log();
+    let mut checkpoint = log.newest_checkpoint().unwrap().unwrap();
+    let living = LivingStreams::read(&mut checkpoint).unwrap().unwrap().records;
+    let digest_with_flip_in = |text: &str| {
+        let mut digest = LivingDigest::new(&living);
+        let added = log.each_batch(log.first_lsn()..log.durable_lsn(), |batch| {
+            let (header, bytes) = batch.expect("no record is lost");
+            let mut changed = bytes.to_vec();
+            if let Some(start) = positions(bytes, text.as_bytes()).next() {
+                changed[start] ^= 1;
+            }
+            digest.add(header, &changed).unwrap();
+            Ok::<(), ReadError>(())
+        });
+        added.unwrap();
+        digest.finish()
+    };
+    let unchanged = digest_with_flip_in("in no record");
+    assert_eq!(digest_with_flip_in(MARKER), unchanged);
+    assert_ne!(digest_with_flip_in("living "), unchanged);
 }
 
 #[test]
@@ -70,6 +104,32 @@ fn damage_in_a_compacted_segment_is_repaired_from_its_parity() {
         assert!(disk.read_file(&name) == original, "byte {offset}");
     }
     assert_unmarked(disk);
+}
+
+/// After an open, the scrub first takes the digest of a segment before the horizon from its files,
+/// without reading its batches.
+#[test]
+fn a_scrub_keeps_the_damage_that_a_reader_has_found() {
+    let disk = &SimDisk::new(1);
+    let log = open(disk);
+    log.create("kept", StreamSettings::default()).unwrap();
+    while log.log().stats().segments < 5 {
+        log.append("kept", &["x".repeat(9000)]).unwrap();
+    }
+    erase(&log);
+    log.log().scrub().unwrap();
+    log.close().unwrap();
+    // This is more than parity can rebuild.
+    let name = mixed_segment(disk);
+    let mut bytes = disk.read_file(&name);
+    bytes[8192..100_000].fill(0xee);
+    disk.write_file(&name, &bytes);
+
+    let (log, _) = Log::open_on(sim(disk), config()).unwrap();
+    assert!(log.iter(..).unwrap().skipping_removed().any(|record| record.is_err()));
+    assert_eq!(log.damage().len(), 1);
+    log.scrub().unwrap();
+    assert_eq!(log.damage().len(), 1);
 }
 
 #[test]

@@ -64,4 +64,27 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
         edits: &[("replica/appending.rs", "let _ = shared.pack_compacted_segments();", "")],
         test: "all::replica::gaps::received_segments_are_packed_at_once",
     },
+    Mutation {
+        what: "catching up: a forced promotion does not go back",
+        edits: &[(
+            "replica/lineage.rs",
+            "if let Some(lsn) = self.way_back()? {",
+            "if let Some(lsn) = self.way_back()?.filter(|_| false) {",
+        )],
+        test: WAY_BACK,
+    },
+    Mutation {
+        what: "catching up: retention drops the segments of the way back",
+        edits: &[("log/retention.rs", "if self.way_back_lsn() > Lsn::NONE {", "if false {")],
+        test: WAY_BACK,
+    },
+    Mutation {
+        what: "catching up: erased records are sent from memory",
+        edits: &[(
+            "scrub/compacting.rs",
+            "self.replication_buffer.evict_through(segment.number());",
+            "",
+        )],
+        test: "all::replica::gaps::erased_records_are_not_sent_from_memory",
+    },
 ];

@@ -10,7 +10,7 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
             "if extent.is_compacted() || self.shared.may_have_compacted(&self.segment) {",
             "if extent.is_compacted() && extent.batch_count == 0 {",
         )],
-        test: "segment_repair::compacted::the_horizon_rises",
+        test: "all::segment_repair::compacted::the_horizon_rises",
     },
     Mutation {
         what: "compacted repair: the horizon stays behind that of the batches",
@@ -19,7 +19,7 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
             "if (lsn..=self.shared.progress.durable_lsn()).contains(&horizon_lsn) {",
             "if horizon_lsn <= self.shared.progress.durable_lsn() {",
         )],
-        test: "segment_repair::compacted::the_horizon_rises",
+        test: "all::segment_repair::compacted::the_horizon_rises",
     },
     Mutation {
         what: "compacted repair: an unchecked checkpoint of a peer becomes the horizon",
@@ -28,7 +28,7 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
             "(*lsn == horizon_lsn || !wanted.must_be_horizon)",
             "*lsn >= horizon_lsn",
         )],
-        test: "segment_repair::compacted::only_a_checked_checkpoint",
+        test: "all::segment_repair::compacted::only_a_checked_checkpoint",
     },
     Mutation {
         what: "compacted repair: a checkpoint of uncommitted records becomes the horizon",
@@ -37,7 +37,7 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
             "shared.commit_lsn().min(shared.progress.durable_lsn())",
             "shared.progress.durable_lsn()",
         )],
-        test: "segment_repair::compacted::a_checkpoint_ahead_of_the_committed",
+        test: "all::segment_repair::compacted::a_checkpoint_ahead_of_the_committed",
     },
     Mutation {
         what: "compacted repair: a replica without a checkpoint asks for none",
@@ -46,21 +46,21 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
             "maintenance.intact_checkpoints().all(|lsn| lsn < start_lsn)",
             "false",
         )],
-        test: "segment_repair::compacted::a_replica_that_has_lost_all_checkpoints",
+        test: "all::segment_repair::compacted::a_replica_that_has_lost_all_checkpoints",
     },
     Mutation {
         what: "compacted repair: erased records come back",
         edits: &[(
             "replica/segment_repair/compacted.rs",
             "if is_erased || self.segment.extent().is_compacted() {",
-            "if is_erased && self.segment.extent().is_compacted() {",
+            "if self.segment.extent().is_compacted() {",
         )],
-        test: "segment_repair::compacted::erased_records_do_not_come_back",
+        test: "all::segment_repair::compacted::erased_records_do_not_come_back",
     },
     Mutation {
         what: "compacted repair: replicas compare the digests of compacted segments",
         edits: &[("replica.rs", "                && !segment.extent().is_compacted()\n", "")],
-        test: "segment_repair::compacted::compacted_segments_have_no_digest",
+        test: "all::segment_repair::compacted::compacted_segments_have_no_digest",
     },
     Mutation {
         what: "compacted repair: a segment is compacted although its digest is disputed",
@@ -69,6 +69,15 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
             "holds.disputed_segments.contains(&number)",
             "holds.disputed_segments.contains(&0)",
         )],
-        test: "segment_repair::compacted::an_erasure_waits_only",
+        test: "all::segment_repair::compacted::an_erasure_waits_only",
+    },
+    Mutation {
+        what: "compacted repair: records come back during an erasure",
+        edits: &[(
+            "replica/segment_repair/compacted.rs",
+            "if is_erased || self.segment.extent().is_compacted() {",
+            "if is_erased {",
+        )],
+        test: "all::segment_repair::compacted::a_repair_brings_nothing_back",
     },
 ];

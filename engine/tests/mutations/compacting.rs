@@ -64,4 +64,22 @@ pub(super) const COMPACTING: &[Mutation] = &[
         edits: &[("log/retention.rs", "< LEVEL_COMPACTION || !segment.is_sealed()", "<= u8::MAX")],
         test: "all::streams::compaction::an_erasure_pushes_no_record_out_of_retention",
     },
+    Mutation {
+        what: "compaction: the creation of a living stream is removed",
+        edits: &[(
+            "format/compacted.rs",
+            "living.has_stream(header.base_lsn.plus(index)),",
+            "false,",
+        )],
+        test: "all::streams::compaction::a_reader_of_the_whole_log_is_told_of_gaps",
+    },
+    Mutation {
+        what: "compaction: a consumer with a file of its own is ignored",
+        edits: &[(
+            "streams/compaction/planning.rs",
+            "if next_lsn < lsn => Some(",
+            "if false && next_lsn < lsn => Some(",
+        )],
+        test: "all::streams::compaction::a_consumer_of_the_log_holds_even_an_erasure_back",
+    },
 ];

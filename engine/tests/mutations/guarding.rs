@@ -74,7 +74,7 @@ pub(super) const GUARDING: &[Mutation] = &[
     Mutation {
         what: "compaction: the digest in the table of segments is trusted",
         edits: &[("recovery/examine/sealed.rs", "entry.digest = None;", "")],
-        test: "all::horizon::segments::the_table_of_segments_may_be_older_than_a_compaction",
+        test: "all::segment_repair::compacted::erased_records_do_not_come_back",
     },
     Mutation {
         what: "compaction: verify trusts the footer in the table of segments",
@@ -141,5 +141,55 @@ pub(super) const GUARDING: &[Mutation] = &[
             "first.epoch >= epoch_min || true",
         )],
         test: "all::horizon::erasure::a_fork_of_an_abandoned_history_is_a_copy",
+    },
+    Mutation {
+        what: "horizon: its checkpoint is stored only once",
+        edits: &[
+            (
+                "log/horizon.rs",
+                "match self.copy_checkpoint(lsn, &horizon_name(lsn)) {",
+                "match io::Result::Ok(()) {",
+            ),
+            ("streams/compaction.rs", "let _ = self.shared.ensure_horizon_copy();", ""),
+        ],
+        test: "all::horizon::checkpoints::each_file_of_the_horizon_replaces_the_other",
+    },
+    Mutation {
+        what: "horizon: a repair keeps the checkpoints that differ from the records",
+        edits: &[("offline/repair.rs", "plan.discard_mismatching_checkpoints(disk)?;", "")],
+        test: "all::horizon::offline::a_repair_discards_the_checkpoints",
+    },
+    Mutation {
+        what: "horizon: verify accepts a batch with a later one",
+        edits: &[(
+            "offline/verify.rs",
+            "if extent.horizon_lsn > report.horizon_lsn {",
+            "if false {",
+        )],
+        test: "all::horizon::offline::verify_reports_a_batch_with_a_later_horizon",
+    },
+    Mutation {
+        what: "compaction: the bytes of the kept records are not compared",
+        edits: &[(
+            "format/compacted.rs",
+            "bytes.extend_from_slice(&batch[record.place.stored()]);",
+            "",
+        )],
+        test: "all::horizon::segments::the_living_digest_changes",
+    },
+    Mutation {
+        what: "erasure: the checkpoints before the horizon stay",
+        edits: &[("log/horizon.rs", "&& known < lsn", "&& false")],
+        test: "all::horizon::erasure::reused_files_are_cleared",
+    },
+    Mutation {
+        what: "erasure: a replaced file is no copy",
+        edits: &[("log/erasing.rs", "Name::Replaced => true,", "Name::Replaced => false,")],
+        test: "all::horizon::erasure::a_fork_of_an_abandoned_history_is_a_copy",
+    },
+    Mutation {
+        what: "compaction: the scrub forgets known damage when it loads a summary",
+        edits: &[("scrub/segment.rs", "&& self.scrub.fault_of(segment.number()).is_none()", "")],
+        test: "all::horizon::segments::a_scrub_keeps_the_damage",
     },
 ];

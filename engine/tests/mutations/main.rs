@@ -20,6 +20,7 @@ mod mutation;
 mod packing;
 mod raft;
 mod replicating;
+mod rounds;
 mod splicing;
 mod streaming;
 mod truncating;
@@ -50,6 +51,7 @@ static ENGINE: Subject = Subject {
         catching_up::CATCHING_UP,
         gaps::GAPS,
         compacting::COMPACTING,
+        rounds::ROUNDS,
     ],
 };
 

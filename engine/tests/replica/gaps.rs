@@ -8,7 +8,9 @@ use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::format::segment::{SegmentHeader, file_name, parse_file_name};
 use cairnlog_engine::offline::ForkReader;
-use cairnlog_engine::replica::{LogPosition, NewLineage, Promise, PromiseError, RawError, Replica};
+use cairnlog_engine::replica::{
+    BufferRead, LogPosition, NewLineage, Promise, PromiseError, RawError, Replica,
+};
 use cairnlog_engine::streams::{
     ReplicaStreams, StreamAppend, StreamError, StreamSettings, StreamSubmission,
 };
@@ -231,6 +233,15 @@ fn only_the_other_replica_knows_a_position_inside_a_gap() {
 }
 
 #[test]
+fn erased_records_are_not_sent_from_memory() {
+    let mut config = config();
+    config.feed_bytes_max = 16 << 20;
+    let Cluster { leader, absent_end, .. } = Cluster::with(config, ROUNDS, 4);
+    let read = leader.replica.read_buffer((absent_end.segment, absent_end.offset), 1);
+    assert!(matches!(read, BufferRead::Gone), "{read:?}");
+}
+
+#[test]
 fn received_segments_are_packed_at_once() {
     let mut cluster = Cluster::with(config(), 30, 4);
     // Without the scrub, only the appending thread packs.
@@ -378,18 +389,21 @@ fn the_batch_after_a_long_gap_waits() {
     empty.replica.close().unwrap();
     let mut reader = cluster.leader.replica.read_raw(LogPosition::START).unwrap().unwrap();
     let segment = reader.next(1 << 20).unwrap().unwrap();
+    assert!(segment.end.offset > 1 << 20, "{:?}", segment.end);
     for cut in 1.. {
         let disk = empty.disk.after(PowerCut::KeepingAll);
-        let node = cluster.open(disk.clone());
+        // Only the commit thread has several writes in flight.
+        let opened = Replica::open_with_threads_on(Arc::new(disk.clone()), cluster.config.clone());
+        let (replica, _) = opened.unwrap();
         disk.cut_at(disk.operations() + cut);
-        let appended = node.replica.append_raw(&segment.bytes);
-        drop(node);
-        for seed in 0..4 {
+        let is_durable = replica.submit_raw(&segment.bytes).is_ok_and(|sent| sent.wait().is_ok());
+        drop(replica);
+        for seed in 8 * cut..8 * (cut + 1) {
             let disk = disk.after(PowerCut::Seeded(seed));
             let opened = Replica::open_on(Arc::new(disk), cluster.config.clone());
             assert!(opened.is_ok(), "cut {cut}, seed {seed}: {:?}", opened.err());
         }
-        if appended.is_ok() {
+        if is_durable {
             return;
         }
     }

@@ -233,13 +233,18 @@ fn only_a_checked_checkpoint_is_supplied_for_a_repair() {
 #[test]
 fn erased_records_do_not_come_back_from_a_slower_replica() {
     for restarts in [false, true] {
-        let ([mut erased, slower], end_lsn) = pair_with_erasure();
+        let ([erased, slower], end_lsn) = pair_with_erasure();
+        // This writes the table of segments. After a restart, it describes the original files.
+        erased.replica.close().expect("the disk works");
+        let mut erased = Node::open(erased.disk, &erased.config);
         erase(&erased, end_lsn);
+        let mut bytes = erased.segment(SEGMENT);
+        // An open reads the header.
+        bytes[if restarts { 4096 } else { 0 }..].fill(0xee);
+        erased.disk.write_file(&file_name(SEGMENT), &bytes);
         if restarts {
             erased = erased.reopened();
         }
-        let length = erased.segment(SEGMENT).len();
-        erased.disk.write_file(&file_name(SEGMENT), &vec![0xee; length]);
         erased.scrub();
         assert_eq!(erased.replica.damaged_segments(), [SEGMENT]);
         assert!(has_marker(&slower));
@@ -255,6 +260,23 @@ fn erased_records_do_not_come_back_from_a_slower_replica() {
         assert_repaired(&erased);
         assert_repaired(&erased.reopened());
     }
+}
+
+/// COMPACTED-REPAIR-2. The erasure does not read this segment again.
+#[test]
+fn a_repair_brings_nothing_back_during_an_erasure() {
+    let ([node, slower], end_lsn) = pair_with_erasure();
+    let mut holds = CompactionHolds::default();
+    holds.disputed_segments = vec![SEGMENT + 1];
+    node.replica.hold_compaction(holds);
+    let streams = run_compaction(&node);
+    assert!(streams.compaction().erased_lsn < end_lsn && !has_marker(&node));
+
+    let length = node.segment(SEGMENT).len();
+    node.disk.write_file(&file_name(SEGMENT), &vec![0xee; length]);
+    node.scrub();
+    mend(&node, &slower, SEGMENT).expect("the batches are those of this log");
+    assert_repaired(&node);
 }
 
 #[test]

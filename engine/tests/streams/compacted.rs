@@ -6,7 +6,7 @@ use cairnlog_engine::errors::{ChangeError, ReadError};
 use cairnlog_engine::format::segment::parse_file_name;
 use cairnlog_engine::internals::{LivingCheck, MissingRecords, ReplicaStreams};
 use cairnlog_engine::replica::Replica;
-use cairnlog_engine::streams::StreamsSummary;
+use cairnlog_engine::streams::{CompactionWait, StreamsSummary};
 
 use super::*;
 use crate::common::{Random, config_of};
@@ -252,11 +252,9 @@ fn a_timestamp_can_follow_a_removed_record() {
     assert_eq!(records_of(&log, "a")[0].stream_time_ms(), 7);
 }
 
-/// PURGE-1. The file ends inside a gap, and stays valid.
-#[test]
-fn the_index_loses_its_dead_entries() {
-    let disk = SimDisk::new(1);
-    let log = open(&disk);
+/// A log with 50 records in each of 40 streams, and their names.
+fn log_with_long_index(disk: &SimDisk) -> (StreamLog, Vec<String>) {
+    let log = open(disk);
     let names: Vec<String> = (0..40).map(|number| format!("stream {number}")).collect();
     let create = |name| StreamAppend::to(name).creating_new(StreamSettings::default());
     log.append_all(&names.iter().map(|name| create(name)).collect::<Vec<_>>()).unwrap();
@@ -266,11 +264,17 @@ fn the_index_loses_its_dead_entries() {
     }
     log.append(&names[1], &["the index ends here"]).unwrap();
     log.close().unwrap();
+    assert!(index_bytes(disk) > 64_000);
+    (open(disk), names)
+}
+
+/// PURGE-1. The file ends inside a gap, and stays valid.
+#[test]
+fn the_index_loses_its_dead_entries() {
+    let disk = SimDisk::new(1);
+    let (log, names) = log_with_long_index(&disk);
     let index = || disk.files().into_iter().filter(|name| name.ends_with(".streams"));
     let files: Vec<String> = index().collect();
-    assert!(index_bytes(&disk) > 64_000);
-
-    let log = open(&disk);
     log.trim(&names[0], 20).unwrap();
     names[1..].iter().for_each(|name| log.delete(name).unwrap());
     erase(&log);
@@ -282,6 +286,25 @@ fn the_index_loses_its_dead_entries() {
     assert_eq!(read_all(&log, &names[0]).len(), 30);
     log.close().unwrap();
     assert_eq!((index().collect::<Vec<_>>(), index_bytes(&disk)), (files, 8192));
+}
+
+/// The horizon has not moved, so a rollback can still revive the streams.
+#[test]
+fn the_index_keeps_dead_entries_until_the_horizon_passes_their_deletion() {
+    let disk = SimDisk::new(1);
+    let (log, names) = log_with_long_index(&disk);
+    log.log().consumer("mirror").unwrap().commit(Lsn::new(2)).unwrap();
+    names[1..].iter().for_each(|name| log.delete(name).unwrap());
+    log.checkpoint().unwrap();
+    for _ in 0..25 {
+        disk.pass_ms(HOUR_MS);
+        log.append(&names[0], &["tick"]).unwrap();
+    }
+    let status = log.compact().unwrap();
+    assert!(matches!(status.waits_for, Some(CompactionWait::Consumer(_))), "{status:?}");
+    assert_eq!(status.horizon_lsn, Lsn::NONE);
+    log.close().unwrap();
+    assert!(index_bytes(&disk) > 64_000);
 }
 
 #[test]

@@ -37,7 +37,15 @@ fn a_copy_through_gaps_brings_its_checkpoint() {
 
 #[test]
 fn a_copy_never_replaces_an_object_by_a_compacted_one() {
-    let fixture = erased_ahead_of_its_backup();
+    let fixture = Fixture::with(config());
+    fixture.append(MARKER, MARKER.as_bytes());
+    fixture.append(MARKER, MARKER.as_bytes());
+    fixture.back_up();
+    // The next object is longer and in the same segment, so it could absorb the first one.
+    fixture.fill("later", 3);
+    fixture.log.delete(MARKER).unwrap();
+    assert!(fixture.log.erase().unwrap().is_complete());
+
     let before = fixture.manifest().spans.remove(0);
     fixture.back_up();
     assert!(fixture.manifest().spans[0].objects.starts_with(&before.objects));

@@ -105,4 +105,18 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
         edits: &[("backup/compact/unlisted.rs", "if !is_awaited {", "if true || !is_awaited {")],
         test: "all::an_erasure_deletes_unlisted_objects",
     },
+    Mutation {
+        what: "backups: a restored log has no horizon",
+        edits: &[("backup/restore/build.rs", "self.install_horizon(&log.replica)?;", "")],
+        test: "all::a_restored_log_has_the_horizon_and_goes_on",
+    },
+    Mutation {
+        what: "backups: a salvage ends before the horizon",
+        edits: &[(
+            "backup/restore/build.rs",
+            "&& object.start.lsn >= log.replica.horizon_lsn()",
+            "",
+        )],
+        test: "all::salvage_reaches_the_horizon_without_the_last_object",
+    },
 ];

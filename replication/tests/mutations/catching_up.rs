@@ -22,4 +22,13 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
         )],
         test: "all::a_wiped_node_catches_up_through_gaps_and_leads",
     },
+    Mutation {
+        what: "catching up: a forced promotion reports the end of the received records",
+        edits: &[(
+            "lineage.rs",
+            "replica.way_back()?.unwrap_or(replica.log().end_lsn())",
+            "replica.log().end_lsn()",
+        )],
+        test: "all::a_forced_promotion_goes_back_to_before_the_catch_up",
+    },
 ];

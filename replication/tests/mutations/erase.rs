@@ -64,4 +64,13 @@ pub(super) const ERASE: &[Mutation] = &[
         )],
         test: "all::a_replica_is_not_erased_without_its_cluster",
     },
+    Mutation {
+        what: "erase: a log with compaction accepts an older node",
+        edits: &[(
+            "../../replication/src/node/peers/mod.rs",
+            "_ => COMPACTION_VERSION,",
+            "_ => STREAMS_VERSION,",
+        )],
+        test: "all::a_log_with_compaction_refuses_an_old_node",
+    },
 ];

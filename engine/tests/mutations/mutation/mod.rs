@@ -132,8 +132,8 @@ impl Subject {
         self.mutations.iter().copied().flatten()
     }
 
-    /// Checks that every text occurs exactly once in the source, and that the subject's kind allows
-    /// its place.
+    /// Checks that every text occurs exactly once in the source, that the subject's kind allows its
+    /// place, and that the package has the named test binary.
     pub(super) fn check_texts(&self) {
         let sources = self.sources();
         let mut stale = Vec::new();
@@ -146,6 +146,14 @@ impl Subject {
             }
         }
         assert!(stale.is_empty(), "these mutations have to be written anew:\n{}", stale.join("\n"));
+
+        let manifest = copy::read(&self.workspace().join(self.folder).join("Cargo.toml"));
+        for mutation in self.all() {
+            let binary = mutation.binary();
+            let exists = [UNIT, INTERLEAVINGS].contains(&binary)
+                || manifest.contains(&format!("name = {binary:?}"));
+            assert!(exists, "{}: no test binary is called {binary}", mutation.what);
+        }
 
         if self.kind == Kind::Program {
             for mutation in self.all() {

@@ -1,0 +1,298 @@
+//! When a round of compaction starts, by which checkpoint it judges, and which round goes first.
+
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::format::segment::file_name;
+use cairnlog_engine::offline::repair_on;
+use cairnlog_engine::replica::CompactionHolds;
+use cairnlog_engine::streams::{
+    CompactionStatus, CompactionWait, ReplicaStreams, StreamAppend, StreamError, StreamSettings,
+    StreamSubmission,
+};
+use cairnlog_engine::{Config, Lsn};
+
+use super::fixture::{UNDO_SECONDS, positions};
+use crate::common::replicas::{LOG, Node};
+use crate::common::{Random, config_of};
+
+const SEGMENT_BYTES: u64 = 512 << 10;
+const UNDO_MS: u64 = UNDO_SECONDS * 1000;
+/// Enough for the new file of a segment only if nearly all its records are dead.
+const FREE_BYTES: u64 = 200_000;
+
+fn config() -> Config {
+    let mut config = config_of(SEGMENT_BYTES);
+    config.log_id = Some(LOG);
+    config.undo_seconds = Some(UNDO_SECONDS);
+    config.fork_reserve_bytes = 0;
+    config.parity = false;
+    config
+}
+
+/// A leading replica that takes checkpoints and compacts only when the test says so.
+struct Leader {
+    node: Node,
+    streams: ReplicaStreams,
+}
+
+impl Leader {
+    fn open(disk: SimDisk, config: Config) -> Leader {
+        let node = Node::open_with(1, disk, config);
+        let epoch = node.replica.promised().epoch.get() + 1;
+        node.lead(epoch);
+        node.replica.set_commit_lsn(node.log().durable_lsn());
+        ReplicaStreams::switch_on(&node.replica).unwrap();
+        let streams = ReplicaStreams::open(&node.replica).unwrap();
+        streams.lead(Epoch::new(epoch)).unwrap();
+        Leader { node, streams }
+    }
+
+    /// A new log that has compaction on, and one record of the stream `kept`.
+    fn with(config: Config) -> Leader {
+        let leader = Leader::open(SimDisk::new(1), config);
+        leader.append(StreamAppend::to_log().compacting());
+        leader.append(to("kept").record("living"));
+        leader
+    }
+
+    /// A log whose stream `doomed` fills three segments, and was deleted before the undo window.
+    fn with_old_deletion(config: Config) -> Leader {
+        let leader = Leader::with(config);
+        leader.fill("doomed", 3);
+        leader.append(StreamAppend::to("doomed").deleting());
+        leader.checkpoint();
+        leader.pass_undo_window();
+        leader
+    }
+
+    fn reopened(self) -> Leader {
+        self.node.replica.close().unwrap();
+        Leader::open(self.node.disk, config())
+    }
+
+    /// Appends without committing.
+    fn write(&self, append: StreamAppend<'_>) -> Result<(), StreamError> {
+        let appends = [append];
+        loop {
+            match self.streams.submit(self.streams.led(), &appends, None) {
+                Ok(StreamSubmission::New(ticket, _)) => {
+                    ticket.wait()?;
+                    return Ok(());
+                }
+                Ok(StreamSubmission::NoRoom) => self.node.log().wait_for_room()?,
+                Ok(other) => panic!("{other:?}"),
+                Err(StreamError::Unprepared(needed)) => self.streams.fulfill(needed)?,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn commit(&self) {
+        self.node.replica.set_commit_lsn(self.node.log().durable_lsn());
+        self.streams.follow().unwrap();
+    }
+
+    fn append(&self, append: StreamAppend<'_>) {
+        self.write(append).unwrap();
+        self.commit();
+    }
+
+    /// Appends 16,000 bytes that do not compress.
+    fn append_noise(&self, stream: &str) {
+        let mut random = Random(self.node.log().end_lsn().get());
+        let noise: Vec<u8> = (0..2000).flat_map(|_| random.next().to_le_bytes()).collect();
+        self.append(to(stream).record(&noise));
+    }
+
+    /// Appends until this many more segments are sealed.
+    fn fill(&self, stream: &str, segments: u64) {
+        let goal = self.node.log().stats().segments + segments;
+        while self.node.log().stats().segments < goal {
+            self.append_noise(stream);
+        }
+    }
+
+    /// Leaves [`FREE_BYTES`], and appends until the log finds no space for its next segment.
+    fn fill_disk(&self, stream: &str) {
+        self.node.disk.set_free_bytes(Some(FREE_BYTES));
+        while self.write(to(stream).record(&[7; 16_000])).is_ok() {
+            self.commit();
+        }
+    }
+
+    /// Requests an erasure of all that is dead now, and returns its LSN.
+    fn request_erasure(&self) -> Lsn {
+        let end_lsn = self.node.log().durable_lsn();
+        self.append(StreamAppend::to_log().erasing(end_lsn));
+        end_lsn
+    }
+
+    fn checkpoint(&self) {
+        let saved = self.streams.begin_saving();
+        self.node.log().checkpoint_unless_taken(saved.lsn(), |out| saved.write(out)).unwrap();
+    }
+
+    /// The log trusts the clock only as far as a record confirms it.
+    fn pass_undo_window(&self) {
+        self.node.disk.pass_ms(2 * UNDO_MS);
+        self.append(to("kept").record("later"));
+    }
+
+    /// Does the compaction that is due a minute later.
+    fn compact(&self) -> CompactionStatus {
+        self.node.disk.pass_ms(61_000);
+        let _ = self.streams.drop_dead();
+        self.streams.compaction()
+    }
+}
+
+fn to(stream: &str) -> StreamAppend<'_> {
+    StreamAppend::to(stream).creating(StreamSettings::default())
+}
+
+/// COMPACTION-1. A failover could take the last deletion back.
+#[test]
+fn a_checkpoint_with_an_uncommitted_deletion_removes_nothing() {
+    let leader = Leader::with(config());
+    let end_lsn = leader.request_erasure();
+    leader.write(StreamAppend::to("kept").deleting()).unwrap();
+    leader.checkpoint();
+    let status = leader.compact();
+    assert_eq!(status.waits_for, Some(CompactionWait::Checkpoint));
+    assert_eq!((status.horizon_lsn, status.segments_compacted), (Lsn::NONE, 0));
+
+    leader.commit();
+    assert_eq!(leader.compact().erased_lsn, end_lsn);
+}
+
+/// The discarded record might have been the creation of a branch.
+#[test]
+fn nothing_is_removed_until_a_loss_is_accepted() {
+    let leader = Leader::with(config());
+    leader.append(to("kept").record("to be lost"));
+    leader.fill("doomed", 2);
+    leader.append(StreamAppend::to("doomed").deleting());
+    let end_lsn = leader.request_erasure();
+    leader.node.replica.close().unwrap();
+    let disk = leader.node.disk;
+    let offset = positions(&disk.read_file(&file_name(1)), b"to be lost").next().unwrap();
+    disk.flip_bit(&file_name(1), 8 * offset as u64);
+    assert_eq!(repair_on(&disk, true).unwrap().lost().len(), 1);
+
+    let leader = Leader::open(disk, config());
+    leader.checkpoint();
+    let status = leader.compact();
+    assert_eq!(status.waits_for, Some(CompactionWait::LostRecords));
+    assert_eq!((status.horizon_lsn, status.segments_compacted), (Lsn::NONE, 0));
+
+    leader.append(StreamAppend::to_log().accepting_loss());
+    assert_eq!(leader.compact().waits_for, Some(CompactionWait::Checkpoint));
+    leader.checkpoint();
+    assert_eq!(leader.compact().erased_lsn, end_lsn);
+}
+
+#[test]
+fn a_checkpoint_from_before_the_first_stream_is_no_loss() {
+    let node = Node::open_with(1, SimDisk::new(1), config());
+    node.lead(1);
+    node.append(10);
+    node.log().checkpoint(node.log().durable_lsn(), |_| Ok(())).unwrap();
+    node.replica.close().unwrap();
+
+    let leader = Leader::open(node.disk, config());
+    leader.append(StreamAppend::to_log().compacting());
+    leader.pass_undo_window();
+    assert_eq!(leader.compact().waits_for, Some(CompactionWait::UndoWindow));
+}
+
+#[test]
+fn a_routine_round_waits_for_the_backup_and_for_a_replica() {
+    let mut config = config();
+    config.awaits_retain_from = true;
+    let leader = Leader::with_old_deletion(config);
+    let compact = || {
+        let status = leader.compact();
+        (status.segments_compacted, status.waits_for)
+    };
+    let hold = |backup_segment, replica_segment| {
+        let mut holds = CompactionHolds::default();
+        holds.backup_segment = backup_segment;
+        holds.replica_segment = replica_segment;
+        leader.node.replica.hold_compaction(holds);
+    };
+    assert_eq!(compact(), (0, Some(CompactionWait::Replica)), "the holds are not known yet");
+    hold(Some(2), None);
+    assert_eq!(compact(), (1, Some(CompactionWait::Backup)));
+    hold(None, Some(3));
+    assert_eq!(compact(), (2, Some(CompactionWait::Replica)));
+    hold(None, None);
+    assert_eq!(compact(), (3, None));
+}
+
+#[test]
+fn no_routine_round_starts_just_before_an_erasure() {
+    let leader = Leader::with_old_deletion(config());
+    let end_lsn = leader.request_erasure();
+    let status = leader.compact();
+    assert_eq!(
+        (status.segments_compacted, status.waits_for),
+        (0, Some(CompactionWait::Checkpoint))
+    );
+    leader.checkpoint();
+    assert_eq!(leader.compact().erased_lsn, end_lsn);
+}
+
+/// The segment of the erasure is mostly alive. Only later ones can free space.
+#[test]
+fn an_erasure_that_lacks_space_lets_another_round_free_it() {
+    let leader = Leader::with(config());
+    for _ in 0..25 {
+        leader.append_noise("kept");
+    }
+    leader.append(to("erased").record("dead"));
+    leader.append(StreamAppend::to("erased").deleting());
+    let end_lsn = leader.request_erasure();
+    leader.fill("doomed", 4);
+    leader.fill_disk("doomed");
+    leader.append(StreamAppend::to("doomed").deleting());
+    leader.checkpoint();
+    leader.compact();
+    let status = leader.compact();
+    assert_eq!(status.erased_lsn, end_lsn, "{status:?}");
+}
+
+#[test]
+fn a_full_disk_is_not_read_again_while_a_consumer_holds_the_round_back() {
+    let leader = Leader::with(config());
+    leader.fill("kept", 4);
+    let next_lsn = leader.node.log().end_lsn();
+    leader.node.log().consumer("mirror").unwrap().commit(next_lsn).unwrap();
+    leader.fill("doomed", 2);
+    leader.fill_disk("doomed");
+    leader.append(StreamAppend::to("doomed").deleting());
+    leader.checkpoint();
+    let consumer = Some(CompactionWait::Consumer("mirror".to_owned()));
+    assert_eq!(leader.compact().waits_for, consumer);
+
+    let bytes_before = leader.node.disk.bytes_read();
+    assert_eq!(leader.compact().waits_for, consumer);
+    let bytes = leader.node.disk.bytes_read() - bytes_before;
+    assert!(bytes < 2 * SEGMENT_BYTES, "{bytes} bytes were read");
+}
+
+/// Each start takes a checkpoint before it has computed where the undo window begins.
+#[test]
+fn frequent_restarts_do_not_keep_the_horizon_back() {
+    let mut leader = Leader::with(config());
+    leader.fill("doomed", 2);
+    leader.checkpoint();
+    leader.append(StreamAppend::to("doomed").deleting());
+    for _ in 0..12 {
+        leader = leader.reopened();
+        leader.append(to("kept").record("living"));
+        leader.checkpoint();
+        leader.node.disk.pass_ms(UNDO_MS / 6);
+        leader.compact();
+    }
+    assert!(leader.node.replica.has_compacted(1), "{:?}", leader.streams.compaction());
+}

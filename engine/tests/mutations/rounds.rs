@@ -1,0 +1,162 @@
+//! Mutations of when a round of compaction starts, and by which checkpoint it judges.
+
+use super::Mutation;
+
+pub(super) const ROUNDS: &[Mutation] = &[
+    Mutation {
+        what: "rounds: a checkpoint with uncommitted records becomes the horizon",
+        edits: &[(
+            "streams/compaction/planning.rs",
+            "let usable = self.view.first_lsn()..=self.committed_lsn();",
+            "let usable = self.view.first_lsn()..=self.view.end_lsn();",
+        )],
+        test: "all::horizon::rounds::a_checkpoint_with_an_uncommitted_deletion",
+    },
+    Mutation {
+        what: "rounds: the horizon stays before the active segment",
+        edits: &[(
+            "streams/compaction/planning.rs",
+            "let usable = self.view.first_lsn()..=self.committed_lsn();",
+            "let active_lsn = self.shared.segments.last().unwrap().header.base_lsn; let usable = self.view.first_lsn()..=self.committed_lsn().min(active_lsn);",
+        )],
+        test: "all::horizon::full_disk::a_replica_takes_appends_again",
+    },
+    Mutation {
+        what: "rounds: records are removed while a loss is not accepted",
+        edits: &[(
+            "streams/living.rs",
+            "table.filter(|table| table.check_no_lost_operations().is_ok())",
+            "table",
+        )],
+        test: "all::horizon::rounds::nothing_is_removed_until_a_loss_is_accepted",
+    },
+    Mutation {
+        what: "rounds: a checkpoint without streams is reported as a loss",
+        edits: &[(
+            "streams/compaction/planning.rs",
+            "if !self.inputs.lock().has_loss => Ok(None),",
+            "if false => Ok(None),",
+        )],
+        test: "all::horizon::rounds::a_checkpoint_from_before_the_first_stream",
+    },
+    Mutation {
+        what: "rounds: the backup is not waited for",
+        edits: &[(
+            "streams/compaction/planning.rs",
+            "if is_needed(holds.backup_segment) =>",
+            "if false && is_needed(holds.backup_segment) =>",
+        )],
+        test: "all::horizon::rounds::a_routine_round_waits",
+    },
+    Mutation {
+        what: "rounds: a receiving replica is not waited for",
+        edits: &[(
+            "streams/compaction/planning.rs",
+            "if is_needed(holds.replica_segment) =>",
+            "if false && is_needed(holds.replica_segment) =>",
+        )],
+        test: "all::horizon::rounds::a_routine_round_waits",
+    },
+    Mutation {
+        what: "rounds: one starts before the holds are known",
+        edits: &[(
+            "streams/compaction/planning.rs",
+            "None => return Some(CompactionWait::Replica),",
+            "None => {}",
+        )],
+        test: "all::horizon::rounds::a_routine_round_waits",
+    },
+    Mutation {
+        what: "rounds: an erasure waits for the backup",
+        edits: &[(
+            "streams/compaction/planning.rs",
+            "_ if purpose != Purpose::Routine => {}",
+            "_ if purpose == Purpose::FullDisk => {}",
+        )],
+        test: "all::segment_repair::compacted::an_erasure_waits_only",
+    },
+    Mutation {
+        what: "rounds: a routine one starts just before an erasure",
+        edits: &[(
+            "streams/compaction.rs",
+            "work.round.is_none() && !is_erasure_near",
+            "work.round.is_none()",
+        )],
+        test: "all::horizon::rounds::no_routine_round_starts",
+    },
+    Mutation {
+        what: "rounds: an erasure that lacks space blocks the others",
+        edits: &[(
+            "streams/compaction.rs",
+            "Some(round) if matches!(round.purpose, Purpose::Erasure(_)) => {",
+            "Some(round) if false => {",
+        )],
+        test: "all::horizon::rounds::an_erasure_that_lacks_space",
+    },
+    Mutation {
+        what: "rounds: a full disk is read again and again",
+        edits: &[(
+            "streams/compaction/planning.rs",
+            "self.resume(obstacle, Purpose::FullDisk)?;",
+            "",
+        )],
+        test: "all::horizon::rounds::a_full_disk_is_not_read_again",
+    },
+    Mutation {
+        what: "rounds: a repeated erasure waits for the commit of a consumer",
+        edits: &[(
+            "streams/stream_log/compacting.rs",
+            "let end_lsn = self.lowest_equal_erasure(end_lsn);",
+            "",
+        )],
+        test: "all::streams::compaction::a_consumer_of_the_log_holds",
+    },
+    Mutation {
+        what: "rounds: a restart loses the checkpoints of the undo window",
+        edits: &[(
+            "log/checkpoints.rs",
+            "if undo_lsn == 0 && self.is_compaction_on() {",
+            "if false {",
+        )],
+        test: "all::horizon::rounds::frequent_restarts",
+    },
+    Mutation {
+        what: "rounds: the index is purged before the horizon moves",
+        edits: &[(
+            "streams/compaction.rs",
+            "if round.checkpoint_lsn() <= self.shared.horizon_lsn() {",
+            "if true {",
+        )],
+        test: "all::streams::compacted::the_index_keeps_dead_entries",
+    },
+    Mutation {
+        what: "rounds: a paused directory compacts",
+        edits: &[(
+            "streams/compaction.rs",
+            "if self.shared.config.compact == Some(false) {",
+            "if false {",
+        )],
+        test: "all::streams::compaction::a_paused_directory",
+    },
+    Mutation {
+        what: "rounds: an erasure leaves a file that would hardly shrink",
+        edits: &[(
+            "streams/compaction/round.rs",
+            "Purpose::Erasure(_) => true,",
+            "Purpose::Erasure(_) => estimate.new_file_bytes <= estimate.file_bytes / 3 * 2,",
+        )],
+        test: "all::horizon::erasure",
+    },
+    Mutation {
+        what: "rounds: an erasure leaves the text in the active segment",
+        edits: &[
+            ("streams/append/submit.rs", "shared.end_segment_before(plan.erase_lsn());", ""),
+            (
+                "streams/compaction/planning.rs",
+                "segment.is_sealed().then(|| segment.extent().end_lsn),",
+                "Some(if segment.is_sealed() { segment.extent().end_lsn } else { segment.header.base_lsn }),",
+            ),
+        ],
+        test: "all::horizon::erasure::reused_files_are_cleared",
+    },
+];
