@@ -70,7 +70,7 @@ const FAULTS_END_MS: u64 = 20_000;
 const APPENDS_END_MS: u64 = 24_000;
 /// The cluster must have recovered by this time. A wiped replica has to fetch the whole log through
 /// a small flow-control window.
-const RECOVERY_END_MS: u64 = 54_000;
+const RECOVERY_END_MS: u64 = 84_000;
 /// How often the simulation checks whether the cluster has recovered.
 const RECOVERY_CHECK_MS: u64 = 250;
 

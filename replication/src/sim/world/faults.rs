@@ -243,7 +243,8 @@ impl World {
         // Only intact directories are copied. The others may have trimmed what a damaged one needs.
         let uses_older_copy = self.may_restore_older_copies
             && self.random.per_mille(OLDER_COPY_PER_MILLE)
-            && !self.damaged_segments.contains_key(&id);
+            && !self.damaged_segments.contains_key(&id)
+            && !self.tail_losses.contains_key(&id);
         if uses_older_copy {
             if !self.swap_with_older_copy(id, seed) {
                 return;
