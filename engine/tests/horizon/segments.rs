@@ -130,6 +130,7 @@ fn a_scrub_keeps_the_damage_that_a_reader_has_found() {
     assert_eq!(log.damage().len(), 1);
     log.scrub().unwrap();
     assert_eq!(log.damage().len(), 1);
+    assert_eq!(log.stats().damage_found, 1, "the damage was forgotten, and found again");
 }
 
 #[test]
