@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use cairnlog_replication::backup::{RestoreOptions, Target, read_manifest, verify};
+use cairnlog_engine::replica::LogPosition;
+use cairnlog_replication::backup::{
+    Copier, DirectorySource, RestoreOptions, Source, SourceCheckpoint, SourceError, SourceState,
+    Target, read_manifest, verify,
+};
 
 use super::{Fixture, MARKER, config, failing_after, hooked, store_at, streams_in};
 
@@ -54,15 +58,33 @@ fn a_copy_never_replaces_an_object_by_a_compacted_one() {
     assert_eq!(streams_in(&restored)[MARKER].len(), 2);
 }
 
-#[test]
-fn an_interrupted_copy_through_gaps_leaves_the_last_complete_one() {
-    let fixture = erased_ahead_of_its_backup();
+/// A log that offers only its newest checkpoint. The copier then stores the manifest between the
+/// compacted objects and their checkpoint, as it does in any copy that takes long.
+struct WithoutHorizon(DirectorySource);
+
+impl Source for WithoutHorizon {
+    fn state(&mut self) -> Result<SourceState, SourceError> {
+        self.0.state()
+    }
+
+    fn read(&mut self, from: LogPosition, max: usize) -> Result<Option<Vec<u8>>, SourceError> {
+        self.0.read(from, max)
+    }
+
+    fn checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
+        self.0.checkpoint()
+    }
+}
+
+/// Interrupts a copy at each of its writes. Returns how often that leaves objects without their
+/// checkpoint.
+fn interrupt_copies(fixture: &Fixture, source: &mut dyn Source) -> usize {
     let earlier =
         streams_in(&fixture.restore_from(&*fixture.store, RestoreOptions::default()).unwrap());
     let mut incomplete_count = 0;
     for count in 0.. {
         let store = store_at(&fixture.clone_backup());
-        if fixture.copy_to(failing_after(&store, count), false).is_ok() {
+        if Copier::new(failing_after(&store, count)).copy(source, false, &mut |_| ()).is_ok() {
             break;
         }
         let restored = fixture.restore_from(&*store, RestoreOptions::default()).unwrap();
@@ -74,7 +96,14 @@ fn an_interrupted_copy_through_gaps_leaves_the_last_complete_one() {
         fixture.copy_to(Arc::clone(&store), false).unwrap();
         fixture.assert_restores(&*store);
     }
-    assert!(incomplete_count > 0);
+    incomplete_count
+}
+
+#[test]
+fn an_interrupted_copy_through_gaps_leaves_the_last_complete_one() {
+    let fixture = erased_ahead_of_its_backup();
+    interrupt_copies(&fixture, &mut fixture.source());
+    assert!(interrupt_copies(&fixture, &mut WithoutHorizon(fixture.source())) > 0);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Erasures in a backup.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -237,8 +238,12 @@ fn a_failed_copy_keeps_the_object_that_another_one_is_about_to_list() {
     prune_all(&*fixture.store).unwrap();
     fixture.append("kept", b"both copy this record");
     let before = files_in(&fixture.backup()).len();
-    let failing = hooked(&fixture.store, |operation, name, _| {
-        (operation, name) != ("write", "manifest.json")
+    // A new copier stores the manifest once before its first upload, and that has to succeed.
+    let has_uploaded = AtomicBool::new(false);
+    let failing = hooked(&fixture.store, move |operation, name, _| {
+        let uploads = operation == "write" && name.starts_with("segments/");
+        let is_after_upload = has_uploaded.fetch_or(uploads, Ordering::SeqCst);
+        !is_after_upload || (operation, name) != ("write", "manifest.json")
     });
     fixture.copy_to(failing, false).unwrap_err();
     assert_eq!(files_in(&fixture.backup()).len(), before + 1);
