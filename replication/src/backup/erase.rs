@@ -118,7 +118,7 @@ pub(crate) fn erase_copied(
 /// checkpoint at the very end of the segment would list the names that were deleted in it.
 fn erasure_bounds(manifest: &Manifest, end_lsn: Lsn) -> (u64, Lsn) {
     let mut last_segment = 0;
-    let mut lsn_min = end_lsn;
+    let mut lsn_min = end_lsn.next();
     for span in manifest.spans.iter().take_while(|span| span.start_place().lsn <= end_lsn) {
         last_segment = span.start_place().segment;
         for object in &span.objects {

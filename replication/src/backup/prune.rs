@@ -7,8 +7,12 @@
 //!           lock out older servers. Test: `a_prune_compacts_only_if_compaction_is_on`.
 //!  PRUNE-2. Compaction gives up no restore point within the kept time.
 //!           Test: `a_prune_compacts_nothing_within_the_kept_time`.
+//!  PRUNE-3. A checkpoint is not older than the records before it, whatever the clock that dated it
+//!           has shown. Test: `a_backdated_checkpoint_costs_no_restore_point`.
 
 use std::time::Duration;
+
+use cairnlog_engine::Lsn;
 
 use super::compact::{Compacted, Observer, Round};
 use super::edit::{Edited, edit_manifest};
@@ -120,7 +124,11 @@ fn prune_log(
 ) -> Result<Pruned, BackupError> {
     let (bytes, _) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
     let (manifest, format) = Manifest::decode_with_format(&bytes)?;
-    let Some(cut) = manifest.cut_for(policy.since_ms, policy.checkpoints) else {
+    let recent_lsn = policy.since_ms.map_or(Lsn::MAX, |ms| first_recent_end(&manifest, ms)).get();
+    let checkpoints = manifest.spans.iter().flat_map(|span| &span.checkpoints);
+    let recent_count = checkpoints.filter(|checkpoint| checkpoint.lsn >= recent_lsn).count();
+    let count = policy.checkpoints.max(recent_count + 1);
+    let Some(cut) = manifest.cut_for(policy.since_ms, count) else {
         return Ok(Pruned { manifest: Some(manifest), ..Pruned::default() });
     };
     let apply_cut = |manifest: &mut Manifest| manifest.cut(&cut);
@@ -130,7 +138,8 @@ fn prune_log(
     }
 
     // The oldest checkpoint of a young backup lies within the kept time (PRUNE-2).
-    let is_old_enough = policy.since_ms.is_none_or(|since_ms| cut.checkpoint.time_ms <= since_ms);
+    let is_old_enough = policy.since_ms.is_none_or(|since_ms| cut.checkpoint.time_ms <= since_ms)
+        && cut.checkpoint.lsn < recent_lsn;
     // The operation that turns compaction on has raised the format.
     let round = if is_old_enough && format >= FORMAT_COMPACTED {
         Round::routine(store, &planned.manifest, &cut)?
@@ -147,4 +156,12 @@ fn prune_log(
     };
     let Compacted { edited, objects, freed_bytes } = round.run(&manifest, observer)?;
     Ok(Pruned { compacted_objects: objects, compaction_freed_bytes: freed_bytes, ..edited.into() })
+}
+
+/// The end of the first object whose last record is dated after `since_ms` (PRUNE-3). Records that
+/// are dated ahead do not count, or they would stop all prunes until their time has come.
+fn first_recent_end(manifest: &Manifest, since_ms: u64) -> Lsn {
+    let kept_ms = since_ms.saturating_add(1)..=now_ms();
+    let mut objects = manifest.spans.iter().flat_map(|span| &span.objects);
+    objects.find(|object| kept_ms.contains(&object.last_ms)).map_or(Lsn::MAX, |first| first.end.lsn)
 }

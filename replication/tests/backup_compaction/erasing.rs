@@ -61,6 +61,22 @@ fn an_erasure_keeps_later_restore_points() {
 }
 
 #[test]
+fn an_erasure_removes_a_checkpoint_at_the_start_of_the_backup() {
+    let fixture = Fixture::paused();
+    fixture.fill(MARKER, 2);
+    fixture.back_up();
+    fixture.log.delete(MARKER).unwrap();
+    fixture.back_up();
+    let end_lsn = fixture.log.erase().unwrap().end_lsn;
+    fixture.back_up();
+    prune(&*fixture.store, Kept { checkpoints: 2, time: None }, true, &mut |_| ()).unwrap();
+    // Only the checkpoint at the end of the erased segment is left, with the deleted name.
+    assert_eq!(fixture.manifest().spans[0].start_place().lsn, end_lsn);
+    assert_eq!(files_with_marker(&fixture.backup()).len(), 1);
+    erase_marker(&fixture, end_lsn);
+}
+
+#[test]
 fn an_erasure_needs_the_backup_of_its_log() {
     let fixture = Fixture::with_deleted_stream();
     let nowhere = fixture.new_path();

@@ -53,6 +53,27 @@ fn a_prune_compacts_nothing_within_the_kept_time() {
 }
 
 #[test]
+fn a_backdated_checkpoint_costs_no_restore_point() {
+    for has_earlier_checkpoint in [false, true] {
+        let fixture = Fixture::paused();
+        fixture.turn_compaction_on();
+        fixture.fill(MARKER, 12);
+        if has_earlier_checkpoint {
+            fixture.back_up();
+        }
+        fixture.log.log().set_wall_clock(|| 1000);
+        fixture.log.delete(MARKER).unwrap();
+        fixture.back_up();
+        let before = fixture.manifest();
+        assert_eq!(before.spans[0].checkpoints.last().unwrap().time_ms, 1000);
+
+        let kept = Kept { checkpoints: 1, time: Some(Duration::from_secs(24 * 3600)) };
+        prune(&*fixture.store, kept, true, &mut |_| ()).unwrap();
+        assert_eq!(fixture.manifest().spans, before.spans);
+    }
+}
+
+#[test]
 fn a_prune_keeps_what_a_consumer_of_the_log_has_not_read() {
     let fixture = Fixture::with_deleted_stream();
     fixture.log.commit_log("audit", Lsn::FIRST).unwrap();

@@ -86,4 +86,14 @@ pub(super) const BACKUP_PRUNING: &[Mutation] = &[
         )],
         test: "all::a_failed_copy_keeps_the_object_that_another_one_is_about_to_list",
     },
+    Mutation {
+        what: "backups: a prune trusts a backdated checkpoint",
+        edits: &[("backup/prune.rs", ".max(recent_count + 1)", ".max(recent_count.min(1))")],
+        test: "all::a_backdated_checkpoint_costs_no_restore_point",
+    },
+    Mutation {
+        what: "backups: an erasure keeps a checkpoint at the start of the backup",
+        edits: &[("backup/erase.rs", "lsn_min = end_lsn.next();", "lsn_min = end_lsn;")],
+        test: "all::an_erasure_removes_a_checkpoint_at_the_start_of_the_backup",
+    },
 ];
