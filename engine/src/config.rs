@@ -94,6 +94,9 @@ pub struct Config {
     /// Retention drops nothing until the first call of
     /// [`Replica::retain_from`](crate::replica::Replica::retain_from). Default: false.
     pub awaits_retain_from: bool,
+    /// Guard [`Log::trusted_time_ms`](crate::Log::trusted_time_ms) against jumps of the clock even
+    /// if no other setting depends on the age of records. Default: false.
+    pub guards_time: bool,
     /// Drop the oldest segments while the log is larger than this. The value must be at least 1.
     /// The newest segment is never dropped, nor are the segments needed by the oldest retained
     /// checkpoint. Default: `None`, keep everything.
@@ -210,6 +213,7 @@ impl Default for Config {
             checkpoints_kept: 2,
             trim_needs_checkpoint: false,
             awaits_retain_from: false,
+            guards_time: false,
             retain_bytes: None,
             retain_seconds: None,
             undo_seconds: None,
@@ -264,7 +268,11 @@ impl Config {
     /// Whether a setting depends on the age of records. If so, the time that passes while the log
     /// is closed matters too.
     pub(crate) fn depends_on_record_age(&self) -> bool {
-        self.retain_seconds.is_some() || self.undo_seconds.is_some() || self.compact == Some(true)
+        let undo_window_ends = self.undo_seconds.is_some_and(|seconds| seconds < u64::MAX);
+        self.retain_seconds.is_some()
+            || undo_window_ends
+            || self.compact == Some(true)
+            || self.guards_time
     }
 
     /// Payload of the largest batch in an empty segment.

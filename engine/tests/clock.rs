@@ -214,3 +214,41 @@ fn another_clock_dates_records() {
     let time_ms = log.read(Lsn::FIRST).expect("it is durable").time_ms;
     assert_eq!((time_ms, log.newest_time_ms()), (100 * YEAR_MS, 100 * YEAR_MS));
 }
+
+fn open_with(disk: &SimDisk, change: impl FnOnce(&mut Config)) -> Log {
+    let mut config = config();
+    config.retain_seconds = None;
+    change(&mut config);
+    Log::open_on(Arc::new(disk.clone()), config).expect("nothing is damaged").0
+}
+
+/// An erasure by age must neither follow a wrong clock, nor leave out old records in silence.
+#[test]
+fn no_age_is_known_after_a_jump_of_a_guarded_clock() {
+    let disk = SimDisk::new(1);
+    let log = open_with(&disk, |config| config.guards_time = true);
+    log.append(b"old").expect("nothing fails");
+    disk.set_now_ms(disk.now_ms() + 30 * DAY_MS);
+    log.append(b"new").expect("nothing fails");
+    let at_age = |days| log.lsn_at_age(Duration::from_millis(days * DAY_MS)).expect("it reads");
+    assert!(log.trusted_time_ms() + 29 * DAY_MS < disk.now_ms());
+    assert_eq!((at_age(25), at_age(40)), (None, Some(Lsn::FIRST)));
+    disk.pass_ms(30 * DAY_MS);
+    assert_eq!(at_age(40), Some(Lsn::new(2)));
+}
+
+/// Only the first open has a setting that depends on the age of records.
+#[test]
+fn a_time_that_is_no_longer_stored_does_not_count() {
+    for undo_seconds in [None, Some(u64::MAX)] {
+        let disk = SimDisk::new(1);
+        let log = open(&disk);
+        log.append(b"old").expect("nothing fails");
+        log.close().expect("nothing fails");
+        disk.pass_ms(30 * DAY_MS);
+        let log = open_with(&disk, |config| config.undo_seconds = undo_seconds);
+        log.append(b"new").expect("nothing fails");
+        let lsn = log.lsn_at_age(Duration::from_millis(25 * DAY_MS)).expect("it reads");
+        assert_eq!(lsn, Some(Lsn::new(2)));
+    }
+}

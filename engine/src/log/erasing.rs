@@ -29,21 +29,27 @@ use crate::segment::fork::{ForkError, ForkReader};
 use crate::{Epoch, Log, Lsn};
 
 impl Log {
-    /// The present time for deletion by age, in milliseconds since 1970. It follows a forward jump
-    /// of the wall clock by at most an hour.
+    /// The present time for deletion by age on the node that dates the records, in milliseconds
+    /// since 1970. With [`Config::guards_time`](crate::Config::guards_time), it follows a forward
+    /// jump of the wall clock by at most an hour. A downtime counts as such a jump.
     #[must_use]
     pub fn trusted_time_ms(&self) -> u64 {
-        self.shared().trusted_time_ms()
+        self.shared().age_horizon_ms(&self.shared().lock_maintenance())
     }
 
-    /// The first record that is at most this old, or else the end of the log. As for retention, a
-    /// wall clock that has jumped ahead is not trusted.
+    /// The first record that is at most this old, or else the end of the log. `None` if the wall
+    /// clock makes more records that old than [`Log::trusted_time_ms`] does.
     ///
     /// # Errors
     /// As for [`Log::lsn_at_time`].
-    pub fn lsn_at_age(&self, age: Duration) -> Result<Lsn, ReadError> {
+    pub fn lsn_at_age(&self, age: Duration) -> Result<Option<Lsn>, ReadError> {
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        self.lsn_at_time(self.shared().trusted_time_ms().saturating_sub(age_ms))
+        let now_ms = self.shared().now_ms();
+        let trusted_ms = self.trusted_time_ms();
+        let lsn = self.lsn_at_time(now_ms.saturating_sub(age_ms))?;
+        let is_trusted =
+            trusted_ms >= now_ms || self.lsn_at_time(trusted_ms.saturating_sub(age_ms))? >= lsn;
+        Ok(is_trusted.then_some(lsn))
     }
 }
 

@@ -159,4 +159,18 @@ pub(super) const ROUNDS: &[Mutation] = &[
         ],
         test: "all::horizon::erasure::reused_files_are_cleared",
     },
+    Mutation {
+        what: "rounds: an erasure by age follows a clock that has jumped",
+        edits: &[("config.rs", "|| self.guards_time", "")],
+        test: "all::clock::no_age_is_known_after_a_jump_of_a_guarded_clock",
+    },
+    Mutation {
+        what: "rounds: an erasure by age uses a time that is no longer stored",
+        edits: &[(
+            "log/retention/age.rs",
+            "stored_ms > 0 && self.depends_on_record_age()",
+            "stored_ms > 0",
+        )],
+        test: "all::clock::a_time_that_is_no_longer_stored_does_not_count",
+    },
 ];

@@ -6,11 +6,11 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::time::Duration;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{StreamError, StreamLog};
 use cairnlog_replication::backup::{BackupPlace, DirectorySource, Source, directories};
+use cairnlog_replication::events::now_ms;
 use cairnlog_replication::lineage::only_member_of;
 use cairnlog_replication::{
     ErasureProgress, ErasureState, NodeId, Server, ServerConfig, ServerError,
@@ -99,7 +99,9 @@ fn erase_dead_records(
         (Some(end_lsn), _) => with_progress(log, || log.erase_before(end_lsn))?,
         (None, None) => with_progress(log, || log.erase())?,
         (None, Some(seconds)) => {
-            let end_lsn = log.log().lsn_at_age(Duration::from_secs(seconds))?;
+            // The trusted time of a log stands still while the log is closed.
+            let since_ms = now_ms().saturating_sub(seconds.saturating_mul(1000));
+            let end_lsn = log.log().lsn_at_time(since_ms)?;
             if end_lsn <= Lsn::FIRST {
                 report.set_nothing_to_erase(1);
                 return Ok(None);

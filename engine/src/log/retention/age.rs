@@ -119,12 +119,13 @@ impl LogShared {
     /// The time up to which retention by age trusts the wall clock: at most the stored horizon,
     /// plus twice the time that has really passed, plus one hour. After a jump ahead, no record is
     /// dropped early, and the horizon catches up at double speed.
-    pub(super) fn age_horizon_ms(&self, maintenance: &Maintenance) -> u64 {
+    pub(in crate::log) fn age_horizon_ms(&self, maintenance: &Maintenance) -> u64 {
         let passed_ms = self.disk.elapsed_ms().saturating_sub(maintenance.horizon_stored_at_ms);
-        // A stored horizon of 0 means that none was stored yet.
+        // A stored horizon of 0 means that none was stored yet. One that this log no longer
+        // advances would turn the time back at each open.
         let base_ms = match maintenance.superblock.current().age_horizon_ms {
-            0 => self.initial_horizon_ms(),
-            stored_ms => stored_ms,
+            stored_ms if stored_ms > 0 && self.depends_on_record_age() => stored_ms,
+            _ => self.initial_horizon_ms(),
         };
         let limit_ms = base_ms.saturating_add(passed_ms.saturating_mul(2));
         self.now_ms().min(limit_ms.saturating_add(CLOCK_JUMP_MAX_MS))

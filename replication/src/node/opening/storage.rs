@@ -55,6 +55,8 @@ fn engine_config(config: &ServerConfig) -> Config {
     engine.trim_needs_checkpoint = true;
     // Retention must wait until it is known which records the followers and the backup need.
     engine.awaits_retain_from = true;
+    // A clock that jumps ahead must not make a prune give up all restore points.
+    engine.guards_time |= config.backup_keep_for.is_some();
     if config.has_other_replicas() {
         // Keep enough recent batches in memory to fill the replication window of a follower.
         engine.feed_bytes_max = usize::try_from(config.window_bytes).unwrap_or(usize::MAX);

@@ -74,7 +74,13 @@ impl Log {
         let mut end_lsn = self.wait_until_all_committed().await?;
         if !dead_for.is_zero() {
             let search = self.run_blocking(move |log| log.engine().lsn_at_age(dead_for)).await?;
-            end_lsn = end_lsn.min(search.map_err(|error| self.stream_failure(&error.into()))?);
+            let Some(lsn) = search.map_err(|error| self.stream_failure(&error.into()))? else {
+                let text = "cannot tell what has been dead for that long: the leader was down, or \
+                            its clock has jumped ahead. Try again after the same time has passed, \
+                            or erase all dead records";
+                return Err(failure(Outcome::Final, Reason::Invalid, text.to_owned()));
+            };
+            end_lsn = end_lsn.min(lsn);
             if end_lsn <= Lsn::FIRST {
                 return Ok(None);
             }
