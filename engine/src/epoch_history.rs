@@ -135,6 +135,19 @@ impl EpochHistory {
         false
     }
 
+    /// Like [`EpochHistory::read_segment`], but reads a copy of the segment.
+    pub(crate) fn read_copy(
+        &mut self,
+        file: &Arc<dyn DiskFile>,
+        header: &SegmentHeader,
+        extent: &Extent,
+        progress: &dyn Fn(),
+    ) {
+        if self.scan_epoch_starts(header, extent, file, progress).is_err() {
+            self.forget_through(extent.last_epoch);
+        }
+    }
+
     /// Reads batch headers until it finds the start of the segment's last epoch. Only batches
     /// without records are verified, because only epoch starts matter.
     fn scan_epoch_starts(

@@ -41,7 +41,6 @@ use crate::directory::files::{LenientFile, keep, remove_if_exists};
 use crate::disk::{Access, DiskFile};
 use crate::epoch_history::EpochHistory;
 use crate::error::IoFailure;
-use crate::format::epoch::EpochEntry;
 use crate::format::version::Fault;
 use crate::format::{
     BatchHeader, Cut, DigestWriter, SegmentHeader, TableEntry, file_name, to_u64, to_usize,
@@ -223,7 +222,10 @@ impl SegmentRepair {
                     let start = headers.first().map_or(0, |first| first.offset);
                     for header in headers {
                         if header.is_compacted() {
-                            self.require_horizon(header.horizon_lsn())?;
+                            // Hidden epochs are read from the whole segment first.
+                            if !self.shared.may_lack_epochs() {
+                                self.require_horizon(header.horizon_lsn())?;
+                            }
                             if self.discard_local_batches() {
                                 return Ok(());
                             }
@@ -447,7 +449,7 @@ impl SegmentRepair {
     /// Updates the open log after the new file has replaced the old one.
     fn handle_published(&self, maintenance: &Maintenance) {
         let shared = &self.shared;
-        shared.find_older_epochs(maintenance.superblock.current().first_epoch);
+        shared.find_older_epochs(maintenance, None);
         shared.scrub.forget(self.segment.number());
         // Other repairs that need a checkpoint say so at their next attempt.
         shared.forget_requested_horizon();
@@ -501,24 +503,32 @@ fn back_up_once(shared: &LogShared, name: &str) -> std::io::Result<()> {
 }
 
 impl LogShared {
-    /// Completes the epoch history with older epochs that damage may have hidden. `first` is the
-    /// epoch in which the log starts. The caller holds `maintenance`, so nothing is truncated
-    /// meanwhile.
-    fn find_older_epochs(&self, first: Option<EpochEntry>) {
+    /// Whether damage may have hidden the starts of older epochs.
+    fn may_lack_epochs(&self) -> bool {
         let first_lsn = self.segments.first().map_or(Lsn::FIRST, |first| first.header.base_lsn);
-        let first_known_segment = {
-            let epochs = self.epochs.lock();
-            // A checkpoint of the engine does not record a gap in its epochs, so both are checked.
-            if !epochs.has_gap() && !epochs.may_have_older(first_lsn) {
-                return;
-            }
-            epochs.list().first().map(|first| first.segment)
-        };
+        let epochs = self.epochs.lock();
+        // A checkpoint of the engine does not record a gap in its epochs, so both are checked.
+        epochs.has_gap() || epochs.may_have_older(first_lsn)
+    }
+
+    /// Completes the epoch history with older epochs that damage may have hidden. The complete new
+    /// file of `repair` stands for its segment. Nothing is truncated while `maintenance` is held.
+    fn find_older_epochs(&self, maintenance: &Maintenance, repair: Option<&SegmentRepair>) {
+        if !self.may_lack_epochs() {
+            return;
+        }
+        let first_known_segment = self.epochs.lock().list().first().map(|first| first.segment);
+        let first = maintenance.superblock.current().first_epoch;
         let mut history = EpochHistory::of_table(first, Vec::new(), 0..0, Cut::default());
+        let progress = || self.reset_maintenance_stall_timer();
         for segment in self.segments.all() {
-            history.read_segment(&*self.disk, &segment.header, &segment.extent(), &|| {
-                self.reset_maintenance_stall_timer()
-            });
+            let (header, extent) = (&segment.header, segment.extent());
+            match repair.filter(|repair| Arc::ptr_eq(&repair.segment, &segment)) {
+                Some(repair) => {
+                    history.read_copy(&repair.rewriter.file, header, &extent, &progress)
+                }
+                None => _ = history.read_segment(&*self.disk, header, &extent, &progress),
+            }
             if first_known_segment == Some(segment.number()) {
                 break;
             }

@@ -80,4 +80,9 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
         )],
         test: "all::segment_repair::compacted::a_repair_brings_nothing_back",
     },
+    Mutation {
+        what: "compacted repair: hidden epochs wait for the horizon",
+        edits: &[("replica/segment_repair.rs", "if !self.shared.may_lack_epochs() {", "{")],
+        test: "all::segment_repair::compacted::a_repair_that_waits_for_the_horizon",
+    },
 ];

@@ -183,8 +183,8 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: epochs that could not be read stay unknown",
         edits: &[(
             "replica/segment_repair.rs",
-            "            if !epochs.has_gap() && !epochs.may_have_older(first_lsn) {\n",
-            "            if first.is_none() || !epochs.has_gap() {\n",
+            "        epochs.has_gap() || epochs.may_have_older(first_lsn)\n",
+            "        epochs.has_gap() && first_lsn > Lsn::FIRST\n",
         )],
         test: "all::segment_repair::headers::a_repaired_epoch_start_is_listed_again",
     },

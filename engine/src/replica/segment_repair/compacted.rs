@@ -10,6 +10,9 @@
 //!     stream without its records. Test: `the_horizon_rises_before_a_compacted_batch_is_accepted`.
 //!  COMPACTED-REPAIR-2. A repair does not bring back what this replica has removed, although the
 //!     supplier may still have it. Test: `erased_records_do_not_come_back_from_a_slower_replica`.
+//!  COMPACTED-REPAIR-3. A repair that has to wait for the horizon still reveals the epochs that the
+//!     damage hides. Without them the replica cannot follow a leader, and so would never reach
+//!     that horizon. Test: `a_repair_that_waits_for_the_horizon_reveals_the_epochs`.
 
 use std::io;
 
@@ -67,9 +70,11 @@ impl SegmentRepair {
         if !extent.has_bounds_of(&self.segment.extent()) {
             return Err(SegmentRepairError::Refused(Fault::Chain));
         }
-        self.require_horizon(extent.horizon_lsn)?;
         let written = self.rewriter.finish(&header, Sealing::Sealed, &|_| ());
         written.map_err(map_segment_error("make a copy of", number))?;
+        // COMPACTED-REPAIR-3.
+        self.shared.find_older_epochs(&*self.shared.lock_maintenance_with_timeout()?, Some(self));
+        self.require_horizon(extent.horizon_lsn)?;
         let (_, trailer) = footer(&header, &extent, &self.rewriter.index);
         let fetched = Segment::sealed(TableEntry { header, trailer, digest: Some(digest) });
 
