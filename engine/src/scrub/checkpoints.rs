@@ -44,6 +44,8 @@ impl LogShared {
         // If the log is stopping, the pace no longer pauses.
         let progress = || drop(pace.report(to_u64(PIECE_BYTES)));
         if self.checkpoint_files_to_replace(lsn, &progress)?.is_empty() {
+            // A reader may have taken a passing error of the disk for damage.
+            self.lock_maintenance().damaged_checkpoints.retain(|damaged| *damaged != lsn);
             return Ok(());
         }
 

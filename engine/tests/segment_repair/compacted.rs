@@ -176,6 +176,38 @@ fn the_horizon_rises_before_a_compacted_batch_is_accepted() {
     }
 }
 
+/// COMPACTED-REPAIR-3.
+#[test]
+fn a_repair_that_waits_for_the_horizon_reveals_the_epochs() {
+    let ([compacted, slower], end_lsn) = pair_with_erasure();
+    erase(&compacted, end_lsn);
+    // The first batch of the log starts its only epoch.
+    slower.flip(1, slower.batches(1)[0] + 50);
+    let tables = slower.disk.files().into_iter().filter(|name| name.ends_with(".segments"));
+    tables.for_each(|name| slower.disk.remove_file(&name));
+    let slower = slower.reopened();
+    slower.scrub();
+    assert_eq!(slower.replica.epochs(9), []);
+
+    let refused = mend(&slower, &compacted, 1);
+    assert!(matches!(refused, Err(SegmentRepairError::NeedsCheckpoint(_))), "{refused:?}");
+    assert_eq!(slower.replica.damaged_segments(), [1]);
+    assert_eq!(slower.replica.epochs(9), compacted.replica.epochs(9));
+}
+
+#[test]
+fn a_passing_read_error_does_not_disown_the_checkpoints() {
+    let ([erased, _], end_lsn) = pair_with_erasure();
+    erase(&erased, end_lsn);
+    for name in checkpoint_files(&erased) {
+        erased.disk.make_unreadable_for(&name, 0..512, 1000);
+    }
+    assert!(erased.log().newest_checkpoint().is_err());
+    erased.disk.pass_ms(2000);
+    erased.scrub();
+    assert_eq!(erased.replica.wanted_checkpoint(), None);
+}
+
 #[test]
 fn a_replica_that_has_lost_all_checkpoints_gets_one_from_another() {
     for removes in [false, true] {

@@ -34,7 +34,8 @@ impl TableCheck {
         let start_lsn = view.first_lsn().max(shared.horizon_lsn());
         let mut checkpoint = None;
         if start_lsn > Lsn::FIRST {
-            let mut lsns: Vec<Lsn> = shared.lock_maintenance().intact_checkpoints().collect();
+            // Also those that failed once: a later start would leave records unchecked.
+            let mut lsns = shared.lock_maintenance().checkpoints.clone();
             lsns.retain(|lsn| (start_lsn..=checkpoint_lsn).contains(lsn));
             lsns.reverse();
             // The first valid one of this list is the oldest.
