@@ -8,7 +8,8 @@
 
 use std::io::Write;
 use std::sync::Arc;
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
 
 use cairnlog_engine::replica::{CheckpointRepair, LogPosition, SegmentRepair, SegmentRepairError};
 use tokio::sync::mpsc::UnboundedSender;
@@ -24,6 +25,9 @@ use crate::protocol::anti_entropy::{
 };
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
+
+/// A peer that asks for no part of its checkpoint for this long has given up the transfer.
+const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 
 /// A range that a peer fetches in parts.
 #[derive(Debug)]
@@ -78,6 +82,19 @@ impl RepairWorker {
             }
         };
         Some(Event::RepairAdvanced(step))
+    }
+
+    /// Waits for the next job; `None` if the event loop has ended. Closes abandoned checkpoints
+    /// meanwhile, because an open file keeps its data on the disk after it is deleted.
+    fn next_job(&mut self, jobs: &Receiver<Job>) -> Option<Job> {
+        if !self.sent_checkpoints.is_empty() {
+            match jobs.recv_timeout(ABANDONED_AFTER) {
+                Ok(job) => return Some(job),
+                Err(RecvTimeoutError::Disconnected) => return None,
+                Err(RecvTimeoutError::Timeout) => self.sent_checkpoints = SnapshotSender::default(),
+            }
+        }
+        jobs.recv().ok()
     }
 
     /// Starts the repair of a segment.
@@ -201,7 +218,7 @@ pub(super) fn spawn_repair(
     let thread = std::thread::Builder::new().name("cairnlog-mend".to_owned());
     thread.spawn(move || {
         let mut worker = RepairWorker::default();
-        for job in jobs {
+        while let Some(job) = worker.next_job(&jobs) {
             let Some(outcome) = worker.run(&storage, job) else { continue };
             // Delay the report of a failure, so that retries do not overload a failing disk.
             if matches!(outcome, Event::RepairAdvanced(RepairStep::Failed)) {

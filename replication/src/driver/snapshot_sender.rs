@@ -65,6 +65,11 @@ impl SnapshotSender {
         self.describe(peer)
     }
 
+    /// Whether no checkpoint is open.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
     /// Replaces the open checkpoint of a peer by this one, unless that is too large to send.
     pub(crate) fn start(&mut self, peer: NodeId, flow: u64, reader: Option<CheckpointReader>) {
         self.open.remove(&peer);
