@@ -254,6 +254,10 @@ impl Node {
 
     /// The first segment that a connected peer is still receiving from this node.
     pub(crate) fn first_segment_in_flow(&self) -> Option<u64> {
+        // A flow to a candidate stays registered after the election, until the next promise.
+        if matches!(self.role, Role::Follower { leader: Some(_) }) {
+            return None;
+        }
         let flows = self.peers.values().filter_map(|peer| peer.outbound.as_ref());
         flows.map(Outbound::first_segment).min()
     }

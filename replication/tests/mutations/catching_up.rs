@@ -9,6 +9,15 @@ pub(super) const CATCHING_UP: &[Mutation] = &[
         test: "all::a_wiped_node_catches_up_through_gaps_and_leads",
     },
     Mutation {
+        what: "catching up: compaction waits for a candidate that already leads",
+        edits: &[(
+            "protocol/flows.rs",
+            "if matches!(self.role, Role::Follower { leader: Some(_) }) {",
+            "if false {",
+        )],
+        test: "unit::compaction_waits_for_a_candidate_only_until_it_leads",
+    },
+    Mutation {
         what: "catching up: no flow starts inside a gap",
         edits: &[("driver/lookup.rs", "if divergence.is_none() &&", "if false &&")],
         test: "all::a_log_that_ends_inside_a_gap_catches_up_and_leads",

@@ -144,6 +144,24 @@ fn the_leader_knows_what_a_follower_needs() {
 }
 
 #[test]
+fn compaction_waits_for_a_candidate_only_until_it_leads() {
+    let mine = summary(22, place(2048));
+    let mut node = new_node(2, &mine, &[(1, LEADERS), (2, 22)]);
+    node.handle_connected(node_id(1), &mine);
+    actions(&mut node);
+    let promised = promise(1);
+    node.handle_message(0, node_id(1), Message::Fetch { promised, from: (1, 1024).into() }, &mine);
+    let number = lookup_number(&actions(&mut node));
+    node.handle_position(node_id(1), number, Some(place(1024)));
+    assert_eq!(node.first_segment_in_flow(), Some(1));
+
+    let heartbeat =
+        Message::Heartbeat { promised, commit_lsn: Lsn::FIRST, sequence: 1, acked: Vec::new() };
+    node.handle_message(0, node_id(1), heartbeat, &mine);
+    assert_eq!(node.first_segment_in_flow(), None);
+}
+
+#[test]
 fn acknowledged_records_stay_within_their_epoch() {
     let mine = summary(22, place(2048));
     let mut node = new_node(2, &mine, &[(1, LEADERS)]);
