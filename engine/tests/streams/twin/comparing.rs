@@ -171,6 +171,7 @@ fn plain_records(side: &Side) -> Vec<Facts> {
 /// Takes a checkpoint, and returns its table with zeros for each stream's lower bound of its first
 /// LSN. Checks these bounds instead, which may differ between the logs: a trim takes its bound from
 /// the start of a batch in the index, and the logs need not end their batches at the same records.
+/// Leaves out the names of deleted streams, which a checkpoint keeps only for its own segment.
 fn saved_table(side: &Side) -> Vec<u8> {
     // The layout of the table: FORMAT.md, "Streams".
     const METADATA_AT: usize = 20;
@@ -183,7 +184,8 @@ fn saved_table(side: &Side) -> Vec<u8> {
     checkpoint.expect("it was taken").read_to_end(&mut table).expect("nothing fails");
 
     let mut bounds = BTreeMap::new();
-    let mut at = METADATA_AT + number(&table[METADATA_AT - 4..METADATA_AT]);
+    let streams_at = METADATA_AT + number(&table[METADATA_AT - 4..METADATA_AT]);
+    let mut at = streams_at;
     while number(&table[at..at + 8]) != 0 {
         let header = &mut table[at..at + STREAM_HEADER_BYTES];
         bounds.insert(number(&header[..8]) as u64, number(&header[24..32]) as u64);
@@ -197,7 +199,12 @@ fn saved_table(side: &Side) -> Vec<u8> {
         let first_lsn = first.map_or(side.log.log().end_lsn(), |first| first.record.lsn);
         assert!(bound <= first_lsn, "{bound} is no lower bound of {first_lsn}: {info:?}");
     }
-    table
+
+    let mut metadata: serde_json::Map<String, serde_json::Value> =
+        serde_json::from_slice(&table[METADATA_AT..streams_at]).expect("it is JSON");
+    metadata.remove("deleted");
+    let metadata = serde_json::to_vec(&metadata).expect("it is JSON");
+    [&table[..METADATA_AT - 4], &metadata, &table[streams_at..]].concat()
 }
 
 /// Opens both logs as replicas, for the queries that only a server has.
