@@ -148,6 +148,8 @@ fn compaction_waits_for_a_candidate_only_until_it_leads() {
     let mine = summary(22, place(2048));
     let mut node = new_node(2, &mine, &[(1, LEADERS), (2, 22)]);
     node.handle_connected(node_id(1), &mine);
+    let hello = Message::Hello { summary: summary(LEADERS, place(1024)), wants_summary: false };
+    node.handle_message(0, node_id(1), hello, &mine);
     actions(&mut node);
     let promised = promise(1);
     node.handle_message(0, node_id(1), Message::Fetch { promised, from: (1, 1024).into() }, &mine);
