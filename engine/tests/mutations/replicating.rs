@@ -227,7 +227,11 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: a damaged epoch start is skipped",
-        edits: &[("epoch_history.rs", "            self.forget_through(extent.last_epoch);\n", "")],
+        edits: &[(
+            "epoch_history.rs",
+            "        self.forget_through(extent.last_epoch);\n        false\n",
+            "        false\n",
+        )],
         test: "all::replica::divergence::a_damaged_epoch_start_hides_earlier_epochs",
     },
     Mutation {
