@@ -57,7 +57,10 @@ fn the_next_command_confirms_an_erasure_in_a_busy_log() {
 
     // Neither a new run nor an erasure that was never started counts as finished.
     printed(erase().args(["--confirm", "--timeout", "1"]), 1);
-    printed(erase().args(["--confirm", "--timeout", "1", "--resume", "1=1000"]), 1);
+    let mut mistyped = erase();
+    mistyped.args(["--confirm", "--timeout", "1", "--resume", "1=1000", "--log", "1", "--backup"]);
+    let lines = printed(mistyped.arg(scratch.log().with_file_name("backup")), 1);
+    assert!(lines.contains("backup   waiting: no node has finished the resumed"), "{lines}");
     assert_ne!(search(&scratch.log(), "a later customer"), []);
     for wrong in ["3=5", "1=0", "5"] {
         assert_code(&erase().args(["--confirm", "--resume", wrong]).output().unwrap(), 2);

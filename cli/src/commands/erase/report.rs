@@ -112,6 +112,13 @@ impl Report {
         entry.is_some_and(|entry| !entry.is(ErasureState::Erased))
     }
 
+    /// Whether the erasure of this log comes from `--resume`, and no node has confirmed it.
+    pub(super) fn is_unconfirmed(&self, log: u32) -> bool {
+        let nodes = self.entries.iter().filter(|(subject, _)| matches!(subject, Subject::Node(_)));
+        let mut entries = nodes.filter_map(|(_, logs)| logs.get(&log));
+        self.resumed_logs.contains(&log) && !entries.any(|entry| entry.is(ErasureState::Erased))
+    }
+
     /// Notes that a whole log has no result.
     pub(super) fn set_log_failure(&mut self, log: u32, reason: impl Into<String>) {
         self.set(Subject::Log(log), log, ErasureProgress::because(ErasureState::Blocked, reason));

@@ -4,7 +4,9 @@
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
-use cairnlog_replication::{Ack, AppendOptions, Client, ClientError, Copies, StreamAppend};
+use cairnlog_replication::{
+    Ack, AppendOptions, Client, ClientError, Copies, ErasureProgress, ErasureState, StreamAppend,
+};
 use tokio::time::sleep;
 
 use super::report::{Report, Subject};
@@ -53,6 +55,13 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
 
     if let Some(url) = &args.backup {
         for log in &logs {
+            // A mistyped LSN must not cost the backup its restore points.
+            if report.is_unconfirmed(log.number) {
+                let reason = "no node has finished the resumed erasure";
+                let progress = ErasureProgress::because(ErasureState::Waiting, reason);
+                report.set_backup(url.to_string(), log.number, progress, None);
+                continue;
+            }
             let mut source = log.client.log_source();
             tokio::task::block_in_place(|| {
                 backup::erase(url, log.number, &mut *source, log.end_lsn, &mut report);
