@@ -311,7 +311,9 @@ impl Index {
         }
 
         for entry in self.recent_entries_in(&query.lsns) {
-            if entry.stream_id != stream_id {
+            // In memory, a batch has an entry for each run of the stream. The first one counts.
+            let is_same_batch = matches.last().is_some_and(|last| last.lsn == entry.lsn);
+            if entry.stream_id != stream_id || is_same_batch {
                 continue;
             }
             // As for the files above, an entry at or before the record replaces earlier matches.

@@ -121,4 +121,9 @@ pub(super) const GAPS: &[Mutation] = &[
         )],
         test: "all::streams::compacted::the_index_loses_its_dead_entries",
     },
+    Mutation {
+        what: "gaps: a search by time starts at the last run of a batch",
+        edits: &[("streams/index.rs", "stream_id || is_same_batch {", "stream_id {")],
+        test: "all::streams::stream_time::a_search_by_time_finds_the_first_run",
+    },
 ];

@@ -117,6 +117,18 @@ fn a_search_uses_stream_time() {
     assert_eq!([0, 20, 21].map(search), [4, 4, 5]);
 }
 
+#[test]
+fn a_search_by_time_finds_the_first_run_in_a_batch() {
+    let (disk, log) = start();
+    create(&log, &["b"]);
+    disk.pass_ms(1000);
+    for name in ["a", "b", "a"] {
+        drop(log.submit(name, &["record"]).unwrap());
+    }
+    log.log().sync().unwrap();
+    assert_eq!(log.sequence_at_time("a", arrival_ms(&log, 0)), Ok(0));
+}
+
 /// Submits up to three records without waiting for them. Large ones close the open batch.
 fn submit_some(log: &StreamLog, stream: &str, now_ms: u64, random: &mut Random) {
     let large = [0; 2500];

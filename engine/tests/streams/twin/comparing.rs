@@ -78,9 +78,12 @@ pub(super) fn compare_streams(compacted: &Side, twin: &Side) {
             let expected = all_of(twin_log.read(name, sequence));
             assert!(all_of(log.read(name, sequence)) == expected, "{name} from {sequence}");
         }
+        let records = all_of(twin_log.read(name, sequences.start));
         for &time_ms in &times {
-            let expected = twin_log.sequence_at_time(name, time_ms);
+            let first = records.iter().find(|(_, (_, arrival_ms, ..))| *arrival_ms >= time_ms);
+            let expected = Ok(first.map_or(sequences.end, |(sequence, _)| *sequence));
             assert_eq!(log.sequence_at_time(name, time_ms), expected, "{info:?} at {time_ms}");
+            assert_eq!(twin_log.sequence_at_time(name, time_ms), expected, "{info:?}");
         }
         let timestamp = times[times.len() / 2];
         let expected = twin_log.sequence_at_timestamp(name, timestamp);
