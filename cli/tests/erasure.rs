@@ -93,6 +93,38 @@ fn with_client(node: &Node, work: impl AsyncFnOnce(&Client)) {
     });
 }
 
+/// The nice value in the `stat` file of a process or thread.
+fn nice_in(stat: &str) -> &str {
+    let (_, fields) = stat.rsplit_once(") ").unwrap();
+    fields.split(' ').nth(16).unwrap()
+}
+
+/// At the lowest priority, compaction would almost stop on a busy machine.
+#[test]
+fn compaction_has_the_priority_of_the_server() {
+    let scratch = Scratch::new();
+    let flags = ["--compact", "on", "--scrub-bytes-per-second", "32KiB"];
+    let node = start_server(&scratch.log(), &flags);
+    append_to(client("append", &node), "orders", "first");
+    eventually("compaction", || {
+        let status: Value = serde_json::from_str(&node.status()).unwrap();
+        if status["compaction"]["on"] == true { Ok(()) } else { Err(status.to_string()) }
+    });
+    // At this rate, the sealed segments keep the scrub busy for minutes.
+    append_to(client("append", &node), "orders", &records("order", 40_000));
+
+    let process = Path::new("/proc").join(node.id().to_string());
+    let own = std::fs::read_to_string(process.join("stat")).unwrap();
+    eventually("a scrub thread with the priority of the server", || {
+        let threads = std::fs::read_dir(process.join("task")).unwrap().flatten();
+        let mut stats =
+            threads.flat_map(|entry| std::fs::read_to_string(entry.path().join("stat")));
+        // A thread that sleeps has had the time to lower its priority.
+        let scrub = stats.find(|stat| stat.contains("(cairnlog-scrub) S")).unwrap_or_default();
+        if !scrub.is_empty() && nice_in(&scrub) == nice_in(&own) { Ok(()) } else { Err(scrub) }
+    });
+}
+
 /// A cluster in which every node has turned compaction on.
 fn compacting_cluster(flags: &[&str]) -> Cluster<Loopback> {
     let cluster = Cluster::automatic(Loopback, &[flags, &SEGMENT, &["--compact", "on"]].concat());

@@ -14,7 +14,8 @@ use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, has_ended, thread};
 
-/// The lowest priority, so that the scrub does not delay other threads.
+/// The lowest priority, so that the scrub does not delay other threads. A log with compaction keeps
+/// the normal one: on a busy machine, the thread would get too little time to free the disk.
 const NICE: i32 = 19;
 /// The interval between checks for missing segment files, and between estimates of what packing
 /// saves. Listing the 32,768 files of a log of 1 TiB takes about 20 ms.
@@ -106,11 +107,15 @@ impl LogShared {
         self.pack_next_segment()
     }
 
-    /// The scrub thread. Runs until no work is left, or the log stops.
+    /// The scrub thread. Runs until no work is left, compaction is turned on, or the log stops.
     fn run_scrub_thread(&self) {
         let _guard = self.poison_on_panic();
-        set_thread_nice(NICE);
-        while !self.threads.is_stopping() {
+        let compacts = self.is_compaction_on();
+        if !compacts {
+            set_thread_nice(NICE);
+        }
+        // Only a privileged thread can raise its priority again, so a new one takes over.
+        while !self.threads.is_stopping() && compacts == self.is_compaction_on() {
             let has_packed = self.is_scrubbing() && self.do_segment_work();
             if self.run_job_step() || has_packed {
                 continue;
