@@ -181,8 +181,10 @@ fn the_horizon_rises_before_a_compacted_batch_is_accepted() {
 fn a_repair_that_waits_for_the_horizon_reveals_the_epochs() {
     let ([compacted, slower], end_lsn) = pair_with_erasure();
     erase(&compacted, end_lsn);
-    // The first batch of the log starts its only epoch.
-    slower.flip(1, slower.batches(1)[0] + 50);
+    // The first batch starts the only epoch. The other replica has compacted the second one.
+    let batches = slower.batches(1);
+    slower.flip(1, batches[0] + 50);
+    slower.flip(1, batches[10] + 8);
     let tables = slower.disk.files().into_iter().filter(|name| name.ends_with(".segments"));
     tables.for_each(|name| slower.disk.remove_file(&name));
     let slower = slower.reopened();

@@ -26,6 +26,11 @@ pub(super) fn erased_ahead_of_its_backup() -> Fixture {
 #[test]
 fn a_copy_through_gaps_brings_its_checkpoint() {
     let fixture = erased_ahead_of_its_backup();
+    let other = store_at(&fixture.clone_backup());
+    let mut source = WithoutHorizon(fixture.source());
+    Copier::new(Arc::clone(&other)).copy(&mut source, false, &mut |_| ()).unwrap();
+    assert!(verify(&*other, true, &mut |_| ()).unwrap().damaged.is_empty());
+
     // The newest checkpoint of the backup is too young for another one to be due.
     fixture.copy_to(Arc::clone(&fixture.store), false).unwrap();
     let span = &fixture.manifest().spans[0];
