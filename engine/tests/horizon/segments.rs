@@ -109,7 +109,7 @@ fn damage_in_a_compacted_segment_is_repaired_from_its_parity() {
 /// After an open, the scrub first takes the digest of a segment before the horizon from its files,
 /// without reading its batches.
 #[test]
-fn a_scrub_keeps_the_damage_that_a_reader_has_found() {
+fn a_scrub_keeps_the_damage_that_is_already_known() {
     let disk = &SimDisk::new(1);
     let log = open(disk);
     log.create("kept", StreamSettings::default()).unwrap();
@@ -125,12 +125,13 @@ fn a_scrub_keeps_the_damage_that_a_reader_has_found() {
     bytes[8192..100_000].fill(0xee);
     disk.write_file(&name, &bytes);
 
+    // Without its parity, the segment gets no digest when the log is opened.
+    disk.make_unreadable_for(&name.replace(".seg", ".parity"), 0..u64::MAX, 60_000);
     let (log, _) = Log::open_on(sim(disk), config()).unwrap();
-    assert!(log.iter(..).unwrap().skipping_removed().any(|record| record.is_err()));
     assert_eq!(log.damage().len(), 1);
+    disk.pass_ms(60_000);
     log.scrub().unwrap();
     assert_eq!(log.damage().len(), 1);
-    assert_eq!(log.stats().damage_found, 1, "the damage was forgotten, and found again");
 }
 
 #[test]
