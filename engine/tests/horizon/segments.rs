@@ -126,7 +126,8 @@ fn a_scrub_keeps_the_damage_that_is_already_known() {
     disk.write_file(&name, &bytes);
 
     // Without its parity, the segment gets no digest when the log is opened.
-    disk.make_unreadable_for(&name.replace(".seg", ".parity"), 0..u64::MAX, 60_000);
+    let parity = name.replace(".seg", ".parity");
+    disk.make_unreadable_for(&parity, 0..disk.read_file(&parity).len() as u64, 60_000);
     let (log, _) = Log::open_on(sim(disk), config()).unwrap();
     assert_eq!(log.damage().len(), 1);
     disk.pass_ms(60_000);
