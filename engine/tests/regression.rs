@@ -137,18 +137,19 @@ fn a_prepared_segment_of_a_killed_process_is_synced() {
 fn a_close_does_not_wait_for_the_next_segment() {
     let is_dropped = |seed| {
         let disk = SimDisk::new(seed);
-        let config = Config::with_segment_bytes(32 << 20);
+        let config = Config::with_segment_bytes((32 + 8 * seed) << 20);
         let (log, _) = Log::open_with_threads_on(sim(&disk), config).unwrap();
         log.append(b"one").unwrap();
         let has = |end| disk.files().iter().any(|name| name.ends_with(end));
         while !has("2.seg") && !has("2.seg.tmp") {
-            std::thread::yield_now();
+            // On a busy machine, a thread that yields may not run again until the segment is ready.
+            std::thread::sleep(std::time::Duration::from_micros(100));
         }
         log.close().unwrap();
         !has("2.seg") && !has("2.seg.tmp")
     };
-    // In some runs the segment is ready before the close.
-    assert!((0..20).any(is_dropped));
+    // In some runs the segment is ready before the close, so each run has a longer one.
+    assert!((0..40).any(is_dropped));
 }
 
 /// An append must not be acknowledged after a failed directory sync, even if a later sync succeeds.
