@@ -143,7 +143,7 @@ fn a_close_does_not_wait_for_the_next_segment() {
         let has = |end| disk.files().iter().any(|name| name.ends_with(end));
         while !has("2.seg") && !has("2.seg.tmp") {
             // On a busy machine, a thread that yields may not run again until the segment is ready.
-            std::thread::sleep(std::time::Duration::from_micros(100));
+            std::thread::sleep(Duration::from_micros(100));
         }
         log.close().unwrap();
         !has("2.seg") && !has("2.seg.tmp")
