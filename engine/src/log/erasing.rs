@@ -38,7 +38,7 @@ impl Log {
     }
 
     /// The first record that is at most this old, or else the end of the log. `None` if the wall
-    /// clock makes more records that old than [`Log::trusted_time_ms`] does.
+    /// clock is so far ahead of [`Log::trusted_time_ms`] that the two give different results.
     ///
     /// # Errors
     /// As for [`Log::lsn_at_time`].

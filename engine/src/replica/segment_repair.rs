@@ -511,8 +511,9 @@ impl LogShared {
         epochs.has_gap() || epochs.may_have_older(first_lsn)
     }
 
-    /// Completes the epoch history with older epochs that damage may have hidden. The complete new
-    /// file of `repair` stands for its segment. Nothing is truncated while `maintenance` is held.
+    /// Completes the epoch history with older epochs that damage may have hidden. With `repair`,
+    /// its finished file is read instead of the damaged segment. Nothing is truncated while
+    /// `maintenance` is held.
     fn find_older_epochs(&self, maintenance: &Maintenance, repair: Option<&SegmentRepair>) {
         if !self.may_lack_epochs() {
             return;
@@ -522,7 +523,8 @@ impl LogShared {
         let mut history = EpochHistory::of_table(first, Vec::new(), 0..0, Cut::default());
         let progress = || self.reset_maintenance_stall_timer();
         for segment in self.segments.all() {
-            let (header, extent) = (&segment.header, segment.extent());
+            let header = &segment.header;
+            let extent = segment.extent();
             match repair.filter(|repair| Arc::ptr_eq(&repair.segment, &segment)) {
                 Some(repair) => {
                     history.read_copy(&repair.rewriter.file, header, &extent, &progress)

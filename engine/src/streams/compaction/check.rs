@@ -34,7 +34,8 @@ impl TableCheck {
         let start_lsn = view.first_lsn().max(shared.horizon_lsn());
         let mut checkpoint = None;
         if start_lsn > Lsn::FIRST {
-            // Also those that failed once: a later start would leave records unchecked.
+            // A checkpoint that was unreadable once is tried again. Starting at a later one would
+            // leave records unchecked.
             let mut lsns = shared.lock_maintenance().checkpoints.clone();
             lsns.retain(|lsn| (start_lsn..=checkpoint_lsn).contains(lsn));
             lsns.reverse();
