@@ -1,0 +1,173 @@
+//! The join: of a new, pending, known or adopted member, or of a static member's successor.
+//!
+//! Every check comes before the first change, so a refused join leaves its group as it was.
+
+use super::group::{Context, Group, MEMBERS_MAX, PENDING_BYTES, State};
+use super::member::{Member, Profile};
+use super::messages::{Answer, GroupError, Join, Ticket};
+
+impl Group {
+    /// Takes over the ticket, unless it returns an error. `id` is the id in the request, or a new
+    /// one if that is empty.
+    pub(super) fn join(
+        &mut self,
+        ticket: Ticket,
+        join: &Join,
+        id: &str,
+        adoptable: bool,
+        context: &mut Context<'_>,
+    ) -> Result<(), GroupError> {
+        let profile = Profile::from_join(join)?;
+        let previous_id = self.identify(join, adoptable)?;
+        let previous_id = previous_id.as_deref();
+        if previous_id.is_none() && self.members.len() >= MEMBERS_MAX {
+            return Err(GroupError::GroupMaxSizeReached);
+        }
+        self.check_protocols(join, previous_id)?;
+        if join.member_id.is_empty() && join.instance_id.is_none() && join.requires_member_id {
+            return self.give_id(ticket, id, profile.session_ms, context);
+        }
+
+        let previous = previous_id.and_then(|id| self.members.get(id));
+        let instance_id = join.instance_id.clone().or_else(|| previous?.instance_id.clone());
+        let added = profile.bytes(id, instance_id.as_deref()) + join.protocol_type.len();
+        let mut freed = self.protocol_type.len();
+        if let Some((id, member)) = previous_id.zip(previous) {
+            freed += member.profile.bytes(id, member.instance_id.as_deref());
+        } else if self.pending.contains_key(id) {
+            freed += PENDING_BYTES + id.len();
+        }
+        self.check_memory(added, freed, context)?;
+
+        let unchanged = previous.is_some_and(|old| old.profile.protocols == profile.protocols);
+        let same_type = self.protocol_type == join.protocol_type;
+        self.protocol_type = join.protocol_type.clone();
+        let mut member = Member::new(instance_id, profile, context.now_ms);
+        let known_leader = match previous_id {
+            Some(previous_id) if previous_id == id => self.rejoin(id, member, unchanged, context),
+            Some(previous_id) => self.replace(previous_id, id, member, context),
+            None => {
+                let was_pending = self.pending.remove(id).is_some();
+                member.adopted = !was_pending && !join.member_id.is_empty();
+                self.admit(id, member, context);
+                None
+            }
+        };
+        match known_leader {
+            Some(leader) if same_type => {
+                context.answers.push_back((ticket, self.joined(id, &leader)));
+            }
+            _ => self.wait_for_generation(ticket, id, context),
+        }
+        Ok(())
+    }
+
+    /// The id of the member whose place the sender takes: its own, or its instance's last.
+    fn identify(&self, join: &Join, adoptable: bool) -> Result<Option<String>, GroupError> {
+        let instance_id = join.instance_id.as_deref();
+        if join.member_id.is_empty() {
+            return Ok(instance_id.and_then(|instance| self.instances.get(instance)).cloned());
+        }
+        self.check_fence(&join.member_id, instance_id)?;
+        match self.members.get(&join.member_id) {
+            Some(member) => match (member.instance_id.as_deref(), instance_id) {
+                (Some(held), Some(sent)) if held != sent => Err(GroupError::UnknownMemberId),
+                _ => Ok(Some(join.member_id.clone())),
+            },
+            None if adoptable || self.pending.contains_key(&join.member_id) => Ok(None),
+            None => Err(GroupError::UnknownMemberId),
+        }
+    }
+
+    /// Makes sure that some protocol stays common to all members, so that a vote has a winner.
+    fn check_protocols(&self, join: &Join, previous_id: Option<&str>) -> Result<(), GroupError> {
+        let mut others = Vec::new();
+        for (id, member) in &self.members {
+            if Some(id.as_str()) != previous_id && !member.profile.protocols.is_empty() {
+                others.push(&member.profile);
+            }
+        }
+        let common = |name: &str| others.iter().all(|other| other.metadata(name).is_some());
+        let type_fits = others.is_empty() || join.protocol_type == self.protocol_type;
+        if type_fits && join.protocols.iter().any(|(name, _)| common(name)) {
+            return Ok(());
+        }
+        Err(GroupError::InconsistentProtocol)
+    }
+
+    fn give_id(
+        &mut self,
+        ticket: Ticket,
+        id: &str,
+        session_ms: u64,
+        context: &mut Context<'_>,
+    ) -> Result<(), GroupError> {
+        self.check_memory(PENDING_BYTES + id.len(), 0, context)?;
+        // Abandoned ids must not lock clients out. One that loses its id asks for another.
+        if self.pending.len() >= MEMBERS_MAX {
+            let first = self.pending.iter().min_by_key(|(_, expiry_ms)| **expiry_ms);
+            if let Some(first) = first.map(|(id, _)| id.clone()) {
+                self.pending.remove(&first);
+            }
+        }
+        self.pending.insert(id.to_owned(), context.now_ms.saturating_add(session_ms));
+        context.answers.push_back((ticket, Answer::MemberIdRequired { member_id: id.to_owned() }));
+        Ok(())
+    }
+
+    fn admit(&mut self, id: &str, member: Member, context: &Context<'_>) {
+        if !member.adopted && (self.state == State::Empty || self.delay_end_ms.is_some()) {
+            self.delay_end_ms = Some(context.now_ms.saturating_add(context.initial_delay_ms));
+        }
+        self.insert(id, member);
+    }
+
+    /// Updates a known member. Returns the leader to tell it, if no rebalance is needed.
+    fn rejoin(
+        &mut self,
+        id: &str,
+        member: Member,
+        unchanged: bool,
+        context: &mut Context<'_>,
+    ) -> Option<String> {
+        let old = self.take(id, GroupError::RebalanceInProgress, context)?;
+        let Member { assignment, owes_sync, adopted, .. } = old;
+        self.insert(id, Member { assignment, owes_sync, adopted, ..member });
+        match self.state {
+            State::CompletingRebalance if unchanged => self.leader.clone(),
+            // A leader joins again to assign anew, for example when a topic has grown.
+            State::Stable if unchanged => self.leader.clone().filter(|leader| leader != id),
+            _ => None,
+        }
+    }
+
+    /// Gives a static member's place to its successor. Returns the leader to tell it, if no
+    /// rebalance is needed. That is never the successor, whose assignments would be ignored.
+    fn replace(
+        &mut self,
+        previous_id: &str,
+        id: &str,
+        member: Member,
+        context: &mut Context<'_>,
+    ) -> Option<String> {
+        let old = self.take(previous_id, GroupError::FencedInstanceId, context)?;
+        self.insert(id, Member { assignment: old.assignment, ..member });
+        let known_leader = self.leader.clone();
+        if known_leader.as_deref() == Some(previous_id) {
+            self.leader = Some(id.to_owned());
+        }
+        // Before the group is stable, the leader may be assigning to the previous id.
+        let stays = self.state == State::Stable
+            && self.vote(self.leader.as_deref()?) == Some(self.protocol_name.as_str());
+        known_leader.filter(|_| stays)
+    }
+
+    fn wait_for_generation(&mut self, ticket: Ticket, id: &str, context: &mut Context<'_>) {
+        self.prepare_rebalance(context);
+        self.leader.get_or_insert_with(|| id.to_owned());
+        match self.members.get_mut(id) {
+            Some(member) => member.waiting_join = Some(ticket),
+            None => context.refuse(Some(ticket), GroupError::UnknownMemberId),
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! The coordinator of Kafka's classic group protocol: a state machine without I/O, clock or
+//! randomness. It never reads subscriptions or assignments, and forgets empty groups.
+//!
+//! COORDINATOR-1. Each ticket gets exactly one answer. Test: `groups_survive_faults`.
+//!
+//! COORDINATOR-2. The members of a generation agree on leader and protocol, and each gets what
+//! the leader assigned to it. Test: `groups_survive_faults`.
+//!
+//! COORDINATOR-3. Once a generation has begun, no commit of an older one is accepted.
+//! Test: `commits_follow_the_generation`.
+//!
+//! COORDINATOR-4. No generation begins during adoption, and the next is above any that an adopted
+//! member sent, except that 1 follows `i32::MAX`. Test: `adopted_members_commit_and_join_again`.
+//!
+//! COORDINATOR-5. All groups together stay within `memory_bytes_max`, and keep no part of a
+//! request's frame. Tests: `memory_is_bounded`, `frames_are_not_kept`.
+
+mod group;
+mod join;
+mod member;
+mod messages;
+#[cfg(test)]
+mod simulation_tests;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use group::{Context, Group, State};
+pub(crate) use messages::*;
+
+/// A group, with what was found after its last change.
+#[derive(Debug)]
+struct Entry {
+    group: Group,
+    bytes: usize,
+    /// Nothing is due before this. Heartbeats only postpone, so they need not update it.
+    due_ms: u64,
+}
+
+/// All groups, for as long as this node leads.
+#[derive(Debug)]
+pub(crate) struct Coordinator {
+    settings: Settings,
+    adoption_end_ms: u64,
+    ids_given: u64,
+    groups: BTreeMap<String, Entry>,
+    bytes: usize,
+    /// Nothing is due in any group before this.
+    due_ms: u64,
+    answers: VecDeque<(Ticket, Answer)>,
+}
+
+impl Coordinator {
+    pub(crate) fn new(settings: Settings, now_ms: u64) -> Coordinator {
+        Coordinator {
+            adoption_end_ms: now_ms.saturating_add(settings.adoption_ms),
+            settings,
+            ids_given: 0,
+            groups: BTreeMap::new(),
+            bytes: 0,
+            due_ms: u64::MAX,
+            answers: VecDeque::new(),
+        }
+    }
+
+    /// The answer comes from `poll_answer`, now or after a later call.
+    pub(crate) fn handle_join(&mut self, ticket: Ticket, join: Join, now_ms: u64) {
+        let adoptable = self.is_adoptable(&join.member_id, now_ms);
+        let id = if join.member_id.is_empty() { self.new_id() } else { join.member_id.clone() };
+        let result = check_name(&join.group).and_then(|()| {
+            self.change(&join.group, now_ms, |group, context| {
+                group.join(ticket, &join, &id, adoptable, context)
+            })
+        });
+        if let Err(error) = result {
+            self.answers.push_back((ticket, Answer::Refused(error)));
+        }
+    }
+
+    /// The answer comes from `poll_answer`, now or after a later call.
+    pub(crate) fn handle_sync(&mut self, ticket: Ticket, sync: SyncRequest<'_>, now_ms: u64) {
+        let result = self.hear(sync.member, now_ms).and_then(|_| {
+            self.change(sync.member.group, now_ms, |group, context| {
+                group.sync(ticket, &sync, context)
+            })
+        });
+        if let Err(error) = result {
+            self.answers.push_back((ticket, Answer::Refused(error)));
+        }
+    }
+
+    pub(crate) fn handle_heartbeat(
+        &mut self,
+        member: MemberRef<'_>,
+        now_ms: u64,
+    ) -> Result<(), GroupError> {
+        match self.hear(member, now_ms)? {
+            State::PreparingRebalance => Err(GroupError::RebalanceInProgress),
+            _ => Ok(()),
+        }
+    }
+
+    /// Ignores the generation. An instance id without a member id removes that static member.
+    pub(crate) fn handle_leave(
+        &mut self,
+        member: MemberRef<'_>,
+        now_ms: u64,
+    ) -> Result<(), GroupError> {
+        check_name(member.group)?;
+        match self.change(member.group, now_ms, |group, context| group.leave(member, context)) {
+            Err(GroupError::UnknownMemberId) if self.is_adoptable(member.member_id, now_ms) => {
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Says whether the commit may be stored. A commit without a member needs an empty group.
+    pub(crate) fn handle_commit(
+        &mut self,
+        member: MemberRef<'_>,
+        now_ms: u64,
+    ) -> Result<(), GroupError> {
+        if member.generation < 0 && member.member_id.is_empty() {
+            return match self.check_empty(member.group, now_ms) {
+                Err(GroupError::NonEmptyGroup) => Err(GroupError::UnknownMemberId),
+                result => result,
+            };
+        }
+        match self.hear(member, now_ms)? {
+            State::CompletingRebalance => Err(GroupError::RebalanceInProgress),
+            _ => Ok(()),
+        }
+    }
+
+    /// During adoption, a group may only look empty.
+    pub(crate) fn check_empty(&self, group: &str, now_ms: u64) -> Result<(), GroupError> {
+        if now_ms < self.adoption_end_ms {
+            return Err(GroupError::LoadInProgress);
+        }
+        match self.groups.get(group) {
+            Some(entry) if !entry.group.members.is_empty() => Err(GroupError::NonEmptyGroup),
+            _ => Ok(()),
+        }
+    }
+
+    /// Ends sessions and waits that are due.
+    pub(crate) fn handle_time(&mut self, now_ms: u64) {
+        if now_ms < self.due_ms {
+            return;
+        }
+        self.due_ms = u64::MAX;
+        let mut due = Vec::new();
+        for (name, entry) in &self.groups {
+            if entry.due_ms <= now_ms {
+                due.push(name.clone());
+            } else {
+                self.due_ms = self.due_ms.min(entry.due_ms);
+            }
+        }
+        for name in due {
+            self.change(&name, now_ms, |_, _| ());
+        }
+    }
+
+    /// Any `handle_*` call can make answers ready, also for other tickets.
+    pub(crate) fn poll_answer(&mut self) -> Option<(Ticket, Answer)> {
+        self.answers.pop_front()
+    }
+
+    pub(crate) fn describe(&self, group: &str) -> Option<GroupDescription> {
+        self.groups.get(group).map(|entry| entry.group.describe())
+    }
+
+    /// All groups, ordered by name.
+    pub(crate) fn list(&self) -> Vec<GroupSummary> {
+        self.groups.iter().map(|(name, entry)| entry.group.summary(name)).collect()
+    }
+
+    /// Adopts the sender if it may be, checks it, and renews its session.
+    fn hear(&mut self, sender: MemberRef<'_>, now_ms: u64) -> Result<State, GroupError> {
+        check_name(sender.group)?;
+        if self.is_adoptable(sender.member_id, now_ms)
+            && !self.groups.get(sender.group).is_some_and(|e| e.group.knows(sender.member_id))
+        {
+            self.change(sender.group, now_ms, |group, context| group.adopt(sender, context))?;
+        }
+        let entry = self.groups.get_mut(sender.group).ok_or(GroupError::UnknownMemberId)?;
+        entry.group.hear(sender, now_ms)
+    }
+
+    /// Applies `action` to a group, which is empty if unknown, and then does what is due in it.
+    fn change<T>(
+        &mut self,
+        name: &str,
+        now_ms: u64,
+        action: impl FnOnce(&mut Group, &mut Context<'_>) -> T,
+    ) -> T {
+        let mut group = match self.groups.remove(name) {
+            Some(entry) => {
+                self.bytes -= entry.bytes;
+                entry.group
+            }
+            None => Group::new(name),
+        };
+        let mut context = Context {
+            now_ms,
+            adoption_end_ms: self.adoption_end_ms,
+            initial_delay_ms: self.settings.initial_delay_ms,
+            bytes_max: self.settings.memory_bytes_max.saturating_sub(self.bytes),
+            answers: &mut self.answers,
+        };
+        let result = action(&mut group, &mut context);
+        let due_ms = group.advance(&mut context);
+        if !group.members.is_empty() || !group.pending.is_empty() {
+            let bytes = group.bytes();
+            self.bytes += bytes;
+            self.due_ms = self.due_ms.min(due_ms);
+            self.groups.insert(name.to_owned(), Entry { group, bytes, due_ms });
+        }
+        result
+    }
+
+    fn is_adoptable(&self, member_id: &str, now_ms: u64) -> bool {
+        let rest = member_id.strip_prefix(self.settings.id_prefix.as_str());
+        now_ms < self.adoption_end_ms && rest.is_some_and(|rest| rest.starts_with('-'))
+    }
+
+    fn new_id(&mut self) -> String {
+        self.ids_given = self.ids_given.wrapping_add(1);
+        let number = scramble(self.settings.id_seed ^ scramble(self.ids_given));
+        format!("{}-{number:016x}", self.settings.id_prefix)
+    }
+}
+
+fn check_name(group: &str) -> Result<(), GroupError> {
+    if group.is_empty() { Err(GroupError::InvalidGroupId) } else { Ok(()) }
+}
+
+/// The mixing function of SplitMix64. It is a bijection, so a coordinator repeats no id.
+fn scramble(mut number: u64) -> u64 {
+    number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    number ^ (number >> 31)
+}
