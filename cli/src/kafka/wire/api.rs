@@ -1,0 +1,146 @@
+//! The table of the APIs that we offer, and the headers of their frames.
+
+use bytes::Bytes;
+
+use super::decode::{Decode, DecodeError, Reader};
+use super::encode::{Encode, Writer};
+use super::messages::*;
+
+const API_VERSIONS_KEY: i16 = 18;
+
+/// What every request begins with.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct RequestHeader {
+    pub(crate) api_key: i16,
+    pub(crate) version: i16,
+    pub(crate) correlation_id: i32,
+    pub(crate) client_id: String,
+}
+
+/// The body of a response.
+pub(crate) trait Response: Encode {}
+
+/// One row of the table.
+struct Api {
+    key: i16,
+    min_version: i16,
+    max_version: i16,
+    first_flexible: Option<i16>,
+    decode: fn(&mut Reader) -> Result<Request, DecodeError>,
+}
+
+impl Api {
+    fn find(key: i16) -> Option<&'static Self> {
+        APIS.iter().find(|api| api.key == key)
+    }
+
+    fn is_flexible(&self, version: i16) -> bool {
+        self.first_flexible.is_some_and(|first| version >= first)
+    }
+}
+
+macro_rules! apis {
+    ($($name:ident = $key:literal, $min:literal..=$max:literal, $flexible:expr,
+        $request:ty, $response:ty;)*) => {
+        /// The body of a request.
+        #[derive(Clone, Debug, PartialEq)]
+        #[allow(dead_code, reason = "some answers do not depend on the request's fields")]
+        pub(crate) enum Request {
+            $($name($request),)*
+            /// ApiVersions in a version above ours. It is answered in version 0.
+            UnsupportedApiVersions,
+        }
+
+        const APIS: &[Api] = &[$(Api {
+            key: $key,
+            min_version: $min,
+            max_version: $max,
+            first_flexible: $flexible,
+            decode: |reader| Decode::decode(reader).map(Request::$name),
+        },)*];
+
+        $(impl Response for $response {})*
+    };
+}
+
+// Name, key, versions, first flexible version, request and response.
+apis! {
+    Produce = 0, 0..=9, Some(9), ProduceRequest, ProduceResponse;
+    Fetch = 1, 4..=12, Some(12), FetchRequest, FetchResponse;
+    ListOffsets = 2, 1..=6, Some(6), ListOffsetsRequest, ListOffsetsResponse;
+    Metadata = 3, 0..=11, Some(9), MetadataRequest, MetadataResponse;
+    OffsetCommit = 8, 2..=8, Some(8), OffsetCommitRequest, OffsetCommitResponse;
+    OffsetFetch = 9, 1..=7, Some(6), OffsetFetchRequest, OffsetFetchResponse;
+    FindCoordinator = 10, 0..=3, Some(3), FindCoordinatorRequest, FindCoordinatorResponse;
+    JoinGroup = 11, 0..=7, Some(6), JoinGroupRequest, JoinGroupResponse;
+    Heartbeat = 12, 0..=4, Some(4), HeartbeatRequest, HeartbeatResponse;
+    LeaveGroup = 13, 0..=4, Some(4), LeaveGroupRequest, LeaveGroupResponse;
+    SyncGroup = 14, 0..=5, Some(4), SyncGroupRequest, SyncGroupResponse;
+    DescribeGroups = 15, 0..=5, Some(5), DescribeGroupsRequest, DescribeGroupsResponse;
+    ListGroups = 16, 0..=4, Some(3), ListGroupsRequest, ListGroupsResponse;
+    SaslHandshake = 17, 0..=1, None, SaslHandshakeRequest, SaslHandshakeResponse;
+    ApiVersions = 18, 0..=4, Some(3), ApiVersionsRequest, ApiVersionsResponse;
+    CreateTopics = 19, 2..=7, Some(5), CreateTopicsRequest, CreateTopicsResponse;
+    DeleteTopics = 20, 1..=5, Some(4), DeleteTopicsRequest, DeleteTopicsResponse;
+    DeleteRecords = 21, 0..=2, Some(2), DeleteRecordsRequest, DeleteRecordsResponse;
+    InitProducerId = 22, 0..=4, Some(2), InitProducerIdRequest, InitProducerIdResponse;
+    DescribeConfigs = 32, 1..=4, Some(4), DescribeConfigsRequest, DescribeConfigsResponse;
+    AlterConfigs = 33, 0..=2, Some(2), AlterConfigsRequest, AlterConfigsResponse;
+    DescribeLogDirs = 35, 1..=2, Some(2), DescribeLogDirsRequest, DescribeLogDirsResponse;
+    SaslAuthenticate = 36, 0..=2, Some(2), SaslAuthenticateRequest, SaslAuthenticateResponse;
+    CreatePartitions = 37, 0..=3, Some(2), CreatePartitionsRequest, CreatePartitionsResponse;
+    DeleteGroups = 42, 0..=2, Some(2), DeleteGroupsRequest, DeleteGroupsResponse;
+    IncrementalAlterConfigs = 44, 0..=1, Some(1),
+        IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse;
+}
+
+/// The versions that ApiVersions advertises.
+pub(crate) fn supported_versions() -> Vec<ApiVersion> {
+    APIS.iter()
+        .map(|api| ApiVersion {
+            api_key: api.key,
+            min_version: api.min_version,
+            max_version: api.max_version,
+        })
+        .collect()
+}
+
+/// Decodes a frame without its four bytes of length. Bytes behind the request are ignored.
+pub(crate) fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), DecodeError> {
+    let mut reader = Reader::new(frame);
+    let api_key = i16::decode(&mut reader)?;
+    let version = i16::decode(&mut reader)?;
+    let unsupported = DecodeError::Unsupported { api_key, version };
+    let api = Api::find(api_key).ok_or(unsupported)?;
+    let is_newer = version > api.max_version;
+    if version < api.min_version || (is_newer && api_key != API_VERSIONS_KEY) {
+        return Err(unsupported);
+    }
+    let correlation_id = i32::decode(&mut reader)?;
+    // The client's id has a length of two bytes in flexible versions too.
+    let client_id = String::decode(&mut reader)?;
+    let header = RequestHeader { api_key, version, correlation_id, client_id };
+    if is_newer {
+        return Ok((RequestHeader { version: 0, ..header }, Request::UnsupportedApiVersions));
+    }
+    reader.version = version;
+    reader.is_flexible = api.is_flexible(version);
+    reader.skip_tagged_fields()?;
+    Ok((header, (api.decode)(&mut reader)?))
+}
+
+/// Encodes the whole frame that answers the request with this header, with its length.
+pub(crate) fn encode_response(header: &RequestHeader, response: &impl Response) -> Vec<u8> {
+    let is_flexible = Api::find(header.api_key).is_some_and(|api| api.is_flexible(header.version));
+    let mut writer = Writer { bytes: vec![0; 4], version: header.version, is_flexible };
+    header.correlation_id.encode(&mut writer);
+    // A client reads this header before it knows which versions we have.
+    if header.api_key != API_VERSIONS_KEY {
+        writer.put_no_tagged_fields();
+    }
+    response.encode(&mut writer);
+    let mut frame = writer.bytes;
+    let length = i32::try_from(frame.len() - 4).unwrap_or(i32::MAX);
+    frame[..4].copy_from_slice(&length.to_be_bytes());
+    frame
+}

@@ -1,0 +1,82 @@
+//! Reads the records of an unpacked batch. All their numbers are zigzag varints.
+
+/// A producer's record.
+#[derive(Clone, Debug)]
+pub(crate) struct Record<'b> {
+    /// Negative if the producer gave none.
+    pub(crate) timestamp: i64,
+    pub(crate) key: Option<&'b [u8]>,
+    pub(crate) value: Option<&'b [u8]>,
+    pub(crate) headers: Headers<'b>,
+}
+
+impl<'b> Record<'b> {
+    /// Takes one record from the front, or returns `None` if it is malformed.
+    pub(super) fn read(rest: &mut &'b [u8], base_timestamp: i64) -> Option<Self> {
+        let mut body = take_bytes(rest)??;
+        let _attributes = body.split_off_first()?;
+        // Java's producer subtracts with wrapping.
+        let timestamp = base_timestamp.wrapping_add(take_varint(&mut body)?);
+        // As in Kafka, the place in the batch decides the offset.
+        let _offset_delta = take_varint(&mut body)?;
+        let key = take_bytes(&mut body)?;
+        let value = take_bytes(&mut body)?;
+        let count = usize::try_from(take_varint(&mut body)?).ok()?;
+        let headers = Headers { rest: body, count };
+        for _ in 0..count {
+            take_header(&mut body)?;
+        }
+        body.is_empty().then_some(Self { timestamp, key, value, headers })
+    }
+}
+
+/// The names and values of a record's headers, in their order and with repeats.
+#[derive(Clone, Debug)]
+pub(crate) struct Headers<'b> {
+    /// Exactly `count` valid headers.
+    rest: &'b [u8],
+    count: usize,
+}
+
+impl<'b> Iterator for Headers<'b> {
+    type Item = (&'b [u8], Option<&'b [u8]>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.count = self.count.checked_sub(1)?;
+        take_header(&mut self.rest)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.count, Some(self.count))
+    }
+}
+
+impl ExactSizeIterator for Headers<'_> {}
+
+fn take_header<'b>(rest: &mut &'b [u8]) -> Option<(&'b [u8], Option<&'b [u8]>)> {
+    let name = take_bytes(rest)??;
+    Some((name, take_bytes(rest)?))
+}
+
+/// Takes bytes with their length. The inner `None` is null.
+fn take_bytes<'b>(rest: &mut &'b [u8]) -> Option<Option<&'b [u8]>> {
+    match take_varint(rest)? {
+        -1 => Some(None),
+        length => rest.split_off(..usize::try_from(length).ok()?).map(Some),
+    }
+}
+
+fn take_varint(rest: &mut &[u8]) -> Option<i64> {
+    let mut zigzag = 0_u64;
+    for shift in (0..64).step_by(7) {
+        let byte = *rest.split_off_first()?;
+        if shift == 63 && byte > 1 {
+            break;
+        }
+        zigzag |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
+        }
+    }
+    None
+}

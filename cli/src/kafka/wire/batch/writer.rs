@@ -1,0 +1,196 @@
+//! Writes the uncompressed batches of one partition in an answer to Fetch.
+
+use super::super::encode::put_varint;
+use super::{
+    ATTRIBUTES_AT, CHECKSUM_AT, CONTROL, HEAD_BYTES, LENGTH_END, LOG_APPEND_TIME, MAGIC,
+    RECORDS_MAX, TRANSACTIONAL,
+};
+
+/// A batch of this length takes no further record.
+const FULL_BATCH_BYTES: usize = 1 << 20;
+/// Version 0, and the type 1 of a commit.
+const MARKER_KEY: [u8; 4] = [0, 0, 0, 1];
+/// Version 0, and epoch 0 of the coordinator.
+const MARKER_VALUE: [u8; 6] = [0; 6];
+
+/// A stored record, without its headers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FetchedRecord<'a> {
+    pub(crate) offset: u64,
+    pub(crate) timestamp: u64,
+    /// Whether the timestamp is the server's, which Kafka calls LogAppendTime.
+    pub(crate) is_arrival_time: bool,
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) value: Option<&'a [u8]>,
+}
+
+/// Joins records of consecutive offsets into batches.
+#[derive(Debug, Default)]
+pub(crate) struct BatchWriter {
+    bytes: Vec<u8>,
+    open: Option<OpenBatch>,
+}
+
+/// The last batch, whose head is still blank.
+#[derive(Debug)]
+struct OpenBatch {
+    start: usize,
+    attributes: i16,
+    base_offset: u64,
+    base_timestamp: i64,
+    greatest_timestamp: i64,
+    count: u32,
+}
+
+impl BatchWriter {
+    /// Appends a record. Invalid UTF-8 in a header's name is replaced, and a timestamp above
+    /// `i64::MAX` is lowered to that, because either would stop a consumer.
+    pub(crate) fn push<'h>(
+        &mut self,
+        record: FetchedRecord<'_>,
+        headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)> + Clone,
+    ) {
+        self.push_with(if record.is_arrival_time { LOG_APPEND_TIME } else { 0 }, record, headers);
+    }
+
+    /// Fills an offset with a commit marker, which clients hide and step past.
+    pub(crate) fn push_marker(&mut self, offset: u64, timestamp: u64) {
+        let (key, value) = (Some(&MARKER_KEY[..]), Some(&MARKER_VALUE[..]));
+        let marker = FetchedRecord { offset, timestamp, is_arrival_time: false, key, value };
+        self.push_with(CONTROL | TRANSACTIONAL, marker, std::iter::empty());
+        self.close();
+    }
+
+    /// The length of what [`Self::finish`] would return.
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    pub(crate) fn finish(mut self) -> Vec<u8> {
+        self.close();
+        self.bytes
+    }
+
+    fn push_with<'h>(
+        &mut self,
+        attributes: i16,
+        record: FetchedRecord<'_>,
+        headers: impl Iterator<Item = (&'h [u8], Option<&'h [u8]>)> + Clone,
+    ) {
+        let timestamp = i64::try_from(record.timestamp).unwrap_or(i64::MAX);
+        let batch = self.batch_for(attributes, record.offset, timestamp);
+        let timestamp_delta = zigzag(timestamp - batch.base_timestamp);
+        let offset_delta = zigzag(batch.count.into());
+        batch.greatest_timestamp = batch.greatest_timestamp.max(timestamp);
+        batch.count += 1;
+
+        let mut length = 1 + varint_len(timestamp_delta) + varint_len(offset_delta);
+        length += field_len(record.key) + field_len(record.value);
+        let mut header_count = 0;
+        for (name, value) in headers.clone() {
+            length += field_len(Some(String::from_utf8_lossy(name).as_bytes())) + field_len(value);
+            header_count += 1;
+        }
+        length += varint_len(zigzag_length(header_count));
+
+        let bytes = &mut self.bytes;
+        put_varint(bytes, zigzag_length(length));
+        // A record's own attributes are unused.
+        bytes.push(0);
+        put_varint(bytes, timestamp_delta);
+        put_varint(bytes, offset_delta);
+        put_field(bytes, record.key);
+        put_field(bytes, record.value);
+        put_varint(bytes, zigzag_length(header_count));
+        for (name, value) in headers {
+            put_field(bytes, Some(String::from_utf8_lossy(name).as_bytes()));
+            put_field(bytes, value);
+        }
+    }
+
+    /// The open batch if it can take such a record, and otherwise a new one.
+    fn batch_for(&mut self, attributes: i16, offset: u64, timestamp: i64) -> &mut OpenBatch {
+        let fits = self.open.as_ref().is_some_and(|batch| {
+            batch.attributes == attributes
+                // With this bit, clients give all records the timestamp of the batch.
+                && (attributes != LOG_APPEND_TIME || batch.base_timestamp == timestamp)
+                && offset.checked_sub(batch.base_offset) == Some(batch.count.into())
+                && batch.count < RECORDS_MAX
+                && self.bytes.len() - batch.start < FULL_BATCH_BYTES
+        });
+        if !fits {
+            self.close();
+        }
+        self.open.get_or_insert_with(|| {
+            let start = self.bytes.len();
+            self.bytes.resize(start + HEAD_BYTES, 0);
+            OpenBatch {
+                start,
+                attributes,
+                base_offset: offset,
+                base_timestamp: timestamp,
+                greatest_timestamp: timestamp,
+                count: 0,
+            }
+        })
+    }
+
+    /// Fills in the head of the open batch.
+    fn close(&mut self) {
+        let Some(batch) = self.open.take() else { return };
+        let bytes = &mut self.bytes[batch.start..];
+        let length = i32::try_from(bytes.len() - LENGTH_END).unwrap_or(i32::MAX);
+        let producer: i16 = if batch.attributes & CONTROL == 0 { -1 } else { 0 };
+        let (leader_epoch, base_sequence) = (-1_i32, -1_i32);
+        let blank_checksum = [0; 4];
+        let fields: [&[u8]; 13] = [
+            &batch.base_offset.to_be_bytes(),
+            &length.to_be_bytes(),
+            &leader_epoch.to_be_bytes(),
+            &[MAGIC],
+            &blank_checksum,
+            &batch.attributes.to_be_bytes(),
+            &(batch.count - 1).to_be_bytes(),
+            &batch.base_timestamp.to_be_bytes(),
+            &batch.greatest_timestamp.to_be_bytes(),
+            // The producer's id, and then its epoch.
+            &i64::from(producer).to_be_bytes(),
+            &producer.to_be_bytes(),
+            &base_sequence.to_be_bytes(),
+            &batch.count.to_be_bytes(),
+        ];
+        let mut at = 0;
+        for field in fields {
+            bytes[at..at + field.len()].copy_from_slice(field);
+            at += field.len();
+        }
+        let checksum = crc32c::crc32c(&bytes[ATTRIBUTES_AT..]);
+        bytes[CHECKSUM_AT..ATTRIBUTES_AT].copy_from_slice(&checksum.to_be_bytes());
+    }
+}
+
+fn zigzag(value: i64) -> u64 {
+    ((value << 1) ^ (value >> 63)).cast_unsigned()
+}
+
+fn zigzag_length(length: usize) -> u64 {
+    (length as u64) << 1
+}
+
+fn varint_len(value: u64) -> usize {
+    (value | 1).ilog2() as usize / 7 + 1
+}
+
+/// The number of bytes that [`put_field`] appends.
+fn field_len(field: Option<&[u8]>) -> usize {
+    field.map_or(1, |field| varint_len(zigzag_length(field.len())) + field.len())
+}
+
+fn put_field(bytes: &mut Vec<u8>, field: Option<&[u8]>) {
+    put_varint(bytes, field.map_or(zigzag(-1), |field| zigzag_length(field.len())));
+    bytes.extend_from_slice(field.unwrap_or_default());
+}
