@@ -7,6 +7,8 @@ pub mod batch;
 pub mod envelope;
 pub mod frame;
 pub mod image;
+pub mod kafka_batch;
+pub mod kafka_request;
 pub mod operations;
 pub mod producers;
 pub mod protobuf;
@@ -20,5 +22,8 @@ pub mod streams;
 mod forge;
 mod model;
 // The program is not a library, so its parsers are compiled here from their source.
+#[allow(dead_code, reason = "no target encodes a response")]
+#[path = "../../cli/src/kafka/wire/mod.rs"]
+mod kafka_wire;
 #[path = "../../cli/src/http/wire/mod.rs"]
 mod wire;

@@ -6,8 +6,8 @@ use std::path::Path;
 
 use arbitrary::{Arbitrary, Unstructured};
 use cairnlog_fuzz::{
-    batch, envelope, frame, image, operations, producers, protobuf, protocol, request, root,
-    session, states, streams,
+    batch, envelope, frame, image, kafka_batch, kafka_request, operations, producers, protobuf,
+    protocol, request, root, session, states, streams,
 };
 
 fn replay(target: &str, run: impl Fn(&[u8])) {
@@ -63,6 +63,16 @@ fn protobuf_decode() {
 #[test]
 fn session_decode() {
     replay("session_decode", session::check);
+}
+
+#[test]
+fn kafka_request_decode() {
+    replay("kafka_request_decode", kafka_request::check);
+}
+
+#[test]
+fn kafka_batch_decode() {
+    replay("kafka_batch_decode", kafka_batch::check);
 }
 
 #[test]

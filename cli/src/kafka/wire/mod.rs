@@ -11,6 +11,10 @@ mod decode;
 mod encode;
 mod error_code;
 pub(crate) mod messages;
+#[cfg(test)]
+mod oracle;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use self::error_code::ErrorCode;
 #[allow(unused_imports, reason = "the program and the fuzz crate each name only a part")]

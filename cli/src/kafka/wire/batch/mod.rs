@@ -12,6 +12,8 @@
 
 mod compression;
 mod record;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 use std::borrow::Cow;

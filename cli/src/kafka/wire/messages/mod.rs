@@ -6,7 +6,9 @@
 
 /// Declares one struct and its defaults.
 macro_rules! message {
-    ($name:ident { $($field:ident: $type:ty $([$versions:pat])? $(= $default:expr)?,)* }) => {
+    ($name:ident {
+        $($field:ident: $type:ty $([$versions:pat $(, null $null:pat)?])? $(= $default:expr)?,)*
+    }) => {
         #[derive(Clone, Debug, PartialEq)]
         #[allow(dead_code, reason = "the layout needs every field, and the server reads only some")]
         pub(crate) struct $name {
@@ -18,6 +20,9 @@ macro_rules! message {
                 Self { $($field: first!($($default,)? Default::default()),)* }
             }
         }
+
+        #[cfg(test)]
+        super::super::oracle::sample_message!($name { $($field $([$versions $(, $null)?])?,)* });
     };
 }
 
@@ -53,7 +58,7 @@ macro_rules! responses {
     ($($name:ident {
         $($field:ident: $type:ty $([$versions:pat $(, null $null:pat)?])? $(= $default:expr)?,)*
     })*) => {$(
-        message!($name { $($field: $type $([$versions])? $(= $default)?,)* });
+        message!($name { $($field: $type $([$versions $(, null $null)?])? $(= $default)?,)* });
 
         impl super::Encode for $name {
             fn encode(&self, writer: &mut super::Writer) {

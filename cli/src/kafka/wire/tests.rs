@@ -1,0 +1,173 @@
+//! Compares every API in every version with `kafka-protocol`, and tests the limits of frames.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use kafka_protocol::messages::{self as kafka, ApiKey};
+use kafka_protocol::protocol::{Decodable, Encodable};
+
+use super::decode::ELEMENTS_MAX;
+use super::oracle::{Sample, Sampler, theirs};
+use super::*;
+
+const SEEDS: u64 = 12;
+
+fn header(api_key: i16, version: i16) -> RequestHeader {
+    RequestHeader { api_key, version, correlation_id: 7, client_id: "plum".to_owned() }
+}
+
+/// A frame with a header that is not flexible.
+fn frame(api_key: u8, version: u8, body: &[u8]) -> Bytes {
+    [&[0, api_key, 0, version, 0, 0, 0, 7, 0, 4], &b"plum"[..], body].concat().into()
+}
+
+/// Samplers for each version that both codecs have.
+fn samplers(key: ApiKey) -> impl Iterator<Item = Sampler> {
+    let api = supported_versions().into_iter().find(|api| api.api_key == key as i16).unwrap();
+    let versions = api.min_version.max(key.valid_versions().min)..=api.max_version;
+    assert!(!versions.is_empty());
+    versions.flat_map(|version| {
+        (0..SEEDS).map(move |state| Sampler { state, version, is_nullable: true })
+    })
+}
+
+fn check_requests<Theirs: Encodable, Ours: Sample<Theirs>>(key: ApiKey, wrap: fn(Ours) -> Request) {
+    for mut sampler in samplers(key) {
+        let (ours, theirs) = Ours::sample(&mut sampler);
+        let (version, mut bytes) = (sampler.version, Vec::new());
+        let mut their_header = kafka::RequestHeader::default()
+            .with_request_api_key(key as i16)
+            .with_request_api_version(version)
+            .with_correlation_id(7)
+            .with_client_id(Some("plum".into()));
+        if key.request_header_version(version) == 2 {
+            their_header.unknown_tagged_fields.insert(300, Bytes::from_static(b"unknown"));
+        }
+        their_header.encode(&mut bytes, key.request_header_version(version)).unwrap();
+        theirs.encode(&mut bytes, version).unwrap();
+
+        let length = bytes.len();
+        bytes.push(0xff);
+        let bytes = Bytes::from(bytes);
+        let expected = Ok((header(key as i16, version), wrap(ours)));
+        assert_eq!(decode_request(bytes.slice(..length)), expected);
+        assert_eq!(decode_request(bytes.clone()), expected);
+        for end in 0..length {
+            assert_eq!(decode_request(bytes.slice(..end)), Err(DecodeError::Truncated));
+        }
+    }
+}
+
+fn check_responses<Theirs, Ours>(key: ApiKey, layout_version: fn(i16) -> i16)
+where
+    Theirs: Decodable + Debug + PartialEq,
+    Ours: Sample<Theirs> + Response,
+{
+    for mut sampler in samplers(key) {
+        let (ours, theirs) = Ours::sample(&mut sampler);
+        let version = sampler.version;
+        let mut bytes = Bytes::from(encode_response(&header(key as i16, version), &ours));
+        assert_eq!(bytes.split_to(4)[..], u32::try_from(bytes.len()).unwrap().to_be_bytes());
+        let header_version = key.response_header_version(version);
+        let their_header = kafka::ResponseHeader::decode(&mut bytes, header_version).unwrap();
+        assert_eq!(their_header.correlation_id, 7);
+        let decoded = Theirs::decode(&mut bytes, layout_version(version)).unwrap();
+        assert_eq!((decoded, bytes.len()), (theirs, 0), "version {version}");
+    }
+}
+
+macro_rules! compare {
+    ($($test:ident: $api:ident, $response:ident;)*) => {$(
+        #[test]
+        fn $test() {
+            check_requests(ApiKey::$api, Request::$api);
+            check_responses::<_, $response>(ApiKey::$api, |version| version);
+        }
+    )*};
+}
+
+compare! {
+    produce: Produce, ProduceResponse;
+    fetch: Fetch, FetchResponse;
+    list_offsets: ListOffsets, ListOffsetsResponse;
+    metadata: Metadata, MetadataResponse;
+    offset_commit: OffsetCommit, OffsetCommitResponse;
+    offset_fetch: OffsetFetch, OffsetFetchResponse;
+    find_coordinator: FindCoordinator, FindCoordinatorResponse;
+    join_group: JoinGroup, JoinGroupResponse;
+    heartbeat: Heartbeat, HeartbeatResponse;
+    leave_group: LeaveGroup, LeaveGroupResponse;
+    sync_group: SyncGroup, SyncGroupResponse;
+    describe_groups: DescribeGroups, DescribeGroupsResponse;
+    list_groups: ListGroups, ListGroupsResponse;
+    sasl_handshake: SaslHandshake, SaslHandshakeResponse;
+    api_versions: ApiVersions, ApiVersionsResponse;
+    create_topics: CreateTopics, CreateTopicsResponse;
+    delete_topics: DeleteTopics, DeleteTopicsResponse;
+    delete_records: DeleteRecords, DeleteRecordsResponse;
+    init_producer_id: InitProducerId, InitProducerIdResponse;
+    describe_configs: DescribeConfigs, DescribeConfigsResponse;
+    alter_configs: AlterConfigs, AlterConfigsResponse;
+    describe_log_dirs: DescribeLogDirs, DescribeLogDirsResponse;
+    sasl_authenticate: SaslAuthenticate, SaslAuthenticateResponse;
+    create_partitions: CreatePartitions, CreatePartitionsResponse;
+    delete_groups: DeleteGroups, DeleteGroupsResponse;
+}
+
+#[test]
+fn incremental_alter_configs() {
+    let key = ApiKey::IncrementalAlterConfigs;
+    check_requests(key, Request::IncrementalAlterConfigs);
+    // Its response is that of AlterConfigs in the next version.
+    check_responses::<_, IncrementalAlterConfigsResponse>(key, |version| version + 1);
+}
+
+#[test]
+fn produce_below_version_3_can_be_refused() {
+    let partition = PartitionProduceResponse::default();
+    let topic = TopicProduceResponse { name: "t".to_owned(), partition_responses: vec![partition] };
+    let response = ProduceResponse { responses: vec![topic], throttle_time_ms: 0 };
+    for (version, length) in [(0, 33), (1, 37), (2, 45)] {
+        let (header, request) =
+            decode_request(frame(0, version, &[0, 1, 0, 0, 0, 9, 0, 0, 0, 0])).unwrap();
+        let expected = ProduceRequest { acks: 1, timeout_ms: 9, ..Default::default() };
+        assert_eq!(request, Request::Produce(expected));
+        assert_eq!(encode_response(&header, &response).len(), length);
+    }
+}
+
+#[test]
+fn only_api_versions_is_answered_above_our_versions() {
+    assert_eq!(supported_versions().len(), 26);
+    let expected = (header(18, 0), Request::UnsupportedApiVersions);
+    assert_eq!(decode_request(frame(18, 5, &[])), Ok(expected));
+    for (api_key, version) in [(1, 3), (1, 13), (60, 0)] {
+        let text = decode_request(frame(api_key, version, &[])).unwrap_err().to_string();
+        assert!(text.contains(&format!("key {api_key} and version {version}")), "{text}");
+    }
+}
+
+#[test]
+fn the_arrays_of_a_frame_share_one_budget() {
+    let offset_fetch = |partitions: usize| {
+        let count = u32::try_from(partitions).unwrap().to_be_bytes();
+        let body = [&[0, 0, 0, 0, 0, 1, 0, 0], &count[..], &vec![0; 4 * partitions]].concat();
+        decode_request(frame(9, 1, &body))
+    };
+    assert!(offset_fetch(ELEMENTS_MAX - 1).is_ok());
+    assert!(offset_fetch(ELEMENTS_MAX).unwrap_err().to_string().contains("32768"));
+    assert_eq!(decode_request(frame(3, 1, &[0xff, 0, 0, 0])), Err(DecodeError::InvalidLength));
+}
+
+#[test]
+fn strings_are_repaired_and_cut() {
+    let expected = SaslHandshakeRequest { mechanism: "a\u{fffd}".to_owned() };
+    let (header, request) = decode_request(frame(17, 1, &[0, 2, b'a', 0xff])).unwrap();
+    assert_eq!(request, Request::SaslHandshake(expected));
+
+    let mechanisms = vec!["é".repeat(20_000)];
+    let bytes =
+        encode_response(&header, &SaslHandshakeResponse { mechanisms, ..Default::default() });
+    let decoded = theirs::SaslHandshakeResponse::decode(&mut &bytes[8..], 1).unwrap();
+    assert_eq!(decoded.mechanisms[0].as_str(), "é".repeat(16_383));
+}
