@@ -179,9 +179,10 @@ pub mod internals {
     pub use crate::format::stream_runs::RecordOrigin;
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
-        DueOperation, FolderRecord, LivingCheck, LivingStreams, MissingRecords, Prerequisite,
-        ReplayedTable, ReplicaStreams, SavedStreams, StreamChange, StreamPage, StreamSubmission,
-        StreamTime, StreamUse, has_deletion, is_server_stream, skip_streams,
+        DueOperation, FolderRecord, LivingCheck, LivingStreams, MergeStep, MissingRecords,
+        Prerequisite, ReplayedTable, ReplicaStreams, SavedStreams, StreamChange, StreamPage,
+        StreamSubmission, StreamTime, StreamUse, TOPIC_NOTE, has_deletion, is_server_stream,
+        read_merged, skip_streams,
     };
 }
 

@@ -157,8 +157,8 @@ pub mod wire;
 
 pub use cairnlog_engine::streams::{
     BranchInfo, Command, ConsumerInfo, Envelope, EnvelopeError, Header, Headers, NewRecord,
-    OptionsChange, StreamAppend, StreamError, StreamInfo, StreamOptions, StreamPlace,
-    StreamSettings, StreamsSummary, TimestampMode,
+    OptionsChange, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamOptions,
+    StreamPlace, StreamSettings, StreamsSummary, TimestampMode,
 };
 pub use cairnlog_engine::{Epoch, Lsn, LsnRange};
 pub use client::append::Appended;

@@ -56,6 +56,7 @@ impl Process {
             status.counters.extend(self.memory.counters());
         }
         if self.node.site.log_number() == 1 {
+            status.advertised.clone_from(&self.node.site.config.advertised);
             status.logs = match status.role {
                 Role::Witness => self.witnessed_logs(),
                 _ => self.log_statuses(),

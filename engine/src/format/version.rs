@@ -32,8 +32,11 @@ pub const LEVEL_LOGS: u8 = 4;
 pub const LEVEL_ENVELOPES: u8 = 5;
 /// The level of a log that may be compacted.
 pub const LEVEL_COMPACTION: u8 = 6;
+/// The level of a log whose streams may remember the batches of producers, and whose consumers may
+/// have metadata. It does not turn compaction on.
+pub const LEVEL_PRODUCER_BATCHES: u8 = 7;
 /// The highest level that this version supports.
-pub(crate) const LEVEL_MAX: u8 = LEVEL_COMPACTION;
+pub(crate) const LEVEL_MAX: u8 = LEVEL_PRODUCER_BATCHES;
 
 /// Whether `version` is a supported level above [`LEVEL_STREAMS`]. The value comes from a batch's
 /// version field or a superblock's level field.

@@ -3,7 +3,7 @@
 //! [`StreamAppend`] is the caller's request for one stream. An append passes through these modules:
 //!
 //! 1. `prepare` does the lookups that need disk I/O, before the table of streams is locked.
-//! 2. `duplicates` recognizes the retry of an idempotent append.
+//! 2. `duplicates` and `batches` recognize the retry of an idempotent append.
 //! 3. `planner` checks the `conditions`, and builds a `plan`: the records to append, and their
 //!    effect on the table. `stamping` gives the records their stream times.
 //! 4. `submit` assigns LSNs to those records, and applies the plan to the table.
@@ -25,6 +25,7 @@
 //! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
 //!   logs.
 
+mod batches;
 mod conditions;
 mod duplicates;
 mod outcome;
@@ -44,7 +45,7 @@ use serde::{Deserialize, Serialize};
 use super::logs::{KnownLogs, LogList};
 use super::options::OptionsChange;
 use super::settings::StreamSettings;
-use super::table::Request;
+use super::table::{ProducerBatch, Request};
 use crate::Lsn;
 use crate::format::envelope::StreamTime;
 
@@ -205,6 +206,10 @@ enum Change<'a> {
     ConfigureNew(OptionsChange),
     /// Turns compaction on, and erases what was dead at this LSN, unless it is 0.
     Erase(u64),
+    /// The next records of the part are this batch of an idempotent producer.
+    ProduceBatch(ProducerBatch),
+    /// Like `Commit`, with the metadata of the position.
+    CommitWith(Cow<'a, str>, u64, Cow<'a, str>),
 }
 
 impl Change<'_> {
@@ -365,6 +370,23 @@ impl<'a> StreamAppend<'a> {
     /// all records before `next`.
     pub fn committing(self, consumer: &'a str, next: u64) -> StreamAppend<'a> {
         self.with_change(Change::Commit(Cow::Borrowed(consumer), Some(next)))
+    }
+
+    /// Like [`StreamAppend::committing`], and keeps a text of up to 4 KiB with the position in a
+    /// stream, until the consumer's next commit. The consumers of a stream have 256 KiB together.
+    ///
+    /// The first text that is not empty raises the log to format level 7, which older versions
+    /// cannot open.
+    pub fn committing_with(
+        self,
+        consumer: &'a str,
+        next: u64,
+        metadata: &'a str,
+    ) -> StreamAppend<'a> {
+        if metadata.is_empty() {
+            return self.committing(consumer, next);
+        }
+        self.with_change(Change::CommitWith(consumer.into(), next, metadata.into()))
     }
 
     /// Like [`StreamAppend::committing`], but refused if the consumer is already past `next`.

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{AppendError, ChangeError, IoFailure, OpenError, ReadError};
 use crate::format::consumer::NAME_BYTES_MAX;
-use crate::format::version::LEVEL_COMPACTION;
+use crate::format::version::{LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES};
 use crate::{Lsn, LsnRange};
 
 /// A message quotes this many characters of a name that exceeds the limit.
@@ -365,11 +365,20 @@ pub enum StreamError {
     #[error("the append has to wait for the disk: try again")]
     #[serde(skip)]
     Unprepared(Prerequisite),
+    /// The stream has the maximum number of producers that send
+    /// [batches](super::StreamAppend::with_batch), and none is idle. Try again later.
+    #[error(
+        "cannot add a producer: the stream has reached the limit of {0} Kafka producers, and all \
+         were active in the last 15 minutes. Keep producers open instead of creating new ones"
+    )]
+    TooManyBatchProducers(usize),
 }
 
 /// What a format level adds to the one before it.
 fn features_of_level(level: u8) -> &'static str {
-    if level >= LEVEL_COMPACTION {
+    if level >= LEVEL_PRODUCER_BATCHES {
+        "Kafka's idempotent producers and the metadata of offsets"
+    } else if level >= LEVEL_COMPACTION {
         "compaction and erasure"
     } else {
         "keys, headers, timestamps, commands and stream options"

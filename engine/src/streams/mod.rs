@@ -94,7 +94,7 @@ pub use settings::StreamSettings;
 pub use stream_log::{StreamLog, StreamTicket};
 pub use stream_reader::StreamReader;
 pub use summary::StreamsSummary;
-pub use table::{BranchInfo, ConsumerInfo, RESERVED_PREFIX, StreamInfo};
+pub use table::{BranchInfo, ConsumerInfo, ProducerBatch, RESERVED_PREFIX, StreamInfo};
 
 pub use crate::format::envelope::{Command, Envelope, EnvelopeError, Header, Headers};
 
@@ -109,9 +109,10 @@ pub(crate) mod server {
     pub use super::living::LivingStreams;
     pub use super::living_check::{LivingCheck, MissingRecords};
     pub use super::prefix::FolderRecord;
+    pub use super::reading::{MergeStep, read_merged};
     pub use super::replayed_table::ReplayedTable;
     pub use super::replica_streams::ReplicaStreams;
-    pub use super::table::{StreamPage, is_server_stream};
+    pub use super::table::{StreamPage, TOPIC_NOTE, is_server_stream};
     pub use crate::format::envelope::StreamTime;
 }
 

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::logs::KnownLogs;
 use super::options::OptionsChange;
 use super::settings::StreamSettings;
+use super::table::ProducerBatch;
 use crate::Lsn;
 
 /// An operation. Decoding fails for a field or an operation that this version does not support. The
@@ -62,6 +63,9 @@ pub(crate) enum Operation {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         next: Option<u64>,
         time_ms: u64,
+        /// A text that the consumer keeps with its position.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        metadata: String,
     },
     /// The newest `records` records of the stream are the request `number` of this producer. They
     /// are in the same append as this operation.
@@ -93,6 +97,9 @@ pub(crate) enum Operation {
     /// Turns compaction on, and makes every replica remove what was dead at this LSN, which may be
     /// 0.
     Erase { end_lsn: u64 },
+    /// The records from `first_sequence` on are this batch of a producer. They are in the same
+    /// append as this operation.
+    ProduceBatch { stream: String, batch: ProducerBatch, first_sequence: u64, time_ms: u64 },
 }
 
 /// The point at which a branch leaves its source. The branch inherits the records before
@@ -189,11 +196,18 @@ mod tests {
                     stream: Some(stream()),
                     next: Some(4),
                     time_ms: 7,
+                    metadata: String::new(),
                 },
                 r#"{"operation":"commit","consumer":"mailer","stream":"é\"","next":4,"time_ms":7}"#,
             ),
             (
-                Operation::Commit { consumer: consumer(), stream: None, next: None, time_ms: 7 },
+                Operation::Commit {
+                    consumer: consumer(),
+                    stream: None,
+                    next: None,
+                    time_ms: 7,
+                    metadata: String::new(),
+                },
                 r#"{"operation":"commit","consumer":"mailer","time_ms":7}"#,
             ),
             (
@@ -269,6 +283,16 @@ mod tests {
         ] {
             assert_eq!(String::from_utf8(operation.encode()).unwrap(), text);
             assert_eq!(Operation::decode(text.as_bytes()), Ok(operation));
+        }
+    }
+
+    #[test]
+    fn operations_of_level_7_are_lines_of_json() {
+        for text in [
+            r#"{"operation":"commit","consumer":"c","stream":"a","next":4,"time_ms":7,"metadata":"m"}"#,
+            r#"{"operation":"produce_batch","stream":"a","batch":{"producer":9,"epoch":1,"number":2,"records":3},"first_sequence":4,"time_ms":7}"#,
+        ] {
+            assert_eq!(Operation::decode(text.as_bytes()).unwrap().encode(), text.as_bytes());
         }
     }
 

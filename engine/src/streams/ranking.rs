@@ -138,7 +138,7 @@ impl PageBuilder<'_> {
             }
             self.page.total += 1;
 
-            let position = consumer.position;
+            let position = &consumer.position;
             let lag = position.lag(retained);
             let key =
                 SortKey { lag: Reverse(lag), stream, consumer: &consumer.name, log: self.log };

@@ -11,6 +11,7 @@
 //!
 //! Bounds: memory for [`ENTRIES_PER_SEARCH`] index entries, and one batch.
 
+mod merged;
 mod tail;
 
 use std::collections::VecDeque;
@@ -26,6 +27,7 @@ use super::table::Extent;
 use crate::Lsn;
 use crate::record::Record;
 
+pub use merged::{MergeStep, read_merged};
 pub use tail::StreamTail;
 
 /// One search of the index returns at most this many entries.
@@ -114,6 +116,10 @@ impl StreamRecords {
             buffer: VecDeque::new(),
             has_failed: false,
         })
+    }
+
+    pub(super) fn stream_id(&self) -> Lsn {
+        self.stream_id
     }
 
     /// The number of the next record.

@@ -336,6 +336,16 @@ impl ReplicaStreams {
         Ok((page?, lsn))
     }
 
+    /// Describes up to `max` streams that have the note
+    /// [`TOPIC_NOTE`](crate::internals::TOPIC_NOTE) and whose names sort after `after`, in name
+    /// order. Leaves out their consumers, and what the log's own retention has removed.
+    #[must_use]
+    pub fn topics(&self, after: Option<&str>, max: usize) -> Vec<StreamInfo> {
+        let describe = |stream| StreamInfo { consumers: Vec::new(), ..StreamInfo::from(stream) };
+        let live = self.streams.lock();
+        live.table.topics(after).take(max).map(describe).collect()
+    }
+
     /// The consumers of the whole log. Also returns an LSN, as [`ReplicaStreams::info`] does.
     #[must_use]
     pub fn log_consumers(&self) -> (Vec<ConsumerInfo>, Lsn) {
@@ -380,6 +390,23 @@ impl ReplicaStreams {
     /// As for [`StreamLog::read`](super::StreamLog::read).
     pub fn read(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
         StreamRecords::new(&self.streams, stream, sequence)
+    }
+
+    /// Like [`ReplicaStreams::read`], but only if the stream with this name has the id `id`.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::read`].
+    pub fn read_identified(
+        &self,
+        stream: &str,
+        id: Lsn,
+        sequence: u64,
+    ) -> Result<StreamRecords, StreamError> {
+        let records = self.read(stream, sequence)?;
+        if records.stream_id() != id {
+            return Err(StreamError::Deleted(stream.to_owned()));
+        }
+        Ok(records)
     }
 
     /// Finds a record by its time, like

@@ -32,6 +32,7 @@
 //! notes. Streams with equal notes share them.
 
 mod apply;
+mod batch_producers;
 mod branches;
 mod consumers;
 mod encoding;
@@ -41,12 +42,15 @@ mod producers;
 mod shared_options;
 mod size_marks;
 mod stream;
+mod topics;
 mod undo;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
+pub(super) use self::batch_producers::BatchProducers;
+pub use self::batch_producers::ProducerBatch;
 pub(super) use self::branches::Extent;
 pub(super) use self::consumers::Positions;
 use self::consumers::{CONSUMERS_MAX, NameCache};
@@ -57,6 +61,7 @@ use self::producers::Producers;
 pub(super) use self::producers::{Request, RequestStatus, StoredRequest};
 use self::shared_options::OptionsCache;
 pub(super) use self::stream::Stream;
+pub use self::topics::TOPIC_NOTE;
 use self::undo::{Undo, UndoEntry};
 use super::error::StreamError;
 use super::logs::KnownLogs;
@@ -102,6 +107,8 @@ pub(crate) struct StreamTable {
     slots_by_name: HashMap<Arc<str>, u32>,
     /// The entries of `slots_by_name` in the order of the names, for listing.
     sorted_slots: BTreeMap<Arc<str>, u32>,
+    /// The names of the streams with the note [`TOPIC_NOTE`].
+    topics: BTreeSet<Arc<str>>,
     /// The number of branches per source stream, keyed by stream id. Counts of zero are removed.
     branch_counts: HashMap<Lsn, u32>,
     metadata: Metadata,
@@ -137,6 +144,7 @@ pub(super) struct ProposedCommit<'a> {
     /// `None` removes the consumer.
     pub(super) next: Option<u64>,
     pub(super) time_ms: u64,
+    pub(super) metadata: &'a str,
     /// The number of records that the same append adds to the stream.
     pub(super) pending_records: u64,
     /// The number of earlier commits for this stream in the same append.
@@ -152,6 +160,7 @@ impl StreamTable {
             streams: Vec::new(),
             slots_by_name: HashMap::new(),
             sorted_slots: BTreeMap::new(),
+            topics: BTreeSet::new(),
             branch_counts: HashMap::new(),
             metadata: Metadata::default(),
             consumer_names: NameCache::default(),
@@ -220,6 +229,11 @@ impl StreamTable {
             Some(_) => StreamError::Deleted(name.to_owned()),
             None => StreamError::Unknown(name.to_owned()),
         }
+    }
+
+    /// Whether the table remembers that a stream with this name was deleted.
+    pub(super) fn was_deleted_recently(&self, name: &str) -> bool {
+        self.metadata.deleted.iter().any(|deleted| deleted.name == name)
     }
 
     /// Derives the lineage in claim ids from the timeline of the log.
@@ -394,6 +408,7 @@ impl StreamTable {
             | Operation::Trim { stream, .. }
             | Operation::Delete { stream, .. }
             | Operation::Produce { stream, .. }
+            | Operation::ProduceBatch { stream, .. }
             | Operation::Mark { stream, .. }
             | Operation::Fence { stream, .. }
             | Operation::Configure { stream, .. }
@@ -437,7 +452,7 @@ impl StreamTable {
         if !positions.has_capacity(commit.consumer, commit.time_ms, commit.pending_commits) {
             return Err(StreamError::TooManyConsumers(CONSUMERS_MAX));
         }
-        Ok(())
+        positions.check_metadata(commit.consumer, commit.metadata, commit.pending_commits)
     }
 
     /// The positions of the consumers of a stream, or of the whole log if `stream` is `None`.
@@ -561,6 +576,7 @@ impl StreamTable {
     fn remove_name(&mut self, name: &str) {
         self.slots_by_name.remove(name);
         self.sorted_slots.remove(name);
+        self.topics.remove(name);
     }
 }
 

@@ -103,6 +103,12 @@ impl Reservation {
         Bytes::from_owner(ReservedBuffer { buffer, _reservation: self })
     }
 
+    /// The reserved bytes that count against the budget.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+    }
+
     /// Returns all but `bytes` to the budget.
     pub fn shrink_to(&mut self, bytes: usize) {
         if let Some(permit) = &mut self.0 {

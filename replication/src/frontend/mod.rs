@@ -37,6 +37,7 @@
 //! | list consumers by their lag | [`rank_consumers`] | [`ConsumerQuery`], [`ConsumerPage`] |
 //! | keep defaults for a prefix | [`create_basin`], [`basin_of_stream`] | [`BasinConfig`] |
 //! | read a stream | [`read_records`] | [`ReadCursor`], [`RecordView`] |
+//! | use many streams at once | [`look_many`], [`read_many`] | [`MergedVisitor`] |
 //! | wait for records | [`wait_for_records`], [`watch`] | [`StreamWatch`] |
 //! | read all streams of a prefix | [`open_prefix`] | [`PrefixReader`] |
 //! | share records among workers | [`claim_with_records`], [`keep_claim`] | [`ClaimedRecords`] |
@@ -104,6 +105,8 @@
 //! [`list_tree`]: NodeStreams::list_tree
 //! [`look`]: NodeStreams::look
 //! [`look_again`]: NodeStreams::look_again
+//! [`look_many`]: NodeStreams::look_many
+//! [`read_many`]: NodeStreams::read_many
 //! [`open_prefix`]: NodeStreams::open_prefix
 //! [`rank_consumers`]: NodeStreams::rank_consumers
 //! [`read_records`]: NodeStreams::read_records
@@ -121,6 +124,7 @@ mod horizon;
 mod issued;
 mod live;
 mod log_handle;
+mod many;
 mod memory;
 mod monitor;
 mod network;
@@ -139,6 +143,7 @@ mod session;
 mod tokens;
 mod tree;
 
+pub use cairnlog_engine::internals::{MergeStep, TOPIC_NOTE};
 pub use cairnlog_engine::streams::{
     ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer, StreamUse,
 };
@@ -158,6 +163,7 @@ pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
 pub use issued::TokenError;
 pub use issued::token::{IssuedToken, TokenRequest};
 pub use live::PollOutcome;
+pub use many::MergedVisitor;
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
 pub use monitor::NodeMonitor;
 pub use network::{InvalidNetwork, TrustedNetwork};

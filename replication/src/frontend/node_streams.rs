@@ -22,9 +22,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use cairnlog_engine::Lsn;
 use cairnlog_engine::format::version::LEVEL_ENVELOPES;
 use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, ReplicaStreams, StreamInfo, StreamUse};
+use cairnlog_engine::{Epoch, Lsn};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::runtime::Handle;
@@ -144,6 +144,33 @@ impl NodeStreams {
         let status: Value = serde_json::from_str(&status).unwrap_or_default();
         // Older leaders report no level.
         Ok(status["format_level"].as_u64() >= Some(LEVEL_ENVELOPES.into()))
+    }
+
+    /// The epoch in which this node leads log 1, as far as it knows. `None` if it does not lead.
+    #[must_use]
+    pub fn led_epoch(&self) -> Option<Epoch> {
+        self.first_log().node().ok()?.log()?.led()
+    }
+
+    /// Like [`led_epoch`](Self::led_epoch), but checks the lease: no other node led log 1 at the
+    /// time of the call. Use it for state that only one node of a cluster may hold.
+    pub async fn confirmed_epoch(&self) -> Option<Epoch> {
+        let node = self.first_log().node().ok()?;
+        let log = node.log()?;
+        let epoch = log.led()?;
+        // A leader in degraded mode has no quorum that could confirm its leadership.
+        let is_degraded = log.ack_progress().borrow().degraded;
+        if !is_degraded {
+            log.confirm_leadership().await.ok()?;
+        }
+        (log.led() == Some(epoch)).then_some(epoch)
+    }
+
+    /// The number of the log in which a new stream with this name is created, as far as this node
+    /// knows.
+    #[must_use]
+    pub fn log_for_new(&self, stream: &str) -> u32 {
+        self.process().map_or(1, |process| process.logs.list().log_of(stream))
     }
 
     /// Fetches the status of the leader, as JSON. `None` if this node leads, or knows no leader.

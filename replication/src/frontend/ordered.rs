@@ -21,10 +21,10 @@ use std::ops::Range;
 use std::pin::Pin;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{Envelope, StreamAppend, StreamInfo};
+use cairnlog_engine::streams::{Envelope, ProducerBatch, StreamAppend, StreamError, StreamInfo};
 
 use super::{MemoryBudget, MemoryExhausted, NodeStreams, PartReceipt, Reservation, Tail};
-use crate::client::error::ClientError;
+use crate::client::error::{ClientError, ErrorKind};
 use crate::client::options::Ack;
 use crate::wire::request::Outcome;
 
@@ -42,6 +42,7 @@ pub struct Piece {
     highest_timestamp: u64,
     expected_sequence: Option<u64>,
     fencing_token: Option<String>,
+    batch: Option<ProducerBatch>,
     _reservation: Reservation,
 }
 
@@ -115,6 +116,7 @@ impl Piece {
             highest_timestamp,
             expected_sequence: None,
             fencing_token: None,
+            batch: None,
             _reservation: reservation,
         })
     }
@@ -129,6 +131,13 @@ impl Piece {
     #[must_use]
     pub fn with_fencing_token(self, fencing_token: Option<String>) -> Piece {
         Piece { fencing_token, ..self }
+    }
+
+    /// With `Some`, the piece is this batch of an idempotent producer: see
+    /// [`StreamAppend::with_batch`].
+    #[must_use]
+    pub fn with_batch(self, batch: Option<ProducerBatch>) -> Piece {
+        Piece { batch, ..self }
     }
 
     fn memory_bytes(&self) -> usize {
@@ -151,6 +160,7 @@ impl Piece {
         self.kind == first.kind
             && self.kind != Kind::Alone
             && self.fencing_token == first.fencing_token
+            && self.batch.is_some() == first.batch.is_some()
             && (self.expected_sequence.is_none() || self.expected_sequence == next_sequence)
     }
 }
@@ -194,6 +204,7 @@ pub struct OrderedWriter {
     pieces_to_retry: usize,
     in_flight: Option<GroupAppend>,
     has_failed: bool,
+    outlives_refusals: bool,
 }
 
 impl fmt::Debug for OrderedWriter {
@@ -216,7 +227,21 @@ impl OrderedWriter {
             pieces_to_retry: 0,
             in_flight: None,
             has_failed: false,
+            outlives_refusals: false,
         }
+    }
+
+    /// Lets the writer continue after a stream has refused a piece, or the piece was invalid. Only
+    /// that piece is dropped. Use it if the client sends no piece again after such an error.
+    #[must_use]
+    pub fn outliving_refusals(self) -> OrderedWriter {
+        OrderedWriter { outlives_refusals: true, ..self }
+    }
+
+    /// Whether the writer has ended with an error, and has dropped all pieces.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     /// Whether less than 2 MiB are waiting. If not, stop reading from the client.
@@ -244,8 +269,9 @@ impl OrderedWriter {
     /// continues the same append, so it can be used in `select!`.
     ///
     /// # Errors
-    /// The oldest piece has failed, and the writer has dropped all pieces. If the
-    /// [outcome](ClientError::outcome) is unknown, some of the oldest may have been stored.
+    /// The oldest piece has failed. The writer has dropped all pieces, unless it
+    /// [outlives](Self::outliving_refusals) this error. If the [outcome](ClientError::outcome) is
+    /// unknown, some of the oldest may have been stored.
     pub async fn next_receipts(&mut self) -> Result<Vec<PieceReceipt>, ClientError> {
         loop {
             if self.in_flight.is_none() && !self.waiting.is_empty() {
@@ -265,6 +291,7 @@ impl OrderedWriter {
                         self.waiting.push_front(piece);
                     }
                 }
+                Err(error) if self.outlives_refusals && is_refusal(&error) => return Err(error),
                 Err(error) => {
                     self.has_failed = true;
                     self.waiting = VecDeque::new();
@@ -299,6 +326,18 @@ impl OrderedWriter {
     }
 }
 
+/// Whether the piece itself was at fault, so that no retry of it can succeed.
+fn is_refusal(error: &ClientError) -> bool {
+    match error {
+        // These end without a change of the piece.
+        ClientError::Stream(
+            StreamError::TooManyBatchProducers(_) | StreamError::LevelMax { .. },
+        ) => false,
+        ClientError::Stream(_) => true,
+        _ => error.outcome() == Outcome::Final && error.kind() == ErrorKind::Invalid,
+    }
+}
+
 /// How many of the oldest pieces can be stored as one append.
 fn group_length(waiting: &VecDeque<Piece>) -> usize {
     let Some(first) = waiting.front() else { return 0 };
@@ -323,6 +362,9 @@ fn join<'a>(mut append: StreamAppend<'a>, group: &'a [Piece]) -> StreamAppend<'a
     }
     if let Some(token) = &first.fencing_token {
         append = append.with_fencing_token(token);
+    }
+    for batch in group.iter().filter_map(|piece| piece.batch) {
+        append = append.with_batch(batch);
     }
     for (encoded, body) in group.iter().flat_map(Piece::records) {
         // Only a piece that is alone can have a command.

@@ -43,7 +43,17 @@ pub struct RecordView<'a> {
     pub envelope: Envelope<'a>,
 }
 
-impl RecordView<'_> {
+impl<'a> RecordView<'a> {
+    pub(super) fn of(sequence: u64, record: RecordRef<'a>) -> RecordView<'a> {
+        RecordView {
+            sequence,
+            lsn: record.lsn,
+            time_ms: record.time_ms,
+            bytes: record.bytes(),
+            envelope: record.envelope(),
+        }
+    }
+
     /// See [`Envelope::stream_time_ms`].
     #[must_use]
     pub fn stream_time_ms(&self) -> u64 {
@@ -230,13 +240,7 @@ impl LogHandle {
             .unwrap_or_else(|| RecordCursor::of_stream(&info.name, info.id, from));
         let visit = move |read_state: &mut (T, ReadProgress), sequence, record: RecordRef<'_>| {
             let (state, progress) = read_state;
-            let record = RecordView {
-                sequence,
-                lsn: record.lsn,
-                time_ms: record.time_ms,
-                bytes: record.bytes(),
-                envelope: record.envelope(),
-            };
+            let record = RecordView::of(sequence, record);
             progress.advance_past(&record);
             match visit(state, record) {
                 ControlFlow::Continue(()) => Visit::Continue,

@@ -96,6 +96,10 @@ pub struct ServerConfig {
     pub events: Option<EventSender>,
     /// The commit that the program was built from, for the status. Default: `None`.
     pub build_commit: Option<String>,
+    /// The addresses at which clients reach the [front ends](crate::frontend) of this node, by the
+    /// name of their protocol. They are part of the status, so that other nodes can direct their
+    /// clients here. Default: empty.
+    pub advertised: BTreeMap<String, Vec<String>>,
     /// With several logs, the leaders are spread over the nodes. A node can be handed the
     /// leadership of a log once it has been fully caught up with that log for this long.
     pub(crate) spreads_after: Duration,
@@ -129,6 +133,7 @@ impl ServerConfig {
             coordination: Coordination::Manual,
             events: None,
             build_commit: None,
+            advertised: BTreeMap::new(),
             spreads_after: Duration::from_secs(60),
         }
     }

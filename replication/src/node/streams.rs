@@ -14,14 +14,14 @@
 //!      that supports streams. See `Log::enable_streams`.
 //!  NODESTREAMS-2. A log creates a stream, or reports it as missing, only if no older log has it.
 //!      See `Log::redirect_to_other_log`.
-//!  NODESTREAMS-3. The log reaches the format level of envelopes, or of compaction, only when every
+//!  NODESTREAMS-3. The log reaches the format level of envelopes, or a later one, only when every
 //!      other node has reported a version that supports it. See `Log::fulfill`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairnlog_engine::Epoch;
-use cairnlog_engine::format::version::LEVEL_COMPACTION;
+use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_PRODUCER_BATCHES};
 use cairnlog_engine::internals::Prerequisite;
 use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError};
 
@@ -31,7 +31,7 @@ use super::{CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
 use crate::driver::node_status::list_of;
 use crate::protocol::node_id::NodeId;
-use crate::transport::{COMPACTION_VERSION, STREAMS_VERSION};
+use crate::transport::{BATCHES_VERSION, COMPACTION_VERSION, STREAMS_VERSION};
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, Response, Visibility};
 use crate::wire::streams::StreamRefusal;
@@ -112,7 +112,9 @@ impl Log {
         prerequisite: Prerequisite,
     ) -> Result<(), Failure> {
         if let Prerequisite::Level(level) = prerequisite {
-            let (version, feature) = if level >= LEVEL_COMPACTION {
+            let (version, feature) = if level >= LEVEL_PRODUCER_BATCHES {
+                (BATCHES_VERSION, "Kafka's idempotent producers or the metadata of offsets")
+            } else if level >= LEVEL_COMPACTION {
                 (COMPACTION_VERSION, "compaction or erasure")
             } else {
                 (ENVELOPES_VERSION, "keys, headers, timestamps, commands or stream options")

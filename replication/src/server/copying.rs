@@ -29,7 +29,10 @@ pub(super) async fn serve(
     sender: &mut LaneSender,
 ) -> Result<(), TransportError> {
     if form == RecordForm::Body && ReplicaStreams::have_envelopes(log.replica()) {
-        let content = if ReplicaStreams::format_level(log.replica()) >= LEVEL_COMPACTION {
+        let level = ReplicaStreams::format_level(log.replica());
+        let content = if level > LEVEL_COMPACTION {
+            "the state of Kafka's producers or consumers (format level 7)"
+        } else if level == LEVEL_COMPACTION {
             "compacted records (format level 6)"
         } else {
             "records with keys, headers or timestamps (format level 5)"

@@ -4,6 +4,8 @@
 //! term, and a *witness* is a node that votes but stores no records. A server can host several
 //! logs, numbered from 1.
 
+use std::collections::BTreeMap;
+
 use cairnlog_engine::answers::Archive;
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, LogEntry, StreamsSummary};
 use serde::Serialize;
@@ -162,6 +164,8 @@ pub struct Status {
     pub compaction: Option<CompactionStatus>,
     /// On a leader: why it cannot turn compaction on, although its settings ask for that.
     pub compaction_refused_because: Option<String>,
+    /// See [`ServerConfig::advertised`](crate::ServerConfig#structfield.advertised).
+    pub advertised: BTreeMap<String, Vec<String>>,
     /// The logs of this node besides log 1.
     pub logs: Vec<LogStatus>,
     /// Metrics: name, help, value.
@@ -238,6 +242,9 @@ impl Status {
         status["format_level"] = json!(self.format_level);
         status["compaction"] = json!(self.compaction.as_ref().map(compaction_to_json));
         status["compaction_refused_because"] = json!(self.compaction_refused_because);
+        if !self.advertised.is_empty() {
+            status["advertised"] = json!(self.advertised);
+        }
         if !self.logs.is_empty() {
             status["logs"] = self.logs.iter().map(LogStatus::to_json).collect();
         }

@@ -41,6 +41,8 @@ pub(crate) use limits::CLIENT_WINDOW_BYTES_MIN;
 pub use limits::Limits;
 #[cfg(feature = "etcd")]
 pub(crate) use names::Names;
+#[cfg(feature = "server")]
+pub(crate) use peer::BATCHES_VERSION;
 pub use peer::PeerConnection;
 pub(crate) use peer::{COMPACTION_VERSION, LINEAGES_VERSION, LOGS_VERSION, STREAMS_VERSION};
 pub(crate) use security::LOG_MAX;

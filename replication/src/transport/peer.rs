@@ -54,6 +54,9 @@ pub(crate) const LOGS_VERSION: u8 = 8;
 const PAUSE_VERSION: u8 = 10;
 /// The first version that supports compaction and erasure, between nodes and for clients.
 pub(crate) const COMPACTION_VERSION: u8 = 12;
+/// The first version that supports the batches of producers, and metadata of positions.
+#[cfg(feature = "server")]
+pub(crate) const BATCHES_VERSION: u8 = 13;
 
 /// Error code for closing a connection without a fault.
 const CLOSED: VarInt = VarInt::from_u32(0);

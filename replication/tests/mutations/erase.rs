@@ -68,8 +68,8 @@ pub(super) const ERASE: &[Mutation] = &[
         what: "erase: a log with compaction accepts an older node",
         edits: &[(
             "../../replication/src/node/peers/mod.rs",
-            "_ => COMPACTION_VERSION,",
-            "_ => STREAMS_VERSION,",
+            "LEVEL_COMPACTION => COMPACTION_VERSION,",
+            "LEVEL_COMPACTION => STREAMS_VERSION,",
         )],
         test: "all::a_log_with_compaction_refuses_an_old_node",
     },

@@ -34,7 +34,7 @@ impl StreamAppend<'_> {
         // The stream had reached each sequence number that an accepted change refers to.
         let referenced_sequences = self.changes.iter().filter_map(|change| match change {
             Change::Commit(_, next) => *next,
-            Change::Advance(_, next) => Some(*next),
+            Change::Advance(_, next) | Change::CommitWith(_, next, _) => Some(*next),
             Change::CommitFrom(_, range) => Some(range.start.max(range.end)),
             Change::Trim { first_sequence, .. } => Some(*first_sequence),
             _ => None,

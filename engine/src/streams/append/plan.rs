@@ -22,7 +22,7 @@ use crate::format::batch::ProducerRun;
 use crate::format::bytes::to_u32;
 use crate::format::envelope::StreamTime;
 use crate::format::stream_runs::{StreamRun, run_for_new_stream};
-use crate::format::version::{LEVEL_COMPACTION, LEVEL_ENVELOPES};
+use crate::format::version::{LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_PRODUCER_BATCHES};
 use crate::streams::last_times::LastTimes;
 use crate::streams::operation::Operation;
 use crate::streams::table::StreamTable;
@@ -146,6 +146,11 @@ impl<'a> Plan<'a> {
         let first_record = self.record_count();
         if matches!(operation, Operation::Fence { .. } | Operation::Configure { .. }) {
             self.require_envelopes();
+        }
+        let has_metadata =
+            matches!(&operation, Operation::Commit { metadata, .. } if !metadata.is_empty());
+        if has_metadata || matches!(operation, Operation::ProduceBatch { .. }) {
+            self.level = self.level.max(LEVEL_PRODUCER_BATCHES);
         }
         if let Operation::Erase { end_lsn } = operation {
             self.level = self.level.max(LEVEL_COMPACTION);

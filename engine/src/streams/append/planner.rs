@@ -20,6 +20,7 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::ops::Range;
 
+use super::batches::find_duplicate_batch;
 use super::conditions::{
     Target, check_claim, check_conditions, check_names, check_reserved_names, resolve_branch,
     with_branch_name_hint,
@@ -57,6 +58,9 @@ impl<'a> Plan<'a> {
             table.check_no_lost_operations()?;
         }
         check_names(table, parts)?;
+        if let Some(position) = find_duplicate_batch(table, parts, now_ms)? {
+            return Ok(Plan::of_duplicate(vec![position]));
+        }
         if let Some(positions) = find_duplicate(table, parts, now_ms)? {
             return Ok(Plan::of_duplicate(positions));
         }
@@ -192,6 +196,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             self.add_trim_of_command(name, part, first_sequence, trim_point);
         }
 
+        self.add_batches(name, part, first_sequence);
         if let Some(mark) = &part.mark {
             let operation = Operation::Mark { stream: name.to_owned(), mark: mark.to_string() };
             self.plan.push_operation(operation);
@@ -200,6 +205,19 @@ impl<'a: 't, 't> Planner<'a, 't> {
             self.add_change(&mut context, change)?;
         }
         Ok(())
+    }
+
+    /// Adds the operations for the batches of a part, whose records begin at `first_sequence`.
+    fn add_batches(&mut self, name: &str, part: &StreamAppend<'_>, mut first_sequence: u64) {
+        for batch in part.batches() {
+            self.plan.push_operation(Operation::ProduceBatch {
+                stream: name.to_owned(),
+                batch: *batch,
+                first_sequence,
+                time_ms: self.now_ms,
+            });
+            first_sequence += u64::from(batch.records);
+        }
     }
 
     /// Adds the changes of options that have an effect. Returns the options after them.
@@ -329,11 +347,12 @@ impl<'a: 't, 't> Planner<'a, 't> {
     ) -> Result<(), StreamError> {
         let name = context.name();
         match change {
-            // `add_stream_part` adds the creation and the options.
+            // `add_stream_part` adds the creation, the options and the batches.
             Change::Create(_)
             | Change::CreateNew(_)
             | Change::Configure(_)
-            | Change::ConfigureNew(_) => Ok(()),
+            | Change::ConfigureNew(_)
+            | Change::ProduceBatch(_) => Ok(()),
             // `Close` and `Produce` were checked together with the part. They bypass
             // `add_operation`, whose check would fail for a stream that this same append creates.
             Change::Close => {
@@ -359,7 +378,10 @@ impl<'a: 't, 't> Planner<'a, 't> {
             Change::Trim { first_sequence, first_lsn } => {
                 self.add_trim(name, *first_sequence, *first_lsn)
             }
-            Change::Commit(consumer, next) => self.add_commit(context, consumer, *next),
+            Change::Commit(consumer, next) => self.add_commit(context, consumer, *next, ""),
+            Change::CommitWith(consumer, next, metadata) => {
+                self.add_commit(context, consumer, Some(*next), metadata)
+            }
             Change::Advance(consumer, next) => self.add_forward_commit(context, consumer, *next),
             Change::CommitFrom(consumer, range) => {
                 self.add_conditional_commit(context, consumer, range)
@@ -420,7 +442,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
         if next < position {
             return Err(StreamError::Behind { consumer: consumer.to_owned(), next, position });
         }
-        self.add_commit(context, consumer, Some(next))
+        self.add_commit(context, consumer, Some(next), "")
     }
 
     /// Adds a commit of `range.end` that is refused unless the consumer is at `range.start`.
@@ -455,7 +477,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
 
         // An end of 0 removes the consumer.
         let next = if range.end == 0 { None } else { Some(range.end) };
-        self.add_commit(context, consumer, next)
+        self.add_commit(context, consumer, next, "")
     }
 
     /// Adds a commit of the position `next`. `None` removes the consumer.
@@ -464,8 +486,10 @@ impl<'a: 't, 't> Planner<'a, 't> {
         context: &mut PartContext<'_>,
         consumer: &str,
         next: Option<u64>,
+        metadata: &str,
     ) -> Result<(), StreamError> {
         self.table.check_commit(&ProposedCommit {
+            metadata,
             stream: context.stream,
             consumer,
             next,
@@ -484,6 +508,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
             stream: context.stream.map(str::to_owned),
             next,
             time_ms: context.commit_time_ms,
+            metadata: metadata.to_owned(),
         })
     }
 
@@ -501,6 +526,7 @@ impl<'a: 't, 't> Planner<'a, 't> {
                 stream: context.stream.map(str::to_owned),
                 next: Some(idle.position.next),
                 time_ms: renewal.time_ms,
+                metadata: idle.position.metadata.text().to_owned(),
             });
         }
     }

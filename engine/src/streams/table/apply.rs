@@ -23,7 +23,7 @@ use super::consumers::Position;
 use super::metadata::{DeletedName, LostRange, Metadata};
 use super::producers::StoredRequest;
 use super::undo::Undo;
-use super::{Stream, StreamTable};
+use super::{ProducerBatch, Stream, StreamTable};
 use crate::streams::logs::KnownLogs;
 use crate::streams::operation::{Branch, Operation};
 use crate::streams::options::OptionsChange;
@@ -77,8 +77,11 @@ impl StreamTable {
                     if *is_expired { DeletionCause::Expired } else { DeletionCause::Requested };
                 self.delete(lsn, stream, cause);
             }
-            Operation::Commit { consumer, stream, next, time_ms } => {
-                self.commit(lsn, consumer, stream.as_deref(), *next, *time_ms);
+            Operation::Commit { consumer, stream, next, time_ms, metadata } => {
+                self.commit(lsn, consumer, stream.as_deref(), *next, *time_ms, metadata);
+            }
+            Operation::ProduceBatch { stream, batch, first_sequence, time_ms } => {
+                self.remember_batch(lsn, stream, batch, *first_sequence, *time_ms);
             }
             Operation::Produce { stream, producer, epoch, number, records, time_ms } => {
                 self.change_stream(lsn, stream, |stream| {
@@ -206,6 +209,7 @@ impl StreamTable {
         stream: Option<&str>,
         next: Option<u64>,
         time_ms: u64,
+        metadata: &str,
     ) {
         let slot = match stream {
             Some(name) => match self.slots_by_name.get(name) {
@@ -224,9 +228,28 @@ impl StreamTable {
         }
 
         let consumer = self.consumer_names.intern(consumer);
-        let position = next.map(|next| Position { next, time_ms });
+        let position =
+            next.map(|next| Position { next, time_ms, metadata: metadata.to_owned().into() });
         let before = self.positions_mut(slot).set(&consumer, position);
         self.push_undo(lsn, Undo::Position { slot, consumer, before });
+    }
+
+    /// Keeps only the replaced entry for a rollback, because every append of a producer does this.
+    fn remember_batch(
+        &mut self,
+        lsn: Lsn,
+        name: &str,
+        batch: &ProducerBatch,
+        first_sequence: u64,
+        time_ms: u64,
+    ) {
+        let Some(&slot) = self.slots_by_name.get(name) else {
+            return;
+        };
+        let replaced = self
+            .at_mut(slot)
+            .change_extras(|extras| extras.batch_producers.insert(batch, first_sequence, time_ms));
+        self.push_undo(lsn, Undo::Batch { slot, replaced: Box::new(replaced) });
     }
 
     fn replace_logs(&mut self, lsn: Lsn, logs: &KnownLogs) {
@@ -260,6 +283,9 @@ impl StreamTable {
             stream.intern_options(&mut cache);
         });
         self.options_cache = cache;
+        if let Some(&slot) = self.slots_by_name.get(name) {
+            self.update_topics(slot);
+        }
     }
 
     /// Changes the stream with this name, if there is one, and keeps a copy for a rollback.

@@ -15,23 +15,56 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::info::ConsumerInfo;
+use crate::streams::error::StreamError;
 
 /// The maximum number of consumers of a stream, and of the log.
 pub(super) const CONSUMERS_MAX: usize = 1000;
 /// One append renews at most this many idle consumers, so that the append fits into a segment of
 /// the minimum size.
 const RENEWALS_MAX: usize = 500;
+const METADATA_BYTES_MAX: usize = 4096;
+/// The limit for all consumers of a stream, which keeps its entry in a checkpoint readable.
+const METADATA_TOTAL_BYTES_MAX: usize = 256 << 10;
 /// A consumer is idle after 30 days without a commit.
 const CONSUMER_IDLE_MS: u64 = 30 * 24 * 3600 * 1000;
 
 /// The position of a consumer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(in crate::streams) struct Position {
     /// The first record that the consumer has not processed.
     pub(in crate::streams) next: u64,
     /// The time of the commit, in milliseconds since 1970.
     pub(in crate::streams) time_ms: u64,
+    #[serde(default, skip_serializing_if = "PositionMetadata::is_empty")]
+    pub(in crate::streams) metadata: PositionMetadata,
+}
+
+/// A text that a consumer keeps with its position. Most have none, so it takes one pointer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub(in crate::streams) struct PositionMetadata(Option<Arc<String>>);
+
+impl PositionMetadata {
+    pub(in crate::streams) fn text(&self) -> &str {
+        self.0.as_deref().map_or("", String::as_str)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+impl From<String> for PositionMetadata {
+    fn from(text: String) -> PositionMetadata {
+        PositionMetadata((!text.is_empty()).then(|| Arc::new(text)))
+    }
+}
+
+impl From<PositionMetadata> for String {
+    fn from(metadata: PositionMetadata) -> String {
+        metadata.text().to_owned()
+    }
 }
 
 impl Position {
@@ -106,9 +139,9 @@ impl Positions {
         self.0.iter()
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<Position> {
+    pub(super) fn get(&self, name: &str) -> Option<&Position> {
         let index = self.binary_search(name).ok()?;
-        Some(self.0[index].position)
+        Some(&self.0[index].position)
     }
 
     /// Describes the consumers. `retained` is the range of sequence numbers that are still stored.
@@ -119,6 +152,7 @@ impl Positions {
                 next: consumer.position.next,
                 lag: consumer.position.lag(retained),
                 time_ms: consumer.position.time_ms,
+                metadata: consumer.position.metadata.text().to_owned(),
             })
             .collect()
     }
@@ -193,6 +227,30 @@ impl Positions {
         // Idle consumers do not count, because a commit evicts them unless they are renewed.
         let active = self.iter().filter(|consumer| !consumer.position.is_idle(now_ms)).count();
         active + pending < CONSUMERS_MAX
+    }
+
+    /// Checks that the consumer `name` may keep `metadata`. `pending` is the number of earlier
+    /// commits in the same append, each of which may add metadata.
+    pub(super) fn check_metadata(
+        &self,
+        name: &str,
+        metadata: &str,
+        pending: usize,
+    ) -> Result<(), StreamError> {
+        if metadata.is_empty() {
+            return Ok(());
+        }
+        let bytes = metadata.len();
+        let others = self.iter().filter(|other| other.name.as_str() != name);
+        let other_bytes: usize = others.map(|other| other.position.metadata.text().len()).sum();
+        let reason = if bytes > METADATA_BYTES_MAX {
+            format!("{bytes} bytes exceed the limit of {METADATA_BYTES_MAX} bytes")
+        } else if other_bytes + pending * METADATA_BYTES_MAX + bytes > METADATA_TOTAL_BYTES_MAX {
+            format!("the stream's consumers exceed their limit of {METADATA_TOTAL_BYTES_MAX} bytes")
+        } else {
+            return Ok(());
+        };
+        Err(StreamError::setting("metadata", reason))
     }
 
     fn binary_search(&self, name: &str) -> Result<usize, usize> {

@@ -28,7 +28,7 @@ use crate::format::bytes::to_u32;
 use crate::format::consumer::is_name;
 use crate::format::layout::{Decoder, Layout, put};
 use crate::format::version::{
-    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MIN, LEVEL_STREAMS,
+    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MIN, LEVEL_PRODUCER_BATCHES, LEVEL_STREAMS,
 };
 use crate::{Lsn, layout};
 
@@ -218,13 +218,16 @@ impl StreamTable {
     /// As for [`StreamTable::read`].
     pub(crate) fn needed_level(input: &mut dyn Read) -> io::Result<u8> {
         let mut needs_envelopes = false;
+        let mut needs_batches = false;
         let table = StreamTable::read_with(input, |_, stream| {
+            needs_batches |= stream.needs_level_of_batches();
             needs_envelopes |= stream.name.starts_with(RESERVED_PREFIX)
                 || stream.extras.is_some_and(|extras| extras.needs_level_of_envelopes());
             Ok(())
         })?;
         Ok(match table {
             None => LEVEL_MIN,
+            Some(_) if needs_batches => LEVEL_PRODUCER_BATCHES,
             Some(table) if table.erase_lsn().is_some() => LEVEL_COMPACTION,
             Some(_) if needs_envelopes => LEVEL_ENVELOPES,
             Some(table) if table.metadata.logs.is_some() => LEVEL_LOGS,
@@ -332,7 +335,9 @@ impl StreamTable {
         stream.intern_options(&mut self.options_cache);
         self.insert_name(Arc::clone(&stream.name), self.next_slot());
         self.register_branch(&stream);
+        let slot = self.next_slot();
         self.streams.push(stream);
+        self.update_topics(slot);
         Ok(())
     }
 }

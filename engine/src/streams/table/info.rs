@@ -100,6 +100,9 @@ pub struct ConsumerInfo {
     pub lag: u64,
     /// When it last committed, in milliseconds since 1970.
     pub time_ms: u64,
+    /// The text that it has committed with its position. Usually empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub metadata: String,
 }
 
 impl StreamInfo {
@@ -136,7 +139,10 @@ impl Stream {
 
         let content_type = self.settings().and_then(|settings| settings.content_type.as_ref());
         let notes = self.options().notes.iter().map(|(name, text)| name.len() + text.len());
-        let consumers = self.consumers.iter().map(|consumer| consumer.name.len());
+        let consumers = self
+            .consumers
+            .iter()
+            .map(|consumer| consumer.name.len() + consumer.position.metadata.text().len());
         let producers = self.extras.iter().flat_map(|extras| extras.producers.names());
         let entries = notes.chain(consumers).chain(producers.map(str::len));
         let entry_bytes: usize = entries.map(|text_bytes| ENTRY_BYTES + text_bytes).sum();

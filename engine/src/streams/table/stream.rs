@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::batch_producers::BatchProducers;
 use super::branches::Inherited;
 use super::consumers::Positions;
 use super::producers::Producers;
@@ -83,6 +84,8 @@ pub(super) struct Extras {
     /// then have stream times in the future.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) was_uncapped: bool,
+    #[serde(default, skip_serializing_if = "BatchProducers::is_empty")]
+    pub(super) batch_producers: BatchProducers,
 }
 
 impl Extras {
@@ -243,6 +246,16 @@ impl Stream {
 
     pub(super) fn producers(&self) -> Option<&Producers> {
         self.extras.as_ref().map(|extras| &extras.producers)
+    }
+
+    pub(in crate::streams) fn batch_producers(&self) -> Option<&BatchProducers> {
+        self.extras.as_ref().map(|extras| &extras.batch_producers)
+    }
+
+    /// Whether the stream has state that versions without producer batches cannot read.
+    pub(super) fn needs_level_of_batches(&self) -> bool {
+        self.batch_producers().is_some_and(|producers| !producers.is_empty())
+            || self.consumers.iter().any(|consumer| !consumer.position.metadata.is_empty())
     }
 
     /// Removes the records before `first_sequence`. No remaining record is before `first_lsn`.

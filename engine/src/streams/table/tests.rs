@@ -56,6 +56,10 @@ fn apply(table: &mut StreamTable, choice: u8) {
         (4, _) if lsn.get().is_multiple_of(3) => Operation::AcceptLoss { end_lsn: lsn.get() },
         (4, _) if lsn.get() % 3 == 1 => Operation::Expire { timeline: lsn.to_string() },
         (4, _) if lsn.get().is_multiple_of(5) => Operation::Renew { stream },
+        (4, _) if choice > 127 => {
+            let batch = ProducerBatch { producer: lsn.get() % 2, epoch: 0, number: 0, records: 1 };
+            Operation::ProduceBatch { stream, batch, first_sequence: lsn.get(), time_ms: 7 }
+        }
         (4, _) => {
             let producer = format!("p{}", choice % 2);
             let epoch = 0;
@@ -68,7 +72,14 @@ fn apply(table: &mut StreamTable, choice: u8) {
             let stream = Some(stream).filter(|_| !choice.is_multiple_of(3));
             // The clock goes on by 20 days each time.
             let time_ms = lsn.get() * 20 * 24 * 3600 * 1000;
-            Operation::Commit { consumer, stream, next: next.filter(|next| *next > 0), time_ms }
+            let metadata = "m".repeat(usize::from(choice % 2));
+            Operation::Commit {
+                consumer,
+                stream,
+                next: next.filter(|next| *next > 0),
+                time_ms,
+                metadata,
+            }
         }
         (_, Ok((slot, found))) => {
             table.apply_records(*slot, lsn, found.next_sequence, [5, 5].into_iter());
@@ -226,7 +237,13 @@ fn consumers_count_towards_the_slots_of_one_lock() {
     for number in 0..5 {
         let consumer = format!("c{number}");
         let stream = Some("a".to_owned());
-        operations.push(Operation::Commit { consumer, stream, next: Some(1), time_ms: 1 });
+        operations.push(Operation::Commit {
+            consumer,
+            stream,
+            next: Some(1),
+            time_ms: 1,
+            metadata: String::new(),
+        });
     }
     for operation in operations {
         let lsn = table.end_lsn();

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use super::StreamTable;
+use super::batch_producers::Replaced;
 use super::consumers::{ConsumerName, Position, Positions};
 use super::metadata::{DeletedName, Metadata};
 use super::size_marks::SizeMarks;
@@ -49,6 +50,8 @@ pub(super) enum Undo {
     Deleted { slot: u32, evicted: Option<DeletedName> },
     /// A consumer stored its position. `slot` is its stream, or `None` for the whole log.
     Position { slot: Option<u32>, consumer: ConsumerName, before: Option<Position> },
+    /// The stream in `slot` remembered the batch of a producer.
+    Batch { slot: u32, replaced: Box<Replaced> },
     /// The metadata of the table was changed.
     Metadata { before: Box<Metadata> },
 }
@@ -71,6 +74,7 @@ impl Undo {
         match self {
             Undo::Records { slot, .. }
             | Undo::Changed { slot, .. }
+            | Undo::Batch { slot, .. }
             | Undo::Deleted { slot, .. } => Some(slot),
             Undo::Position { slot, .. } => slot.as_mut(),
             Undo::Created | Undo::Metadata { .. } => None,
@@ -133,13 +137,20 @@ impl StreamTable {
                 self.remove_name(&stream.name);
                 self.unregister_branch(&stream);
             }
-            Undo::Changed { slot, before } => *self.at_mut(slot) = *before,
+            Undo::Changed { slot, before } => {
+                *self.at_mut(slot) = *before;
+                self.update_topics(slot);
+            }
+            Undo::Batch { slot, replaced } => {
+                self.at_mut(slot).change_extras(|extras| extras.batch_producers.revert(*replaced));
+            }
             Undo::Deleted { slot, evicted } => {
                 let stream = self.at_mut(slot);
                 stream.is_deleted = false;
                 let stream = stream.clone();
                 self.register_branch(&stream);
                 self.insert_name(Arc::clone(&stream.name), slot);
+                self.update_topics(slot);
 
                 self.metadata.deleted.pop_back();
                 if let Some(evicted) = evicted {

@@ -8,6 +8,7 @@
 //! - *Site*: the settings, connections and event sink of a node, which exist even without an open
 //!   log.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairnlog_engine::streams::ReplicaStreams;
@@ -152,6 +153,7 @@ impl Log {
             streams: self.streams.get().map(ReplicaStreams::summary),
             compaction: self.streams.get().map(ReplicaStreams::compaction),
             compaction_refused_because: self.compaction_refusal.lock().clone(),
+            advertised: BTreeMap::new(),
             logs: Vec::new(),
             counters: counters(&stats, &protocol),
             events: self.site.event_sink.counts(),

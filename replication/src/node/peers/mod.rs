@@ -28,7 +28,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::format::version::{LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_STREAMS};
+use cairnlog_engine::format::version::{
+    LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_STREAMS,
+};
 use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
 use parking_lot::Mutex;
@@ -38,7 +40,8 @@ use crate::events::queue::EventSink;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::transport::{
-    COMPACTION_VERSION, CertificateStatus, LOGS_VERSION, PeerConnection, STREAMS_VERSION,
+    BATCHES_VERSION, COMPACTION_VERSION, CertificateStatus, LOGS_VERSION, PeerConnection,
+    STREAMS_VERSION,
 };
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use clocks::Clocks;
@@ -230,7 +233,8 @@ impl Peers {
             LEVEL_STREAMS => STREAMS_VERSION,
             LEVEL_LOGS => LOGS_VERSION,
             LEVEL_ENVELOPES => ENVELOPES_VERSION,
-            _ => COMPACTION_VERSION,
+            LEVEL_COMPACTION => COMPACTION_VERSION,
+            _ => BATCHES_VERSION,
         };
         let mut state = self.state.lock();
         if state.version_min >= version {

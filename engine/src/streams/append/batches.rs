@@ -1,0 +1,93 @@
+//! Checks the batches of producers that number their records, and recognizes their retries.
+//!
+//! A *part* is the portion of an atomic append that addresses one stream. The *table* is the
+//! in-memory state of all streams.
+
+use std::collections::HashMap;
+
+use super::{Change, StreamAppend, StreamPlace};
+use crate::Lsn;
+use crate::streams::error::StreamError;
+use crate::streams::table::{BatchProducers, ProducerBatch, StreamTable};
+
+impl<'a> StreamAppend<'a> {
+    /// Declares that the next `batch.records` records of this part are a batch of an idempotent
+    /// producer. The batches of a part cover all its records, and the part is the whole append.
+    ///
+    /// A batch is stored only if it continues its producer's previous one. If the part has one
+    /// batch, and that is among the producer's last five, nothing is written, and the result has
+    /// the sequence numbers of the first attempt. If it has several, a repeated one is refused.
+    ///
+    /// The first batch raises the log to format level 7, which older versions cannot open.
+    pub fn with_batch(self, batch: ProducerBatch) -> StreamAppend<'a> {
+        self.with_change(Change::ProduceBatch(batch))
+    }
+
+    pub(super) fn batches(&self) -> impl Iterator<Item = &ProducerBatch> {
+        self.changes.iter().filter_map(|change| match change {
+            Change::ProduceBatch(batch) => Some(batch),
+            _ => None,
+        })
+    }
+}
+
+/// Returns the position of the records if the append is the retry of a stored batch, and `None` if
+/// its batches are new, or it has none.
+///
+/// # Errors
+/// A batch is fenced or out of order, or the stream has too many producers.
+pub(super) fn find_duplicate_batch(
+    table: &StreamTable,
+    parts: &[StreamAppend<'_>],
+    now_ms: u64,
+) -> Result<Option<StreamPlace>, StreamError> {
+    let Some(part) = parts.iter().find(|part| part.batches().next().is_some()) else {
+        return Ok(None);
+    };
+    let covered: u64 = part.batches().map(|batch| u64::from(batch.records)).sum();
+    let is_valid = parts.len() == 1
+        && part.request().is_none()
+        && covered == part.records.len() as u64
+        && part.batches().all(|batch| batch.records > 0);
+    if !is_valid {
+        let reason = "the batches must cover all records of an append to one stream, and none of \
+                      them may be empty";
+        return Err(StreamError::setting("with_batch", reason));
+    }
+
+    let name = part.stream_name().unwrap_or_default();
+    let stream = match table.find(name) {
+        Ok(stream) if part.stream_id.is_none_or(|id| id == stream.id) => Some(stream),
+        Err(error) if error.is_absent_stream() && part.creation().is_some() => None,
+        // The planner reports that the stream is missing.
+        _ => return Ok(None),
+    };
+    let no_producers = BatchProducers::default();
+    let producers = stream.and_then(|stream| stream.batch_producers()).unwrap_or(&no_producers);
+
+    let mut batches = part.batches();
+    if let (Some(batch), None, Some(stream)) = (batches.next(), batches.next(), stream)
+        && let Some(sequences) = producers.find(batch)
+    {
+        let is_newest = sequences.end == stream.next_sequence;
+        let last_lsn = if is_newest { stream.last_lsn } else { Lsn::NONE };
+        return Ok(Some(StreamPlace::new(sequences, last_lsn, None)));
+    }
+
+    let mut newest_in_part = HashMap::new();
+    let mut new_producers = 0;
+    for batch in part.batches() {
+        let previous = newest_in_part.insert(batch.producer, *batch);
+        let previous = previous.or_else(|| producers.newest(batch.producer));
+        if previous.is_none() {
+            new_producers += 1;
+            // A producer that the stream may have forgotten cannot know that it should start again.
+            if producers.is_full() || table.was_deleted_recently(name) {
+                continue;
+            }
+        }
+        batch.check_follows(previous.as_ref())?;
+    }
+    producers.check_room(new_producers, now_ms)?;
+    Ok(None)
+}

@@ -1,0 +1,127 @@
+//! Reads several streams of one log together, in the order of the log's batches. A batch that has
+//! records of many of them is read and parsed once.
+//!
+//! The oldest unread records come first, so no stream can starve the others.
+//!
+//! Bounds: memory for one batch, and for the index entries of each reader.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
+
+use super::{StreamRecord, StreamRecords};
+use crate::Lsn;
+use crate::streams::batch::for_each_record;
+use crate::streams::error::StreamError;
+use crate::streams::index::Entry;
+use crate::streams::lookup::BatchRecords;
+
+/// How [`read_merged`] continues after a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MergeStep {
+    /// Read on.
+    Continue,
+    /// Read no more of this record's stream.
+    EndStream,
+    /// Read nothing more.
+    EndAll,
+}
+
+/// One batch, with the records of the wanted streams that no reader has taken yet.
+struct SplitBatch {
+    lsn: u64,
+    end_lsn: Lsn,
+    records: HashMap<Lsn, VecDeque<StreamRecord>>,
+}
+
+/// Passes the committed records of `readers`, which belong to one log, to `visit`, together with
+/// the index of their reader. Returns the readers that have failed, by their index.
+pub fn read_merged(
+    mut readers: Vec<StreamRecords>,
+    mut visit: impl FnMut(usize, &StreamRecord) -> MergeStep,
+) -> Vec<(usize, StreamError)> {
+    let wanted: HashSet<Lsn> =
+        readers.iter().flat_map(|reader| &reader.extents).map(|extent| extent.stream_id).collect();
+    let mut queue = BinaryHeap::new();
+    for (index, reader) in readers.iter_mut().enumerate() {
+        queue.push(Reverse((reader.next_batch_lsn(), index)));
+    }
+
+    let mut errors = Vec::new();
+    let mut shared = None;
+    while let Some(Reverse((_, index))) = queue.pop() {
+        let reader = &mut readers[index];
+        reader.take_shared_batch(&mut shared, &wanted);
+        match reader.visit_batch(|record| visit(index, record)) {
+            Ok(MergeStep::Continue) => queue.push(Reverse((reader.next_batch_lsn(), index))),
+            Ok(MergeStep::EndStream) => {}
+            Ok(MergeStep::EndAll) => break,
+            Err(error) => errors.push((index, error)),
+        }
+        // What is left would keep its batch in memory.
+        reader.buffer.clear();
+    }
+    errors
+}
+
+impl StreamRecords {
+    /// Where the batch with the next record begins. If the index does not tell, the result is 0,
+    /// and the next read finds out why.
+    fn next_batch_lsn(&mut self) -> u64 {
+        if self.entries.is_empty()
+            && let Ok(Some(records_end)) = self.unread_records_end()
+        {
+            let _ = self.search_entries(self.streams.committed_lsn().min(records_end));
+        }
+        self.entries.front().map_or(0, |entry| entry.lsn)
+    }
+
+    /// Fills the buffer from `shared`, after replacing that with this reader's next batch. If that
+    /// fails, the reader reads the batch itself, and reports the error.
+    fn take_shared_batch(&mut self, shared: &mut Option<SplitBatch>, wanted: &HashSet<Lsn>) {
+        let Some(entry) = self.entries.front().copied() else { return };
+        if entry.lsn >= self.streams.committed_lsn().get() {
+            return;
+        }
+        if shared.as_ref().is_none_or(|batch| batch.lsn != entry.lsn) {
+            *shared = self.split_batch(&entry, wanted);
+        }
+        if let Some(batch) = shared
+            && let Some(records) = batch.records.remove(&self.current_extent().stream_id)
+        {
+            self.entries.pop_front();
+            self.fill_buffer(BatchRecords { records, end_lsn: batch.end_lsn });
+        }
+    }
+
+    fn split_batch(&self, entry: &Entry, wanted: &HashSet<Lsn>) -> Option<SplitBatch> {
+        let (header, batch) = self.streams.read_batch(entry.into()).ok()?;
+        // Consecutive records of a stream are collected first, to save a lookup for each record.
+        let mut runs: Vec<(Lsn, VecDeque<StreamRecord>)> = Vec::new();
+        let select = |id| wanted.contains(&id).then_some(id);
+        let collect = |id, record| match runs.last_mut() {
+            Some((last_id, run)) if *last_id == id => run.push_back(record),
+            _ => runs.push((id, VecDeque::from([record]))),
+        };
+        for_each_record(&header, &batch, select, collect).ok()?;
+
+        let mut records: HashMap<Lsn, VecDeque<StreamRecord>> = HashMap::new();
+        for (id, mut run) in runs {
+            records.entry(id).or_default().append(&mut run);
+        }
+        Some(SplitBatch { lsn: entry.lsn, end_lsn: header.end_lsn(), records })
+    }
+
+    /// Visits the next record, and the later ones of its batch.
+    fn visit_batch(
+        &mut self,
+        mut visit: impl FnMut(&StreamRecord) -> MergeStep,
+    ) -> Result<MergeStep, StreamError> {
+        while let Some(record) = self.next_record()? {
+            let step = visit(&record);
+            if step != MergeStep::Continue || self.buffer.is_empty() {
+                return Ok(step);
+            }
+        }
+        Ok(MergeStep::EndStream)
+    }
+}

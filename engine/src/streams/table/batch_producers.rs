@@ -1,0 +1,245 @@
+//! The producers of one stream that number their records, as those of Kafka do.
+//!
+//! Such a producer has several batches in flight, so the stream remembers where the last
+//! [`BATCHES_KEPT`] were stored. They are kept apart from named producers, because clients take a
+//! new id at each start, and would use up the room of the others.
+//!
+//! Invariants
+//!  BATCHES-1. A batch is stored once, and only directly after its producer's previous one.
+//!     Test: `a_batch_is_stored_once_and_in_order` in tests/streams.
+//!
+//! Bounds: [`PRODUCERS_MAX`] producers. At that limit, a new producer evicts one that was idle for
+//! [`IDLE_MS`], or is refused.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::streams::error::StreamError;
+
+const PRODUCERS_MAX: usize = 1000;
+const BATCHES_KEPT: usize = 5;
+/// A producer is idle after 15 minutes without a batch.
+const IDLE_MS: u64 = 15 * 60 * 1000;
+/// The numbers of a producer's records start again at 0 after 2³¹ - 1.
+const NUMBER_MASK: u32 = (1 << 31) - 1;
+
+/// Consecutive records of a producer that numbers its records from 0 in each of its epochs. See
+/// [`StreamAppend::with_batch`](crate::streams::StreamAppend::with_batch).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ProducerBatch {
+    /// The id of the producer.
+    pub producer: u64,
+    /// Its epoch. A later epoch fences the earlier ones.
+    pub epoch: u16,
+    /// The producer's number for the first record, modulo 2³¹.
+    pub number: u32,
+    /// How many records the batch has.
+    pub records: u32,
+}
+
+impl ProducerBatch {
+    /// The number with which the producer's next batch begins.
+    fn next_number(&self) -> u32 {
+        self.number.wrapping_add(self.records) & NUMBER_MASK
+    }
+
+    /// Checks that this batch may be stored after `previous`, the newest one of its producer.
+    pub(in crate::streams) fn check_follows(
+        &self,
+        previous: Option<&ProducerBatch>,
+    ) -> Result<(), StreamError> {
+        let expected = match previous {
+            Some(previous) if self.epoch < previous.epoch => {
+                let producer = self.producer.to_string();
+                return Err(StreamError::Fenced { producer, epoch: previous.epoch.into() });
+            }
+            Some(previous) if self.epoch == previous.epoch => previous.next_number(),
+            Some(_) | None => 0,
+        };
+        if self.number != expected {
+            return Err(StreamError::Number {
+                producer: self.producer.to_string(),
+                number: self.number.into(),
+                expected: expected.into(),
+            });
+        }
+        Ok(())
+    }
+}
+
+/// What a stream remembers of one producer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RecentBatches {
+    epoch: u16,
+    time_ms: u64,
+    /// Oldest first.
+    batches: Vec<StoredBatch>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredBatch {
+    number: u32,
+    records: u32,
+    #[serde(rename = "first")]
+    first_sequence: u64,
+}
+
+/// The entries that one batch has replaced, for a rollback.
+#[derive(Debug)]
+pub(super) struct Replaced {
+    producer: u64,
+    before: Option<RecentBatches>,
+    evicted: Option<(u64, RecentBatches)>,
+}
+
+/// The producers by their ids. Readers copy a stream often, so copies share the map.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::streams) struct BatchProducers(Option<Arc<BTreeMap<u64, RecentBatches>>>);
+
+impl BatchProducers {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Whether the limit is reached, so that producers may have been forgotten.
+    pub(in crate::streams) fn is_full(&self) -> bool {
+        self.len() >= PRODUCERS_MAX
+    }
+
+    /// The sequence numbers that `batch` got, if it is one of its producer's last batches.
+    pub(in crate::streams) fn find(&self, batch: &ProducerBatch) -> Option<Range<u64>> {
+        let recent = self.get(batch.producer).filter(|recent| recent.epoch == batch.epoch)?;
+        let is_same = |stored: &&StoredBatch| {
+            stored.number == batch.number && stored.records == batch.records
+        };
+        let first = recent.batches.iter().find(is_same)?.first_sequence;
+        Some(first..first.saturating_add(batch.records.into()))
+    }
+
+    /// The newest batch of a producer.
+    pub(in crate::streams) fn newest(&self, producer: u64) -> Option<ProducerBatch> {
+        let recent = self.get(producer)?;
+        let StoredBatch { number, records, .. } = *recent.batches.last()?;
+        Some(ProducerBatch { producer, epoch: recent.epoch, number, records })
+    }
+
+    /// Checks that there is room for this many new producers.
+    pub(in crate::streams) fn check_room(
+        &self,
+        new_producers: usize,
+        now_ms: u64,
+    ) -> Result<(), StreamError> {
+        if self.len() + new_producers <= PRODUCERS_MAX {
+            return Ok(());
+        }
+        let is_active = |recent: &RecentBatches| recent.time_ms.saturating_add(IDLE_MS) >= now_ms;
+        let active = self.entries().filter(|(_, recent)| is_active(recent)).count();
+        if active + new_producers > PRODUCERS_MAX {
+            return Err(StreamError::TooManyBatchProducers(PRODUCERS_MAX));
+        }
+        Ok(())
+    }
+
+    /// Remembers a batch. At the limit, a new producer evicts the least recently active one.
+    pub(super) fn insert(
+        &mut self,
+        batch: &ProducerBatch,
+        first_sequence: u64,
+        time_ms: u64,
+    ) -> Replaced {
+        let oldest = if self.is_full() && self.get(batch.producer).is_none() {
+            self.entries().min_by_key(|(_, recent)| recent.time_ms).map(|(id, _)| *id)
+        } else {
+            None
+        };
+        let mut batches = match self.get(batch.producer) {
+            Some(recent) if recent.epoch == batch.epoch => {
+                recent.batches[recent.batches.len().saturating_sub(BATCHES_KEPT - 1)..].to_vec()
+            }
+            _ => Vec::new(),
+        };
+        batches.reserve_exact(1);
+        batches.push(StoredBatch { number: batch.number, records: batch.records, first_sequence });
+
+        let map = Arc::make_mut(self.0.get_or_insert_default());
+        let evicted = oldest.and_then(|id| map.remove_entry(&id));
+        let recent = RecentBatches { epoch: batch.epoch, time_ms, batches };
+        Replaced { producer: batch.producer, before: map.insert(batch.producer, recent), evicted }
+    }
+
+    /// Rolls back the newest [`BatchProducers::insert`].
+    pub(super) fn revert(&mut self, replaced: Replaced) {
+        let map = Arc::make_mut(self.0.get_or_insert_default());
+        map.remove(&replaced.producer);
+        map.extend(replaced.before.map(|before| (replaced.producer, before)));
+        map.extend(replaced.evicted);
+        if map.is_empty() {
+            self.0 = None;
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, |map| map.len())
+    }
+
+    fn get(&self, producer: u64) -> Option<&RecentBatches> {
+        self.0.as_ref()?.get(&producer)
+    }
+
+    fn entries(&self) -> impl Iterator<Item = (&u64, &RecentBatches)> {
+        self.0.iter().flat_map(|map| map.iter())
+    }
+}
+
+impl Serialize for BatchProducers {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.entries())
+    }
+}
+
+impl<'de> Deserialize<'de> for BatchProducers {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<BatchProducers, D::Error> {
+        let map = BTreeMap::deserialize(deserializer)?;
+        Ok(BatchProducers((!map.is_empty()).then(|| Arc::new(map))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batch(producer: u64, number: u32, records: u32) -> ProducerBatch {
+        ProducerBatch { producer, epoch: 0, number, records }
+    }
+
+    #[test]
+    fn numbers_wrap_around() {
+        let last = batch(1, NUMBER_MASK - 1, 5);
+        assert_eq!(batch(1, 3, 1).check_follows(Some(&last)), Ok(()));
+        batch(1, 0, 1).check_follows(Some(&last)).unwrap_err();
+    }
+
+    #[test]
+    fn an_idle_producer_makes_room() {
+        let mut producers = BatchProducers::default();
+        for id in 0..1000 {
+            producers.insert(&batch(id, 0, 1), id, 1 + id);
+        }
+        let full = Err(StreamError::TooManyBatchProducers(1000));
+        assert_eq!(producers.check_room(1, IDLE_MS + 1), full);
+        assert_eq!(producers.check_room(1, IDLE_MS + 2), Ok(()));
+        assert_eq!(producers.check_room(2, IDLE_MS + 2), full);
+
+        let before = producers.clone();
+        let replaced = producers.insert(&batch(5000, 0, 1), 1000, IDLE_MS + 2);
+        assert_eq!((producers.newest(0), producers.len()), (None, 1000));
+        producers.revert(replaced);
+        assert_eq!(producers, before);
+    }
+}

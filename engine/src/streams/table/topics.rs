@@ -1,0 +1,31 @@
+//! The set of *topics*: the streams with the note [`TOPIC_NOTE`]. It lets a server list them
+//! without a scan of a million other streams.
+//!
+//! The set is derived from the streams, so checkpoints do not store it.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::{Stream, StreamTable};
+
+/// The name of the note that makes a stream a topic for Kafka's clients.
+pub const TOPIC_NOTE: &str = "kafka.partitions";
+
+impl StreamTable {
+    /// The topics whose names sort after `after`, in name order.
+    pub(in crate::streams) fn topics(&self, after: Option<&str>) -> impl Iterator<Item = &Stream> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let names = self.topics.range::<str, _>((start, Bound::Unbounded));
+        names.filter_map(|name| self.find(name).ok())
+    }
+
+    /// Call this when the stream in `slot` has got its name or other notes.
+    pub(super) fn update_topics(&mut self, slot: u32) {
+        let stream = &self.streams[slot as usize];
+        if stream.options().notes.contains_key(TOPIC_NOTE) {
+            self.topics.insert(Arc::clone(&stream.name));
+        } else {
+            self.topics.remove(&stream.name);
+        }
+    }
+}

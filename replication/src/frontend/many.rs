@@ -1,0 +1,325 @@
+//! Describes and reads many streams at once, with one request to the leader of each log.
+//!
+//! Terms
+//! - *Copy*: the replica of a log that is stored on this node.
+//! - *Horizon*: for each log, an LSN after all records that were acknowledged before the operation
+//!   began.
+//! - *Topic*: a stream with the note [`TOPIC_NOTE`].
+//!
+//! Invariants
+//!  MANY-1. The results equal those of `look` and `read_records` for each stream. Test:
+//!      `many_streams_read_like_single_ones` in tests/node_streams.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::internals::{MergeStep, TOPIC_NOTE, is_server_stream, read_merged};
+use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUse};
+
+use super::log_handle::{LogHandle, request_permit};
+use super::node_streams::search_log_of;
+use super::route::{Need, local_log, with_time_limit};
+use super::{NodeStreams, ReadCursor, RecordView};
+use crate::client::error::ClientError;
+use crate::client::logs::log_numbers_for_prefix;
+
+/// One step of a list of topics describes this many.
+const TOPICS_PER_STEP: usize = 256;
+
+/// Receives the records of [`NodeStreams::read_many`]. It may run in another thread.
+pub trait MergedVisitor: Send + 'static {
+    /// Takes the next record of the stream with this index in the request.
+    fn visit(&mut self, index: usize, record: RecordView<'_>) -> MergeStep;
+}
+
+/// The progress of [`NodeStreams::read_many`].
+struct Merge<V> {
+    visitor: V,
+    has_ended: bool,
+}
+
+impl<V: MergedVisitor> Merge<V> {
+    /// Passes a record on, and ends its stream after the sequence number before `end`.
+    fn visit(&mut self, index: usize, end: u64, record: RecordView<'_>) -> MergeStep {
+        let is_last = record.sequence + 1 >= end;
+        match self.visitor.visit(index, record) {
+            MergeStep::EndAll => {
+                self.has_ended = true;
+                MergeStep::EndAll
+            }
+            _ if is_last => MergeStep::EndStream,
+            step => step,
+        }
+    }
+}
+
+impl NodeStreams {
+    /// Describes each stream as [`look`](Self::look) does, and returns what `summarize` makes of
+    /// the descriptions, in the order of the names. `summarize` may run in another thread.
+    pub async fn look_many<T: Send + 'static>(
+        &self,
+        names: &[String],
+        kind: StreamUse,
+        summarize: impl Fn(StreamInfo) -> T + Clone + Send + Sync + 'static,
+    ) -> Vec<Result<T, ClientError>> {
+        let mut indices_by_log: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+        if let Ok(process) = self.process() {
+            for (index, name) in names.iter().enumerate() {
+                indices_by_log.entry(search_log_of(name, &process).log).or_default().push(index);
+            }
+        }
+
+        let mut found: Vec<_> = names.iter().map(|_| None).collect();
+        for (number, indices) in indices_by_log {
+            let wanted = indices.iter().map(|index| names[*index].clone()).collect();
+            let described = self.describe_in_copy(number, wanted, kind, summarize.clone());
+            match with_time_limit(described).await {
+                Ok(results) => {
+                    for (index, result) in indices.into_iter().zip(results) {
+                        found[index] = result;
+                    }
+                }
+                Err(error) => {
+                    for index in indices {
+                        found[index] = Some(Err(error.clone()));
+                    }
+                }
+            }
+        }
+
+        let mut results = Vec::with_capacity(names.len());
+        let mut failure: Option<ClientError> = None;
+        for (name, result) in names.iter().zip(found) {
+            let result = match (result, &failure) {
+                (Some(result), _) => result,
+                // Each further attempt would wait for a leader again.
+                (None, Some(error)) => Err(error.clone()),
+                (None, None) => {
+                    let result = self.look(name, kind).await.map(&summarize);
+                    let is_failure =
+                        |error: &&ClientError| !matches!(error, ClientError::Stream(_));
+                    failure = result.as_ref().err().filter(is_failure).cloned();
+                    result
+                }
+            };
+            results.push(result);
+        }
+        results
+    }
+
+    /// Describes streams from this node's copy of a log. A result is missing or `None` if the copy
+    /// cannot decide.
+    async fn describe_in_copy<T: Send + 'static>(
+        &self,
+        number: u32,
+        names: Vec<String>,
+        kind: StreamUse,
+        summarize: impl Fn(StreamInfo) -> T + Send + 'static,
+    ) -> Result<Vec<Option<Result<T, ClientError>>>, ClientError> {
+        let log = self.log(number)?;
+        let node = log.node()?;
+        let _permit = request_permit(&node)?;
+        let Some(copy) = local_log(&node, Need::Streams) else { return Ok(Vec::new()) };
+        if !copy.leads() && !log.catch_up(&node, copy, None).await?.is_complete {
+            return Ok(Vec::new());
+        }
+
+        let knows_all_logs = number == 1 && copy.site.has_newest_logs();
+        let described = copy.committed_view(move |streams| {
+            let is_only_log = knows_all_logs && streams.logs().logs.is_empty();
+            let describe = |name: &String| match streams.info(name).0 {
+                _ if is_server_stream(name) => None,
+                // The leader has to learn of the use, and to check the deadline.
+                Ok(info) if info.settings.expire_at_ms.is_some() => None,
+                Ok(info) if kind != StreamUse::Look && expires_when_idle(&info) => None,
+                Ok(mut info) => {
+                    info.log = number;
+                    Some(Ok(summarize(info)))
+                }
+                Err(error) if is_only_log && error.is_refusal() => {
+                    Some(Err(ClientError::Stream(error)))
+                }
+                Err(_) => None,
+            };
+            Ok(names.iter().map(describe).collect())
+        });
+        Ok(described.await?.unwrap_or_default())
+    }
+
+    /// Reads each stream from the given sequence number to the end in its description. The streams
+    /// of one log are read together, oldest records first, so that each batch is read once.
+    ///
+    /// Returns the visitor, and the streams whose read has failed, by their index. The visitor may
+    /// have got earlier records of these.
+    ///
+    /// # Errors
+    /// A log cannot be read at all.
+    pub async fn read_many<V: MergedVisitor>(
+        &self,
+        reads: &[(&StreamInfo, u64)],
+        visitor: V,
+    ) -> Result<(V, Vec<(usize, ClientError)>), ClientError> {
+        let mut indices_by_log: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+        for (index, (info, from)) in reads.iter().enumerate() {
+            if *from < info.sequences.end {
+                indices_by_log.entry(info.log).or_default().push(index);
+            }
+        }
+        // The logs take turns in the order of the request.
+        let mut logs: Vec<(u32, Vec<usize>)> = indices_by_log.into_iter().collect();
+        logs.sort_by_key(|(_, indices)| indices[0]);
+
+        let mut merge = Merge { visitor, has_ended: false };
+        let mut errors = Vec::new();
+        for (number, indices) in logs {
+            let log = self.log(number)?;
+            let node = log.node()?;
+            let (local, remote): (Vec<usize>, Vec<usize>) = indices
+                .into_iter()
+                .partition(|index| local_log(&node, Need::Stream(reads[*index].0)).is_some());
+            if !local.is_empty() && !merge.has_ended {
+                merge = log.read_merged(reads, &local, merge, &mut errors).await?;
+            }
+            for index in remote {
+                if !merge.has_ended {
+                    merge = Box::pin(self.read_one(index, reads[index], merge)).await?;
+                }
+            }
+        }
+        Ok((merge.visitor, errors))
+    }
+
+    async fn read_one<V: MergedVisitor>(
+        &self,
+        index: usize,
+        (info, from): (&StreamInfo, u64),
+        merge: Merge<V>,
+    ) -> Result<Merge<V>, ClientError> {
+        let end = info.sequences.end;
+        let mut cursor = ReadCursor::at(from);
+        let read = self.read_records(info, &mut cursor, merge, move |merge, record| {
+            match merge.visit(index, end, record) {
+                MergeStep::Continue => ControlFlow::Continue(()),
+                MergeStep::EndStream | MergeStep::EndAll => ControlFlow::Break(()),
+            }
+        });
+        Ok(read.await?.0)
+    }
+
+    /// Returns what `summarize` makes of each stream that has the note [`TOPIC_NOTE`], ordered by
+    /// name. The descriptions may lack their consumers.
+    ///
+    /// # Errors
+    /// As for [`list`](Self::list).
+    pub async fn list_topics<T>(
+        &self,
+        summarize: impl Fn(StreamInfo) -> T,
+    ) -> Result<Vec<T>, ClientError> {
+        let horizon = self.horizon("").await?;
+        let mut topics = BTreeMap::new();
+        for number in log_numbers_for_prefix(horizon.logs(), "") {
+            let log = self.log(number)?;
+            let mut after = None;
+            loop {
+                let step = log.list_topics(horizon.lsn_of(number), after);
+                let (streams, continue_after) = with_time_limit(step).await?;
+                for mut info in streams {
+                    info.log = number;
+                    topics.insert(info.name.clone(), summarize(info));
+                }
+                after = continue_after;
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(topics.into_values().collect())
+    }
+}
+
+impl LogHandle {
+    /// Reads the streams of `reads` that have these `indices` from the copy of this node.
+    async fn read_merged<V: MergedVisitor>(
+        &self,
+        reads: &[(&StreamInfo, u64)],
+        indices: &[usize],
+        mut merge: Merge<V>,
+        errors: &mut Vec<(usize, ClientError)>,
+    ) -> Result<Merge<V>, ClientError> {
+        let node = self.node()?;
+        let _permit = request_permit(&node)?;
+        let copy = node.log().ok_or_else(|| node.not_leading())?;
+        let mut wanted = Vec::with_capacity(indices.len());
+        for &index in indices {
+            let (info, from) = reads[index];
+            wanted.push((index, info.name.clone(), info.id, from..info.sequences.end));
+        }
+
+        let read_permit = Arc::clone(&self.read_permits).acquire_owned().await;
+        let read = copy.with_streams(move |streams: &ReplicaStreams| {
+            let _read_permit = read_permit;
+            streams.follow()?;
+            let mut failed: Vec<(usize, StreamError)> = Vec::new();
+            let mut readers = Vec::new();
+            let mut ends = Vec::new();
+            for (index, name, id, sequences) in wanted {
+                match streams.read_identified(&name, id, sequences.start) {
+                    Ok(reader) => {
+                        readers.push(reader);
+                        ends.push((index, sequences.end));
+                    }
+                    Err(error) => failed.push((index, error)),
+                }
+            }
+            let failed_readers = read_merged(readers, |reader, next| {
+                let (index, end) = ends[reader];
+                merge.visit(index, end, RecordView::of(next.sequence, next.record.borrowed()))
+            });
+            failed
+                .extend(failed_readers.into_iter().map(|(reader, error)| (ends[reader].0, error)));
+            Ok((merge, failed))
+        });
+        let (merge, failed) = read.await?;
+        for (index, error) in failed {
+            let error = if error.is_refusal() {
+                // The trim or deletion may not be committed.
+                ClientError::retryable(format!("the stream has changed during the read: {error}"))
+            } else {
+                copy.stream_failure(&error).into()
+            };
+            errors.push((index, error));
+        }
+        Ok(merge)
+    }
+
+    /// The next topics of this log, and the name after which the list continues.
+    async fn list_topics(
+        &self,
+        horizon: Lsn,
+        after: Option<String>,
+    ) -> Result<(Vec<StreamInfo>, Option<String>), ClientError> {
+        let node = self.node()?;
+        if let Some(copy) = local_log(&node, Need::RecordsBefore(horizon)) {
+            let after = after.clone();
+            let listed = copy.committed_view(move |streams| {
+                Ok(streams.topics(after.as_deref(), TOPICS_PER_STEP))
+            });
+            if let Some(topics) = listed.await? {
+                let last = topics.get(TOPICS_PER_STEP - 1).map(|info| info.name.clone());
+                return Ok((topics, last));
+            }
+        }
+        // The protocol between nodes has only the list of all streams.
+        let mut page = self.list_page(horizon, "", after, TOPICS_PER_STEP).await?;
+        let has_more = page.is_partial || page.streams.len() == TOPICS_PER_STEP;
+        let last = page.streams.last().filter(|_| has_more).map(|info| info.name.clone());
+        page.streams.retain(|info| info.options.notes.contains_key(TOPIC_NOTE));
+        Ok((page.streams, last))
+    }
+}
+
+fn expires_when_idle(info: &StreamInfo) -> bool {
+    info.settings.expire_idle_seconds.is_some()
+}
