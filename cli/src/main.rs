@@ -1,8 +1,8 @@
 //! The `cairnlog` binary: the log, its server and its clients, for scripts and operators.
 //!
 //! `args` defines the command line, and `commands` has one module per command. `exit` defines the
-//! exit codes, `health` detects problems in a cluster, and `http` is the HTTP server. Data goes to
-//! standard output, messages go to standard error.
+//! exit codes, `health` detects problems in a cluster, `http` is the HTTP server, and `kafka` serves
+//! Kafka's clients. Data goes to standard output, messages go to standard error.
 
 #![forbid(unsafe_code)]
 
@@ -11,6 +11,8 @@ mod commands;
 mod exit;
 mod health;
 mod http;
+#[cfg(feature = "kafka")]
+mod kafka;
 mod output;
 mod progress;
 mod signals;

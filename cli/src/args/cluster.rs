@@ -169,6 +169,10 @@ pub(crate) struct TokenArgs {
     /// Allow creating and deleting the streams with this prefix.
     #[arg(long, value_name = "PREFIX")]
     pub(crate) manage: Vec<String>,
+    /// Allow joining the Kafka consumer groups whose names start with this prefix, and committing
+    /// their offsets in the streams that the token may read.
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) group: Vec<String>,
     /// Allow issuing short-lived tokens over HTTP, with some or all of these permissions.
     #[arg(long)]
     pub(crate) issue: bool,

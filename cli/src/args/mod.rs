@@ -12,6 +12,7 @@ mod cluster;
 mod compaction;
 mod directory;
 mod examples;
+mod kafka;
 mod location;
 mod logs;
 mod moment;
@@ -47,6 +48,7 @@ pub(crate) use compaction::{CompactArgs, EraseArgs};
 pub(crate) use directory::{
     DigestArgs, ForkArgs, RepairArgs, RollbackArgs, RollbackTarget, TrimArgs, VerifyArgs,
 };
+pub(crate) use kafka::{KafkaListener, group_permission_name};
 pub(crate) use location::{ChosenLog, Cluster, Directory, Location, Servers};
 pub(crate) use logs::{LogCommand, LogLimitArgs};
 pub(crate) use moment::Moment;

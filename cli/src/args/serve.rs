@@ -12,10 +12,11 @@ use cairnlog_replication::events::Level;
 use cairnlog_replication::frontend::TrustedNetwork;
 use cairnlog_replication::internals::MEMBERS_MAX;
 use cairnlog_replication::lineage::others_of;
-use clap::{Arg, Args as ClapArgs, ValueEnum};
+use clap::{Arg, Args as ClapArgs, ValueEnum, value_parser};
 
 use super::backup::UrlParser;
 use super::examples;
+use super::kafka::{KafkaListener, parse_listener};
 use super::location::{DEFAULT_ADDRESS, parse_address};
 use super::peers::{Peer, PeerList, parse_node, parse_peers};
 use super::units::{milliseconds, parse_bytes, seconds};
@@ -65,17 +66,29 @@ pub(crate) struct ServeArgs {
     /// --token-file.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7480", value_parser = parse_address)]
     pub(crate) http: String,
+    /// Address for Kafka clients, for example 127.0.0.1:9092. Clients are directed to ADVERTISED,
+    /// so set it if they reach this node at another address. Repeat the flag for clients in several
+    /// networks, in the same order on all nodes. Access is as for --http. [default: none]
+    #[arg(long, value_name = "LISTEN[=ADVERTISED]", value_delimiter = ',', value_parser = parse_listener)]
+    pub(crate) kafka: Vec<KafkaListener>,
+    /// Number of partitions of a new Kafka topic, unless its creator specifies one, 1 to 1000.
+    #[arg(long, value_name = "N", default_value = "1", value_parser = value_parser!(i32).range(1..=1000))]
+    pub(crate) kafka_partitions: i32,
+    /// How long a new Kafka topic keeps its records, unless it has `retention.ms` or is compacted,
+    /// for example 7d. [default: keep everything]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 2000))]
+    pub(crate) kafka_keep_for: Option<u64>,
     /// Directory with the TLS certificate of this node. `cairnlog cert dev` creates it as `node-N`.
     /// Without it, the server uses a temporary certificate, and accepts only clients on this
     /// machine.
     #[arg(long, value_name = "DIR")]
     pub(crate) tls_dir: Option<PathBuf>,
-    /// File with the access tokens for the HTTP API and the web UI, created by `cairnlog token`.
-    /// Changes take effect within 5 s. Without it, only programs on this machine and in
-    /// --trust-network have access.
+    /// File with the access tokens for the HTTP API, the web UI and Kafka clients, created by
+    /// `cairnlog token`. Changes take effect within 5 s. Without it, only programs on this machine
+    /// and in --trust-network have access.
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// Treat HTTP clients in this network like programs on this machine, for example the containers
+    /// Treat HTTP and Kafka clients in this network like programs on this machine, for example the containers
     /// in 172.16.0.0/12. They need no TLS, and without --token-file no token. Repeat the flag for
     /// several networks, or separate them by commas.
     #[arg(long = "trust-network", value_name = "CIDR", value_delimiter = ',')]

@@ -183,12 +183,12 @@ pub(crate) struct Limits {
     /// Write a parity file for each sealed segment, from which corrupt blocks can be rebuilt.
     #[arg(long, value_enum, default_value_t = Switch::On, env = "CAIRNLOG_PARITY")]
     parity: Switch,
-    /// Highest format level to which an append may raise the log: 4 to 6. Level 5 adds keys,
-    /// headers, timestamps, commands and stream options, and level 6 compaction and erasure. Older
-    /// versions can open neither. Requests that need a higher level are refused, so that you can
-    /// still downgrade. Set it on all nodes: a follower accepts the level of its leader. [default:
-    /// no limit]
-    #[arg(long, value_name = "LEVEL", value_parser = value_parser!(u8).range(4..=6),
+    /// Highest format level to which an append may raise the log: 4 to 7. Level 5 adds keys,
+    /// headers, timestamps, commands and stream options, level 6 compaction and erasure, and level 7
+    /// Kafka's idempotent producers and offset metadata. Older versions can open none of these.
+    /// Requests that need a higher level are refused, so that you can still downgrade. Set it on all
+    /// nodes: a follower accepts the level of its leader. [default: no limit]
+    #[arg(long, value_name = "LEVEL", value_parser = value_parser!(u8).range(4..=7),
           env = "CAIRNLOG_LEVEL_MAX")]
     level_max: Option<u8>,
     #[command(flatten)]

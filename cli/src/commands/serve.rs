@@ -19,6 +19,8 @@
 
 mod address;
 pub(super) mod configuration;
+#[cfg(feature = "kafka")]
+mod kafka;
 pub(crate) mod log;
 mod systemd;
 
@@ -130,7 +132,7 @@ fn trusted_networks_warning(args: &ServeArgs, http_address: SocketAddr) -> Optio
     if args.trusted_networks.is_empty() {
         return None;
     }
-    if http_address.ip().to_canonical().is_loopback() {
+    if http_address.ip().to_canonical().is_loopback() && args.kafka.is_empty() {
         return Some(format!(
             "other machines in --trust-network cannot connect, because HTTP listens only on \
              {http_address}: set --http 0.0.0.0:{}",
@@ -152,7 +154,7 @@ fn trusted_networks_warning(args: &ServeArgs, http_address: SocketAddr) -> Optio
 }
 
 async fn serve(
-    config: ServerConfig,
+    #[cfg_attr(not(feature = "kafka"), expect(unused_mut))] mut config: ServerConfig,
     args: &ServeArgs,
     node_thread: &Handle,
     http_threads: Vec<Handle>,
@@ -168,12 +170,15 @@ async fn serve(
     if let Some(text) = trusted_networks_warning(args, http_address) {
         event_log.announce(warning(text));
     }
+    let site_config = site_config(args)?;
+    #[cfg(feature = "kafka")]
+    let kafka =
+        kafka::Prepared::bind(args, &mut config, &site_config, &http_threads, event_log).await?;
     // Filled once the server has started. Until then, HTTP reports that the log is opening.
     let server_slot = Arc::default();
     let recent_events = event_log.recent_events();
     let events = move || recent_events.to_vec();
-    let site =
-        Site::new(status_callback(node, Arc::clone(&server_slot)), events, site_config(args)?);
+    let site = Site::new(status_callback(node, Arc::clone(&server_slot)), events, site_config);
     let event_sender = event_log.sender();
     let warn = move |text: String| event_sender.send(warning(text));
     tokio::spawn(Arc::clone(&site).serve(listener, warn, http_threads));
@@ -188,8 +193,11 @@ async fn serve(
     server_slot.get_or_init(|| Arc::downgrade(&server));
     let server_handle = Arc::clone(&server);
     let streams = node_thread.spawn(async move { server_handle.streams() }).await;
+    let streams = streams.map_err(|error| error.to_string())?;
+    #[cfg(feature = "kafka")]
+    let kafka = kafka.map(|kafka| kafka.serve((streams.clone(), server.monitor()), &site));
     // From here on, the HTTP server (the site) also serves streams.
-    site.open(streams.map_err(|error| error.to_string())?);
+    site.open(streams);
     announce_serving(&server, node, http_address, event_log);
 
     let server_error = tokio::select! {
@@ -206,6 +214,10 @@ async fn serve(
         return Err(Failure { message: None, ..error.into() });
     }
     let result = stop(server, node_thread, &mut signals).await;
+    #[cfg(feature = "kafka")]
+    if let Some(kafka) = kafka {
+        kafka.end().await;
+    }
     site.end().await;
     result
 }
@@ -306,10 +318,14 @@ fn announce_serving(server: &Server, node: NodeId, http_address: SocketAddr, eve
     for text in server.warnings() {
         event_log.announce(warning(text));
     }
-    let event = Event::new(EventKind::Serving)
+    let mut event = Event::new(EventKind::Serving)
         .node(node)
         .text("quic", server.local_addr().to_string())
         .text("http", http_address.to_string());
+    let status = server.monitor().status().unwrap_or_default();
+    if let Some(addresses) = status.advertised.get("kafka") {
+        event = event.text("kafka", addresses.join(" "));
+    }
     event_log.announce(event);
     systemd::notify_ready();
 }

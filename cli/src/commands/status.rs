@@ -86,7 +86,11 @@ fn describe_format_levels(responses: &[Response]) -> String {
         return String::new();
     }
     let is_compacted = levels.values().any(|level| *level >= u64::from(LEVEL_COMPACTION));
-    let features = if is_compacted { "compaction" } else { "keys and headers" };
+    let features = match levels.values().max() {
+        Some(level) if *level > u64::from(LEVEL_COMPACTION) => "Kafka's clients",
+        _ if is_compacted => "compaction",
+        _ => "keys and headers",
+    };
     let gaps = if is_compacted { ", and cannot read the whole log across a gap" } else { "" };
     let levels: Vec<String> =
         levels.iter().map(|(log, level)| format!("log {log} has format level {level}")).collect();

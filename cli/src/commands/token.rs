@@ -12,7 +12,7 @@ use cairnlog_replication::frontend::{Token, Tokens};
 use chrono::{DateTime, SecondsFormat};
 
 use super::ownership::switch_to_owner_of;
-use crate::args::{Moment, TokenArgs};
+use crate::args::{Moment, TokenArgs, group_permission_name};
 use crate::exit::{Context, Failure};
 use crate::output;
 
@@ -28,6 +28,7 @@ pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
     token.expires = args.expires.and_then(to_rfc3339);
     token.read.clone_from(&args.read);
     token.append.clone_from(&args.append);
+    token.append.extend(args.group.iter().map(|group| group_permission_name(group)));
     token.manage.clone_from(&args.manage);
     token.issue = args.issue;
     let secret = token.generate_secret().map_err(|error| error.to_string())?;
@@ -46,7 +47,7 @@ pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
 }
 
 fn check_arguments(args: &TokenArgs) -> Result<(), Failure> {
-    if args.read.is_empty() && args.append.is_empty() && args.manage.is_empty() {
+    if [&args.read, &args.append, &args.manage, &args.group].into_iter().all(Vec::is_empty) {
         return Err("the token would have no permissions: add --read, --append or --manage".into());
     }
     if let Some(time) = args.expires

@@ -145,6 +145,11 @@ impl Site {
         self.streams.get_or_init(|| streams);
     }
 
+    /// The current TLS settings. `None` if the server has no certificate.
+    pub(crate) fn certificate(&self) -> Option<Arc<ServerConfig>> {
+        self.tls.lock().clone()
+    }
+
     /// Finishes the responses in flight, and closes the connections.
     pub(crate) async fn end(&self) {
         self.connections.shut_down(SHUTDOWN_TIME_MAX).await;
@@ -296,7 +301,7 @@ impl Handler for Site {
     }
 
     fn tls(&self) -> Option<Arc<ServerConfig>> {
-        self.tls.lock().clone()
+        self.certificate()
     }
 }
 

@@ -23,6 +23,7 @@ pub(in crate::commands) fn from_args(args: &ServeArgs) -> Result<ServerConfig, F
 }
 
 fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
+    check_kafka(args)?;
     let mut config = ServerConfig::new(args.directory()?);
     config.node = args.node_id;
     let commit = env!("BUILD_COMMIT");
@@ -58,6 +59,18 @@ fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     set_if_given(&mut config.round_trip, args.round_trip_ms.map(Duration::from_millis));
     set_if_given(&mut config.gso, args.gso.map(Switch::is_on));
     Ok(config)
+}
+
+fn check_kafka(args: &ServeArgs) -> Result<(), &'static str> {
+    if args.kafka.is_empty() {
+        Ok(())
+    } else if !cfg!(feature = "kafka") {
+        Err("--kafka is not available: this binary was built without the feature `kafka`")
+    } else if i32::try_from(args.node_id.get()).is_err() {
+        Err("--kafka needs a --node-id of at most 2147483647, which is the id of the broker")
+    } else {
+        Ok(())
+    }
 }
 
 fn engine_config(args: &ServeArgs) -> cairnlog_engine::Config {

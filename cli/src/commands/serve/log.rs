@@ -180,7 +180,9 @@ fn describe(event: &Event) -> String {
             let node = field_text(event, "node");
             let quic = field_text(event, "quic");
             let http = field_text(event, "http");
-            format!("{name}: node {node}, QUIC {quic}, HTTP http://{http}")
+            let kafka = field_text(event, "kafka");
+            let label = if kafka.is_empty() { "" } else { ", Kafka " };
+            format!("{name}: node {node}, QUIC {quic}, HTTP http://{http}{label}{kafka}")
         }
         EventKind::Warning | EventKind::Failed => {
             let reason = format!("{name}: {}", field_text(event, "reason"));

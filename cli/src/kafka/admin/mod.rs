@@ -1,0 +1,159 @@
+//! Answers the requests that create, grow, delete and measure topics. `settings` answers those
+//! about their settings.
+
+mod settings;
+
+use std::collections::BTreeMap;
+
+use cairnlog_replication::frontend::{Permission, StreamUse};
+
+pub(super) use self::settings::{alter_configs, describe_configs, incremental_alter_configs};
+use super::broker::Client;
+use super::configs::Configs;
+use super::names::{signed, stream_of};
+use super::refusal::{Refusal, code_and_message};
+use super::topics::{self, Partitions};
+use super::wire::ErrorCode;
+use super::wire::messages::{
+    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreatePartitionsRequest,
+    CreatePartitionsResponse, CreatePartitionsTopicResult, CreateTopicsRequest,
+    CreateTopicsResponse, DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse,
+    DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
+    DescribeLogDirsResult, DescribeLogDirsTopic,
+};
+
+/// Asks for the server's default, in the place of a count.
+const DEFAULT_COUNT: i32 = -1;
+
+pub(super) async fn create_topics(
+    client: &Client,
+    request: CreateTopicsRequest,
+) -> CreateTopicsResponse {
+    let mut topics = Vec::new();
+    for topic in request.topics {
+        let result = create_topic(client, &topic, request.validate_only).await;
+        topics.push(result.unwrap_or_else(|refusal| CreatableTopicResult {
+            name: topic.name,
+            error_code: code_for_admin(&refusal),
+            error_message: Some(refusal.text),
+            num_partitions: -1,
+            replication_factor: -1,
+            ..Default::default()
+        }));
+    }
+    CreateTopicsResponse { throttle_time_ms: 0, topics }
+}
+
+/// Any replication factor is accepted, because frameworks ask for 3 even on a single node.
+async fn create_topic(
+    client: &Client,
+    topic: &CreatableTopic,
+    is_dry_run: bool,
+) -> Result<CreatableTopicResult, Refusal> {
+    let count = match topic.num_partitions {
+        DEFAULT_COUNT if topic.assignments.is_empty() => client.broker.config.partitions,
+        DEFAULT_COUNT => i32::try_from(topic.assignments.len()).unwrap_or(i32::MAX),
+        count => count,
+    };
+    if topic.replication_factor == 0 || i32::from(topic.replication_factor) < DEFAULT_COUNT {
+        let text = "the replication factor must be at least 1, or -1 for the default";
+        return Err(Refusal::new(ErrorCode::INVALID_REPLICATION_FACTOR, text));
+    }
+    let given = topic.configs.iter().filter_map(|set| Some((set.name.clone(), set.value.clone()?)));
+    let configs = Configs(given.collect());
+    let created = topics::create(client, &topic.name, count, &configs, is_dry_run).await?;
+
+    let described = settings::entries_of(&configs).map(|(name, value, config_source)| {
+        CreatableTopicConfigs { name, value: Some(value), config_source, ..Default::default() }
+    });
+    let replicas = client.view().replicas_of(created.log).len();
+    Ok(CreatableTopicResult {
+        name: topic.name.clone(),
+        num_partitions: count,
+        replication_factor: i16::try_from(replicas).unwrap_or(i16::MAX),
+        configs: Some(described.collect()),
+        ..Default::default()
+    })
+}
+
+/// Administrative clients expect a timeout where producers expect a change of the leader.
+fn code_for_admin(refusal: &Refusal) -> ErrorCode {
+    match refusal.code {
+        ErrorCode::NOT_LEADER_OR_FOLLOWER => ErrorCode::REQUEST_TIMED_OUT,
+        code => code,
+    }
+}
+
+fn outcome(result: Result<(), Refusal>) -> (ErrorCode, Option<String>) {
+    code_and_message(
+        result.map_err(|refusal| Refusal { code: code_for_admin(&refusal), ..refusal }),
+    )
+}
+
+pub(super) async fn delete_topics(
+    client: &Client,
+    request: DeleteTopicsRequest,
+) -> DeleteTopicsResponse {
+    let mut responses = Vec::new();
+    for name in request.topic_names {
+        let deleted = async { Partitions::find(client, &name).await?.delete(&client.broker).await };
+        let (error_code, error_message) = outcome(deleted.await);
+        responses.push(DeletableTopicResult { name: Some(name), error_code, error_message });
+    }
+    DeleteTopicsResponse { throttle_time_ms: 0, responses }
+}
+
+pub(super) async fn create_partitions(
+    client: &Client,
+    request: CreatePartitionsRequest,
+) -> CreatePartitionsResponse {
+    let mut results = Vec::new();
+    for topic in request.topics {
+        let grown = async {
+            let partitions = Partitions::find(client, &topic.name).await?;
+            partitions.grow(&client.broker, topic.count, request.validate_only).await
+        };
+        let (error_code, error_message) = outcome(grown.await);
+        results.push(CreatePartitionsTopicResult { name: topic.name, error_code, error_message });
+    }
+    CreatePartitionsResponse { throttle_time_ms: 0, results }
+}
+
+/// Reports the size of each partition that the client may read, in one directory.
+pub(super) async fn describe_log_dirs(
+    client: &Client,
+    request: DescribeLogDirsRequest,
+) -> DescribeLogDirsResponse {
+    let mut result = DescribeLogDirsResult { log_dir: "cairnlog".to_owned(), ..Default::default() };
+    let mut wanted = BTreeMap::<String, Vec<i32>>::new();
+    match request.topics {
+        Some(topics) => wanted.extend(topics.into_iter().map(|one| (one.topic, one.partitions))),
+        None => match topics::list(client).await {
+            Ok(all) => wanted.extend(
+                all.into_iter().map(|(name, topic)| (name, (0..topic.partitions).collect())),
+            ),
+            Err(refusal) => result.error_code = code_for_admin(&refusal),
+        },
+    }
+
+    for (name, indices) in wanted {
+        let readable = |index: &i32| {
+            let stream = stream_of(&name, *index).ok()?;
+            client.may(Permission::Read, &stream).then_some((*index, Ok(stream)))
+        };
+        let (indices, streams): (Vec<_>, Vec<_>) = indices.iter().filter_map(readable).unzip();
+        let sizes = topics::summarize_each(client, &streams, StreamUse::Look, |info| info.bytes);
+        let partitions =
+            indices.into_iter().zip(sizes.await).filter_map(|(partition_index, size)| {
+                let partition_size = signed(size.ok()?);
+                Some(DescribeLogDirsPartition {
+                    partition_index,
+                    partition_size,
+                    offset_lag: 0,
+                    is_future_key: false,
+                })
+            });
+        result.topics.push(DescribeLogDirsTopic { partitions: partitions.collect(), name });
+    }
+    DescribeLogDirsResponse { throttle_time_ms: 0, results: vec![result] }
+}

@@ -1,0 +1,171 @@
+//! What all connections of Kafka's clients share, and what a request knows about its client.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_replication::ClientError;
+use cairnlog_replication::frontend::{
+    AccessPolicy, NodeMonitor, NodeStreams, Permission, Permissions, Resources,
+};
+use parking_lot::Mutex;
+use ring::rand::{SystemRandom, generate};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::cluster::{Address, Cluster, View};
+use super::refusal::{Refusal, needs_operator};
+use super::wire::ErrorCode;
+use crate::args::group_permission_name;
+
+/// Clients retry quickly, so a warning is repeated only after this time.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// At most this many different warnings are logged in one interval.
+const WARNINGS_MAX: usize = 32;
+
+/// The settings of the front end.
+pub(crate) struct BrokerConfig {
+    pub(crate) access: Arc<AccessPolicy>,
+    pub(crate) resources: Resources,
+    /// The number of partitions of a topic whose creator names none.
+    pub(crate) partitions: i32,
+    /// The retention of a topic whose creator names none.
+    pub(crate) keep_seconds: Option<u64>,
+    /// Whether the settings of the node limit how much every log retains.
+    pub(crate) has_retention: bool,
+    /// Logs a warning for the operator.
+    pub(crate) warn: Box<dyn Fn(String) + Send + Sync>,
+}
+
+pub(super) struct Broker {
+    pub(super) config: BrokerConfig,
+    pub(super) streams: NodeStreams,
+    pub(super) cluster: Cluster,
+    /// Becomes true when the server stops.
+    pub(super) stopping: watch::Sender<bool>,
+    warned: Mutex<HashMap<String, Instant>>,
+}
+
+impl Broker {
+    pub(super) fn new(config: BrokerConfig, streams: NodeStreams, monitor: NodeMonitor) -> Broker {
+        Broker {
+            config,
+            streams,
+            cluster: Cluster::new(monitor),
+            stopping: watch::Sender::new(false),
+            warned: Mutex::default(),
+        }
+    }
+
+    /// Logs a warning, unless it was logged recently.
+    pub(super) fn warn(&self, text: String) {
+        let mut warned = self.warned.lock();
+        warned.retain(|_, time| time.elapsed() < WARNING_INTERVAL);
+        if warned.len() < WARNINGS_MAX && !warned.contains_key(&text) {
+            warned.insert(text.clone(), Instant::now());
+            (self.config.warn)(text);
+        }
+    }
+
+    /// The error for a client whose change of `stream` has failed. Most clients show only its code,
+    /// so the operator gets the reason if the client would retry in vain.
+    pub(super) fn refusal_of_change(&self, stream: &str, error: ClientError) -> Refusal {
+        if needs_operator(&error) {
+            self.warn(format!("a Kafka client cannot write to the stream {stream:?}: {error}"));
+        }
+        error.into()
+    }
+
+    /// Completes when the server stops.
+    pub(super) async fn stopped(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
+    }
+}
+
+/// The client of a request.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) broker: Arc<Broker>,
+    pub(super) peer: IpAddr,
+    /// The index of the listener at which it has connected.
+    pub(super) listener: usize,
+    /// The address of that listener for clients.
+    pub(super) own_address: Address,
+    /// The reason, if the client has no access at all.
+    pub(super) permissions: Result<Permissions, String>,
+}
+
+impl Client {
+    pub(super) fn streams(&self) -> &NodeStreams {
+        &self.broker.streams
+    }
+
+    pub(super) fn view(&self) -> View {
+        self.broker.cluster.view(self.listener, &self.own_address)
+    }
+
+    pub(super) async fn view_with_leader(&self) -> View {
+        self.broker.cluster.view_with_leader(self.listener, &self.own_address).await
+    }
+
+    pub(super) fn may(&self, permission: Permission, stream: &str) -> bool {
+        self.permissions.as_ref().is_ok_and(|granted| granted.allows(permission, stream))
+    }
+
+    /// Whether the client may know that a stream exists.
+    pub(super) fn may_describe(&self, stream: &str) -> bool {
+        let permissions = [Permission::Read, Permission::Append, Permission::Manage];
+        permissions.into_iter().any(|permission| self.may(permission, stream))
+    }
+
+    pub(super) fn check_describe(&self, stream: &str) -> Result<(), Refusal> {
+        if self.may_describe(stream) { Ok(()) } else { self.check(Permission::Read, stream) }
+    }
+
+    pub(super) fn check(&self, permission: Permission, stream: &str) -> Result<(), Refusal> {
+        let denied = match &self.permissions {
+            Ok(granted) => granted.check(permission, stream).err().map(|error| error.to_string()),
+            Err(reason) => Some(reason.clone()),
+        };
+        denied.map_or(Ok(()), |text| Err(self.deny(ErrorCode::TOPIC_AUTHORIZATION_FAILED, text)))
+    }
+
+    /// Checks that the client has any access.
+    pub(super) fn check_cluster(&self) -> Result<(), Refusal> {
+        match &self.permissions {
+            Ok(_) => Ok(()),
+            Err(reason) => Err(self.deny(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, reason.clone())),
+        }
+    }
+
+    pub(super) fn may_use_group(&self, group: &str) -> bool {
+        self.may(Permission::Append, &group_permission_name(group))
+    }
+
+    pub(super) fn check_group(&self, group: &str) -> Result<(), Refusal> {
+        if self.may_use_group(group) {
+            return Ok(());
+        }
+        let text = match &self.permissions {
+            Ok(_) => format!(
+                "the token has no permission for the group {group:?}, which `cairnlog token \
+                 --group` grants"
+            ),
+            Err(reason) => reason.clone(),
+        };
+        Err(self.deny(ErrorCode::GROUP_AUTHORIZATION_FAILED, text))
+    }
+
+    /// Reports a denied request to the operator too, because most clients show only the code.
+    pub(super) fn deny(&self, code: ErrorCode, text: String) -> Refusal {
+        self.broker.warn(format!("refused the Kafka client at {}: {text:.1024}", self.peer));
+        Refusal::new(code, text)
+    }
+}
+
+/// `None` if the system has no random numbers.
+pub(super) fn random_number() -> Option<u64> {
+    Some(u64::from_le_bytes(generate(&SystemRandom::new()).ok()?.expose()))
+}

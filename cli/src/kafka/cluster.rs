@@ -1,0 +1,165 @@
+//! The nodes of the cluster as Kafka's clients see them: brokers with addresses, and the leader of
+//! each log.
+//!
+//! Each node publishes the addresses of its listeners in its status, where the others fetch them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairnlog_replication::frontend::NodeMonitor;
+use cairnlog_replication::{Role, Status};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+/// The key of the listeners in the status field `advertised`.
+pub(crate) const PROTOCOL: &str = "kafka";
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a request waits for an election. Some clients give up after a few quick errors.
+const ELECTION_WAIT: Duration = Duration::from_secs(3);
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Where clients reach a broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Address {
+    pub(super) host: String,
+    pub(super) port: i32,
+}
+
+impl Address {
+    /// Parses `host:port`. An IPv6 address loses its brackets.
+    pub(super) fn parse(text: &str) -> Option<Address> {
+        let (host, port) = text.rsplit_once(':')?;
+        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+        Some(Address { host, port: port.parse::<u16>().ok()?.into() })
+    }
+}
+
+/// What this node knows about the listeners of the others.
+#[derive(Debug)]
+pub(super) struct Cluster {
+    monitor: NodeMonitor,
+    peers: Mutex<BTreeMap<u64, Peer>>,
+}
+
+#[derive(Debug)]
+struct Peer {
+    addresses: Vec<Address>,
+    /// Whether it has responded to the last request for its status.
+    is_up: bool,
+}
+
+/// The cluster at one moment, for the clients of one listener.
+pub(super) struct View {
+    pub(super) own_id: i32,
+    /// The nodes that can serve clients, including this one.
+    pub(super) brokers: BTreeMap<i32, Address>,
+    pub(super) status: Status,
+}
+
+impl Cluster {
+    pub(super) fn new(monitor: NodeMonitor) -> Cluster {
+        Cluster { monitor, peers: Mutex::default() }
+    }
+
+    /// Fetches the addresses of the other nodes. Returns the replicas that have no listener.
+    pub(super) async fn refresh(&self) -> Vec<u64> {
+        let statuses = self.monitor.peer_statuses(STATUS_TIMEOUT).await;
+        let mut peers = self.peers.lock();
+        peers.retain(|id, _| statuses.keys().any(|node| node.get() == *id));
+        let mut without_listener = Vec::new();
+        for (node, status) in statuses {
+            let Ok(status) = status else {
+                peers.entry(node.get()).and_modify(|peer| peer.is_up = false);
+                continue;
+            };
+            let texts = status["advertised"][PROTOCOL].as_array().into_iter().flatten();
+            let addresses: Vec<Address> =
+                texts.filter_map(|text| Address::parse(text.as_str()?)).collect();
+            if addresses.is_empty() && status["role"] != "witness" {
+                without_listener.push(node.get());
+            }
+            peers.insert(node.get(), Peer { addresses, is_up: true });
+        }
+        without_listener
+    }
+
+    /// The cluster for a client of the listener with this index, which has reached this node at
+    /// `own_address`.
+    pub(super) fn view(&self, listener: usize, own_address: &Address) -> View {
+        let status = self.monitor.status().unwrap_or_default();
+        let own_id = broker_id(status.node_id);
+        let leaders: BTreeSet<u64> = logs_of(&status).filter_map(|(_, log)| log.leader).collect();
+        let mut brokers = BTreeMap::from([(own_id, own_address.clone())]);
+        for (id, peer) in self.peers.lock().iter() {
+            if let Some(address) = peer.addresses.get(listener)
+                && (peer.is_up || leaders.contains(id))
+            {
+                brokers.insert(broker_id(*id), address.clone());
+            }
+        }
+        View { own_id, brokers, status }
+    }
+
+    /// Like [`Cluster::view`], but waits for a while if log 1 has no leader, or if the address of
+    /// that leader was never fetched.
+    pub(super) async fn view_with_leader(&self, listener: usize, own_address: &Address) -> View {
+        let deadline = Instant::now() + ELECTION_WAIT;
+        loop {
+            let view = self.view(listener, own_address);
+            let is_known =
+                |id: u64| id == view.status.node_id || self.peers.lock().contains_key(&id);
+            if view.status.leader.is_some_and(is_known) || Instant::now() >= deadline {
+                return view;
+            }
+            sleep(ELECTION_POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn status(&self) -> Status {
+        self.monitor.status().unwrap_or_default()
+    }
+}
+
+impl View {
+    /// The broker to which clients should send the requests for a log: its leader, or else this
+    /// node, which forwards them.
+    pub(super) fn broker_for(&self, log: u32) -> i32 {
+        self.leader_of(log).unwrap_or(self.own_id)
+    }
+
+    /// The leader of a log, if it is known and has a listener.
+    pub(super) fn leader_of(&self, log: u32) -> Option<i32> {
+        let id = broker_id(self.status_of(log)?.leader?);
+        self.brokers.contains_key(&id).then_some(id)
+    }
+
+    /// The nodes that store a log.
+    pub(super) fn replicas_of(&self, log: u32) -> Vec<i32> {
+        let members = self.status_of(log).into_iter().flat_map(|status| &status.members);
+        let mut replicas: BTreeSet<i32> = members.copied().map(broker_id).collect();
+        if replicas.is_empty() || self.status.role == Role::Witness {
+            replicas.insert(self.broker_for(log));
+        }
+        replicas.into_iter().collect()
+    }
+
+    /// Clients compare this id across brokers and restarts.
+    pub(super) fn cluster_id(&self) -> Option<String> {
+        self.status.log_id.map(|id| format!("{id:032x}"))
+    }
+
+    fn status_of(&self, log: u32) -> Option<&Status> {
+        logs_of(&self.status).find(|(number, _)| *number == log.max(1)).map(|(_, status)| status)
+    }
+}
+
+/// The number and the status of each log of a node.
+pub(super) fn logs_of(status: &Status) -> impl Iterator<Item = (u32, &Status)> {
+    let others = status.logs.iter().map(|log| (log.entry.number, &log.status));
+    std::iter::once((1, status)).chain(others)
+}
+
+/// `serve` refuses `--kafka` with greater ids.
+fn broker_id(node: u64) -> i32 {
+    i32::try_from(node).unwrap_or(i32::MAX)
+}

@@ -1,0 +1,254 @@
+//! Answers the requests with which members join and leave a group, and those that describe groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::commits::groups_with_offsets;
+use super::{Groups, code_of_result};
+use crate::kafka::broker::Client;
+use crate::kafka::coordinator::{Answer, Join, MemberRef, SyncRequest};
+use crate::kafka::wire::messages::{
+    DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
+    HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
+    JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse, ListGroupsRequest,
+    ListGroupsResponse, ListedGroup, MemberResponse, SyncGroupRequest, SyncGroupResponse,
+};
+use crate::kafka::wire::{ErrorCode, RequestHeader};
+
+/// From this version of JoinGroup on, a new member gets its id before it joins.
+const MEMBER_ID_VERSION: i16 = 4;
+/// From this version of LeaveGroup on, a request has a list of members.
+const MEMBER_LIST_VERSION: i16 = 3;
+/// The state and the protocol type of a group that has offsets, but no members.
+const EMPTY: &str = "Empty";
+const CONSUMER: &str = "consumer";
+
+impl Groups {
+    pub(in crate::kafka) async fn join(
+        &self,
+        client: &Client,
+        header: &RequestHeader,
+        request: JoinGroupRequest,
+    ) -> JoinGroupResponse {
+        let join = Join {
+            group: request.group_id.clone(),
+            member_id: request.member_id.clone(),
+            instance_id: request.group_instance_id,
+            client_id: header.client_id.clone(),
+            client_host: format!("/{}", client.peer),
+            session_timeout_ms: request.session_timeout_ms,
+            rebalance_timeout_ms: request.rebalance_timeout_ms,
+            protocol_type: request.protocol_type,
+            protocols: request.protocols.into_iter().map(|one| (one.name, one.metadata)).collect(),
+            requires_member_id: header.version >= MEMBER_ID_VERSION,
+        };
+        let answer = self.handle_and_wait(client, &request.group_id, |coordinator, ticket, now| {
+            coordinator.handle_join(ticket, join, now);
+        });
+        let refused = |error_code, member_id| JoinGroupResponse {
+            error_code,
+            member_id,
+            generation_id: -1,
+            ..Default::default()
+        };
+        match answer.await {
+            Ok(Answer::Joined {
+                generation,
+                protocol_type,
+                protocol_name,
+                leader,
+                member_id,
+                members,
+            }) => {
+                let members = members.into_iter().map(|member| JoinGroupResponseMember {
+                    member_id: member.member_id,
+                    group_instance_id: member.instance_id,
+                    metadata: member.metadata,
+                });
+                JoinGroupResponse {
+                    generation_id: generation,
+                    protocol_type: Some(protocol_type),
+                    protocol_name: Some(protocol_name),
+                    leader,
+                    member_id,
+                    members: members.collect(),
+                    ..Default::default()
+                }
+            }
+            Ok(Answer::MemberIdRequired { member_id }) => {
+                refused(ErrorCode::MEMBER_ID_REQUIRED, member_id)
+            }
+            Ok(_) => refused(ErrorCode::UNKNOWN_SERVER_ERROR, request.member_id),
+            Err(code) => refused(code, request.member_id),
+        }
+    }
+
+    pub(in crate::kafka) async fn sync(
+        &self,
+        client: &Client,
+        request: SyncGroupRequest,
+    ) -> SyncGroupResponse {
+        let assignments = request.assignments.into_iter();
+        let sync = SyncRequest {
+            member: MemberRef {
+                group: &request.group_id,
+                member_id: &request.member_id,
+                instance_id: request.group_instance_id.as_deref(),
+                generation: request.generation_id,
+            },
+            protocol_type: request.protocol_type.as_deref(),
+            protocol_name: request.protocol_name.as_deref(),
+            assignments: assignments.map(|one| (one.member_id, one.assignment)).collect(),
+        };
+        let answer = self.handle_and_wait(client, &request.group_id, |coordinator, ticket, now| {
+            coordinator.handle_sync(ticket, sync, now);
+        });
+        match answer.await {
+            Ok(Answer::Synced { protocol_type, protocol_name, assignment }) => SyncGroupResponse {
+                protocol_type: Some(protocol_type),
+                protocol_name: Some(protocol_name),
+                assignment,
+                ..Default::default()
+            },
+            other => {
+                let error_code = other.err().unwrap_or(ErrorCode::UNKNOWN_SERVER_ERROR);
+                SyncGroupResponse { error_code, ..Default::default() }
+            }
+        }
+    }
+
+    pub(in crate::kafka) async fn heartbeat(
+        &self,
+        client: &Client,
+        request: HeartbeatRequest,
+    ) -> HeartbeatResponse {
+        let member = MemberRef {
+            group: &request.group_id,
+            member_id: &request.member_id,
+            instance_id: request.group_instance_id.as_deref(),
+            generation: request.generation_id,
+        };
+        let result = self.handle(client, member.group, |coordinator, now| {
+            coordinator.handle_heartbeat(member, now)
+        });
+        HeartbeatResponse { throttle_time_ms: 0, error_code: code_of_result(result.await) }
+    }
+
+    pub(in crate::kafka) async fn leave(
+        &self,
+        client: &Client,
+        version: i16,
+        request: LeaveGroupRequest,
+    ) -> LeaveGroupResponse {
+        let group = request.group_id.as_str();
+        let mut members = Vec::new();
+        let result = self.handle(client, group, |coordinator, now| {
+            let mut leave = |member_id: &str, instance_id: Option<&str>| {
+                coordinator
+                    .handle_leave(MemberRef { group, member_id, instance_id, generation: -1 }, now)
+            };
+            if version < MEMBER_LIST_VERSION {
+                return leave(&request.member_id, None);
+            }
+            for member in request.members {
+                let left = leave(&member.member_id, member.group_instance_id.as_deref());
+                members.push(MemberResponse {
+                    member_id: member.member_id,
+                    group_instance_id: member.group_instance_id,
+                    error_code: code_of_result(left.map_err(|error| self.code_of(error))),
+                });
+            }
+            Ok(())
+        });
+        let error_code = code_of_result(result.await);
+        LeaveGroupResponse { throttle_time_ms: 0, error_code, members }
+    }
+
+    pub(in crate::kafka) async fn describe(
+        &self,
+        client: &Client,
+        mut request: DescribeGroupsRequest,
+    ) -> DescribeGroupsResponse {
+        // A repeated name would multiply the size of the answer.
+        let mut seen = BTreeSet::new();
+        request.groups.retain(|name| seen.insert(name.clone()));
+
+        let mut with_offsets = None;
+        let mut groups = Vec::new();
+        for group_id in request.groups {
+            let mut group = DescribedGroup::default();
+            match self
+                .handle(client, &group_id, |coordinator, _| Ok(coordinator.describe(&group_id)))
+                .await
+            {
+                Ok(Some(live)) => {
+                    group.group_state = live.state.to_owned();
+                    group.protocol_type = live.protocol_type;
+                    group.protocol_data = live.protocol_name;
+                    group.members.extend(live.members.into_iter().map(|member| {
+                        DescribedGroupMember {
+                            member_id: member.member_id,
+                            group_instance_id: member.instance_id,
+                            client_id: member.client_id,
+                            client_host: member.client_host,
+                            member_metadata: member.metadata,
+                            member_assignment: member.assignment,
+                        }
+                    }));
+                }
+                Ok(None) => {
+                    if with_offsets.is_none() {
+                        with_offsets = Some(groups_with_offsets(client).await);
+                    }
+                    match &with_offsets {
+                        Some(Ok(names)) if names.contains(&group_id) => {
+                            group.group_state = EMPTY.to_owned();
+                            group.protocol_type = CONSUMER.to_owned();
+                        }
+                        Some(Err(code)) => group.error_code = *code,
+                        _ => group.group_state = "Dead".to_owned(),
+                    }
+                }
+                Err(code) => group.error_code = code,
+            }
+            groups.push(DescribedGroup { group_id, ..group });
+        }
+        DescribeGroupsResponse { throttle_time_ms: 0, groups }
+    }
+
+    /// Clients ask every broker, and merge the lists. So only the coordinator lists anything.
+    pub(in crate::kafka) async fn list(
+        &self,
+        client: &Client,
+        request: ListGroupsRequest,
+    ) -> ListGroupsResponse {
+        let listed = async {
+            client.check_cluster().map_err(|refusal| refusal.code)?;
+            let mut groups = BTreeMap::new();
+            let Ok(live) = self.with_lease(|term, _| term.coordinator.list()).await else {
+                return Ok(groups);
+            };
+            for name in groups_with_offsets(client).await? {
+                groups.insert(name, (EMPTY, CONSUMER.to_owned()));
+            }
+            groups.extend(live.into_iter().map(|one| (one.name, (one.state, one.protocol_type))));
+            Ok(groups)
+        };
+        let groups = match listed.await {
+            Ok(groups) => groups,
+            Err(error_code) => return ListGroupsResponse { error_code, ..Default::default() },
+        };
+
+        let states = &request.states_filter;
+        let is_wanted =
+            |state: &str| states.is_empty() || states.iter().any(|s| s.eq_ignore_ascii_case(state));
+        let groups = groups
+            .into_iter()
+            .filter(|(name, (state, _))| is_wanted(state) && client.may_use_group(name))
+            .map(|(group_id, (state, protocol_type))| ListedGroup {
+                group_id,
+                protocol_type,
+                group_state: state.to_owned(),
+            });
+        ListGroupsResponse { groups: groups.collect(), ..Default::default() }
+    }
+}

@@ -1,0 +1,192 @@
+//! Drives the coordinator of consumer groups on the leader of log 1.
+//!
+//! `members` answers the requests about membership, and `commits` those about offsets.
+//!
+//! Invariants
+//!  GROUPS-1. The coordinator answers only under the lease of log 1, and forgets everything when
+//!      the epoch ends. Test: `the_next_coordinator_adopts_a_member` in tests/kafka.
+//!
+//! Bounds: [`MEMORY_BYTES_MAX`] for all groups.
+
+mod commits;
+mod members;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cairnlog_replication::Epoch;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::broker::{Broker, Client, random_number};
+use super::cluster::logs_of;
+use super::coordinator::{Answer, Coordinator, GroupError, Settings, Ticket};
+use super::wire::ErrorCode;
+
+const MEMORY_BYTES_MAX: usize = 32 << 20;
+/// How long a new coordinator waits for the members of the previous one: two of their heartbeats.
+const ADOPTION_MS: u64 = 6000;
+/// How long the first member of a group waits for others that start at the same time.
+const INITIAL_DELAY_MS: u64 = 500;
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The groups of a cluster, if this node leads log 1.
+pub(super) struct Groups {
+    broker: Arc<Broker>,
+    started: Instant,
+    term: Mutex<Option<Term>>,
+    /// For each group that is storing or reading its offsets, the lock that orders these requests.
+    turns: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
+}
+
+/// The state of one epoch. Dropping it answers the waiting requests.
+struct Term {
+    epoch: Epoch,
+    coordinator: Coordinator,
+    waiting: HashMap<Ticket, oneshot::Sender<Answer>>,
+    next_ticket: Ticket,
+}
+
+impl Term {
+    fn send_answers(&mut self) {
+        while let Some((ticket, answer)) = self.coordinator.poll_answer() {
+            if let Some(sender) = self.waiting.remove(&ticket) {
+                // The client may have gone.
+                let _ = sender.send(answer);
+            }
+        }
+    }
+}
+
+impl Groups {
+    pub(super) fn new(broker: &Arc<Broker>) -> Groups {
+        Groups {
+            broker: Arc::clone(broker),
+            started: Instant::now(),
+            term: Mutex::default(),
+            turns: Mutex::default(),
+        }
+    }
+
+    /// Passes the time and the changes of the leadership to the coordinator. Never returns.
+    pub(super) async fn keep_time(&self) {
+        loop {
+            self.with_term(|term, now_ms| term.coordinator.handle_time(now_ms));
+            self.turns.lock().retain(|_, turn| turn.strong_count() > 0);
+            sleep(TICK_INTERVAL).await;
+        }
+    }
+
+    /// Runs `work` with the state of the current epoch and the time. `None` unless this node leads.
+    fn with_term<T>(&self, work: impl FnOnce(&mut Term, u64) -> T) -> Option<T> {
+        let mut term = self.term.lock();
+        let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let epoch = self.broker.streams.led_epoch();
+        if term.as_ref().map(|term| term.epoch) != epoch {
+            *term = epoch.and_then(|epoch| self.begin_term(epoch, now_ms));
+        }
+        let term = term.as_mut()?;
+        let result = work(term, now_ms);
+        term.send_answers();
+        Some(result)
+    }
+
+    fn begin_term(&self, epoch: Epoch, now_ms: u64) -> Option<Term> {
+        // After a restore, the offsets have gone back, so earlier members must not be adopted.
+        let status = self.broker.cluster.status();
+        let lineages = logs_of(&status).map(|(number, _)| self.broker.streams.lineage(number));
+        let digest = lineages.fold(0_u32, |digest, lineage| digest.rotate_left(5) ^ lineage);
+        let settings = Settings {
+            id_prefix: format!("{digest:08x}"),
+            id_seed: random_number()?,
+            adoption_ms: ADOPTION_MS,
+            initial_delay_ms: INITIAL_DELAY_MS,
+            memory_bytes_max: MEMORY_BYTES_MAX,
+        };
+        let coordinator = Coordinator::new(settings, now_ms);
+        Some(Term { epoch, coordinator, waiting: HashMap::new(), next_ticket: 0 })
+    }
+
+    /// Like [`Groups::with_term`], but under the lease (GROUPS-1).
+    async fn with_lease<T>(&self, work: impl FnOnce(&mut Term, u64) -> T) -> Result<T, ErrorCode> {
+        let epoch = self.broker.streams.confirmed_epoch().await;
+        let result =
+            self.with_term(|term, now_ms| (Some(term.epoch) == epoch).then(|| work(term, now_ms)));
+        result.flatten().ok_or(ErrorCode::NOT_COORDINATOR)
+    }
+
+    /// Passes a client's request about `group` to the coordinator.
+    async fn handle<T>(
+        &self,
+        client: &Client,
+        group: &str,
+        request: impl FnOnce(&mut Coordinator, u64) -> Result<T, GroupError>,
+    ) -> Result<T, ErrorCode> {
+        client.check_group(group).map_err(|refusal| refusal.code)?;
+        let result = self.with_lease(|term, now_ms| request(&mut term.coordinator, now_ms));
+        result.await?.map_err(|error| self.code_of(error))
+    }
+
+    /// Like [`Groups::handle`], for a request that waits for the other members.
+    async fn handle_and_wait(
+        &self,
+        client: &Client,
+        group: &str,
+        request: impl FnOnce(&mut Coordinator, Ticket, u64),
+    ) -> Result<Answer, ErrorCode> {
+        client.check_group(group).map_err(|refusal| refusal.code)?;
+        let (sender, answer) = oneshot::channel();
+        let submitted = self.with_lease(|term, now_ms| {
+            term.next_ticket += 1;
+            term.waiting.insert(term.next_ticket, sender);
+            request(&mut term.coordinator, term.next_ticket, now_ms);
+        });
+        submitted.await?;
+        let answer = answer.await.map_err(|_| ErrorCode::NOT_COORDINATOR)?;
+        client.check_group(group).map_err(|refusal| refusal.code)?;
+        match answer {
+            Answer::Refused(error) => Err(self.code_of(error)),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Waits until the earlier requests about the offsets of `group` have ended.
+    async fn take_turn(&self, group: &str) -> OwnedMutexGuard<()> {
+        let turn = {
+            let mut turns = self.turns.lock();
+            let turn = turns.get(group).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(group.to_owned(), Arc::downgrade(&turn));
+            turn
+        };
+        turn.lock_owned().await
+    }
+
+    fn code_of(&self, error: GroupError) -> ErrorCode {
+        match error {
+            GroupError::LoadInProgress => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+            GroupError::IllegalGeneration => ErrorCode::ILLEGAL_GENERATION,
+            GroupError::InconsistentProtocol => ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
+            GroupError::InvalidGroupId => ErrorCode::INVALID_GROUP_ID,
+            GroupError::UnknownMemberId => ErrorCode::UNKNOWN_MEMBER_ID,
+            GroupError::InvalidSessionTimeout => ErrorCode::INVALID_SESSION_TIMEOUT,
+            GroupError::RebalanceInProgress => ErrorCode::REBALANCE_IN_PROGRESS,
+            GroupError::NonEmptyGroup => ErrorCode::NON_EMPTY_GROUP,
+            GroupError::GroupMaxSizeReached => ErrorCode::GROUP_MAX_SIZE_REACHED,
+            GroupError::FencedInstanceId => ErrorCode::FENCED_INSTANCE_ID,
+            GroupError::NoMemory => {
+                self.broker.warn(format!(
+                    "Kafka's consumer groups have used up their memory of {} MiB, so new members \
+                     have to wait",
+                    MEMORY_BYTES_MAX >> 20
+                ));
+                ErrorCode::COORDINATOR_NOT_AVAILABLE
+            }
+        }
+    }
+}
+
+fn code_of_result(result: Result<(), ErrorCode>) -> ErrorCode {
+    result.err().unwrap_or(ErrorCode::NONE)
+}

@@ -1,0 +1,249 @@
+//! Accepts the connections of Kafka's clients, with or without TLS on the same port, and runs the
+//! background work of the front end.
+//!
+//! Bounds: [`CONNECTIONS_MAX`] connections, and a quarter of the process's open files.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_replication::frontend::{Caller, NodeMonitor, NodeStreams};
+use rustix::process::{Resource, getrlimit};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+
+use super::broker::{Broker, BrokerConfig, Client};
+use super::cluster::{Address, logs_of};
+use super::configs::Configs;
+use super::connection;
+use super::groups::Groups;
+use super::topics::has_retention;
+use crate::args::KafkaListener;
+
+const CONNECTIONS_MAX: u32 = 4096;
+/// The first byte of a TLS connection. As the start of a length, it would exceed every limit.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// The timeout for the first byte of a connection, and separately for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How often the addresses of the other nodes are fetched.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const RETENTION_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// When the server stops, it waits this long for the answers in flight.
+const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// Returns the current TLS settings of the node. `None` if it has no certificate.
+type TlsSource = Box<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync>;
+
+/// Sockets that are bound, but accept no connections yet.
+pub(crate) struct Listeners(Vec<Listener>);
+
+struct Listener {
+    socket: TcpListener,
+    /// `None` stands for the address at which each connection arrives.
+    advertised: Option<String>,
+    bound: SocketAddr,
+}
+
+/// The front end, while it serves.
+pub(crate) struct Running {
+    broker: Arc<Broker>,
+    groups: Arc<Groups>,
+    tls: TlsSource,
+    /// One permit for each connection.
+    connections: Arc<Semaphore>,
+    connections_max: u32,
+    runtimes: Vec<Handle>,
+}
+
+impl Listeners {
+    /// `peer_host` is the host at which other nodes reach this one. A single server has none.
+    pub(crate) async fn bind(
+        flags: &[KafkaListener],
+        peer_host: Option<&str>,
+    ) -> Result<Listeners, String> {
+        let mut listeners = Vec::new();
+        for flag in flags {
+            let failed = |error| format!("cannot listen on --kafka {}: {error}", flag.listen);
+            let socket = TcpListener::bind(&flag.listen).await.map_err(failed)?;
+            let bound = socket.local_addr().map_err(failed)?;
+            let default = match peer_host {
+                Some(host) if bound.ip().is_unspecified() => {
+                    Some(format!("{host}:{}", bound.port()))
+                }
+                // The host of `--peer` may not lead to an address that was chosen explicitly.
+                Some(_) => {
+                    let (host, _) = flag.listen.rsplit_once(':').unwrap_or_default();
+                    Some(format!("{host}:{}", bound.port()))
+                }
+                None => None,
+            };
+            listeners.push(Listener {
+                socket,
+                advertised: flag.advertised.clone().or(default),
+                bound,
+            });
+        }
+        Ok(Listeners(listeners))
+    }
+
+    /// The address of each listener for clients.
+    pub(crate) fn advertised(&self) -> Vec<String> {
+        let address_of =
+            |one: &Listener| one.advertised.clone().unwrap_or_else(|| one.bound.to_string());
+        self.0.iter().map(address_of).collect()
+    }
+
+    /// Begins to serve, on the current runtime and on `extra_runtimes`.
+    pub(crate) fn serve(
+        self,
+        config: BrokerConfig,
+        (streams, monitor): (NodeStreams, NodeMonitor),
+        tls: TlsSource,
+        extra_runtimes: Vec<Handle>,
+    ) -> Arc<Running> {
+        let broker = Arc::new(Broker::new(config, streams, monitor));
+        let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 4;
+        let connections_max = u32::try_from(files).unwrap_or(u32::MAX).min(CONNECTIONS_MAX);
+        let running = Arc::new(Running {
+            groups: Arc::new(Groups::new(&broker)),
+            broker,
+            tls,
+            connections: Arc::new(Semaphore::new(connections_max as usize)),
+            connections_max,
+            runtimes: std::iter::once(Handle::current()).chain(extra_runtimes).collect(),
+        });
+        for (index, listener) in self.0.into_iter().enumerate() {
+            tokio::spawn(Arc::clone(&running).accept(index, listener));
+        }
+        let background = Arc::clone(&running);
+        tokio::spawn(async move {
+            let Running { broker, groups, .. } = &*background;
+            tokio::join!(groups.keep_time(), watch_peers(broker), watch_retention(broker))
+        });
+        running
+    }
+}
+
+impl Running {
+    /// Sends the answers in flight, and closes the connections.
+    pub(crate) async fn end(&self) {
+        self.broker.stopping.send_replace(true);
+        // After the time limit, the shutdown proceeds without the remaining connections.
+        let _ =
+            timeout(SHUTDOWN_TIME_MAX, self.connections.acquire_many(self.connections_max)).await;
+    }
+
+    async fn accept(self: Arc<Self>, index: usize, listener: Listener) {
+        let advertised = listener.advertised.as_deref().and_then(Address::parse);
+        for runtime in self.runtimes.iter().cycle() {
+            let accepted = tokio::select! {
+                accepted = listener.socket.accept() => accepted,
+                () = self.broker.stopped() => return,
+            };
+            // The socket is detached from this runtime, so that another thread can serve it.
+            let Ok(socket) = accepted.and_then(|(socket, _)| socket.into_std()) else {
+                sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
+            };
+            let Ok(permit) = Arc::clone(&self.connections).try_acquire_owned() else {
+                self.broker.warn(format!(
+                    "refused a Kafka client: the limit of {} connections is reached",
+                    self.connections_max
+                ));
+                continue;
+            };
+            let connection = Arc::clone(&self).serve_socket(socket, index, advertised.clone());
+            runtime.spawn(async move {
+                // An error ends only this connection.
+                let _ = connection.await;
+                drop(permit);
+            });
+        }
+    }
+
+    async fn serve_socket(
+        self: Arc<Self>,
+        socket: std::net::TcpStream,
+        listener: usize,
+        advertised: Option<Address>,
+    ) -> io::Result<()> {
+        let socket = TcpStream::from_std(socket)?;
+        socket.set_nodelay(true)?;
+        let peer = socket.peer_addr()?.ip().to_canonical();
+        let own = socket.local_addr()?;
+        let arrived_at =
+            || Address { host: own.ip().to_canonical().to_string(), port: own.port().into() };
+        let client = Client {
+            broker: Arc::clone(&self.broker),
+            peer,
+            listener,
+            own_address: advertised.unwrap_or_else(arrived_at),
+            permissions: Err("the client has not logged in".to_owned()),
+        };
+        let groups = Arc::clone(&self.groups);
+
+        let mut first = [0];
+        tokio::select! {
+            peeked = timeout(HANDSHAKE_TIMEOUT, socket.peek(&mut first)) => drop(peeked??),
+            () = self.broker.stopped() => return Ok(()),
+        }
+        if first != [TLS_HANDSHAKE] {
+            connection::serve(socket, client, Caller::plain(peer, own.ip()), groups).await;
+            return Ok(());
+        }
+        let Some(tls) = (self.tls)() else {
+            let text = format!("the Kafka client at {peer} uses TLS, but --tls-dir is not set");
+            self.broker.warn(text);
+            return Ok(());
+        };
+        let socket = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls).accept(socket)).await??;
+        // Boxed, so that a plain connection holds no memory for TLS.
+        Box::pin(connection::serve(socket, client, Caller::encrypted(peer, own.ip()), groups))
+            .await;
+        Ok(())
+    }
+}
+
+/// Keeps the addresses of the other nodes current, and warns of replicas without a listener.
+async fn watch_peers(broker: &Broker) {
+    let mut reported = Vec::new();
+    loop {
+        let without_listener = broker.cluster.refresh().await;
+        for node in without_listener.iter().filter(|node| !reported.contains(*node)) {
+            broker.warn(format!(
+                "node {node} runs without --kafka, so Kafka's consumer groups stop while it leads \
+                 log 1: set --kafka on all nodes"
+            ));
+        }
+        reported = without_listener;
+        sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+/// Warns of compacted topics whose log has got a retention limit since their creation.
+async fn watch_retention(broker: &Broker) {
+    loop {
+        let status = broker.cluster.status();
+        if logs_of(&status).any(|(log, _)| has_retention(broker, log)) {
+            let compacted = broker.streams.list_topics(|info| {
+                Configs::of(&info).keeps_everything().then_some((info.name, info.log))
+            });
+            // After an error, the next round tries again.
+            for (stream, log) in compacted.await.into_iter().flatten().flatten() {
+                if has_retention(broker, log) {
+                    broker.warn(format!(
+                        "the stream {stream:?} is a compacted Kafka topic, which must keep its \
+                         records, but `retain_bytes` or `retain_seconds` of log {log} deletes them"
+                    ));
+                }
+            }
+        }
+        sleep(RETENTION_CHECK_INTERVAL).await;
+    }
+}

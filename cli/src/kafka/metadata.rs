@@ -1,0 +1,201 @@
+//! Tells clients where to send their requests: Metadata and FindCoordinator.
+
+use std::collections::BTreeSet;
+
+use cairnlog_replication::frontend::{Permission, StreamUse};
+
+use super::broker::Client;
+use super::cluster::View;
+use super::configs::Configs;
+use super::names::stream_of_topic;
+use super::refusal::Refusal;
+use super::topics::{self, Topic};
+use super::wire::ErrorCode;
+use super::wire::messages::{
+    FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest, MetadataResponse,
+    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+};
+
+pub(super) const NO_TRANSACTIONS: &str = "Cairnlog has no transactions: remove transactional.id";
+const KEY_TYPE_GROUP: i8 = 0;
+
+/// `None` if the list of topics is unavailable. The response has no error code for that, and an
+/// empty list would make groups drop their partitions.
+pub(super) async fn metadata(
+    client: &Client,
+    version: i16,
+    request: MetadataRequest,
+) -> Option<MetadataResponse> {
+    // In version 0, an empty list stands for all topics.
+    let found = match request.topics.filter(|topics| version > 0 || !topics.is_empty()) {
+        Some(topics) => {
+            let names = topics.into_iter().map(|topic| topic.name.unwrap_or_default()).collect();
+            find_or_create(client, names, request.allow_auto_topic_creation).await
+        }
+        None if client.check_cluster().is_err() => Vec::new(),
+        None => {
+            let topics = topics::list(client).await.ok()?;
+            topics.into_iter().map(|(name, topic)| (name, Ok(topic))).collect()
+        }
+    };
+
+    let mut view = client.view_with_leader().await;
+    if client.permissions.is_err() {
+        view.brokers.retain(|id, _| *id == view.own_id);
+    }
+    let mut topics = Vec::new();
+    for (name, topic) in found {
+        let mut described = MetadataResponseTopic { name: Some(name), ..Default::default() };
+        match topic {
+            Ok(topic) => described.partitions = partitions_of(client, &view, &topic).await,
+            Err(refusal) => described.error_code = code_for_metadata(&refusal),
+        }
+        topics.push(described);
+    }
+    let brokers = view.brokers.iter().map(|(id, address)| MetadataResponseBroker {
+        node_id: *id,
+        host: address.host.clone(),
+        port: address.port,
+        rack: None,
+    });
+    Some(MetadataResponse {
+        brokers: brokers.collect(),
+        cluster_id: view.cluster_id(),
+        controller_id: view.broker_for(1),
+        topics,
+        ..Default::default()
+    })
+}
+
+async fn find_or_create(
+    client: &Client,
+    names: BTreeSet<String>,
+    may_create: bool,
+) -> Vec<(String, Result<Topic, Refusal>)> {
+    let stream_of = |name: &String| {
+        let stream = stream_of_topic(name)?;
+        client.check_describe(&stream)?;
+        Ok(stream)
+    };
+    let streams: Vec<_> = names.iter().map(stream_of).collect();
+    let found = topics::summarize_each(client, &streams, StreamUse::Look, |info| Topic::of(&info));
+
+    let mut results = Vec::new();
+    for ((name, stream), mut topic) in names.into_iter().zip(&streams).zip(found.await) {
+        let is_unknown = matches!(&topic, Err(refusal) if is_unknown(refusal));
+        if let Ok(stream) = stream
+            && is_unknown
+            && may_create
+            && client.may(Permission::Manage, stream)
+        {
+            topic = create(client, &name, stream).await;
+        }
+        results.push((name, topic));
+    }
+    results
+}
+
+async fn create(client: &Client, name: &str, stream: &str) -> Result<Topic, Refusal> {
+    let count = client.broker.config.partitions;
+    match topics::create(client, name, count, &Configs::default(), false).await {
+        Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => {
+            Ok(Topic::of(&client.streams().look(stream, StreamUse::Look).await?))
+        }
+        Err(refusal) if !refusal.is_retriable() => {
+            client.broker.warn(format!("cannot create the Kafka topic {name:?}: {}", refusal.text));
+            Err(refusal)
+        }
+        result => result,
+    }
+}
+
+fn is_unknown(refusal: &Refusal) -> bool {
+    refusal.code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+}
+
+fn code_for_metadata(refusal: &Refusal) -> ErrorCode {
+    if refusal.is_retriable() && !is_unknown(refusal) {
+        ErrorCode::LEADER_NOT_AVAILABLE
+    } else {
+        refusal.code
+    }
+}
+
+async fn partitions_of(
+    client: &Client,
+    view: &View,
+    topic: &Topic,
+) -> Vec<MetadataResponsePartition> {
+    let others: Vec<_> = topic.streams().into_iter().skip(1).map(Ok).collect();
+    let found = topics::summarize_each(client, &others, StreamUse::Look, |info| info.log).await;
+
+    let mut partitions = Vec::new();
+    for (partition_index, log) in (0..).zip(std::iter::once(Ok(topic.log)).chain(found)) {
+        let replica_nodes = view.replicas_of(topic.log);
+        let is_up = |id: &i32| view.brokers.contains_key(id);
+        let (isr_nodes, offline_replicas) = replica_nodes.iter().copied().partition(is_up);
+        let (error_code, leader_id) = match log {
+            Ok(log) => (ErrorCode::NONE, view.broker_for(log)),
+            Err(refusal) => {
+                if is_unknown(&refusal) {
+                    client.broker.warn(format!(
+                        "a partition of a Kafka topic is missing: create the stream \
+                         \"{}~{partition_index}\" again",
+                        topic.stream
+                    ));
+                }
+                (ErrorCode::LEADER_NOT_AVAILABLE, -1)
+            }
+        };
+        partitions.push(MetadataResponsePartition {
+            error_code,
+            partition_index,
+            leader_id,
+            leader_epoch: -1,
+            replica_nodes,
+            isr_nodes,
+            offline_replicas,
+        });
+    }
+    partitions
+}
+
+/// Java's client shows the message of only some codes, and librdkafka retries these.
+pub(super) async fn find_coordinator(
+    client: &Client,
+    request: &FindCoordinatorRequest,
+    is_java: bool,
+) -> FindCoordinatorResponse {
+    let refused = |refusal: Refusal| FindCoordinatorResponse {
+        error_code: refusal.code,
+        error_message: Some(refusal.text),
+        node_id: -1,
+        port: -1,
+        ..Default::default()
+    };
+    if request.key_type != KEY_TYPE_GROUP {
+        let code = if is_java {
+            ErrorCode::INVALID_REQUEST
+        } else {
+            ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        };
+        return refused(client.deny(code, NO_TRANSACTIONS.to_owned()));
+    }
+    if let Err(refusal) = client.check_group(&request.key) {
+        return refused(refusal);
+    }
+
+    let view = client.view_with_leader().await;
+    let Some((node_id, address)) = view.leader_of(1).and_then(|id| view.brokers.get_key_value(&id))
+    else {
+        let text = "log 1 has no leader, or its leader does not run with --kafka";
+        return refused(Refusal::new(ErrorCode::COORDINATOR_NOT_AVAILABLE, text));
+    };
+    FindCoordinatorResponse {
+        node_id: *node_id,
+        host: address.host.clone(),
+        port: address.port,
+        error_message: None,
+        ..Default::default()
+    }
+}

@@ -1,0 +1,40 @@
+//! The front end for Kafka's clients. KAFKA.md describes what they see.
+//!
+//! A *topic* is one stream for each of its *partitions*. The table lists the modules from the top
+//! layer down. They reach the node only through `cairnlog_replication::frontend` and its data.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `listener` | accepts and limits connections, with or without TLS |
+//! | `connection` | reads requests ahead, and answers them in order |
+//! | `requests` | hands each request to its handler |
+//! | `produce`, `fetch`, `offsets` | records and their positions |
+//! | `metadata`, `admin` | brokers, and the administration of topics |
+//! | `groups` | drives the coordinator, and stores the offsets of groups |
+//! | `topics`, `configs` | how topics are stored in streams |
+//! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
+//! | `names`, `refusal` | the names of streams, and errors for clients |
+//! | `wire`, `coordinator` | the protocol, and the state of groups, without I/O |
+
+mod admin;
+mod broker;
+mod cluster;
+mod configs;
+mod connection;
+mod coordinator;
+mod fetch;
+mod groups;
+mod listener;
+mod login;
+mod metadata;
+mod names;
+mod offsets;
+mod produce;
+mod refusal;
+mod requests;
+mod topics;
+mod wire;
+
+pub(crate) use broker::BrokerConfig;
+pub(crate) use cluster::PROTOCOL;
+pub(crate) use listener::{Listeners, Running};

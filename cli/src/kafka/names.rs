@@ -1,0 +1,80 @@
+//! The names of the streams in which topics are stored.
+//!
+//! Each `.` of a topic is a `/` of its stream. Partition 0 is that stream itself, and partition N
+//! has the suffix `~N`, which no topic can have.
+
+use super::refusal::Refusal;
+use super::wire::ErrorCode;
+
+pub(super) const PARTITIONS_MAX: i32 = 1000;
+const TOPIC_BYTES_MAX: usize = 249;
+/// Topics that hold the state of Kafka's own brokers.
+const INTERNAL_TOPICS: [&str; 2] = ["__consumer_offsets", "__transaction_state"];
+const RESERVED_TOPIC_PREFIX: &str = "__cairnlog.";
+
+/// The stream of partition 0.
+pub(super) fn stream_of_topic(topic: &str) -> Result<String, Refusal> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let is_valid = (1..=TOPIC_BYTES_MAX).contains(&topic.len())
+        && topic.bytes().all(is_allowed)
+        && topic != "."
+        && topic != "..";
+    if !is_valid {
+        let text = format!(
+            "the name of a topic must have 1 to {TOPIC_BYTES_MAX} of the characters A-Z, a-z, \
+             0-9, `.`, `_` and `-`"
+        );
+        return Err(Refusal::new(ErrorCode::INVALID_TOPIC_EXCEPTION, text));
+    }
+    if INTERNAL_TOPICS.contains(&topic) || topic.starts_with(RESERVED_TOPIC_PREFIX) {
+        let text = format!("the name {topic:?} is reserved");
+        return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, text));
+    }
+    Ok(topic.replace('.', "/"))
+}
+
+/// The stream of a partition. `first` is the stream of partition 0.
+pub(super) fn stream_of_partition(first: &str, partition: i32) -> String {
+    if partition == 0 { first.to_owned() } else { format!("{first}~{partition}") }
+}
+
+/// The stream of a partition that a client has named.
+pub(super) fn stream_of(topic: &str, partition: i32) -> Result<String, Refusal> {
+    let first = stream_of_topic(topic)?;
+    if !(0..PARTITIONS_MAX).contains(&partition) {
+        let text = format!("the topic {topic:?} has no partition {partition}");
+        return Err(Refusal::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, text));
+    }
+    Ok(stream_of_partition(&first, partition))
+}
+
+/// The topic whose partition 0 is this stream. `None` if no topic can have that name.
+pub(super) fn topic_of_stream(stream: &str) -> Option<String> {
+    let topic = stream.replace('/', ".");
+    (stream_of_topic(&topic).ok()? == stream).then_some(topic)
+}
+
+/// An offset, a time or a size on the wire.
+pub(super) fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_and_streams_correspond() {
+        assert_eq!(stream_of("orders.eu", 0).unwrap(), "orders/eu");
+        assert_eq!(stream_of("__debezium-heartbeat.a", 7).unwrap(), "__debezium-heartbeat/a~7");
+        assert_eq!(topic_of_stream("orders/eu").unwrap(), "orders.eu");
+        for stream in ["orders.eu", "orders~1", "é", "__cairnlog/tokens/a", "/"] {
+            assert_eq!(topic_of_stream(stream), None, "{stream}");
+        }
+        for topic in ["", "..", "a/b", "a~1", "__consumer_offsets", &"a".repeat(250)] {
+            stream_of_topic(topic).unwrap_err();
+        }
+        stream_of("a", -1).unwrap_err();
+        stream_of("a", PARTITIONS_MAX).unwrap_err();
+    }
+}

@@ -1,0 +1,129 @@
+//! The positions in a partition: ListOffsets finds them, and DeleteRecords moves the first one.
+
+use std::ops::ControlFlow;
+
+use cairnlog_replication::frontend::{Permission, ReadCursor, StreamUse};
+use cairnlog_replication::{Ack, StreamAppend, StreamInfo};
+
+use super::broker::Client;
+use super::names::{signed, stream_of};
+use super::refusal::Refusal;
+use super::topics::look_up;
+use super::wire::ErrorCode;
+use super::wire::messages::{
+    DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
+    DeleteRecordsTopicResult, ListOffsetsPartitionResponse, ListOffsetsRequest,
+    ListOffsetsResponse, ListOffsetsTopicResponse,
+};
+
+/// Stands for the end of a partition, in the place of a time or an offset.
+const LATEST: i64 = -1;
+/// Stands for the start of a partition.
+const EARLIEST: i64 = -2;
+
+pub(super) async fn list_offsets(
+    client: &Client,
+    request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
+    let mut streams = Vec::new();
+    for topic in &request.topics {
+        for partition in &topic.partitions {
+            streams.push(stream_of(&topic.name, partition.partition_index).and_then(|stream| {
+                client.check(Permission::Read, &stream)?;
+                Ok(stream)
+            }));
+        }
+    }
+    let mut infos = look_up(client, &streams, StreamUse::Look).await.into_iter();
+
+    let mut topics = Vec::new();
+    for topic in request.topics {
+        let mut partitions = Vec::new();
+        for (partition, info) in topic.partitions.iter().zip(&mut infos) {
+            let found = async { find(client, &info?, partition.timestamp).await };
+            let (error_code, (offset, timestamp)) = match found.await {
+                Ok(found) => (ErrorCode::NONE, found),
+                Err(refusal) => (refusal.code, (-1, -1)),
+            };
+            partitions.push(ListOffsetsPartitionResponse {
+                partition_index: partition.partition_index,
+                error_code,
+                timestamp,
+                offset,
+                leader_epoch: -1,
+            });
+        }
+        topics.push(ListOffsetsTopicResponse { name: topic.name, partitions });
+    }
+    ListOffsetsResponse { throttle_time_ms: 0, topics }
+}
+
+/// The offset for a time, with the timestamp of its record. -1 stands for none.
+async fn find(client: &Client, info: &StreamInfo, time: i64) -> Result<(i64, i64), Refusal> {
+    let timestamp = match time {
+        LATEST => return Ok((signed(info.sequences.end), -1)),
+        EARLIEST => return Ok((signed(info.sequences.start), -1)),
+        _ => u64::try_from(time).map_err(|_| {
+            Refusal::new(ErrorCode::UNSUPPORTED_VERSION, "this kind of offset is not supported")
+        })?,
+    };
+    let sequence = client.streams().sequence_at_timestamp(info, timestamp).await?;
+    if sequence >= info.sequences.end {
+        return Ok((-1, -1));
+    }
+    let mut cursor = ReadCursor::at(sequence);
+    let read = client.streams().read_records(info, &mut cursor, -1, |timestamp, record| {
+        *timestamp = signed(record.envelope.timestamp().unwrap_or_else(|| record.stream_time_ms()));
+        ControlFlow::Break(())
+    });
+    match read.await.map_err(Refusal::from) {
+        Ok((timestamp, _)) => Ok((signed(sequence), timestamp)),
+        // The record was trimmed since the search.
+        Err(refusal) if refusal.code == ErrorCode::OFFSET_OUT_OF_RANGE => {
+            Err(Refusal { code: ErrorCode::NOT_LEADER_OR_FOLLOWER, ..refusal })
+        }
+        Err(refusal) => Err(refusal),
+    }
+}
+
+pub(super) async fn delete_records(
+    client: &Client,
+    request: DeleteRecordsRequest,
+) -> DeleteRecordsResponse {
+    let mut topics = Vec::new();
+    for topic in request.topics {
+        let mut partitions = Vec::new();
+        for partition in topic.partitions {
+            let partition_index = partition.partition_index;
+            let (error_code, low_watermark) =
+                match trim(client, &topic.name, partition_index, partition.offset).await {
+                    Ok(first) => (ErrorCode::NONE, signed(first)),
+                    Err(refusal) => (refusal.code, -1),
+                };
+            partitions.push(DeleteRecordsPartitionResult {
+                partition_index,
+                low_watermark,
+                error_code,
+            });
+        }
+        topics.push(DeleteRecordsTopicResult { name: topic.name, partitions });
+    }
+    DeleteRecordsResponse { throttle_time_ms: 0, topics }
+}
+
+/// Removes the records before `offset`. Returns the first offset that remains.
+async fn trim(client: &Client, topic: &str, partition: i32, offset: i64) -> Result<u64, Refusal> {
+    let stream = stream_of(topic, partition)?;
+    client.check(Permission::Manage, &stream)?;
+    let info = client.streams().look(&stream, StreamUse::Look).await?;
+    let first = match offset {
+        LATEST => info.sequences.end,
+        _ => u64::try_from(offset)
+            .map_err(|_| Refusal::new(ErrorCode::OFFSET_OUT_OF_RANGE, "the offset is negative"))?,
+    };
+    if first > info.sequences.start {
+        let part = StreamAppend::to(&stream).identified(info.id).trimming(first);
+        client.streams().append(&[part], Ack::Quorum).await?;
+    }
+    Ok(first.max(info.sequences.start))
+}

@@ -1,0 +1,382 @@
+//! Stores the batches of producers: Produce and InitProducerId.
+//!
+//! A connection has one task for each partition that it writes to. The task stores the batches in
+//! the order of their arrival, and joins those that wait.
+//!
+//! Invariants
+//!  PRODUCE-1. After an error that the client retries, the connection stores no later batch of that
+//!      partition, and is closed. Otherwise that batch would overtake the retry. Test:
+//!      `nothing_overtakes_a_retry` in tests/kafka.
+//!
+//! Bounds: a request unpacks to [`REQUEST_BYTES_MAX`].
+
+use std::borrow::Cow;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairnlog_replication::frontend::{
+    MemoryBudget, OrderedWriter, Permission, Piece, PieceReceipt, Reservation, StreamUse,
+};
+use cairnlog_replication::{
+    Ack, NewRecord, ProducerBatch, StreamAppend, StreamInfo, TimestampMode,
+};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
+
+use super::broker::{Broker, Client, random_number};
+use super::metadata::NO_TRANSACTIONS;
+use super::names::{signed, stream_of};
+use super::refusal::Refusal;
+use super::wire::ErrorCode;
+use super::wire::batch::{Batch, BatchError, Record, UNPACKED_BYTES_MAX};
+use super::wire::messages::{
+    InitProducerIdRequest, InitProducerIdResponse, PartitionProduceResponse, ProduceRequest,
+    ProduceResponse, TopicProduceResponse,
+};
+
+const REQUEST_BYTES_MAX: usize = 64 << 20;
+/// Most batches unpack to less than this, so the first attempt reserves no more.
+const USUAL_BYTES_MAX: usize = 2 << 20;
+/// The most that a decompressor needs besides its output: the window of zstd.
+const CODEC_BYTES_MAX: usize = 8 << 20;
+/// Earlier versions have message sets instead of record batches.
+const VERSION_MIN: i16 = 3;
+/// How often a connection ends the tasks of the partitions for which no batch waits.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Where a batch was stored.
+struct Stored {
+    offset: u64,
+    /// Set if the topic has the times of arrival.
+    time_ms: Option<u64>,
+    first_offset: u64,
+}
+
+/// The promise of a result for one batch.
+struct Reply {
+    sender: oneshot::Sender<Result<Stored, Refusal>>,
+    _waiting: Arc<()>,
+}
+
+/// The writers of one connection.
+pub(super) struct Writers {
+    by_stream: HashMap<String, Writer>,
+    swept: Instant,
+    /// Set to true after an error that the client retries (PRODUCE-1).
+    must_close: watch::Sender<bool>,
+}
+
+struct Writer {
+    /// The memory budget limits this queue, because each piece holds a reservation.
+    queue: mpsc::UnboundedSender<(Piece, Reply)>,
+    /// Each batch without a result has a clone.
+    waiting: Arc<()>,
+}
+
+type Outcome = Result<oneshot::Receiver<Result<Stored, Refusal>>, Refusal>;
+
+/// A request whose batches are being stored.
+pub(super) struct Submitted(Vec<(String, Vec<(i32, Outcome)>)>);
+
+impl Writers {
+    pub(super) fn new(must_close: watch::Sender<bool>) -> Writers {
+        Writers { by_stream: HashMap::new(), swept: Instant::now(), must_close }
+    }
+
+    /// Hands the batches of a request to their writers.
+    pub(super) async fn submit(
+        &mut self,
+        client: &Client,
+        version: i16,
+        request: ProduceRequest,
+    ) -> Submitted {
+        if self.swept.elapsed() > SWEEP_INTERVAL {
+            self.by_stream.retain(|_, writer| Arc::strong_count(&writer.waiting) > 1);
+            self.swept = Instant::now();
+        }
+
+        let checked = check_request(version, &request);
+        let mut bytes_left = REQUEST_BYTES_MAX;
+        let mut topics = Vec::new();
+        for topic in request.topic_data {
+            let mut partitions = Vec::new();
+            for data in topic.partition_data {
+                let submitted = async {
+                    checked.clone()?;
+                    let stream = stream_of(&topic.name, data.index)?;
+                    client.check(Permission::Append, &stream)?;
+                    if *self.must_close.borrow() {
+                        return Err(behind_failure());
+                    }
+                    let memory = client.broker.config.resources.request_memory();
+                    let records = data.records.unwrap_or_default();
+                    let piece = piece_of(&records, memory, &mut bytes_left).await?;
+                    Ok(self.push(&client.broker, stream, piece))
+                };
+                let outcome: Outcome = submitted.await;
+                if outcome.as_ref().is_err_and(Refusal::is_retriable) {
+                    self.must_close.send_replace(true);
+                }
+                partitions.push((data.index, outcome));
+            }
+            topics.push((topic.name, partitions));
+        }
+        Submitted(topics)
+    }
+
+    fn push(
+        &mut self,
+        broker: &Arc<Broker>,
+        stream: String,
+        piece: Piece,
+    ) -> oneshot::Receiver<Result<Stored, Refusal>> {
+        let writer = self.by_stream.entry(stream).or_insert_with_key(|stream| {
+            let (queue, pieces) = mpsc::unbounded_channel();
+            tokio::spawn(write(
+                Arc::clone(broker),
+                stream.clone(),
+                pieces,
+                self.must_close.clone(),
+            ));
+            Writer { queue, waiting: Arc::default() }
+        });
+        let (sender, result) = oneshot::channel();
+        // If the task has ended, the reply is dropped, which the receiver notices.
+        let _ = writer.queue.send((piece, Reply { sender, _waiting: Arc::clone(&writer.waiting) }));
+        result
+    }
+}
+
+impl Submitted {
+    /// Waits for the result of each batch.
+    pub(super) async fn response(self) -> ProduceResponse {
+        let mut responses = Vec::new();
+        for (name, partitions) in self.0 {
+            let mut partition_responses = Vec::new();
+            for (index, outcome) in partitions {
+                let result = match outcome {
+                    Ok(result) => result.await.unwrap_or_else(|_| Err(behind_failure())),
+                    Err(refusal) => Err(refusal),
+                };
+                partition_responses.push(partition_response(index, result));
+            }
+            responses.push(TopicProduceResponse { name, partition_responses });
+        }
+        ProduceResponse { responses, ..Default::default() }
+    }
+}
+
+fn partition_response(index: i32, result: Result<Stored, Refusal>) -> PartitionProduceResponse {
+    let mut response = PartitionProduceResponse {
+        index,
+        base_offset: -1,
+        log_append_time_ms: -1,
+        log_start_offset: -1,
+        ..Default::default()
+    };
+    match result {
+        Ok(stored) => {
+            response.base_offset = signed(stored.offset);
+            response.log_append_time_ms = stored.time_ms.map_or(-1, signed);
+            response.log_start_offset = signed(stored.first_offset);
+        }
+        Err(refusal) => {
+            response.error_code = refusal.code;
+            response.error_message = Some(refusal.text);
+        }
+    }
+    response
+}
+
+fn behind_failure() -> Refusal {
+    let text = "the batch was not stored, because an earlier one has failed";
+    Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, text)
+}
+
+fn check_request(version: i16, request: &ProduceRequest) -> Result<(), Refusal> {
+    if version < VERSION_MIN {
+        let text = "use a client for Kafka 0.11 or later";
+        Err(Refusal::new(ErrorCode::UNSUPPORTED_VERSION, text))
+    } else if request.transactional_id.is_some() {
+        Err(Refusal::new(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NO_TRANSACTIONS))
+    } else if !(-1..=1).contains(&request.acks) {
+        Err(Refusal::new(ErrorCode::INVALID_REQUIRED_ACKS, "acks must be 0, 1 or all"))
+    } else {
+        Ok(())
+    }
+}
+
+impl From<BatchError> for Refusal {
+    fn from(error: BatchError) -> Refusal {
+        Refusal::new(error.code(), error.to_string())
+    }
+}
+
+/// Turns a record batch into ordinary records. `bytes_left` is what the request may still unpack.
+async fn piece_of(
+    bytes: &Bytes,
+    memory: &MemoryBudget,
+    bytes_left: &mut usize,
+) -> Result<Piece, Refusal> {
+    if *bytes_left == 0 {
+        let text = format!("the request unpacks to more than {} MiB", REQUEST_BYTES_MAX >> 20);
+        return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, text));
+    }
+    let batch = Batch::parse(bytes)?;
+    let unpacked = unpack(&batch, memory).await;
+    // A batch that fails may have cost as much work as the largest one.
+    let cost = unpacked.as_ref().map_or(UNPACKED_BYTES_MAX, |(unpacked, _)| unpacked.len());
+    *bytes_left = bytes_left.saturating_sub(cost);
+    let (unpacked, _reservation) = unpacked?;
+
+    let mut append = StreamAppend::to_log();
+    for record in batch.records(&unpacked)? {
+        append = append.whole(new_record(record));
+    }
+    let piece = Piece::with_records_of(&append, memory).await?;
+    Ok(piece.with_batch(producer_batch(&batch)?))
+}
+
+async fn unpack<'a>(
+    batch: &Batch<'a>,
+    memory: &MemoryBudget,
+) -> Result<(Cow<'a, [u8]>, Reservation), Refusal> {
+    if !batch.is_compressed() {
+        return Ok((batch.unpack(UNPACKED_BYTES_MAX)?, Reservation::default()));
+    }
+    let mut bytes_max = USUAL_BYTES_MAX;
+    loop {
+        let mut reservation = memory.reserve(bytes_max + CODEC_BYTES_MAX).await?;
+        match batch.unpack(bytes_max) {
+            Err(error) if error.is_too_large() && bytes_max < UNPACKED_BYTES_MAX => {
+                bytes_max = UNPACKED_BYTES_MAX;
+            }
+            unpacked => {
+                let unpacked = unpacked?;
+                reservation.shrink_to(unpacked.len());
+                return Ok((unpacked, reservation));
+            }
+        }
+    }
+}
+
+fn new_record(record: Record<'_>) -> NewRecord<'_> {
+    let mut new = record.value.map_or_else(NewRecord::tombstone, NewRecord::new);
+    if let Some(key) = record.key {
+        new = new.key(key);
+    }
+    // A negative timestamp counts as none.
+    if let Ok(timestamp) = u64::try_from(record.timestamp) {
+        new = new.timestamp(timestamp);
+    }
+    for (name, value) in record.headers {
+        new = match value {
+            Some(value) => new.header(name, value),
+            None => new.null_header(name),
+        };
+    }
+    new
+}
+
+/// `None` if the producer is not idempotent.
+fn producer_batch(batch: &Batch<'_>) -> Result<Option<ProducerBatch>, Refusal> {
+    let Ok(producer) = u64::try_from(batch.producer_id) else { return Ok(None) };
+    match (u16::try_from(batch.producer_epoch), u32::try_from(batch.base_sequence)) {
+        (Ok(epoch), Ok(number)) => {
+            Ok(Some(ProducerBatch { producer, epoch, number, records: batch.record_count }))
+        }
+        _ => {
+            let text = "the batch has a producer id, but a negative epoch or sequence";
+            Err(Refusal::new(ErrorCode::INVALID_RECORD, text))
+        }
+    }
+}
+
+/// Stores the pieces of one partition, until the connection drops the queue or an error ends it.
+async fn write(
+    broker: Arc<Broker>,
+    stream: String,
+    mut pieces: mpsc::UnboundedReceiver<(Piece, Reply)>,
+    must_close: watch::Sender<bool>,
+) {
+    let mut replies = VecDeque::new();
+    let written = async {
+        let info = broker.streams.look(&stream, StreamUse::Look).await?;
+        write_to(&broker, &info, &mut pieces, &mut replies).await
+    };
+    let Err(refusal) = written.await else { return };
+
+    must_close.send_replace(true);
+    pieces.close();
+    while let Some((_, reply)) = pieces.recv().await {
+        replies.push_back(reply);
+    }
+    for reply in replies {
+        // The connection may have ended.
+        let _ = reply.sender.send(Err(refusal.clone()));
+    }
+}
+
+/// `replies` belong to the pieces that the writer has.
+async fn write_to(
+    broker: &Broker,
+    info: &StreamInfo,
+    pieces: &mut mpsc::UnboundedReceiver<(Piece, Reply)>,
+    replies: &mut VecDeque<Reply>,
+) -> Result<(), Refusal> {
+    let mut writer = OrderedWriter::new(&broker.streams, info, Ack::Quorum).outliving_refusals();
+    let stored = |receipt: PieceReceipt| Stored {
+        offset: receipt.sequences.start,
+        time_ms: receipt
+            .first_stream_time_ms
+            .filter(|_| info.options.timestamps == TimestampMode::Arrival),
+        first_offset: info.sequences.start,
+    };
+    loop {
+        // Take all that has arrived, so that one append can join it.
+        let mut next = if writer.is_idle() { pieces.recv().await } else { pieces.try_recv().ok() };
+        while let Some((piece, reply)) = next {
+            writer.push(piece);
+            replies.push_back(reply);
+            next = pieces.try_recv().ok();
+        }
+        if writer.is_idle() {
+            return Ok(());
+        }
+
+        let results = match writer.next_receipts().await {
+            Ok(receipts) => receipts.into_iter().map(|receipt| Ok(stored(receipt))).collect(),
+            Err(error) => {
+                let refusal = broker.refusal_of_change(&info.name, error);
+                if refusal.is_retriable() || writer.has_failed() {
+                    return Err(refusal);
+                }
+                vec![Err(refusal)]
+            }
+        };
+        for (result, reply) in results.into_iter().zip(std::iter::from_fn(|| replies.pop_front())) {
+            let _ = reply.sender.send(result);
+        }
+    }
+}
+
+/// An id is random, because a counter would repeat after a restore. The records of a new producer
+/// would then pass for duplicates.
+pub(super) fn init_producer_id(
+    client: &Client,
+    request: &InitProducerIdRequest,
+) -> InitProducerIdResponse {
+    let id = client.check_cluster().map_err(|refusal| refusal.code).and_then(|()| {
+        if request.transactional_id.is_some() {
+            return Err(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+        }
+        random_number().ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+    });
+    let (error_code, producer_id, producer_epoch) = match id {
+        Ok(random) => (ErrorCode::NONE, signed(random >> 1), 0),
+        Err(code) => (code, -1, -1),
+    };
+    InitProducerIdResponse { throttle_time_ms: 0, error_code, producer_id, producer_epoch }
+}

@@ -1,0 +1,216 @@
+//! Hands each request of a connection to its handler.
+//!
+//! Logins and the batches of producers take effect when they arrive. Every other request is handled
+//! when all earlier ones are answered.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairnlog_replication::frontend::{Caller, Reservation};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, ready};
+use tokio::sync::watch;
+
+use super::broker::Client;
+use super::groups::Groups;
+use super::login::Login;
+use super::produce::{Writers, init_producer_id};
+use super::wire::messages::{ApiVersionsResponse, ProduceRequest, ProduceResponse};
+use super::wire::{
+    ErrorCode, Request, RequestHeader, Response, decode_request, encode_response,
+    supported_versions,
+};
+use super::{admin, fetch, metadata, offsets};
+
+/// How Java's client names itself in ApiVersions.
+const JAVA_CLIENT: &str = "apache-kafka-java";
+
+/// What a connection does about a request.
+pub(super) enum Reply {
+    /// Sends this frame, for which this memory is reserved.
+    Frame(Vec<u8>, Reservation),
+    Nothing,
+    /// Closes the connection, because no response can express the error.
+    Close,
+}
+
+pub(super) type PendingReply = BoxFuture<'static, Reply>;
+
+/// The state of one connection's requests.
+pub(super) struct Session {
+    pub(super) client: Client,
+    groups: Arc<Groups>,
+    login: Login,
+    writers: Writers,
+    is_java: bool,
+}
+
+fn reply(header: &RequestHeader, response: &impl Response) -> Reply {
+    Reply::Frame(encode_response(header, response), Reservation::default())
+}
+
+impl Session {
+    /// The session sets `must_close` if the connection may take no further request.
+    pub(super) fn new(
+        mut client: Client,
+        caller: Caller,
+        groups: Arc<Groups>,
+        must_close: watch::Sender<bool>,
+    ) -> Session {
+        let login = Login::begin(caller, &mut client);
+        Session { client, groups, login, writers: Writers::new(must_close), is_java: false }
+    }
+
+    /// Begins to handle a frame. `memory` is reserved for it until its content is dropped.
+    pub(super) async fn begin(&mut self, frame: Bytes, memory: Reservation) -> PendingReply {
+        if self.login.awaits_bare_credentials() {
+            let response = self.login.authenticate(&mut self.client, &frame);
+            let empty_frame = Reply::Frame(vec![0; 4], Reservation::default());
+            let is_accepted = response.error_code == ErrorCode::NONE;
+            return ready(if is_accepted { empty_frame } else { Reply::Close }).boxed();
+        }
+        let (header, request) = match decode_request(frame) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                let peer = self.client.peer;
+                self.client
+                    .broker
+                    .warn(format!("disconnected the Kafka client at {peer}: {error}"));
+                return ready(Reply::Close).boxed();
+            }
+        };
+
+        let immediate = match request {
+            Request::Produce(request) => return self.produce(header, request).await,
+            Request::ApiVersions(request) => {
+                self.is_java = request.client_software_name == JAVA_CLIENT;
+                reply(&header, &api_versions(ErrorCode::NONE))
+            }
+            Request::SaslHandshake(request) => {
+                reply(&header, &self.login.handshake(header.version, &request.mechanism))
+            }
+            Request::SaslAuthenticate(request) => {
+                reply(&header, &self.login.authenticate(&mut self.client, &request.auth_bytes))
+            }
+            request => {
+                let client = self.client.clone();
+                let groups = Arc::clone(&self.groups);
+                let is_java = self.is_java;
+                return Box::pin(async move {
+                    let _memory = memory;
+                    handle(client, groups, is_java, header, request).await
+                });
+            }
+        };
+        ready(immediate).boxed()
+    }
+
+    async fn produce(&mut self, header: RequestHeader, request: ProduceRequest) -> PendingReply {
+        let wants_response = request.acks != 0;
+        let submitted = self.writers.submit(&self.client, header.version, request).await;
+        Box::pin(async move {
+            let response = submitted.response().await;
+            if wants_response {
+                reply(&header, &response)
+            } else if has_error(&response) {
+                // That is the only way to tell a producer that reads no responses.
+                Reply::Close
+            } else {
+                Reply::Nothing
+            }
+        })
+    }
+}
+
+fn has_error(response: &ProduceResponse) -> bool {
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    partitions.any(|partition| partition.error_code != ErrorCode::NONE)
+}
+
+fn api_versions(error_code: ErrorCode) -> ApiVersionsResponse {
+    ApiVersionsResponse { error_code, api_keys: supported_versions(), throttle_time_ms: 0 }
+}
+
+async fn handle(
+    client: Client,
+    groups: Arc<Groups>,
+    is_java: bool,
+    header: RequestHeader,
+    request: Request,
+) -> Reply {
+    let (client, header) = (&client, &header);
+    match request {
+        Request::UnsupportedApiVersions => {
+            reply(header, &api_versions(ErrorCode::UNSUPPORTED_VERSION))
+        }
+        Request::Fetch(request) => {
+            let (response, reservation) = fetch::fetch(client, request).await;
+            Reply::Frame(encode_response(header, &response), reservation)
+        }
+        Request::Metadata(request) => {
+            let response = metadata::metadata(client, header.version, request).await;
+            response.map_or(Reply::Close, |response| reply(header, &response))
+        }
+        Request::FindCoordinator(request) => {
+            reply(header, &metadata::find_coordinator(client, &request, is_java).await)
+        }
+        Request::InitProducerId(request) => reply(header, &init_producer_id(client, &request)),
+        Request::ListOffsets(request) => {
+            reply(header, &offsets::list_offsets(client, request).await)
+        }
+        Request::OffsetCommit(request) => {
+            let response = tokio::spawn(groups.commit(client.clone(), request)).await;
+            response.map_or(Reply::Close, |response| reply(header, &response))
+        }
+        Request::OffsetFetch(request) => {
+            reply(header, &groups.fetch_offsets(client, request).await)
+        }
+        Request::JoinGroup(request) => reply(header, &groups.join(client, header, request).await),
+        Request::SyncGroup(request) => reply(header, &groups.sync(client, request).await),
+        Request::Heartbeat(request) => reply(header, &groups.heartbeat(client, request).await),
+        Request::LeaveGroup(request) => {
+            reply(header, &groups.leave(client, header.version, request).await)
+        }
+        // Boxed, so that the futures of the frequent requests stay small.
+        request => Box::pin(administer(client, &groups, header, request)).await,
+    }
+}
+
+async fn administer(
+    client: &Client,
+    groups: &Groups,
+    header: &RequestHeader,
+    request: Request,
+) -> Reply {
+    match request {
+        Request::CreateTopics(request) => {
+            reply(header, &admin::create_topics(client, request).await)
+        }
+        Request::DeleteTopics(request) => {
+            reply(header, &admin::delete_topics(client, request).await)
+        }
+        Request::CreatePartitions(request) => {
+            reply(header, &admin::create_partitions(client, request).await)
+        }
+        Request::DeleteRecords(request) => {
+            reply(header, &offsets::delete_records(client, request).await)
+        }
+        Request::DescribeConfigs(request) => {
+            reply(header, &admin::describe_configs(client, request).await)
+        }
+        Request::AlterConfigs(request) => {
+            reply(header, &admin::alter_configs(client, request).await)
+        }
+        Request::IncrementalAlterConfigs(request) => {
+            reply(header, &admin::incremental_alter_configs(client, request).await)
+        }
+        Request::DescribeLogDirs(request) => {
+            reply(header, &admin::describe_log_dirs(client, request).await)
+        }
+        Request::DescribeGroups(request) => reply(header, &groups.describe(client, request).await),
+        Request::ListGroups(request) => reply(header, &groups.list(client, request).await),
+        Request::DeleteGroups(request) => reply(header, &groups.delete(client, request).await),
+        // `Session::begin` and `handle` have answered all other requests.
+        _ => Reply::Close,
+    }
+}

@@ -1,0 +1,275 @@
+//! Finds, creates, changes and deletes the streams of a topic.
+//!
+//! Invariants
+//!  TOPICS-1. One atomic append creates, grows, configures or deletes all partitions, and their
+//!      number is stored with partition 0. Test: `topics_are_administered` in tests/kafka.
+
+use cairnlog_replication::frontend::{Permission, StreamUse, TOPIC_NOTE};
+use cairnlog_replication::{
+    Ack, ClientError, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamSettings,
+    TimestampMode,
+};
+
+use super::broker::{Broker, Client};
+use super::configs::Configs;
+use super::names::{PARTITIONS_MAX, stream_of_partition, stream_of_topic, topic_of_stream};
+use super::refusal::{Refusal, is_missing};
+use super::wire::ErrorCode;
+
+/// What clients need to know to use a topic.
+#[derive(Clone, Debug)]
+pub(super) struct Topic {
+    /// The stream of partition 0.
+    pub(super) stream: String,
+    pub(super) partitions: i32,
+    pub(super) log: u32,
+}
+
+impl Topic {
+    /// The topic whose partition 0 is this stream.
+    pub(super) fn of(info: &StreamInfo) -> Topic {
+        let count = info.options.notes.get(TOPIC_NOTE).and_then(|text| text.parse::<i32>().ok());
+        let partitions = count.unwrap_or(1).clamp(1, PARTITIONS_MAX);
+        Topic { stream: info.name.clone(), partitions, log: info.log }
+    }
+
+    /// The stream of each partition.
+    pub(super) fn streams(&self) -> Vec<String> {
+        (0..self.partitions).map(|index| stream_of_partition(&self.stream, index)).collect()
+    }
+}
+
+/// The streams that were created as topics and that the client may know of, with their names.
+pub(super) async fn list(client: &Client) -> Result<Vec<(String, Topic)>, Refusal> {
+    client.check_cluster()?;
+    let mut topics = client.streams().list_topics(|info| Topic::of(&info)).await?;
+    topics.retain(|topic| client.may_describe(&topic.stream));
+    let named = |topic: Topic| Some((topic_of_stream(&topic.stream)?, topic));
+    Ok(topics.into_iter().filter_map(named).collect())
+}
+
+/// Describes the streams that are not refused already, with one request to each log's leader. The
+/// descriptions have no consumers and no notes.
+pub(super) async fn look_up(
+    client: &Client,
+    streams: &[Result<String, Refusal>],
+    kind: StreamUse,
+) -> Vec<Result<StreamInfo, Refusal>> {
+    let summarize = |mut info: StreamInfo| {
+        info.consumers = Vec::new();
+        info.options.notes.clear();
+        info
+    };
+    summarize_each(client, streams, kind, summarize).await
+}
+
+/// Like [`look_up`], but returns what `summarize` makes of each whole description.
+pub(super) async fn summarize_each<T: Send + 'static>(
+    client: &Client,
+    streams: &[Result<String, Refusal>],
+    kind: StreamUse,
+    summarize: impl Fn(StreamInfo) -> T + Clone + Send + Sync + 'static,
+) -> Vec<Result<T, Refusal>> {
+    let names: Vec<String> = streams.iter().flatten().cloned().collect();
+    let mut found = client.streams().look_many(&names, kind, summarize).await.into_iter();
+    let result_for = |stream: &Result<String, Refusal>| match stream {
+        Ok(_) => Ok(found.next().expect("each name has a result")?),
+        Err(refusal) => Err(refusal.clone()),
+    };
+    streams.iter().map(result_for).collect()
+}
+
+/// The partitions of a topic that the client may manage. `None` stands for a partition that another
+/// front end has deleted.
+pub(super) struct Partitions {
+    pub(super) first: StreamInfo,
+    pub(super) others: Vec<Option<StreamInfo>>,
+}
+
+impl Partitions {
+    pub(super) async fn find(client: &Client, topic: &str) -> Result<Partitions, Refusal> {
+        let stream = stream_of_topic(topic)?;
+        client.check(Permission::Manage, &stream)?;
+        let first = client.streams().look(&stream, StreamUse::Look).await?;
+        let names: Vec<_> = Topic::of(&first).streams().into_iter().skip(1).map(Ok).collect();
+        let mut others = Vec::new();
+        for found in look_up(client, &names, StreamUse::Look).await {
+            others.push(match found {
+                Ok(info) => Some(info),
+                Err(refusal) if refusal.code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => None,
+                Err(refusal) => return Err(refusal),
+            });
+        }
+        Ok(Partitions { first, others })
+    }
+
+    fn existing(&self) -> impl Iterator<Item = &StreamInfo> {
+        std::iter::once(&self.first).chain(self.others.iter().flatten())
+    }
+
+    pub(super) async fn delete(&self, broker: &Broker) -> Result<(), Refusal> {
+        let parts: Vec<_> = self.existing().map(|info| part_for(info).deleting()).collect();
+        store(broker, &self.first.name, &parts).await
+    }
+
+    /// Adds partitions, with the settings of partition 0.
+    pub(super) async fn grow(
+        &self,
+        broker: &Broker,
+        count: i32,
+        is_dry_run: bool,
+    ) -> Result<(), Refusal> {
+        let current = Topic::of(&self.first).partitions;
+        if count <= current {
+            let text = format!("the topic has {current} partitions, and can only get more");
+            return Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, text));
+        }
+        check_count(count)?;
+        if is_dry_run {
+            return Ok(());
+        }
+
+        let first = &self.first;
+        let names: Vec<String> =
+            (current..count).map(|index| stream_of_partition(&first.name, index)).collect();
+        let options = OptionsChange::default().timestamps(first.options.timestamps);
+        let mut parts =
+            vec![part_for(first).configuring(with_count(OptionsChange::default(), count))];
+        for name in &names {
+            let part = StreamAppend::to(name).creating_new(first.settings.clone());
+            parts.push(part.configuring(options.clone()));
+        }
+        store(broker, &first.name, &parts).await
+    }
+
+    /// Replaces the settings of the topic.
+    pub(super) async fn configure(
+        &self,
+        broker: &Broker,
+        configs: &Configs,
+        default_seconds: Option<u64>,
+        is_dry_run: bool,
+    ) -> Result<(), Refusal> {
+        check_policy(broker, configs, self.first.log)?;
+        let mut parts = Vec::new();
+        for info in self.existing() {
+            let mut options = configs.options(info.options.timestamps)?;
+            if info.id == self.first.id {
+                options = configs.with_note(options);
+            }
+            let settings = configs.settings(&info.settings, default_seconds)?;
+            let part = part_for(info).configuring(options);
+            parts.push(if settings == info.settings { part } else { part.setting(settings) });
+        }
+        if is_dry_run { Ok(()) } else { store(broker, &self.first.name, &parts).await }
+    }
+}
+
+/// Creates a topic. A stream of that name becomes a listed topic, and is reported as existing.
+pub(super) async fn create(
+    client: &Client,
+    topic: &str,
+    count: i32,
+    configs: &Configs,
+    is_dry_run: bool,
+) -> Result<Topic, Refusal> {
+    let broker = &client.broker;
+    let stream = stream_of_topic(topic)
+        .map_err(|refusal| Refusal { code: ErrorCode::INVALID_TOPIC_EXCEPTION, ..refusal })?;
+    client.check(Permission::Manage, &stream)?;
+    check_count(count)?;
+    let settings = configs.settings(&StreamSettings::default(), broker.config.keep_seconds)?;
+    let options = configs.options(TimestampMode::default())?;
+
+    match broker.streams.look(&stream, StreamUse::Look).await {
+        Ok(info) => {
+            if !info.options.notes.contains_key(TOPIC_NOTE) && !is_dry_run {
+                let part = part_for(&info).configuring(with_count(OptionsChange::default(), 1));
+                store(broker, &stream, &[part]).await?;
+            }
+            return Err(already_exists(topic));
+        }
+        Err(error) if is_missing(&error) => {}
+        Err(error) => return Err(error.into()),
+    }
+
+    let log = broker.streams.log_for_new(&stream);
+    check_policy(broker, configs, log)?;
+    let created = Topic { stream, partitions: count, log };
+    let names = created.streams();
+    let mut parts = Vec::new();
+    for name in &names {
+        let mut options = options.clone();
+        if parts.is_empty() {
+            options = with_count(configs.with_note(options), count);
+        }
+        parts.push(StreamAppend::to(name).creating_new(settings.clone()).configuring(options));
+    }
+    if !is_dry_run {
+        store(broker, &created.stream, &parts).await?;
+    }
+    Ok(created)
+}
+
+fn already_exists(topic: &str) -> Refusal {
+    Refusal::new(ErrorCode::TOPIC_ALREADY_EXISTS, format!("Topic '{topic}' already exists."))
+}
+
+fn part_for(info: &StreamInfo) -> StreamAppend<'_> {
+    StreamAppend::to(&info.name).identified(info.id)
+}
+
+fn with_count(options: OptionsChange, count: i32) -> OptionsChange {
+    options.note(TOPIC_NOTE, count.to_string())
+}
+
+fn check_count(count: i32) -> Result<(), Refusal> {
+    if (1..=PARTITIONS_MAX).contains(&count) {
+        return Ok(());
+    }
+    let text = format!("a topic has 1 to {PARTITIONS_MAX} partitions, not {count}");
+    Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, text))
+}
+
+/// Refuses a compacted topic in a log whose own retention would delete its records.
+fn check_policy(broker: &Broker, configs: &Configs, log: u32) -> Result<(), Refusal> {
+    if !configs.keeps_everything() || !has_retention(broker, log) {
+        return Ok(());
+    }
+    let text = format!(
+        "a compacted topic must keep its records, but log {} has `retain_bytes` or \
+         `retain_seconds`, which would delete them",
+        log.max(1)
+    );
+    Err(Refusal::new(ErrorCode::POLICY_VIOLATION, text))
+}
+
+/// Whether a log deletes old records, whatever its streams say.
+pub(super) fn has_retention(broker: &Broker, log: u32) -> bool {
+    let status = broker.cluster.status();
+    match status.logs.iter().find(|other| other.entry.number == log) {
+        Some(log) => log.entry.retain_bytes.is_some() || log.entry.retain_seconds.is_some(),
+        None => broker.config.has_retention,
+    }
+}
+
+/// Appends the changes of a topic whose partition 0 is `first`.
+async fn store(broker: &Broker, first: &str, parts: &[StreamAppend<'_>]) -> Result<(), Refusal> {
+    let Err(error) = broker.streams.append(parts, Ack::Quorum).await else { return Ok(()) };
+    let refusal = match &error {
+        ClientError::Stream(StreamError::Exists(name)) if name == first => {
+            already_exists(&first.replace('/', "."))
+        }
+        ClientError::Stream(
+            StreamError::Exists(_) | StreamError::InLog { .. } | StreamError::SeveralLogs(_),
+        ) => {
+            let text = format!("the partitions of a topic need free names in one log: {error}");
+            Refusal::new(ErrorCode::INVALID_PARTITIONS, text)
+        }
+        ClientError::Stream(StreamError::LeftToBranches(_)) => {
+            Refusal::new(ErrorCode::POLICY_VIOLATION, error.to_string())
+        }
+        _ => broker.refusal_of_change(first, error),
+    };
+    Err(refusal)
+}
