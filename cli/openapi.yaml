@@ -1541,6 +1541,11 @@ components:
         members: {type: array, items: {type: integer}, description: The node IDs of the voters.}
         epoch: {$ref: "#/components/schemas/Count"}
         commit_lsn: {$ref: "#/components/schemas/Count", description: The records of log 1 below this LSN are committed.}
+        advertised:
+          description: Only with `--kafka`.
+          type: object
+          properties:
+            kafka: {type: array, items: {type: string}, description: The host and port of each listener for Kafka clients.}
 
     IssueToken:
       type: object

@@ -43,6 +43,7 @@ pages! {
     queues: "cli/QUEUES.md",
     http: "cli/HTTP.md",
     clients: "cli/CLIENTS.md",
+    kafka: "cli/KAFKA.md",
     installing: "cli/INSTALLING.md",
     cluster: "cli/CLUSTER.md",
     sharding: "cli/SHARDING.md",

@@ -121,6 +121,8 @@ export interface Consumer {
     next: number;
     lag: number;
     time_ms: number;
+    /** Only if a Kafka client has committed a text with its offset. */
+    metadata?: string;
 }
 
 export interface RankedConsumer extends Consumer {

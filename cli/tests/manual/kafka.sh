@@ -1,0 +1,26 @@
+# shellcheck shell=bash
+# The examples of cli/KAFKA.md.
+
+if ! command -v kcat >/dev/null; then
+    for name in start containers-and-clusters topics-and-streams access; do code "$name" >/dev/null; done
+    echo "skipped: the examples of KAFKA.md need kcat"
+    exit 0
+fi
+
+stop_server() {
+    kill %%
+    wait %%
+}
+
+run start
+run topics-and-streams
+stop_server
+
+eval "exec $(code containers-and-clusters) &"
+eventually cairnlog ready
+[[ $(kcat -b 127.0.0.1:9092 -L) == *"broker 1 at localhost:9092"* ]]
+[[ $(curl -s http://127.0.0.1:7480/status | jq -c .advertised.kafka) == '["localhost:9092","cairnlog:19092"]' ]]
+stop_server
+
+run access
+stop_server
