@@ -7,6 +7,9 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod common;
+#[cfg(feature = "kafka")]
+#[path = "clients/kafka.rs"]
+mod kafka;
 #[path = "clients/openapi.rs"]
 mod openapi;
 #[path = "common/replicas.rs"]

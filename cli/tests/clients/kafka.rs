@@ -1,0 +1,86 @@
+//! Kafka's client libraries with their default settings: each from the creation of a topic to its
+//! deletion, and together on three nodes that fail. The programs are in `kafka/`.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use serde_json::Value;
+
+use crate::common::serving::Node;
+use crate::common::{Scratch, bare, cairnlog};
+use crate::{PROCESSORS, node, programs};
+
+fn python(programs: &Path, script: &str) -> Command {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/kafka");
+    let mut python = Command::new(programs.join("venv/bin/python"));
+    // Without `-B`, imports would leave files among the sources.
+    python.arg("-B").arg(folder.join(script));
+    python
+}
+
+/// Runs a program, and shows what it has said. Returns whether it has passed.
+fn passes(command: &mut Command) -> bool {
+    let output = command.stdin(Stdio::null()).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout);
+    eprintln!("{command:?}\n{said}{}", String::from_utf8_lossy(&output.stderr));
+    output.status.success() && said.ends_with("passed\n")
+}
+
+/// The libraries share a server and run side by side, since they mostly wait for their groups.
+#[test]
+fn every_library_uses_topics_and_groups() {
+    let Some(programs) = programs() else { return };
+    let scratch = Scratch::new();
+    let mut serve = cairnlog("serve", &scratch.log());
+    serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--kafka", "127.0.0.1:0"]);
+    let server = Node::start(&mut serve);
+    server.wait_until_ready();
+    let status: Value = serde_json::from_str(&server.status()).unwrap();
+    let address = status["advertised"]["kafka"][0].as_str().unwrap();
+
+    let packages = Scratch::new();
+    let script = "with-kafkajs.mjs";
+    fs::write(packages.path().join(script), include_str!("kafka/with-kafkajs.mjs")).unwrap();
+    let libraries = [
+        python(&programs, "with_confluent.py"),
+        python(&programs, "with_kafka_python.py"),
+        python(&programs, "with_aiokafka.py"),
+        node(&packages, &programs, script),
+    ];
+    std::thread::scope(|scope| {
+        for mut library in libraries {
+            library.env("KAFKA_ADDRESS", address);
+            library.env("SERVER_URL", format!("http://{}", server.http));
+            scope.spawn(move || assert!(passes(&mut library), "{library:?}"));
+        }
+    });
+    server.stop();
+}
+
+fn check_history(programs: &Path, arguments: &[&str]) {
+    let _turn = PROCESSORS.lock();
+    let scratch = Scratch::new();
+    let serve = bare("serve");
+    let mut history = python(programs, "history.py");
+    // The nodes inherit the variables of the driver.
+    for (name, _) in serve.get_envs().filter(|(_, value)| value.is_none()) {
+        history.env_remove(name);
+    }
+    assert!(passes(history.arg(serve.get_program()).arg(scratch.path()).args(arguments)));
+}
+
+/// A leader is killed and a leader is paused, before all nodes restart.
+#[test]
+fn no_record_is_lost_or_stored_twice() {
+    let Some(programs) = programs() else { return };
+    check_history(&programs, &["0"]);
+}
+
+#[test]
+#[ignore = "takes ten minutes, and needs nft and network namespaces: .ci/deep kafka"]
+fn no_record_is_lost_or_stored_twice_in_a_long_history() {
+    let programs = programs().expect("the programs of .ci/clients");
+    let seconds = std::env::var("CAIRNLOG_KAFKA_SECONDS").unwrap_or_else(|_| "600".to_owned());
+    check_history(&programs, &[&seconds, "--cut-off"]);
+}
