@@ -1,8 +1,8 @@
 //! The `cairnlog` binary: the log, its server and its clients, for scripts and operators.
 //!
 //! `args` defines the command line, and `commands` has one module per command. `exit` defines the
-//! exit codes, `health` detects problems in a cluster, `http` is the HTTP server, and `kafka` serves
-//! Kafka's clients. Data goes to standard output, messages go to standard error.
+//! exit codes, `health` detects problems in a cluster, `http` is the HTTP server, and `kafka`
+//! serves Kafka's clients. Data goes to standard output, messages go to standard error.
 
 #![forbid(unsafe_code)]
 

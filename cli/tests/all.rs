@@ -23,6 +23,8 @@ mod gaps;
 mod health;
 mod http;
 mod install;
+#[cfg(feature = "kafka")]
+mod kafka;
 mod kill;
 mod lineage;
 #[path = "common/load.rs"]

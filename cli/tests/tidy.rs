@@ -40,7 +40,7 @@ const HTTP: &[&[&str]] = &[
 /// node.
 const FRONT_END_DATA: &str = "Ack AppendedToStreams BranchInfo Claim ClaimOptions ClientError
     Command Envelope ErrorKind EventKind Header Level LogStatus Lsn NewRecord OptionsChange Role
-    Status StreamAppend StreamError StreamInfo StreamOptions StreamSettings TimestampMode";
+    ConsumerInfo Epoch Outcome ProducerBatch Status StreamAppend StreamError StreamInfo StreamOptions StreamSettings TimestampMode";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -263,6 +263,22 @@ fn http_uses_only_the_api_for_front_ends() {
         let hidden = methods.iter().find(|method| hidden_methods.contains(method));
         assert!(hidden.is_none(), "http/{path} calls the hidden method {hidden:?}");
     }
+}
+
+/// Like HTTP, the front end for Kafka's clients is built on the documented API alone.
+#[test]
+fn kafka_uses_only_the_api_for_front_ends() {
+    let files = all().into_iter().filter(|(name, _)| name.starts_with("cli/src/kafka/"));
+    let mut imports = 0;
+    for (name, text) in files {
+        assert!(!text.contains("cairnlog_engine::"), "{name} uses the engine");
+        for import in names_after(&text, "cairnlog_replication::") {
+            imports += 1;
+            let is_data = FRONT_END_DATA.split_whitespace().any(|data| data == import);
+            assert!(import == "frontend" || is_data, "{name} uses cairnlog_replication::{import}");
+        }
+    }
+    assert!(imports > 20, "the imports were found");
 }
 
 /// Names that a crate root exports, with the module that each comes from.

@@ -11,6 +11,7 @@ use cairnlog_engine::streams::{
 };
 use cairnlog_engine::{Config, Log, Lsn, Record};
 
+mod batches;
 mod branches;
 mod commands;
 mod compacted;

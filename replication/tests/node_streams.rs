@@ -2,6 +2,7 @@
 //! acknowledged.
 
 mod basins;
+mod many;
 mod receipts;
 mod responses;
 

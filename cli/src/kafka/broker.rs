@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use cairnlog_replication::ClientError;
 use cairnlog_replication::frontend::{
-    AccessPolicy, NodeMonitor, NodeStreams, Permission, Permissions, Resources,
+    AccessPolicy, MemoryBudget, MemoryExhausted, NodeMonitor, NodeStreams, Permission, Permissions,
+    Reservation, Resources,
 };
 use parking_lot::Mutex;
 use ring::rand::{SystemRandom, generate};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::cluster::{Address, Cluster, View};
@@ -23,6 +24,15 @@ use crate::args::group_permission_name;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// At most this many different warnings are logged in one interval.
 const WARNINGS_MAX: usize = 32;
+
+/// The share of the memory for requests that frames may hold. A frame needs more memory before it
+/// can release its own, so frames that held all of it would wait for each other.
+const FRAMES_BYTES_MAX: usize = 48 << 20;
+/// How many batches may be decompressed at a time, for the same reason.
+const UNPACKING_MAX: usize = 2;
+
+/// The memory of a frame: in the share of frames, and in the budget of all front ends.
+pub(super) type FrameMemory = [Reservation; 2];
 
 /// The settings of the front end.
 pub(crate) struct BrokerConfig {
@@ -44,6 +54,9 @@ pub(super) struct Broker {
     pub(super) cluster: Cluster,
     /// Becomes true when the server stops.
     pub(super) stopping: watch::Sender<bool>,
+    /// One permit for each batch that is being decompressed.
+    pub(super) unpacking: Semaphore,
+    frames: MemoryBudget,
     warned: Mutex<HashMap<String, Instant>>,
 }
 
@@ -54,8 +67,15 @@ impl Broker {
             streams,
             cluster: Cluster::new(monitor),
             stopping: watch::Sender::new(false),
+            unpacking: Semaphore::new(UNPACKING_MAX),
+            frames: MemoryBudget::new(FRAMES_BYTES_MAX),
             warned: Mutex::default(),
         }
+    }
+
+    pub(super) async fn reserve_frame(&self, bytes: usize) -> Result<FrameMemory, MemoryExhausted> {
+        let share = self.frames.reserve(bytes).await?;
+        Ok([share, self.config.resources.request_memory().reserve(bytes).await?])
     }
 
     /// Logs a warning, unless it was logged recently.

@@ -19,6 +19,32 @@ const TIMESTAMP_TYPE: &str = "message.timestamp.type";
 const ARRIVAL_TIME: &str = "LogAppendTime";
 const CLIENT_TIME: &str = "CreateTime";
 
+/// The values of the settings that were not given. Only the first four have an effect. The others
+/// are listed because some clients refuse to change a setting that the topic does not report.
+pub(super) const DEFAULTS: [(&str, &str); 21] = [
+    (CLEANUP_POLICY, "delete"),
+    (TIMESTAMP_TYPE, CLIENT_TIME),
+    (RETENTION_BYTES, "-1"),
+    (RETENTION_MS, "-1"),
+    ("compression.type", "uncompressed"),
+    ("delete.retention.ms", "86400000"),
+    ("file.delete.delay.ms", "60000"),
+    ("flush.messages", "1"),
+    ("flush.ms", "0"),
+    ("index.interval.bytes", "4096"),
+    ("max.compaction.lag.ms", "9223372036854775807"),
+    ("max.message.bytes", "16777216"),
+    ("min.cleanable.dirty.ratio", "0.5"),
+    ("min.compaction.lag.ms", "0"),
+    ("min.insync.replicas", "1"),
+    ("preallocate", "false"),
+    ("segment.bytes", "1073741824"),
+    ("segment.index.bytes", "10485760"),
+    ("segment.jitter.ms", "0"),
+    ("segment.ms", "604800000"),
+    ("unclean.leader.election.enable", "false"),
+];
+
 /// The settings that were given for a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Configs(pub(super) BTreeMap<String, String>);
@@ -43,16 +69,6 @@ impl Configs {
             configs.0.insert(TIMESTAMP_TYPE.to_owned(), name.to_owned());
         }
         configs
-    }
-
-    /// The values of the settings with an effect, if they are not given.
-    pub(super) fn defaults() -> [(&'static str, &'static str); 4] {
-        [
-            (CLEANUP_POLICY, "delete"),
-            (TIMESTAMP_TYPE, CLIENT_TIME),
-            (RETENTION_BYTES, "-1"),
-            (RETENTION_MS, "-1"),
-        ]
     }
 
     /// Whether the topic is compacted, and no retention applies to it.

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use cairnlog_replication::frontend::{Caller, Reservation};
+use cairnlog_replication::frontend::Caller;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
-use super::broker::{Broker, Client};
+use super::broker::{Broker, Client, FrameMemory};
 use super::groups::Groups;
 use super::requests::{PendingReply, Reply, Session};
 
@@ -100,7 +100,7 @@ async fn read_frame(
     client: &Client,
     input: &mut (impl AsyncRead + Unpin),
     window: &Arc<Semaphore>,
-) -> io::Result<(Bytes, Reservation, OwnedSemaphorePermit)> {
+) -> io::Result<(Bytes, FrameMemory, OwnedSemaphorePermit)> {
     let has_access = client.permissions.is_ok();
     let (wait, bytes_max) = if has_access {
         (IDLE_TIMEOUT, FRAME_BYTES_MAX)
@@ -119,14 +119,14 @@ async fn read_frame(
         return Err(io::ErrorKind::InvalidData.into());
     }
 
-    let share = Arc::clone(window).acquire_many_owned(announced.min(WINDOW_BYTES));
-    let share = share.await.map_err(io::Error::other)?;
-    // The limit on connections bounds the small frames of strangers, who must not use up the budget.
-    let mut memory = Reservation::default();
+    // A client without access has one small request at a time, so the limit on connections bounds
+    // its memory. It must not use up the budget of the others.
+    let share = if has_access { announced.min(WINDOW_BYTES) } else { WINDOW_BYTES };
+    let share = Arc::clone(window).acquire_many_owned(share).await.map_err(io::Error::other)?;
+    let mut memory = FrameMemory::default();
     if has_access {
         let bytes = length + (length * DECODED_FACTOR).min(DECODED_BYTES_MAX);
-        let budget = client.broker.config.resources.request_memory();
-        memory = budget.reserve(bytes).await.map_err(io::Error::other)?;
+        memory = client.broker.reserve_frame(bytes).await.map_err(io::Error::other)?;
     }
 
     let mut frame = Vec::with_capacity(length);

@@ -1,13 +1,14 @@
 //! Sends records to consumers: Fetch.
 //!
 //! Invariants
-//!  FETCH-1. An answer has the records of a partition without a gap, from exactly the requested
-//!      offset, and at least one record if any partition has one. Test:
+//!  KAFKAFETCH-1. An answer has the records of a partition without a gap, from exactly the
+//!      requested offset, and at least one record if any partition has one. Test:
 //!      `a_fetch_keeps_its_limits` in tests/kafka.
-//!  FETCH-2. An offset is out of range only by an end that the leader has confirmed.
+//!  KAFKAFETCH-2. An offset is out of range only by an end that the leader has confirmed.
 //!
 //! Bounds: [`ANSWER_BYTES_MAX`], or one longer record. A waiting request holds no memory for it.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use cairnlog_replication::frontend::{
@@ -67,7 +68,10 @@ pub(super) async fn fetch(client: &Client, request: FetchRequest) -> (FetchRespo
 
     let (records, reservation) = match read(client, &wanted, request.max_bytes).await {
         Ok(read) => read,
-        Err(refusal) => (vec![Err(refusal.code); wanted.len()], Reservation::default()),
+        // The cause may concern only one partition, so no consumer may draw conclusions from it.
+        Err(_) => {
+            (vec![Err(ErrorCode::NOT_LEADER_OR_FOLLOWER); wanted.len()], Reservation::default())
+        }
     };
     let mut results = wanted.iter().zip(records);
     let mut responses = Vec::new();
@@ -133,10 +137,15 @@ async fn wait_for_records(client: &Client, request: &FetchRequest) -> Vec<Wanted
 
 async fn describe(client: &Client, request: &FetchRequest) -> Vec<Wanted> {
     let mut streams = Vec::new();
+    let mut seen = HashSet::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
             streams.push(stream_of(&topic.topic, partition.partition).and_then(|stream| {
                 client.check(Permission::Read, &stream)?;
+                if !seen.insert((&topic.topic, partition.partition)) {
+                    let text = "the request names this partition twice";
+                    return Err(Refusal::new(ErrorCode::INVALID_REQUEST, text));
+                }
                 Ok(stream)
             }));
         }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use cairnlog_replication::ClientError;
 use cairnlog_replication::frontend::{Permission, StreamUse};
 
 use super::broker::Client;
 use super::cluster::View;
 use super::configs::Configs;
-use super::names::stream_of_topic;
+use super::names::{stream_of_partition, stream_of_topic};
 use super::refusal::Refusal;
 use super::topics::{self, Topic};
 use super::wire::ErrorCode;
@@ -39,6 +40,11 @@ pub(super) async fn metadata(
         }
     };
 
+    let others = found.iter().flat_map(|(_, topic)| topic).flat_map(Topic::later_streams);
+    let others: Vec<_> = others.map(Ok).collect();
+    let logs = topics::summarize_each(client, &others, StreamUse::Look, |info| info.log).await;
+    let mut logs = logs.into_iter();
+
     let mut view = client.view_with_leader().await;
     if client.permissions.is_err() {
         view.brokers.retain(|id, _| *id == view.own_id);
@@ -47,7 +53,7 @@ pub(super) async fn metadata(
     for (name, topic) in found {
         let mut described = MetadataResponseTopic { name: Some(name), ..Default::default() };
         match topic {
-            Ok(topic) => described.partitions = partitions_of(client, &view, &topic).await,
+            Ok(topic) => described.partitions = partitions_of(client, &view, &topic, &mut logs),
             Err(refusal) => described.error_code = code_for_metadata(&refusal),
         }
         topics.push(described);
@@ -96,6 +102,25 @@ async fn find_or_create(
 }
 
 async fn create(client: &Client, name: &str, stream: &str) -> Result<Topic, Refusal> {
+    // A smaller topic in the place of a damaged one would send keys to other partitions.
+    let second = stream_of_partition(stream, 1);
+    match client.streams().look(&second, StreamUse::Look).await {
+        Err(ClientError::Stream(_)) => {}
+        Err(error) => return Err(error.into()),
+        Ok(_) => {
+            // Another client may have created the topic just now.
+            if let Ok(info) = client.streams().look(stream, StreamUse::Look).await {
+                return Ok(Topic::of(&info));
+            }
+            let text = format!(
+                "the Kafka topic {name:?} has lost its first partition, the stream {stream:?}: \
+                 delete {second:?} and the later partitions too, or restore the stream"
+            );
+            client.broker.warn(text.clone());
+            return Err(Refusal::new(ErrorCode::LEADER_NOT_AVAILABLE, text));
+        }
+    }
+
     let count = client.broker.config.partitions;
     match topics::create(client, name, count, &Configs::default(), false).await {
         Err(refusal) if refusal.code == ErrorCode::TOPIC_ALREADY_EXISTS => {
@@ -121,16 +146,16 @@ fn code_for_metadata(refusal: &Refusal) -> ErrorCode {
     }
 }
 
-async fn partitions_of(
+/// Takes the log of each partition besides the first one from `logs`.
+fn partitions_of(
     client: &Client,
     view: &View,
     topic: &Topic,
+    logs: &mut impl Iterator<Item = Result<u32, Refusal>>,
 ) -> Vec<MetadataResponsePartition> {
-    let others: Vec<_> = topic.streams().into_iter().skip(1).map(Ok).collect();
-    let found = topics::summarize_each(client, &others, StreamUse::Look, |info| info.log).await;
-
     let mut partitions = Vec::new();
-    for (partition_index, log) in (0..).zip(std::iter::once(Ok(topic.log)).chain(found)) {
+    let logs = std::iter::once(Ok(topic.log)).chain(logs);
+    for (partition_index, log) in (0..topic.partitions).zip(logs) {
         let replica_nodes = view.replicas_of(topic.log);
         let is_up = |id: &i32| view.brokers.contains_key(id);
         let (isr_nodes, offline_replicas) = replica_nodes.iter().copied().partition(is_up);

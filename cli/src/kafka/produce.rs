@@ -110,9 +110,8 @@ impl Writers {
                     if *self.must_close.borrow() {
                         return Err(behind_failure());
                     }
-                    let memory = client.broker.config.resources.request_memory();
                     let records = data.records.unwrap_or_default();
-                    let piece = piece_of(&records, memory, &mut bytes_left).await?;
+                    let piece = piece_of(&client.broker, &records, &mut bytes_left).await?;
                     Ok(self.push(&client.broker, stream, piece))
                 };
                 let outcome: Outcome = submitted.await;
@@ -216,8 +215,8 @@ impl From<BatchError> for Refusal {
 
 /// Turns a record batch into ordinary records. `bytes_left` is what the request may still unpack.
 async fn piece_of(
+    broker: &Broker,
     bytes: &Bytes,
-    memory: &MemoryBudget,
     bytes_left: &mut usize,
 ) -> Result<Piece, Refusal> {
     if *bytes_left == 0 {
@@ -225,6 +224,8 @@ async fn piece_of(
         return Err(Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, text));
     }
     let batch = Batch::parse(bytes)?;
+    let memory = broker.config.resources.request_memory();
+    let _permit = if batch.is_compressed() { broker.unpacking.acquire().await.ok() } else { None };
     let unpacked = unpack(&batch, memory).await;
     // A batch that fails may have cost as much work as the largest one.
     let cost = unpacked.as_ref().map_or(UNPACKED_BYTES_MAX, |(unpacked, _)| unpacked.len());

@@ -11,19 +11,22 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use tokio::sync::watch;
 
-use super::broker::Client;
+use super::broker::{Client, FrameMemory};
 use super::groups::Groups;
 use super::login::Login;
 use super::produce::{Writers, init_producer_id};
 use super::wire::messages::{ApiVersionsResponse, ProduceRequest, ProduceResponse};
 use super::wire::{
-    ErrorCode, Request, RequestHeader, Response, decode_request, encode_response,
-    supported_versions,
+    ErrorCode, Request, RequestHeader, Response, decode_request, decode_request_within,
+    encode_response, supported_versions,
 };
 use super::{admin, fetch, metadata, offsets};
 
 /// How Java's client names itself in ApiVersions.
 const JAVA_CLIENT: &str = "apache-kafka-java";
+
+/// The limit for the arrays of a client without access, which keeps its answers small.
+const LOGIN_ELEMENTS_MAX: usize = 128;
 
 /// What a connection does about a request.
 pub(super) enum Reply {
@@ -62,14 +65,18 @@ impl Session {
     }
 
     /// Begins to handle a frame. `memory` is reserved for it until its content is dropped.
-    pub(super) async fn begin(&mut self, frame: Bytes, memory: Reservation) -> PendingReply {
+    pub(super) async fn begin(&mut self, frame: Bytes, memory: FrameMemory) -> PendingReply {
         if self.login.awaits_bare_credentials() {
             let response = self.login.authenticate(&mut self.client, &frame);
             let empty_frame = Reply::Frame(vec![0; 4], Reservation::default());
             let is_accepted = response.error_code == ErrorCode::NONE;
             return ready(if is_accepted { empty_frame } else { Reply::Close }).boxed();
         }
-        let (header, request) = match decode_request(frame) {
+        let decoded = match self.client.permissions {
+            Ok(_) => decode_request(frame),
+            Err(_) => decode_request_within(frame, LOGIN_ELEMENTS_MAX),
+        };
+        let (header, request) = match decoded {
             Ok(decoded) => decoded,
             Err(error) => {
                 let peer = self.client.peer;

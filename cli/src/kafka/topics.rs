@@ -33,8 +33,13 @@ impl Topic {
         Topic { stream: info.name.clone(), partitions, log: info.log }
     }
 
+    /// The stream of each partition besides the first one.
+    pub(super) fn later_streams(&self) -> impl Iterator<Item = String> {
+        (1..self.partitions).map(|index| stream_of_partition(&self.stream, index))
+    }
+
     /// The stream of each partition.
-    pub(super) fn streams(&self) -> Vec<String> {
+    fn streams(&self) -> Vec<String> {
         (0..self.partitions).map(|index| stream_of_partition(&self.stream, index)).collect()
     }
 }
@@ -91,7 +96,7 @@ impl Partitions {
         let stream = stream_of_topic(topic)?;
         client.check(Permission::Manage, &stream)?;
         let first = client.streams().look(&stream, StreamUse::Look).await?;
-        let names: Vec<_> = Topic::of(&first).streams().into_iter().skip(1).map(Ok).collect();
+        let names: Vec<_> = Topic::of(&first).later_streams().map(Ok).collect();
         let mut others = Vec::new();
         for found in look_up(client, &names, StreamUse::Look).await {
             others.push(match found {

@@ -6,7 +6,7 @@ use cairnlog_replication::frontend::StreamUse;
 
 use super::outcome;
 use crate::kafka::broker::Client;
-use crate::kafka::configs::Configs;
+use crate::kafka::configs::{Configs, DEFAULTS};
 use crate::kafka::names::stream_of_topic;
 use crate::kafka::refusal::Refusal;
 use crate::kafka::topics::Partitions;
@@ -33,11 +33,10 @@ const OPERATION_SUBTRACT: i8 = 3;
 /// The name, the value and the source of a setting.
 type Entry = (String, String, i8);
 
-/// The settings of a topic, with the defaults of those that have an effect.
+/// The settings of a topic, with the defaults of those that were not given.
 pub(super) fn entries_of(configs: &Configs) -> impl Iterator<Item = Entry> {
     let given = configs.0.iter().map(|(name, value)| (name.clone(), value.clone(), SOURCE_TOPIC));
-    let defaults =
-        Configs::defaults().into_iter().filter(|(name, _)| !configs.0.contains_key(*name));
+    let defaults = DEFAULTS.into_iter().filter(|(name, _)| !configs.0.contains_key(*name));
     given.chain(defaults.map(|(name, value)| (name.to_owned(), value.to_owned(), SOURCE_DEFAULT)))
 }
 
@@ -46,7 +45,12 @@ pub(in crate::kafka) async fn describe_configs(
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
     let mut results = Vec::new();
+    let mut seen = BTreeSet::new();
     for resource in request.resources {
+        // A repeated resource would multiply the size of the answer.
+        if !seen.insert((resource.resource_type, resource.resource_name.clone())) {
+            continue;
+        }
         let described = describe(client, &resource).await;
         let keys = resource.configuration_keys.unwrap_or_default();
         let entries = described.iter().flatten();

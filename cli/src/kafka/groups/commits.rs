@@ -29,6 +29,8 @@ use crate::kafka::wire::messages::{
 const METADATA_BYTES_MAX: usize = 4096;
 /// A commit has the appends of this many topics in flight.
 const TOPICS_AT_ONCE: usize = 32;
+/// The error after which every client asks for its offsets again.
+const RETRY_OFFSET_FETCH: ErrorCode = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
 /// An unchanged position is written again after this time, which keeps its consumer active.
 const REWRITE_MS: u64 = 24 * 3600 * 1000;
 
@@ -225,15 +227,18 @@ impl Groups {
         }
 
         let mut topics = Vec::new();
-        for (name, indices) in wanted {
+        let mut seen = BTreeSet::new();
+        for (name, mut indices) in wanted {
+            // A repeated partition would multiply the size of the answer.
+            indices.retain(|index| seen.insert((name.clone(), *index)));
             let found = match status {
                 Ok(()) => partitions_of(client, group, &name, &indices).await,
                 Err(code) => indices.iter().map(|_| Err(code)).collect(),
             };
             let mut partitions: Vec<_> = indices.into_iter().zip(found).map(offset_of).collect();
-            // Clients retry only if the whole request has this error (COMMITS-2).
-            if partitions.iter().any(|one| one.error_code == ErrorCode::COORDINATOR_NOT_AVAILABLE) {
-                status = Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+            // Clients retry only if the whole request has such an error (COMMITS-2).
+            if partitions.iter().any(|one| one.error_code == RETRY_OFFSET_FETCH) {
+                status = Err(RETRY_OFFSET_FETCH);
             }
             partitions.retain(|partition| !wants_all || partition.committed_offset >= 0);
             if !partitions.is_empty() {
@@ -286,6 +291,7 @@ fn offset_of(
     let (error_code, position) = match found {
         Ok(partition) => (ErrorCode::NONE, partition.position),
         Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => (ErrorCode::NONE, None),
+        Err(ErrorCode::COORDINATOR_NOT_AVAILABLE) => (RETRY_OFFSET_FETCH, None),
         Err(code) => (code, None),
     };
     OffsetFetchResponsePartition {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::decode::{Decode, DecodeError, Reader};
+use super::decode::{Decode, DecodeError, ELEMENTS_MAX, Reader};
 use super::encode::{Encode, Writer};
 use super::messages::*;
 
@@ -69,7 +69,7 @@ apis! {
     Fetch = 1, 4..=12, Some(12), FetchRequest, FetchResponse;
     ListOffsets = 2, 1..=6, Some(6), ListOffsetsRequest, ListOffsetsResponse;
     Metadata = 3, 0..=11, Some(9), MetadataRequest, MetadataResponse;
-    OffsetCommit = 8, 2..=8, Some(8), OffsetCommitRequest, OffsetCommitResponse;
+    OffsetCommit = 8, 1..=8, Some(8), OffsetCommitRequest, OffsetCommitResponse;
     OffsetFetch = 9, 1..=7, Some(6), OffsetFetchRequest, OffsetFetchResponse;
     FindCoordinator = 10, 0..=3, Some(3), FindCoordinatorRequest, FindCoordinatorResponse;
     JoinGroup = 11, 0..=7, Some(6), JoinGroupRequest, JoinGroupResponse;
@@ -107,7 +107,15 @@ pub(crate) fn supported_versions() -> Vec<ApiVersion> {
 
 /// Decodes a frame without its four bytes of length. Bytes behind the request are ignored.
 pub(crate) fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), DecodeError> {
-    let mut reader = Reader::new(frame);
+    decode_request_within(frame, ELEMENTS_MAX)
+}
+
+/// Like [`decode_request`], with a limit for the elements of all arrays together.
+pub(crate) fn decode_request_within(
+    frame: Bytes,
+    elements_max: usize,
+) -> Result<(RequestHeader, Request), DecodeError> {
+    let mut reader = Reader::new(frame, elements_max);
     let api_key = i16::decode(&mut reader)?;
     let version = i16::decode(&mut reader)?;
     let unsupported = DecodeError::Unsupported { api_key, version };

@@ -12,7 +12,7 @@ pub(super) const ELEMENTS_MAX: usize = 32_768;
 pub(crate) enum DecodeError {
     Truncated,
     InvalidLength,
-    TooManyElements,
+    TooManyElements { elements_max: usize },
     Unsupported { api_key: i16, version: i16 },
 }
 
@@ -21,8 +21,8 @@ impl fmt::Display for DecodeError {
         match self {
             Self::Truncated => write!(f, "the request ends within a field"),
             Self::InvalidLength => write!(f, "the request has an invalid length in a field"),
-            Self::TooManyElements => {
-                write!(f, "the arrays of the request have more than {ELEMENTS_MAX} elements")
+            Self::TooManyElements { elements_max } => {
+                write!(f, "the arrays of the request have more than {elements_max} elements")
             }
             Self::Unsupported { api_key, version } => {
                 write!(f, "the request with key {api_key} and version {version} is not supported")
@@ -36,7 +36,8 @@ impl std::error::Error for DecodeError {}
 /// The unread part of a frame.
 pub(super) struct Reader {
     rest: Bytes,
-    elements_left: usize,
+    elements: usize,
+    elements_max: usize,
     pub(super) version: i16,
     /// Whether lengths are varints, and structs end with tagged fields.
     pub(super) is_flexible: bool,
@@ -44,8 +45,8 @@ pub(super) struct Reader {
 
 impl Reader {
     /// Begins as a header does: not flexible.
-    pub(super) fn new(frame: Bytes) -> Self {
-        Self { rest: frame, elements_left: ELEMENTS_MAX, version: 0, is_flexible: false }
+    pub(super) fn new(frame: Bytes, elements_max: usize) -> Self {
+        Self { rest: frame, elements: 0, elements_max, version: 0, is_flexible: false }
     }
 
     pub(super) fn skip_tagged_fields(&mut self) -> Result<(), DecodeError> {
@@ -157,8 +158,10 @@ impl Decode for Bytes {
 impl<T: Decode> Decode for Option<Vec<T>> {
     fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let Some(count) = reader.length::<i32>()? else { return Ok(None) };
-        reader.elements_left =
-            reader.elements_left.checked_sub(count).ok_or(DecodeError::TooManyElements)?;
+        reader.elements = reader.elements.saturating_add(count);
+        if reader.elements > reader.elements_max {
+            return Err(DecodeError::TooManyElements { elements_max: reader.elements_max });
+        }
         let mut elements = Vec::new();
         for _ in 0..count {
             elements.push(T::decode(reader)?);

@@ -70,6 +70,14 @@ pub(super) trait Sample<Theirs>: Sized {
 
 /// Fills the fields that the version has. `message!` calls this for each struct.
 macro_rules! sample_message {
+    // `kafka-protocol` lacks version 1, and so the fourth field.
+    (OffsetCommitRequestPartition {
+        $a:ident, $b:ident, $c:ident [$versions:pat], commit_timestamp [$old:pat], $e:ident,
+    }) => {
+        super::super::oracle::sample_message!(OffsetCommitRequestPartition {
+            $a, $b, $c[$versions], $e,
+        });
+    };
     ($name:ident { $($field:ident $([$versions:pat $(, $null:pat)?])?,)* }) => {
         const _: () = {
             use super::super::oracle::{Sample, Sampler, theirs};

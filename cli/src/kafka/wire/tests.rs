@@ -136,6 +136,17 @@ fn produce_below_version_3_can_be_refused() {
     }
 }
 
+/// Older releases of sarama send this version without asking.
+#[test]
+fn offset_commit_has_a_timestamp_in_version_1() {
+    let head = [0, 1, b'g', 0, 0, 0, 5, 0, 0, 0, 0, 0, 1, 0, 1, b't', 0, 0, 0, 1];
+    let partition = [&[0, 0, 0, 2][..], &9_i64.to_be_bytes(), &[0xff; 8], &[0, 1, b'm']].concat();
+    let (_, request) = decode_request(frame(8, 1, &[&head[..], &partition].concat())).unwrap();
+    let Request::OffsetCommit(request) = request else { panic!("{request:?}") };
+    let found = &request.topics[0].partitions[0];
+    assert_eq!((found.committed_offset, found.committed_metadata.as_deref()), (9, Some("m")));
+}
+
 #[test]
 fn only_api_versions_is_answered_above_our_versions() {
     assert_eq!(supported_versions().len(), 26);

@@ -5,7 +5,7 @@
 //! new id at each start, and would use up the room of the others.
 //!
 //! Invariants
-//!  BATCHES-1. A batch is stored once, and only directly after its producer's previous one.
+//!  PRODUCED-1. A batch is stored once, and only directly after its producer's previous one.
 //!     Test: `a_batch_is_stored_once_and_in_order` in tests/streams.
 //!
 //! Bounds: [`PRODUCERS_MAX`] producers. At that limit, a new producer evicts one that was idle for

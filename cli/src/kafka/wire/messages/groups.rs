@@ -21,6 +21,7 @@ requests! {
         partition_index: i32,
         committed_offset: i64,
         committed_leader_epoch: i32 [6..] = -1,
+        commit_timestamp: i64 [1..=1] = -1,
         committed_metadata: Option<String>,
     }
 }

@@ -1,0 +1,302 @@
+//! Kafka's protocol, request by request. `clients/kafka.rs` has the tests with real clients.
+
+mod client;
+mod groups;
+
+use std::io::{Read, Write};
+
+use bytes::Bytes;
+use kafka_protocol::error::ResponseError as Error;
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{
+    CreatePartitionsRequest, DeleteTopicsRequest, FetchRequest, FindCoordinatorRequest,
+    ListOffsetsRequest, MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
+};
+use kafka_protocol::records::Record;
+use serde_json::Value;
+
+use self::client::{
+    Connection, batch_of, fetch_request, numbered, produce_request, record, records_in, text, topic,
+};
+use crate::common::serving::Node;
+use crate::common::{Scratch, answer, bare, cairnlog, feed};
+
+const KAFKA: [&str; 2] = ["--kafka", "127.0.0.1:0"];
+
+fn start(scratch: &Scratch, flags: &[&str]) -> Node {
+    let mut serve = cairnlog("serve", &scratch.log());
+    serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--segment-bytes", "4MiB"]);
+    let node = Node::start(serve.args(KAFKA).args(flags));
+    node.wait_until_ready();
+    node
+}
+
+/// Runs a command such as `stream create NAME` against the node.
+fn run(node: &Node, command: &str, arguments: &[&str]) -> String {
+    let output = answer(bare(command).args(arguments).args(["--server", &node.quic]));
+    String::from_utf8(output).unwrap()
+}
+
+#[test]
+fn records_are_shared_with_other_front_ends() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("orders.eu", 1, &[]), 0);
+    let mut keyed = Record { key: Some(Bytes::from("k")), ..record("a plum") };
+    keyed.headers.insert(text("trace"), None);
+    let tombstone = Record { value: None, timestamp: 2000, ..keyed.clone() };
+    assert_eq!(kafka.produce("orders.eu", 0, &keyed), (0, 0));
+    assert_eq!(kafka.produce("orders.eu", 0, &tombstone), (0, 1));
+    let mut append = bare("append");
+    append.args(["--server", &node.quic, "--stream", "orders/eu"]);
+    assert!(feed(&mut append, b"a pear\n").status.success());
+
+    let (code, body) = node.get("/v1/streams/orders%2Feu/records?seq_num=0").unwrap();
+    assert!(code == 200 && body.contains("a plum"), "{body}");
+    let fetched = records_in(&kafka.fetch(fetch_request("orders.eu", &[0], 1 << 20))[0]);
+    for (got, sent) in fetched.iter().zip([keyed, tombstone]) {
+        assert_eq!((&got.key, &got.value, &got.headers), (&sent.key, &sent.value, &sent.headers));
+        assert_eq!(got.timestamp, sent.timestamp);
+    }
+    assert_eq!((fetched[2].offset, fetched[2].value.clone()), (2, Some(Bytes::from("a pear"))));
+
+    for (time, expected) in [(-2, (0, -1)), (-1, (3, -1)), (1001, (1, 2000)), (i64::MAX, (-1, -1))]
+    {
+        let partition = ListOffsetsPartition::default().with_timestamp(time);
+        let wanted = ListOffsetsTopic::default().with_name(topic("orders.eu"));
+        let request = ListOffsetsRequest::default()
+            .with_topics(vec![wanted.with_partitions(vec![partition])]);
+        let found = kafka.call(6, request).topics.remove(0).partitions.remove(0);
+        assert_eq!((found.offset, found.timestamp), expected, "{time}");
+    }
+}
+
+#[test]
+fn a_retry_gets_the_offset_of_its_first_attempt() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    let request = |sequence| produce_request("a", 0, batch_of(&numbered("x", sequence)));
+    kafka.send(9, &[0, 1, 2].map(request));
+    assert_eq!([(); 3].map(|()| kafka.produced().unwrap()), [(0, 0), (0, 1), (0, 2)]);
+    node.kill();
+
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    kafka.send(9, &[1, 2, 3, 5, 4].map(request));
+    let out_of_order = (Error::OutOfOrderSequenceNumber.code(), -1);
+    let expected = [(0, 1), (0, 2), (0, 3), out_of_order, (0, 4)];
+    assert_eq!([(); 5].map(|()| kafka.produced().unwrap()), expected);
+    assert!(run(&node, "status", &[]).contains("format level 7"));
+}
+
+/// PRODUCE-1.
+#[test]
+fn nothing_overtakes_a_retry() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    let intact = batch_of(&record("x"));
+    let mut corrupt = intact.clone();
+    *corrupt.last_mut().unwrap() ^= 1;
+    let batches = [intact.clone(), corrupt, intact];
+    kafka.send(9, &batches.map(|batch| produce_request("a", 0, batch)));
+    let expected = [Some((0, 0)), Some((Error::CorruptMessage.code(), -1)), None];
+    assert_eq!([(); 3].map(|()| kafka.produced()), expected);
+    assert_eq!(Connection::to(&node).produce("a", 0, &record("x")), (0, 1));
+}
+
+#[test]
+fn a_final_refusal_stops_only_its_batch() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    run(&node, "stream create", &["a", "--content-type", "application/json"]);
+    let mut kafka = Connection::to(&node);
+    let long = "1".repeat(5 << 20);
+    kafka.send(
+        9,
+        &["1", "{", &long, "2"].map(|value| produce_request("a", 0, batch_of(&record(value)))),
+    );
+    let expected =
+        [(0, 0), (Error::InvalidRecord.code(), -1), (Error::MessageTooLarge.code(), -1), (0, 1)];
+    assert_eq!([(); 4].map(|()| kafka.produced().unwrap()), expected);
+}
+
+/// KAFKAFETCH-1.
+#[test]
+fn a_fetch_keeps_its_limits() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 2, &[]), 0);
+    for number in 0..10 {
+        kafka.produce("a", number % 2, &record(&"x".repeat(1000)));
+    }
+    let mut offsets_in = |request: FetchRequest| -> Vec<Vec<i64>> {
+        let offsets = |records: Vec<Record>| records.iter().map(|record| record.offset).collect();
+        kafka.fetch(request).iter().map(records_in).map(offsets).collect()
+    };
+    assert_eq!(offsets_in(fetch_request("a", &[3, 1], 1)), [vec![], vec![1]]);
+    assert_eq!(offsets_in(fetch_request("a", &[1, 2], 2500)), [[1, 2], [2, 3]]);
+    let limited = fetch_request("a", &[0, 0], 1 << 20).with_max_bytes(3500);
+    assert_eq!(offsets_in(limited), [vec![0, 1], vec![0]]);
+
+    let partitions = kafka.fetch(fetch_request("a", &[5, 6, 0], 1));
+    let codes: Vec<i16> = partitions.iter().map(|partition| partition.error_code).collect();
+    assert_eq!(codes, [0, Error::OffsetOutOfRange.code(), Error::UnknownTopicOrPartition.code()]);
+
+    let waiting = fetch_request("a", &[5, 5], 1).with_min_bytes(1).with_max_wait_ms(30_000);
+    kafka.send(12, &[waiting]);
+    assert_eq!(Connection::to(&node).produce("a", 1, &record("late")), (0, 5));
+    let woken = kafka.receive::<FetchRequest>().unwrap();
+    assert_eq!(records_in(&woken.responses[0].partitions[1])[0].offset, 5);
+}
+
+/// TOPICS-1.
+#[test]
+fn topics_are_administered() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &["--kafka-keep-for", "7d"]);
+    let mut kafka = Connection::to(&node);
+    let listed = |kafka: &mut Connection| -> Vec<(String, usize)> {
+        let topics = kafka.metadata(None).topics.into_iter();
+        topics.map(|topic| (topic.name.unwrap().0.to_string(), topic.partitions.len())).collect()
+    };
+    run(&node, "stream create", &["plain"]);
+    run(&node, "stream create", &["taken~2"]);
+    assert_eq!(kafka.create("taken", 3, &[]), Error::InvalidPartitions.code());
+    assert_eq!(kafka.create("a", 1001, &[]), Error::InvalidPartitions.code());
+    assert_eq!(kafka.create("a/b", 1, &[]), Error::InvalidTopicException.code());
+    assert_eq!(kafka.create("a", 2, &[("segment.ms", "1")]), 0);
+    assert_eq!(kafka.create("kept", 1, &[("cleanup.policy", "compact")]), 0);
+    assert_eq!(kafka.metadata(Some("plain")).topics[0].partitions.len(), 1);
+    assert_eq!(listed(&mut kafka), [("a".to_owned(), 2), ("kept".to_owned(), 1)]);
+
+    let grow = CreatePartitionsTopic::default().with_name(topic("a")).with_count(4);
+    let grown = kafka.call(3, CreatePartitionsRequest::default().with_topics(vec![grow]));
+    assert_eq!(grown.results[0].error_code, 0);
+    let retention_of = |stream: &str| {
+        let info = run(&node, "stream info", &[stream, "--format", "json"]);
+        serde_json::from_str::<Value>(&info).unwrap()["settings"]["retain_seconds"].as_u64()
+    };
+    assert_eq!(["a", "a~3", "kept"].map(retention_of), [Some(604_800), Some(604_800), None]);
+
+    assert_eq!(kafka.create("plain", 5, &[]), Error::TopicAlreadyExists.code());
+    let delete = DeleteTopicsRequest::default().with_topic_names(vec![topic("a"), topic("kept")]);
+    assert!(kafka.call(5, delete).responses.iter().all(|deleted| deleted.error_code == 0));
+    assert_eq!(listed(&mut kafka), [("plain".to_owned(), 1)]);
+    assert!(!run(&node, "stream list", &[]).contains("a~"));
+    node.stop();
+    let node = start(&scratch, &["--retain-seconds", "1d"]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(listed(&mut kafka), [("plain".to_owned(), 1)]);
+    assert_eq!(
+        kafka.create("b", 1, &[("cleanup.policy", "compact")]),
+        Error::PolicyViolation.code()
+    );
+}
+
+#[test]
+fn a_topic_without_its_first_partition_is_not_replaced() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 3, &[]), 0);
+    run(&node, "stream delete", &["a~2"]);
+    let partitions = kafka.metadata(Some("a")).topics.remove(0).partitions;
+    let codes: Vec<i16> = partitions.iter().map(|partition| partition.error_code).collect();
+    assert_eq!(codes, [0, 0, Error::LeaderNotAvailable.code()]);
+
+    run(&node, "stream delete", &["a"]);
+    let wanted =
+        ["a", "b"].map(|name| MetadataRequestTopic::default().with_name(Some(topic(name))));
+    let found = kafka.call(11, MetadataRequest::default().with_topics(Some(wanted.into())));
+    let codes: Vec<i16> = found.topics.iter().map(|topic| topic.error_code).collect();
+    assert_eq!(codes, [Error::LeaderNotAvailable.code(), 0]);
+    node.wait_for_log(&["has lost its first partition"]);
+}
+
+/// Together, their frames exceed the memory for requests.
+#[test]
+fn many_large_requests_do_not_wait_for_each_other() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    assert_eq!(Connection::to(&node).create("a", 1, &[]), 0);
+    let large = record(&"x".repeat(1 << 20));
+    let connections: Vec<_> = (0..40).map(|_| Connection::to(&node)).collect();
+    std::thread::scope(|scope| {
+        for mut kafka in connections {
+            let large = &large;
+            scope.spawn(move || assert_eq!(kafka.produce("a", 0, large).0, 0));
+        }
+    });
+}
+
+/// KAFKACONN-1.
+#[test]
+fn bad_frames_close_only_their_connection() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let unknown_key = [0, 0, 0, 10, 0, 99, 0, 0, 0, 0, 0, 0, 0, 0];
+    for bytes in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[255; 4], &[0; 4], &unknown_key] {
+        let mut kafka = Connection::to(&node);
+        kafka.socket.write_all(bytes).unwrap();
+        assert_eq!(kafka.socket.read(&mut [0]).unwrap(), 0, "{bytes:?}");
+    }
+    node.wait_for_log(&["exceeds the limit of 17825792 bytes"]);
+
+    let transactional = FindCoordinatorRequest::default().with_key(text("t")).with_key_type(1);
+    let refused = Connection::to(&node).call(3, transactional);
+    assert!(refused.error_message.unwrap().contains("no transactions"));
+}
+
+#[test]
+fn a_token_limits_a_client() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("tokens.toml");
+    let token = |arguments: &[&str]| {
+        let secret = answer(bare("token").args(arguments).arg("--file").arg(&file));
+        String::from_utf8(secret).unwrap().trim().to_owned()
+    };
+    let admin = token(&["admin", "--manage", "", "--append", ""]);
+    let reader = token(&["reader", "--read", "orders/"]);
+    let member = token(&["member", "--read", "orders/", "--group", "billing"]);
+    let node = start(&scratch, &["--token-file", file.to_str().unwrap()]);
+    let log_in = |secret: &str, expected: i16| {
+        let mut kafka = Connection::to(&node);
+        kafka.call(1, SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
+        let credentials = Bytes::from(format!("\0user\0{secret}"));
+        let response =
+            kafka.call(2, SaslAuthenticateRequest::default().with_auth_bytes(credentials));
+        assert_eq!(response.error_code, expected);
+        kafka
+    };
+    let denied = Error::TopicAuthorizationFailed.code();
+    let mut kafka = log_in(&admin, 0);
+    assert_eq!((kafka.create("orders.eu", 1, &[]), kafka.create("secret", 1, &[])), (0, 0));
+    assert_eq!(kafka.fetch(fetch_request("orders.eu", &[0], 1))[0].error_code, denied);
+
+    for mut stranger in
+        [Connection::to(&node), log_in("wrong", Error::SaslAuthenticationFailed.code())]
+    {
+        assert_eq!(stranger.metadata(None).topics, []);
+        assert_eq!(stranger.metadata(Some("secret")).topics[0].error_code, denied);
+        assert_eq!(stranger.produce("secret", 0, &record("x")), (denied, -1));
+    }
+    node.wait_for_log(&["refused the Kafka client at 127.0.0.1", "SASL PLAIN"]);
+
+    let mut kafka = log_in(&reader, 0);
+    assert_eq!(kafka.metadata(None).topics.len(), 1);
+    assert_eq!(kafka.fetch(fetch_request("orders.eu", &[0], 1))[0].error_code, 0);
+    assert_eq!(kafka.produce("orders.eu", 0, &record("x")), (denied, -1));
+    assert_eq!(kafka.create("orders.us", 1, &[]), denied);
+    assert_eq!(kafka.commit(("", -1), "orders.eu", 0), Error::GroupAuthorizationFailed.code());
+    let mut kafka = log_in(&member, 0);
+    assert_eq!(kafka.committed("orders.eu"), Ok((-1, String::new())));
+    assert_eq!(kafka.committed("secret"), Err(denied));
+}

@@ -1,0 +1,232 @@
+//! A client of Kafka's protocol that sends exactly what a test says.
+#![allow(clippy::big_endian_bytes, reason = "Kafka's protocol is big-endian")]
+
+use std::collections::VecDeque;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use bytes::{Bytes, BytesMut};
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{
+    CreateTopicsRequest, FetchRequest, MetadataRequest, MetadataResponse, OffsetCommitRequest,
+    OffsetFetchRequest, ProduceRequest, RequestHeader, ResponseHeader, TopicName,
+};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
+use kafka_protocol::records::{
+    Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
+};
+use serde_json::Value;
+
+use crate::common::serving::{Node, TIMEOUT};
+
+pub(super) trait Request: Encodable + HeaderVersion {
+    const KEY: i16;
+    type Response: Decodable + HeaderVersion;
+}
+
+macro_rules! requests {
+    ($($key:ident: $request:ident, $response:ident;)*) => {$(
+        impl Request for kafka_protocol::messages::$request {
+            const KEY: i16 = kafka_protocol::messages::ApiKey::$key as i16;
+            type Response = kafka_protocol::messages::$response;
+        }
+    )*};
+}
+
+requests! {
+    Produce: ProduceRequest, ProduceResponse;
+    Fetch: FetchRequest, FetchResponse;
+    ListOffsets: ListOffsetsRequest, ListOffsetsResponse;
+    Metadata: MetadataRequest, MetadataResponse;
+    OffsetCommit: OffsetCommitRequest, OffsetCommitResponse;
+    OffsetFetch: OffsetFetchRequest, OffsetFetchResponse;
+    FindCoordinator: FindCoordinatorRequest, FindCoordinatorResponse;
+    JoinGroup: JoinGroupRequest, JoinGroupResponse;
+    Heartbeat: HeartbeatRequest, HeartbeatResponse;
+    SyncGroup: SyncGroupRequest, SyncGroupResponse;
+    ListGroups: ListGroupsRequest, ListGroupsResponse;
+    DeleteGroups: DeleteGroupsRequest, DeleteGroupsResponse;
+    SaslHandshake: SaslHandshakeRequest, SaslHandshakeResponse;
+    SaslAuthenticate: SaslAuthenticateRequest, SaslAuthenticateResponse;
+    CreateTopics: CreateTopicsRequest, CreateTopicsResponse;
+    DeleteTopics: DeleteTopicsRequest, DeleteTopicsResponse;
+    CreatePartitions: CreatePartitionsRequest, CreatePartitionsResponse;
+}
+
+pub(super) fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
+pub(super) fn topic(name: &str) -> TopicName {
+    text(name).into()
+}
+
+/// A record with this value, of a producer that is not idempotent.
+pub(super) fn record(value: &str) -> Record {
+    Record {
+        transactional: false,
+        control: false,
+        delete_horizon: false,
+        partition_leader_epoch: -1,
+        producer_id: -1,
+        producer_epoch: -1,
+        timestamp_type: TimestampType::Creation,
+        offset: 0,
+        sequence: -1,
+        timestamp: 1000,
+        key: None,
+        value: Some(Bytes::from(value.to_owned())),
+        headers: Default::default(),
+    }
+}
+
+/// A record of the idempotent producer 7.
+pub(super) fn numbered(value: &str, sequence: i32) -> Record {
+    Record { producer_id: 7, producer_epoch: 0, sequence, ..record(value) }
+}
+
+pub(super) fn batch_of(record: &Record) -> Vec<u8> {
+    let mut bytes = BytesMut::new();
+    let options = RecordEncodeOptions { version: 2, compression: Compression::None };
+    RecordBatchEncoder::encode(&mut bytes, [record], &options).unwrap();
+    bytes.into()
+}
+
+pub(super) fn produce_request(name: &str, partition: i32, batch: Vec<u8>) -> ProduceRequest {
+    let data =
+        PartitionProduceData::default().with_index(partition).with_records(Some(batch.into()));
+    let data = TopicProduceData::default().with_name(topic(name)).with_partition_data(vec![data]);
+    ProduceRequest::default().with_acks(-1).with_topic_data(vec![data])
+}
+
+/// A request for the partitions 0, 1, ... of a topic, from these offsets on.
+pub(super) fn fetch_request(name: &str, offsets: &[i64], partition_bytes: i32) -> FetchRequest {
+    let partitions = (0..).zip(offsets).map(|(index, offset)| {
+        let partition = FetchPartition::default().with_partition(index);
+        partition.with_fetch_offset(*offset).with_partition_max_bytes(partition_bytes)
+    });
+    let wanted =
+        FetchTopic::default().with_topic(topic(name)).with_partitions(partitions.collect());
+    FetchRequest::default().with_topics(vec![wanted])
+}
+
+pub(super) fn records_in(partition: &PartitionData) -> Vec<Record> {
+    let sets = RecordBatchDecoder::decode_all(&mut partition.records.clone().unwrap()).unwrap();
+    sets.into_iter().flat_map(|set| set.records).collect()
+}
+
+pub(super) struct Connection {
+    pub(super) socket: TcpStream,
+    /// The versions of the requests without a response.
+    versions: VecDeque<i16>,
+}
+
+impl Connection {
+    pub(super) fn to(node: &Node) -> Connection {
+        let status: Value = serde_json::from_str(&node.status()).unwrap();
+        let socket =
+            TcpStream::connect(status["advertised"]["kafka"][0].as_str().unwrap()).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        Connection { socket, versions: VecDeque::new() }
+    }
+
+    /// Sends the requests with one write.
+    pub(super) fn send<R: Request>(&mut self, version: i16, requests: &[R]) {
+        let mut frames = Vec::new();
+        for request in requests {
+            let mut frame = BytesMut::new();
+            let header = RequestHeader::default().with_request_api_key(R::KEY);
+            let header = header.with_request_api_version(version);
+            header.encode(&mut frame, R::header_version(version)).unwrap();
+            request.encode(&mut frame, version).unwrap();
+            frames.extend(u32::try_from(frame.len()).unwrap().to_be_bytes());
+            frames.extend(frame);
+            self.versions.push_back(version);
+        }
+        self.socket.write_all(&frames).unwrap();
+    }
+
+    /// `None` if the server has closed the connection.
+    pub(super) fn receive<R: Request>(&mut self) -> Option<R::Response> {
+        let version = self.versions.pop_front().unwrap();
+        let mut length = [0; 4];
+        self.socket.read_exact(&mut length).ok()?;
+        let mut frame = vec![0; u32::from_be_bytes(length) as usize];
+        self.socket.read_exact(&mut frame).unwrap();
+        let mut frame = Bytes::from(frame);
+        ResponseHeader::decode(&mut frame, R::Response::header_version(version)).unwrap();
+        Some(R::Response::decode(&mut frame, version).unwrap())
+    }
+
+    pub(super) fn call<R: Request>(&mut self, version: i16, request: R) -> R::Response {
+        self.send(version, &[request]);
+        self.receive::<R>().expect("a response")
+    }
+
+    /// Returns the error code.
+    pub(super) fn create(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> i16 {
+        let configs = configs.iter().map(|(name, value)| {
+            CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
+        });
+        let new = CreatableTopic::default().with_name(topic(name)).with_replication_factor(3);
+        let new = new.with_num_partitions(partitions).with_configs(configs.collect());
+        self.call(7, CreateTopicsRequest::default().with_topics(vec![new])).topics[0].error_code
+    }
+
+    /// Describes one topic without creating it, or all topics.
+    pub(super) fn metadata(&mut self, name: Option<&str>) -> MetadataResponse {
+        let one = |name| vec![MetadataRequestTopic::default().with_name(Some(topic(name)))];
+        let request = MetadataRequest::default().with_topics(name.map(one));
+        self.call(11, request.with_allow_auto_topic_creation(false))
+    }
+
+    /// Returns the error code and the offset.
+    pub(super) fn produce(&mut self, name: &str, partition: i32, record: &Record) -> (i16, i64) {
+        self.send(9, &[produce_request(name, partition, batch_of(record))]);
+        self.produced().expect("a response")
+    }
+
+    pub(super) fn produced(&mut self) -> Option<(i16, i64)> {
+        let response = self.receive::<ProduceRequest>()?;
+        let partition = &response.responses[0].partition_responses[0];
+        Some((partition.error_code, partition.base_offset))
+    }
+
+    pub(super) fn fetch(&mut self, request: FetchRequest) -> Vec<PartitionData> {
+        self.call(12, request).responses.remove(0).partitions
+    }
+
+    /// Commits an offset in partition 0 for the group `billing`. Returns the error code.
+    pub(super) fn commit(&mut self, member: (&str, i32), name: &str, offset: i64) -> i16 {
+        let partition = OffsetCommitRequestPartition::default().with_committed_offset(offset);
+        let partition = partition.with_committed_metadata(Some(text("note")));
+        let offsets = OffsetCommitRequestTopic::default().with_name(topic(name));
+        let request = OffsetCommitRequest::default()
+            .with_group_id(text("billing").into())
+            .with_member_id(text(member.0))
+            .with_generation_id_or_member_epoch(member.1)
+            .with_topics(vec![offsets.with_partitions(vec![partition])]);
+        self.call(8, request).topics[0].partitions[0].error_code
+    }
+
+    /// The offset of the group `billing` in partition 0 with its metadata, or the error code.
+    pub(super) fn committed(&mut self, name: &str) -> Result<(i64, String), i16> {
+        let wanted = OffsetFetchRequestTopic::default().with_name(topic(name));
+        let request = OffsetFetchRequest::default().with_group_id(text("billing").into());
+        let request = request.with_topics(Some(vec![wanted.with_partition_indexes(vec![0])]));
+        let response = self.call(7, request);
+        let partition = &response.topics[0].partitions[0];
+        match partition.error_code {
+            0 => Ok((partition.committed_offset, partition.metadata.clone().unwrap().to_string())),
+            code => Err(code),
+        }
+    }
+}

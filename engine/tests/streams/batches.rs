@@ -1,0 +1,110 @@
+//! The batches of producers that number their records, and the metadata of positions.
+
+use std::ops::Range;
+
+use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::streams::{ProducerBatch, StreamAppend, StreamError, StreamLog};
+
+use super::{create, level_of, open, read_all, remove_checkpoints_and_index};
+use crate::common::{config, sim};
+
+/// Appends batches of two records, given by producer, epoch and number, in one part.
+fn send(log: &StreamLog, batches: &[(u64, u16, u32)]) -> Result<Range<u64>, StreamError> {
+    let mut part = StreamAppend::to("a");
+    for &(producer, epoch, number) in batches {
+        let batch = ProducerBatch { producer, epoch, number, records: 2 };
+        part = part.record("x").record("y").with_batch(batch);
+    }
+    Ok(log.append_all(&[part])?.remove(0))
+}
+
+fn expected_number(result: Result<Range<u64>, StreamError>) -> u64 {
+    match result {
+        Err(StreamError::Number { expected, .. }) => expected,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// PRODUCED-1.
+#[test]
+fn a_batch_is_stored_once_and_in_order() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    create(&log, &["a"]);
+    assert_eq!(expected_number(send(&log, &[(1, 0, 2)])), 0);
+    assert_eq!(level_of(&disk), 3, "a refused batch raises no level");
+    assert_eq!(send(&log, &[(1, 0, 0), (2, 0, 0), (1, 0, 2)]), Ok(0..6));
+    assert_eq!(send(&log, &[(1, 0, 4), (1, 0, 6), (1, 0, 8), (1, 0, 10)]), Ok(6..14));
+    assert_eq!(level_of(&disk), 7);
+
+    let check = |log: &StreamLog| {
+        assert_eq!(send(log, &[(1, 0, 2)]), Ok(4..6));
+        assert_eq!(send(log, &[(1, 0, 10)]), Ok(12..14));
+        assert_eq!(send(log, &[(2, 0, 0)]), Ok(2..4));
+        assert_eq!(expected_number(send(log, &[(1, 0, 0)])), 12, "only five are remembered");
+        assert_eq!(expected_number(send(log, &[(1, 0, 14)])), 12);
+        assert_eq!(expected_number(send(log, &[(1, 0, 10), (1, 0, 12)])), 12);
+        assert_eq!(expected_number(send(log, &[(1, 1, 12)])), 0);
+        assert_eq!(read_all(log, "a").len(), 14);
+    };
+    check(&log);
+    log.checkpoint().unwrap();
+    log.close().unwrap();
+    let log = open(&disk);
+    check(&log);
+    log.close().unwrap();
+    remove_checkpoints_and_index(&disk);
+    let log = open(&disk);
+    check(&log);
+
+    assert_eq!(send(&log, &[(1, 1, 0)]), Ok(14..16));
+    assert!(matches!(send(&log, &[(1, 0, 12)]), Err(StreamError::Fenced { epoch: 1, .. })));
+}
+
+#[test]
+fn a_producer_continues_in_the_successor_of_a_deleted_stream() {
+    let log = open(&SimDisk::new(1));
+    create(&log, &["a"]);
+    send(&log, &[(1, 0, 0)]).unwrap();
+    log.delete("a").unwrap();
+    create(&log, &["a"]);
+    assert_eq!(send(&log, &[(1, 0, 2)]), Ok(0..2));
+    assert_eq!(expected_number(send(&log, &[(1, 0, 6)])), 4);
+}
+
+#[test]
+fn batches_cover_their_part_and_obey_level_max() {
+    let mut config = config();
+    config.level_max = Some(6);
+    let log = StreamLog::open_on(sim(&SimDisk::new(1)), config).unwrap();
+    create(&log, &["a"]);
+    let batch = ProducerBatch { producer: 1, epoch: 0, number: 0, records: 2 };
+    let short = log.append_all(&[StreamAppend::to("a").record("x").with_batch(batch)]);
+    assert!(matches!(short, Err(StreamError::Setting { .. })), "{short:?}");
+    assert_eq!(send(&log, &[(1, 0, 0)]), Err(StreamError::LevelMax { needed: 7, level_max: 6 }));
+}
+
+#[test]
+fn a_position_keeps_its_metadata_until_the_next_commit() {
+    let disk = SimDisk::new(1);
+    let log = open(&disk);
+    create(&log, &["a"]);
+    let commit = |log: &StreamLog, consumer: &str, metadata: &str| {
+        log.append_all(&[StreamAppend::to("a").committing_with(consumer, 0, metadata)]).map(drop)
+    };
+    commit(&log, "c", "").unwrap();
+    assert_eq!(level_of(&disk), 3);
+    commit(&log, "c", "é\"").unwrap();
+    assert_eq!(level_of(&disk), 7);
+    commit(&log, "c", &"m".repeat(4097)).unwrap_err();
+    log.checkpoint().unwrap();
+    log.close().unwrap();
+
+    let log = open(&disk);
+    assert_eq!(log.info("a").unwrap().consumers[0].metadata, "é\"");
+    log.commit("a", "c", 0).unwrap();
+    assert_eq!(log.info("a").unwrap().consumers[0].metadata, "");
+    let long = "m".repeat(4096);
+    let accepted = (0..70).filter(|number| commit(&log, &format!("c{number}"), &long).is_ok());
+    assert_eq!(accepted.count(), 64);
+}
