@@ -155,7 +155,10 @@ mod tests {
     fn operations_are_lines_of_json() {
         let stream = || "é\"".to_owned();
         let settings = || StreamSettings::default().content_type("text/plain").retain_bytes(5);
-        let consumer = || "mailer".to_owned();
+        let commit = |stream, next| {
+            let consumer = "mailer".to_owned();
+            Operation::Commit { consumer, stream, next, time_ms: 7, metadata: String::new() }
+        };
         let producer = "p".to_owned();
         for (operation, text) in [
             (
@@ -191,25 +194,10 @@ mod tests {
                 r#"{"operation":"delete","stream":"é\"","is_expired":true}"#,
             ),
             (
-                Operation::Commit {
-                    consumer: consumer(),
-                    stream: Some(stream()),
-                    next: Some(4),
-                    time_ms: 7,
-                    metadata: String::new(),
-                },
+                commit(Some(stream()), Some(4)),
                 r#"{"operation":"commit","consumer":"mailer","stream":"é\"","next":4,"time_ms":7}"#,
             ),
-            (
-                Operation::Commit {
-                    consumer: consumer(),
-                    stream: None,
-                    next: None,
-                    time_ms: 7,
-                    metadata: String::new(),
-                },
-                r#"{"operation":"commit","consumer":"mailer","time_ms":7}"#,
-            ),
+            (commit(None, None), r#"{"operation":"commit","consumer":"mailer","time_ms":7}"#),
             (
                 Operation::Produce {
                     stream: stream(),

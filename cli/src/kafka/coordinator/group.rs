@@ -163,7 +163,7 @@ impl Group {
         if self.members.len() >= MEMBERS_MAX {
             return Err(GroupError::GroupMaxSizeReached);
         }
-        let profile = Profile::assumed();
+        let profile = Profile::assumed(sender.member_id);
         self.check_memory(profile.bytes(sender.member_id, sender.instance_id), 0, context)?;
         let member = Member::new(sender.instance_id.map(str::to_owned), profile, context.now_ms);
         self.insert(sender.member_id, Member { adopted: true, ..member });

@@ -8,7 +8,7 @@ const SESSION_MS_MIN: u64 = 1_000;
 const SESSION_MS_MAX: u64 = 1_800_000;
 /// A shorter timeout would remove a member before its sync can arrive.
 const REBALANCE_MS_MIN: u64 = 1_000;
-/// Java's defaults, assumed for an adopted member until it joins.
+/// Java's defaults, assumed for an adopted member until it joins, unless its id says more.
 const ADOPTED_SESSION_MS: u64 = 45_000;
 const ADOPTED_REBALANCE_MS: u64 = 300_000;
 /// Bounds the work of a vote. Clients offer a handful.
@@ -30,11 +30,13 @@ pub(super) struct Profile {
 
 impl Profile {
     /// The profile of an adopted member that has not joined.
-    pub(super) fn assumed() -> Profile {
+    pub(super) fn assumed(member_id: &str) -> Profile {
+        let session_ms = member_id.rsplit_once('.').and_then(|(_, text)| text.parse().ok());
+        let session_ms = session_ms.filter(|ms| (SESSION_MS_MIN..=SESSION_MS_MAX).contains(ms));
         Profile {
             client_id: String::new(),
             client_host: String::new(),
-            session_ms: ADOPTED_SESSION_MS,
+            session_ms: session_ms.unwrap_or(ADOPTED_SESSION_MS),
             rebalance_ms: ADOPTED_REBALANCE_MS,
             protocols: Vec::new(),
         }

@@ -67,7 +67,11 @@ impl Coordinator {
     /// The answer comes from `poll_answer`, now or after a later call.
     pub(crate) fn handle_join(&mut self, ticket: Ticket, join: Join, now_ms: u64) {
         let adoptable = self.is_adoptable(&join.member_id, now_ms);
-        let id = if join.member_id.is_empty() { self.new_id() } else { join.member_id.clone() };
+        let id = if join.member_id.is_empty() {
+            self.new_id(join.session_timeout_ms)
+        } else {
+            join.member_id.clone()
+        };
         let result = check_name(&join.group).and_then(|()| {
             self.change(&join.group, now_ms, |group, context| {
                 group.join(ticket, &join, &id, adoptable, context)
@@ -227,10 +231,11 @@ impl Coordinator {
         now_ms < self.adoption_end_ms && rest.is_some_and(|rest| rest.starts_with('-'))
     }
 
-    fn new_id(&mut self) -> String {
+    /// An id ends with the session timeout, for the coordinator that may adopt the member.
+    fn new_id(&mut self, session_ms: i32) -> String {
         self.ids_given = self.ids_given.wrapping_add(1);
         let number = scramble(self.settings.id_seed ^ scramble(self.ids_given));
-        format!("{}-{number:016x}", self.settings.id_prefix)
+        format!("{}-{number:016x}.{session_ms}", self.settings.id_prefix)
     }
 }
 

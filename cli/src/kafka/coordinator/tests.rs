@@ -398,6 +398,19 @@ fn an_adopted_member_holds_the_rebalance_while_it_is_heard() {
 }
 
 #[test]
+fn an_adopted_member_keeps_its_session_timeout() {
+    let join = Join { session_timeout_ms: 7_000, ..plain("") };
+    let id = Bench::new(settings(0, 0)).join_at_once(join).id;
+    let mut bench = Bench::new(Settings { id_seed: 99, ..settings(6_000, 0) });
+    assert_eq!(bench.commit(&id, 1), Ok(()));
+    let ticket = bench.join(plain(""));
+    bench.pass(6_999);
+    assert_eq!(bench.answer(ticket), None);
+    bench.pass(1);
+    assert_eq!(bench.joined(ticket).members.len(), 1);
+}
+
+#[test]
 fn a_group_has_at_most_a_thousand_members() {
     let mut bench = Bench::new(settings(6_000, 0));
     for number in 0..1_000 {
