@@ -8,13 +8,13 @@
 //!
 //! Bounds: [`ANSWER_BYTES_MAX`], or one longer record. A waiting request holds no memory for it.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use cairnlog_replication::frontend::{
-    MergeStep, MergedVisitor, Permission, RecordView, Reservation, StreamUse,
+    MergeStep, MergedVisitor, Permission, RecordView, Reservation, StreamUse, StreamWatch,
 };
-use cairnlog_replication::{StreamInfo, TimestampMode};
+use cairnlog_replication::{Lsn, StreamInfo, TimestampMode};
 use futures_util::future::select_all;
 use tokio::time::{Instant, sleep_until};
 
@@ -50,13 +50,35 @@ impl Wanted {
     }
 }
 
+/// The streams for which a connection has waited last, by their log and id. An idle consumer asks
+/// for the same ones again, and then needs only one lookup.
+#[derive(Default)]
+pub(super) struct Watches(BTreeMap<(u32, Lsn), StreamWatch>);
+
+impl Watches {
+    /// Watches exactly the wanted streams. Returns whether these are others than before.
+    fn update(&mut self, client: &Client, wanted: &[Wanted]) -> bool {
+        let infos = wanted.iter().filter_map(|partition| partition.info.as_ref().ok());
+        let is_watched = |info: &StreamInfo| self.0.contains_key(&(info.log, info.id));
+        if self.0.len() == wanted.len() && infos.clone().all(is_watched) {
+            return false;
+        }
+        self.0 = infos.map(|info| ((info.log, info.id), client.streams().watch(info))).collect();
+        true
+    }
+}
+
 /// Returns the response, and the memory that was reserved for it.
-pub(super) async fn fetch(client: &Client, request: FetchRequest) -> (FetchResponse, Reservation) {
+pub(super) async fn fetch(
+    client: &Client,
+    request: FetchRequest,
+    watches: &mut Watches,
+) -> (FetchResponse, Reservation) {
     if request.session_epoch > 0 {
         let error_code = ErrorCode::FETCH_SESSION_ID_NOT_FOUND;
         return (FetchResponse { error_code, ..Default::default() }, Reservation::default());
     }
-    let mut wanted = wait_for_records(client, &request).await;
+    let mut wanted = wait_for_records(client, &request, watches).await;
     // The token may have been revoked during the wait.
     for partition in &mut wanted {
         if let Ok(info) = &partition.info
@@ -110,25 +132,26 @@ fn partition_data(
 }
 
 /// Describes the partitions when they have enough records, one has an error, or the time is over.
-async fn wait_for_records(client: &Client, request: &FetchRequest) -> Vec<Wanted> {
+async fn wait_for_records(
+    client: &Client,
+    request: &FetchRequest,
+    watches: &mut Watches,
+) -> Vec<Wanted> {
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let deadline = Instant::now() + wait.min(WAIT_MAX);
-    let mut wanted = describe(client, request).await;
-    if is_ready(&wanted, request.min_bytes) || wait.is_zero() {
-        return wanted;
-    }
-
-    let infos = wanted.iter().filter_map(|partition| partition.info.as_ref().ok());
-    let watches: Vec<_> = infos.map(|info| client.streams().watch(info)).collect();
     loop {
         // Subscribe before the lookup, so that no record arrives unnoticed in between.
-        let changed = select_all(watches.iter().map(|watch| Box::pin(watch.changed())));
-        wanted = describe(client, request).await;
+        let changes: Vec<_> = watches.0.values().map(|watch| Box::pin(watch.changed())).collect();
+        let wanted = describe(client, request).await;
         if is_ready(&wanted, request.min_bytes) || Instant::now() >= deadline {
             return wanted;
         }
+        if watches.update(client, &wanted) {
+            continue;
+        }
+        // There is a watch, because a request without a readable partition is ready.
         tokio::select! {
-            _ = changed => {}
+            _ = select_all(changes) => {}
             () = sleep_until(deadline) => return wanted,
             () = client.broker.stopped() => return wanted,
         }

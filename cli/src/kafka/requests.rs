@@ -9,9 +9,10 @@ use bytes::Bytes;
 use cairnlog_replication::frontend::{Caller, Reservation};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use super::broker::{Client, FrameMemory};
+use super::fetch::{Watches, fetch};
 use super::groups::Groups;
 use super::login::Login;
 use super::produce::{Writers, init_producer_id};
@@ -20,7 +21,7 @@ use super::wire::{
     ErrorCode, Request, RequestHeader, Response, decode_request, decode_request_within,
     encode_response, supported_versions,
 };
-use super::{admin, fetch, metadata, offsets};
+use super::{admin, metadata, offsets};
 
 /// How Java's client names itself in ApiVersions.
 const JAVA_CLIENT: &str = "apache-kafka-java";
@@ -45,6 +46,7 @@ pub(super) struct Session {
     groups: Arc<Groups>,
     login: Login,
     writers: Writers,
+    watches: Arc<Mutex<Watches>>,
     is_java: bool,
 }
 
@@ -61,7 +63,14 @@ impl Session {
         must_close: watch::Sender<bool>,
     ) -> Session {
         let login = Login::begin(caller, &mut client);
-        Session { client, groups, login, writers: Writers::new(must_close), is_java: false }
+        Session {
+            client,
+            groups,
+            login,
+            writers: Writers::new(must_close),
+            watches: Arc::default(),
+            is_java: false,
+        }
     }
 
     /// Begins to handle a frame. `memory` is reserved for it until its content is dropped.
@@ -89,6 +98,16 @@ impl Session {
 
         let immediate = match request {
             Request::Produce(request) => return self.produce(header, request).await,
+            Request::Fetch(request) => {
+                let client = self.client.clone();
+                let watches = Arc::clone(&self.watches);
+                return Box::pin(async move {
+                    let _memory = memory;
+                    let watches = &mut watches.lock().await;
+                    let (response, reservation) = fetch(&client, request, watches).await;
+                    Reply::Frame(encode_response(&header, &response), reservation)
+                });
+            }
             Request::ApiVersions(request) => {
                 self.is_java = request.client_software_name == JAVA_CLIENT;
                 reply(&header, &api_versions(ErrorCode::NONE))
@@ -149,10 +168,6 @@ async fn handle(
     match request {
         Request::UnsupportedApiVersions => {
             reply(header, &api_versions(ErrorCode::UNSUPPORTED_VERSION))
-        }
-        Request::Fetch(request) => {
-            let (response, reservation) = fetch::fetch(client, request).await;
-            Reply::Frame(encode_response(header, &response), reservation)
         }
         Request::Metadata(request) => {
             let response = metadata::metadata(client, header.version, request).await;

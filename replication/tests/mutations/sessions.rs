@@ -22,8 +22,8 @@ pub(super) const SESSIONS: &[Mutation] = &[
         what: "sessions: a group is retried after an unknown outcome",
         edits: &[(
             ORDERED,
-            "error.outcome() == Outcome::Final",
-            "error.outcome() != Outcome::Retryable",
+            "group.len() > 1 && error.outcome() == Outcome::Final",
+            "group.len() > 1 && error.outcome() != Outcome::Retryable",
         )],
         test: "all::appends_in_doubt_get_504_and_are_not_repeated",
     },
