@@ -140,7 +140,12 @@ impl NodeStreams {
             return Ok(true);
         }
 
-        let Some(status) = status_of_leader(&node).await? else { return Ok(false) };
+        let status = match status_of_leader(&node).await? {
+            Some(status) => status,
+            // The witness of a new log may not know its leader yet.
+            None if node.site.config.is_witness() => node.client().status().await?,
+            None => return Ok(false),
+        };
         let status: Value = serde_json::from_str(&status).unwrap_or_default();
         // Older leaders report no level.
         Ok(status["format_level"].as_u64() >= Some(LEVEL_ENVELOPES.into()))
