@@ -5,6 +5,7 @@ of a record is its producer's library and a number. A consumer commits only what
 """
 
 import asyncio
+import contextlib
 import itertools
 import json
 import logging
@@ -128,11 +129,13 @@ def consume_with_confluent():
 
 def consume_with_kafka_python():
     from kafka import KafkaConsumer
-    from kafka.errors import KafkaError
+    from kafka.errors import KafkaConnectionError, KafkaError
 
     consumer = KafkaConsumer(TOPIC, bootstrap_servers=ADDRESSES, **MEMBER)
     for is_due in commits_due():
-        report_received(consumer.poll(200))
+        # The library passes it on if it has asked a dead node twice in a row.
+        with contextlib.suppress(KafkaConnectionError):
+            report_received(consumer.poll(200))
         if is_due:
             try:
                 consumer.commit()
