@@ -195,7 +195,7 @@ async fn serve(
     let streams = node_thread.spawn(async move { server_handle.streams() }).await;
     let streams = streams.map_err(|error| error.to_string())?;
     #[cfg(feature = "kafka")]
-    let kafka = kafka.map(|kafka| kafka.serve((streams.clone(), server.monitor()), &site));
+    let kafka = kafka.map(|kafka| kafka.serve(streams.clone(), server.monitor(), &site));
     // From here on, the HTTP server (the site) also serves streams.
     site.open(streams);
     announce_serving(&server, node, http_address, event_log);

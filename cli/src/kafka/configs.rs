@@ -96,7 +96,7 @@ impl Configs {
         Ok(settings.retain_bytes(self.retain_bytes()?))
     }
 
-    /// The options of each partition, for a stream whose mode was `mode` so far.
+    /// The options for a partition whose timestamp mode is `mode` at present.
     pub(super) fn options(&self, mode: TimestampMode) -> Result<OptionsChange, Refusal> {
         let mode = match mode {
             _ if self.has_arrival_time()? => TimestampMode::Arrival,

@@ -90,7 +90,7 @@ pub(super) async fn fetch(
 
     let (records, reservation) = match read(client, &wanted, request.max_bytes).await {
         Ok(read) => read,
-        // The cause may concern only one partition, so no consumer may draw conclusions from it.
+        // All partitions get this code, so it must be one that resets no consumer's offset.
         Err(_) => {
             (vec![Err(ErrorCode::NOT_LEADER_OR_FOLLOWER); wanted.len()], Reservation::default())
         }

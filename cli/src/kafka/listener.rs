@@ -103,7 +103,8 @@ impl Listeners {
     pub(crate) fn serve(
         self,
         config: BrokerConfig,
-        (streams, monitor): (NodeStreams, NodeMonitor),
+        streams: NodeStreams,
+        monitor: NodeMonitor,
         tls: TlsSource,
         extra_runtimes: Vec<Handle>,
     ) -> Arc<Running> {

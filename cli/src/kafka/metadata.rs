@@ -185,7 +185,8 @@ fn partitions_of(
     partitions
 }
 
-/// Java's client shows the message of only some codes, and librdkafka retries these.
+/// A transaction is refused with a code that depends on the client. Java drops the message of an
+/// authorization error, and librdkafka retries INVALID_REQUEST until its timeout.
 pub(super) async fn find_coordinator(
     client: &Client,
     request: &FindCoordinatorRequest,

@@ -51,8 +51,14 @@ impl Prepared {
     }
 
     /// Begins to serve, with the certificate that `site` keeps current.
-    pub(super) fn serve(self, node: (NodeStreams, NodeMonitor), site: &Arc<Site>) -> Arc<Running> {
+    pub(super) fn serve(
+        self,
+        streams: NodeStreams,
+        monitor: NodeMonitor,
+        site: &Arc<Site>,
+    ) -> Arc<Running> {
         let site = Arc::clone(site);
-        self.listeners.serve(self.config, node, Box::new(move || site.certificate()), self.runtimes)
+        let tls = Box::new(move || site.certificate());
+        self.listeners.serve(self.config, streams, monitor, tls, self.runtimes)
     }
 }

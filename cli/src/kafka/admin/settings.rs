@@ -109,7 +109,8 @@ pub(in crate::kafka) async fn alter_configs(
             *configs = Configs(given.collect());
             Ok(())
         };
-        let (kind, name) = (resource.resource_type, resource.resource_name);
+        let kind = resource.resource_type;
+        let name = resource.resource_name;
         responses.push(alter(client, kind, name, replace, request.validate_only).await);
     }
     AlterConfigsResponse { throttle_time_ms: 0, responses }
@@ -124,7 +125,8 @@ pub(in crate::kafka) async fn incremental_alter_configs(
         let edit = |configs: &mut Configs| {
             resource.configs.into_iter().try_for_each(|change| apply(configs, change))
         };
-        let (kind, name) = (resource.resource_type, resource.resource_name);
+        let kind = resource.resource_type;
+        let name = resource.resource_name;
         responses.push(alter(client, kind, name, edit, request.validate_only).await);
     }
     IncrementalAlterConfigsResponse { throttle_time_ms: 0, responses }

@@ -68,7 +68,7 @@ impl Partition {
     }
 }
 
-/// Consumers retry these requests only after the errors of a coordinator.
+/// Turns errors that pass into those of a coordinator, because consumers retry only these.
 fn code_for_group(refusal: &Refusal) -> ErrorCode {
     match refusal.code {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => refusal.code,
