@@ -76,13 +76,16 @@ fn offsets_are_positions() {
     assert_eq!(kafka.commit(NO_MEMBER, "a", 1), Error::UnknownMemberId.code());
 }
 
-/// GROUPS-1. The topic is in log 2, and is used through a follower of log 1.
+/// GROUPS-1. The topic is in log 2, which is younger than the first coordinator, and is used
+/// through a follower of log 1.
 #[test]
 fn the_next_coordinator_adopts_a_member() {
     let mut cluster =
         Cluster::automatic(Loopback, &[KAFKA, PATIENT, ["--segment-bytes", "1MiB"]].concat());
-    cluster.add_log(2, "orders/");
     cluster.lead(1, 1);
+    let (id, generation) = join(&mut Connection::to(&cluster.nodes[&1]), "");
+    let member = (id.as_str(), generation);
+    cluster.add_log(2, "orders/");
     let mut follower = Connection::to(&cluster.nodes[&2]);
     eventually("a topic in log 2", || match follower.create("orders.eu.paid", 2, &[]) {
         code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
@@ -96,19 +99,19 @@ fn the_next_coordinator_adopts_a_member() {
         found => Err(format!("{found:?}")),
     });
 
-    let (id, generation) = join(&mut Connection::to(&cluster.nodes[&1]), "");
-    let member = (id.as_str(), generation);
     assert_eq!(heartbeat(&mut follower, member), Error::NotCoordinator.code());
     cluster.lead(2, 3);
     cluster.kill(1);
-    let mut coordinator = Connection::to(&cluster.nodes[&cluster.leader()]);
-    eventually("the adoption", || match heartbeat(&mut coordinator, member) {
-        code if code == Error::RebalanceInProgress.code() => Ok(()),
-        code => Err(code.to_string()),
+    let mut survivors = [2, 3].map(|number| Connection::to(&cluster.nodes[&number]));
+    let adopter = eventually("the adoption", || {
+        let codes = survivors.each_mut().map(|kafka| heartbeat(kafka, member));
+        let adopter = codes.iter().position(|code| *code == Error::RebalanceInProgress.code());
+        adopter.ok_or_else(|| format!("{codes:?}"))
     });
+    let coordinator = &mut survivors[adopter];
     assert_eq!(coordinator.commit(member, "orders.eu.paid", 1), 0);
     assert_eq!(follower.produce("orders.eu.paid", 0, &numbered("x", 0)), (0, 0));
-    let (same_id, next_generation) = join(&mut coordinator, &id);
+    let (same_id, next_generation) = join(coordinator, &id);
     assert!(same_id == id && next_generation > generation);
     assert_eq!(coordinator.committed("orders.eu.paid"), Ok((1, "note".to_owned())));
 }

@@ -7,6 +7,8 @@ use bytes::Bytes;
 pub(crate) struct Settings {
     /// A hash of the lineages. Member ids begin with it and a `-`.
     pub(crate) id_prefix: String,
+    /// The prefixes from when the cluster had fewer logs. Members with these are adopted too.
+    pub(crate) earlier_id_prefixes: Vec<String>,
     /// A random number, so that two coordinators give out different ids.
     pub(crate) id_seed: u64,
     /// How long members of an earlier coordinator are adopted. May be 0.

@@ -227,8 +227,10 @@ impl Coordinator {
     }
 
     fn is_adoptable(&self, member_id: &str, now_ms: u64) -> bool {
-        let rest = member_id.strip_prefix(self.settings.id_prefix.as_str());
-        now_ms < self.adoption_end_ms && rest.is_some_and(|rest| rest.starts_with('-'))
+        let Some((prefix, _)) = member_id.split_once('-') else { return false };
+        let is_ours = prefix == self.settings.id_prefix
+            || self.settings.earlier_id_prefixes.iter().any(|earlier| earlier == prefix);
+        now_ms < self.adoption_end_ms && is_ours
     }
 
     /// An id ends with the session timeout, for the coordinator that may adopt the member.

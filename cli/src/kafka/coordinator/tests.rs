@@ -8,8 +8,14 @@ use super::GroupError::*;
 use super::*;
 
 pub(super) fn settings(adoption_ms: u64, initial_delay_ms: u64) -> Settings {
-    let id_prefix = "ab".to_owned();
-    Settings { id_prefix, id_seed: 7, adoption_ms, initial_delay_ms, memory_bytes_max: 1 << 24 }
+    Settings {
+        id_prefix: "ab".to_owned(),
+        earlier_id_prefixes: Vec::new(),
+        id_seed: 7,
+        adoption_ms,
+        initial_delay_ms,
+        memory_bytes_max: 1 << 24,
+    }
 }
 
 pub(super) fn request(id: &str, instance: Option<&str>, protocols: &[&str]) -> Join {

@@ -94,12 +94,10 @@ impl Groups {
     }
 
     fn begin_term(&self, epoch: Epoch, now_ms: u64) -> Option<Term> {
-        // After a restore, the offsets have gone back, so earlier members must not be adopted.
-        let status = self.broker.cluster.status();
-        let lineages = logs_of(&status).map(|(number, _)| self.broker.streams.lineage(number));
-        let digest = lineages.fold(0_u32, |digest, lineage| digest.rotate_left(5) ^ lineage);
+        let mut id_prefixes = self.id_prefixes();
         let settings = Settings {
-            id_prefix: format!("{digest:08x}"),
+            id_prefix: id_prefixes.pop()?,
+            earlier_id_prefixes: id_prefixes,
             id_seed: random_number()?,
             adoption_ms: ADOPTION_MS,
             initial_delay_ms: INITIAL_DELAY_MS,
@@ -107,6 +105,18 @@ impl Groups {
         };
         let coordinator = Coordinator::new(settings, now_ms);
         Some(Term { epoch, coordinator, waiting: HashMap::new(), next_ticket: 0 })
+    }
+
+    /// Hashes of the lineages of log 1, of logs 1 and 2, and so on. A restore changes them, so that
+    /// members from before it, whose offsets have gone back, are not adopted. A new log adds one.
+    fn id_prefixes(&self) -> Vec<String> {
+        let mut prefixes = Vec::new();
+        let mut digest = 0_u32;
+        for (number, _) in logs_of(&self.broker.cluster.status()) {
+            digest = digest.rotate_left(5) ^ self.broker.streams.lineage(number);
+            prefixes.push(format!("{digest:08x}"));
+        }
+        prefixes
     }
 
     /// Like [`Groups::with_term`], but under the lease (GROUPS-1).
