@@ -1,4 +1,4 @@
-"""Three idempotent producers and a group of five consumers use three nodes that fail.
+"""An idempotent producer of each library and a group of five consumers use three nodes that fail.
 
 Nodes are killed and paused, and consumers come and go. Then the nodes restart one by one, which
 must fail no send. Each acknowledged record must be stored once, in order, at the offset that its
@@ -6,6 +6,7 @@ producer was told, and the group must have received it.
 """
 
 import argparse
+import contextlib
 import itertools
 import json
 import os
@@ -14,19 +15,30 @@ import signal
 import subprocess
 import sys
 import time
+import urllib.parse
 import urllib.request
 from pathlib import Path
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
-LIBRARIES = ["confluent", "kafka_python", "aiokafka"]
+PYTHON_LIBRARIES = ["confluent", "kafka_python", "aiokafka"]
 NODES = [1, 2, 3]
 CONSUMERS = 5
-TOPIC = "history"
+TOPIC = "shop.history"
+# The prefix of the second log, if there is one. It covers the topic.
+PREFIX = "shop/"
+GROUP = "history"
 PARTITIONS = 6
 TIMEOUT = 90
 # Below the ports that the system gives to clients, and apart from those of other tests.
 PEER_PORT, HTTP_PORT, KAFKA_PORT = 7301, 7302, 7303
+JAVA_MEMBER = [
+    # With the default of 45 s, each killed consumer would stop the group for that long.
+    "session.timeout.ms=6000",
+    "heartbeat.interval.ms=1000",
+    # The members need an assignor in common, and aiokafka offers only this one.
+    "partition.assignment.strategy=org.apache.kafka.clients.consumer.RoundRobinAssignor",
+]
 START = time.monotonic()
 
 
@@ -63,12 +75,23 @@ def status(node):
         return {}
 
 
-def leader(among=NODES):
+def log_status(node, log):
+    now = status(node)
+    if log == 1:
+        return now
+    return next((other for other in now.get("logs", []) if other["log"] == log), {})
+
+
+def leader(log, among=NODES):
     def leads(node):
-        now = status(node)
+        now = log_status(node, log)
         return now.get("role") == "leader" and now["ready"]
 
-    return eventually("a leader", lambda: next(filter(leads, among), None))
+    return eventually(f"a leader of log {log}", lambda: next(filter(leads, among), None))
+
+
+def stream_of(partition):
+    return TOPIC.replace(".", "/") + (f"~{partition}" if partition else "")
 
 
 def spawn(command, **streams):
@@ -83,6 +106,8 @@ def nft(rules):
 class Cluster:
     def __init__(self, program, folder):
         self.program, self.folder, self.nodes = program, folder, {}
+        # The first log has the coordinator of the group, and the last one has the topic.
+        self.logs = [1]
         command = [program, "cert", "dev", "--nodes", "3", "--out", folder / "tls"]
         subprocess.run(command, check=True, capture_output=True)
 
@@ -94,16 +119,47 @@ class Cluster:
         with open(self.folder / f"node-{node}.err", "ab") as errors:
             self.nodes[node] = spawn(command, stderr=errors)
 
+    def command(self, *arguments):
+        servers = ",".join(f"{host(node)}:{PEER_PORT}" for node in NODES)
+        command = [self.program, *arguments, "--server", servers, "--format", "json"]
+        command += ["--tls-dir", self.folder / "tls/client"]
+        return subprocess.run(command, check=True, stdout=subprocess.PIPE, timeout=TIMEOUT).stdout
+
+    def set_up(self, logs):
+        """Starts the nodes, and creates the logs and the topic."""
+        for node in NODES:
+            self.start(node)
+        self.wait_until_ready()
+        if logs == 2:
+            self.add_log()
+        admin = AdminClient({"bootstrap.servers": addresses()})
+        admin.create_topics([NewTopic(TOPIC, PARTITIONS)])[TOPIC].result(TIMEOUT)
+        # This fails unless the topic is in that log.
+        self.command("stream", "info", stream_of(0), "--log", str(self.logs[-1]))
+
+    def add_log(self):
+        self.command("log", "add", "--prefix", PREFIX, "--confirm", "2")
+        self.logs.append(2)
+        self.wait_until_ready()
+        if leader(2) == leader(1):
+            other = next(node for node in NODES if node != leader(1))
+            self.command("handover", "--log", "2", "--to", str(other))
+        assert leader(2) != leader(1), "one node leads both logs"
+
+    def leaders(self):
+        return ", ".join(f"node {leader(log)} leads log {log}" for log in self.logs)
+
     def wait_until_ready(self):
         def is_ready(node):
             assert self.nodes[node].poll() is None, f"node {node} has ended"
-            return status(node).get("ready")
+            return all(log_status(node, log).get("ready") for log in self.logs)
 
         eventually("all nodes", lambda: all(map(is_ready, NODES)))
 
     def outlast(self, node, seconds):
-        """Waits until the others have a leader without this node, and then some more."""
-        leader([other for other in NODES if other != node])
+        """Waits until the others have leaders without this node, and then some more."""
+        for log in self.logs:
+            leader(log, [other for other in NODES if other != node])
         time.sleep(seconds)
 
     def kill(self, node, seconds):
@@ -129,6 +185,7 @@ class Cluster:
         self.cut_off(node, seconds, "ip protocol udp")
 
     def restart(self, node):
+        say(f"restart node {node}: {self.leaders()}")
         self.nodes[node].terminate()
         assert self.nodes[node].wait(TIMEOUT) == 0, f"node {node} did not stop in good order"
         self.start(node)
@@ -136,11 +193,10 @@ class Cluster:
 
 
 class Worker:
-    def __init__(self, role, library, path):
+    def __init__(self, command, path):
         self.path, self.offset = path, 0
-        command = [sys.executable, Path(__file__).with_name("workers.py"), role, library]
         with open(path, "wb") as events, open(f"{path}.err", "wb") as errors:
-            self.process = spawn([*command, addresses(), TOPIC], stdout=events, stderr=errors)
+            self.process = spawn(command, stdout=events, stderr=errors)
 
     def new_events(self):
         with open(self.path, "rb") as events:
@@ -150,17 +206,34 @@ class Worker:
         return map(json.loads, lines)
 
 
+def compile_java_worker(jars, folder):
+    """Returns the command that runs it."""
+    class_path = f"{folder}:{jars}/*"
+    source = Path(__file__).with_name("Worker.java")
+    subprocess.run(["javac", "-Xlint:all", "-cp", class_path, "-d", folder, source], check=True)
+    # Without the optimizing compiler, a worker starts with less CPU time.
+    return ["java", "-XX:TieredStopAtLevel=1", "-cp", class_path, "Worker"]
+
+
 class Clients:
     """The workers, and what they have reported."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, jars):
+        self.java = compile_java_worker(jars, folder) if jars else None
+        self.libraries = [*PYTHON_LIBRARIES, "java"] if jars else PYTHON_LIBRARIES
         self.folder, self.workers, self.producers, self.consumers = folder, [], [], []
         self.sent, self.acknowledged, self.failed = set(), {}, {}
         self.received, self.deliveries = set(), 0
+        self.commit_errors, self.longest_catch_up = [], 0
 
-    def start(self, role, library):
+    def start(self, role, library, java_member=JAVA_MEMBER):
+        if library == "java":
+            command = [*self.java, role, addresses(), TOPIC, GROUP, *java_member]
+        else:
+            script = Path(__file__).with_name("workers.py")
+            command = [sys.executable, script, role, library, addresses(), TOPIC, GROUP]
         path = self.folder / f"{role}-{len(self.workers)}-{library}"
-        self.workers.append(Worker(role, library, path))
+        self.workers.append(Worker(command, path))
         (self.producers if role == "produce" else self.consumers).append(self.workers[-1])
 
     def replace_consumer(self, how, library):
@@ -184,6 +257,8 @@ class Clients:
                 elif kind == "received":
                     self.received.add((value, tuple(rest)))
                     self.deliveries += 1
+                elif kind == "uncommitted":
+                    self.commit_errors.append(value)
 
     def wait_for(self, what, is_done):
         eventually(what, lambda: self.listen() or is_done())
@@ -196,7 +271,7 @@ class Clients:
         def is_done():
             producers = {value.split()[0] for value in self.acknowledged.keys() - earlier}
             open_sends = earlier - self.acknowledged.keys() - self.failed.keys()
-            return not open_sends and len(producers) == len(LIBRARIES)
+            return not open_sends and len(producers) == len(self.producers)
 
         self.wait_for("the answers to all sends", is_done)
 
@@ -204,7 +279,11 @@ class Clients:
         """Waits until the group has received all that is acknowledged now."""
         self.listen()
         expected = set(self.acknowledged.items())
+        start = time.monotonic()
         self.wait_for("the group", lambda: expected <= self.received)
+        seconds = time.monotonic() - start
+        say(f"the group has caught up in {seconds:.1f} s")
+        self.longest_catch_up = max(self.longest_catch_up, seconds)
 
     def stop_producers(self):
         producers, self.producers = self.producers, []
@@ -216,7 +295,7 @@ class Clients:
 
 
 def stored_values(node, partition):
-    stream = f"/v1/streams/{TOPIC}~{partition}" if partition else f"/v1/streams/{TOPIC}"
+    stream = "/v1/streams/" + urllib.parse.quote(stream_of(partition), safe="")
     end = get(node, f"{stream}/records/tail")["tail"]["seq_num"]
     values = []
     while len(values) < end:
@@ -226,8 +305,9 @@ def stored_values(node, partition):
     return values
 
 
-def check_stored(clients):
-    places, node = {}, leader()
+def check_stored(cluster, clients):
+    say("reading all records over HTTP")
+    places, node = {}, leader(cluster.logs[-1])
     for partition in range(PARTITIONS):
         last = {}
         for offset, value in enumerate(stored_values(node, partition)):
@@ -242,7 +322,20 @@ def check_stored(clients):
         assert places.get(value) == place, f"{value} was seen at {place}: {places.get(value)}"
 
 
-def disturb(cluster, clients, options):
+def finish(cluster, clients):
+    """Checks the history, after the producers have stopped."""
+    assert clients.sent == clients.acknowledged.keys() | clients.failed, "sends have no outcome"
+    try:
+        clients.wait_for_group()
+    finally:
+        # If the group has waited in vain for a lost record, this names the record.
+        check_stored(cluster, clients)
+    repeats = clients.deliveries - len(clients.received)
+    say(f"{len(clients.acknowledged)} acknowledged, {repeats} received again")
+    say(f"the group needed at most {clients.longest_catch_up:.1f} s to catch up")
+
+
+def disturb(cluster, clients, libraries, options):
     chance = random.Random(options.seed)
     faults = [cluster.kill, cluster.pause]
     faults += [cluster.cut_off, cluster.cut_off_from_peers] * options.cut_off
@@ -250,17 +343,17 @@ def disturb(cluster, clients, options):
     for turn in itertools.count():
         if turn >= len(faults) and time.monotonic() > end:
             return
-        # Each fault meets the leader first. Later ones may outlast a member's session.
+        # Each fault meets a leader first. Later ones may outlast a member's session.
         is_first = turn < len(faults)
         fault = faults[turn] if is_first else chance.choice(faults)
-        leading = leader()
+        leading = leader(chance.choice(cluster.logs))
         node = leading if is_first or chance.random() < 0.5 else chance.choice(NODES)
         seconds = 1 if is_first else chance.choice([0, 1, 3, 8])
-        say(f"{fault.__name__} node {node} for {seconds} s, node {leading} leads")
+        say(f"{fault.__name__} node {node} for {seconds} s: {cluster.leaders()}")
         fault(node, seconds)
         cluster.wait_until_ready()
         how = signal.SIGKILL if turn % 2 else signal.SIGTERM
-        clients.replace_consumer(how, LIBRARIES[(CONSUMERS + turn) % len(LIBRARIES)])
+        clients.replace_consumer(how, next(libraries))
         clients.wait_for_answers()
         # Otherwise the group would spend the whole time in rebalances.
         if turn % 2 == 0:
@@ -268,41 +361,66 @@ def disturb(cluster, clients, options):
 
 
 def run(cluster, clients, options):
-    for node in NODES:
-        cluster.start(node)
-    cluster.wait_until_ready()
-    admin = AdminClient({"bootstrap.servers": addresses()})
-    admin.create_topics([NewTopic(TOPIC, PARTITIONS)])[TOPIC].result(TIMEOUT)
-    del admin
-    for library in LIBRARIES:
+    for library in clients.libraries:
         clients.start("produce", library)
-    for library in itertools.islice(itertools.cycle(LIBRARIES), CONSUMERS):
+    libraries = itertools.cycle(clients.libraries)
+    for library in itertools.islice(libraries, CONSUMERS):
         clients.start("consume", library)
     clients.wait_for_answers()
     clients.wait_for_group()
-    disturb(cluster, clients, options)
+    disturb(cluster, clients, libraries, options)
 
     failed_before = set(clients.failed)
     for node in NODES:
-        say(f"restart node {node}, node {leader()} leads")
         cluster.restart(node)
         clients.wait_for_answers()
     clients.stop_producers()
     failed = {value: why for value, why in clients.failed.items() if value not in failed_before}
     assert not failed, f"the rolling restart failed sends: {failed}"
-    assert clients.sent == clients.acknowledged.keys() | failed_before, "sends have no outcome"
-    check_stored(clients)
-    clients.wait_for_group()
-    check_stored(clients)
-    repeats = clients.deliveries - len(clients.received)
-    say(f"{len(clients.acknowledged)} acknowledged, {repeats} received again")
+    finish(cluster, clients)
     say(f"{len(failed_before)} sends failed in faults: {set(clients.failed.values()) or ''}")
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+@contextlib.contextmanager
+def running(options):
+    """Provides a cluster with the topic, and ends all processes afterwards."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
+    cluster = Cluster(options.program, options.folder)
+    clients = Clients(options.folder, options.jars)
+    try:
+        cluster.set_up(options.logs)
+        yield cluster, clients
+    except Exception:
+        for path in sorted(options.folder.glob("*.err")):
+            print(f"== {path.name}", *path.read_text().splitlines()[-15:], sep="\n")
+        raise
+    finally:
+        for process in [*(worker.process for worker in clients.workers), *cluster.nodes.values()]:
+            process.kill()
+            process.wait()
+
+
+def common_parser(description):
+    parser = argparse.ArgumentParser(description=description)
     parser.add_argument("program", help="the program cairnlog")
     parser.add_argument("folder", type=Path, help="an empty folder for data and messages")
+    parser.add_argument(
+        "--logs",
+        type=int,
+        choices=[1, 2],
+        default=os.environ.get("TEST_KAFKA_LOGS", "1"),
+        help="with 2, the topic is in log 2, which begins with another leader [TEST_KAFKA_LOGS]",
+    )
+    parser.add_argument(
+        "--jars",
+        default=os.environ.get("TEST_KAFKA_JARS"),
+        help="use Java's client: a folder with kafka-clients and slf4j-api [TEST_KAFKA_JARS]",
+    )
+    return parser
+
+
+def main():
+    parser = common_parser(__doc__)
     parser.add_argument("seconds", type=float, help="how long faults go on, after one of each kind")
     parser.add_argument("--seed", type=int, default=random.randrange(2**32))
     parser.add_argument("--cut-off", action="store_true", help="also drop packets, with nft")
@@ -313,20 +431,11 @@ def main():
         if not options.in_namespace:
             os.execvp("unshare", ["unshare", "-rn", sys.executable, *sys.argv, "--in-namespace"])
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
     say(f"seed {options.seed}")
-    cluster, clients = Cluster(options.program, options.folder), Clients(options.folder)
-    try:
+    with running(options) as (cluster, clients):
         run(cluster, clients, options)
-    except Exception:
-        for path in sorted(options.folder.glob("*.err")):
-            print(f"== {path.name}", *path.read_text().splitlines()[-15:], sep="\n")
-        raise
-    finally:
-        for process in [*(worker.process for worker in clients.workers), *cluster.nodes.values()]:
-            process.kill()
-            process.wait()
     print("passed")
 
 
-main()
+if __name__ == "__main__":
+    main()

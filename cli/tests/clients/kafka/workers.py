@@ -1,4 +1,4 @@
-"""The producers and consumers of history.py: `workers.py ROLE LIBRARY ADDRESSES TOPIC`.
+"""The producers and consumers of history.py: `workers.py ROLE LIBRARY ADDRESSES TOPIC GROUP`.
 
 A worker prints each event as a JSON array on a line, and ends in good order at SIGTERM. The value
 of a record is its producer's library and a number. A consumer commits only what it has printed.
@@ -15,8 +15,7 @@ import sys
 import threading
 import time
 
-ROLE, LIBRARY, ADDRESSES, TOPIC = sys.argv[1:]
-GROUP = "history"
+ROLE, LIBRARY, ADDRESSES, TOPIC, GROUP = sys.argv[1:]
 SEND_INTERVAL = 0.01
 COMMIT_INTERVAL = 0.5
 FLUSH_TIMEOUT = 60
