@@ -102,4 +102,40 @@ pub(super) const STREAMING: &[Mutation] = &[
         )],
         test: "all::streams::dead_front::a_backlog_is_worked_off_on_a_full_disk",
     },
+    Mutation {
+        what: "batches: a gap in the numbers is accepted",
+        edits: &[(
+            "streams/table/batch_producers.rs",
+            "self.number != expected",
+            "self.number < expected",
+        )],
+        test: "all::streams::batches::a_batch_is_stored_once_and_in_order",
+    },
+    Mutation {
+        what: "batches: an older epoch is not fenced",
+        edits: &[(
+            "streams/table/batch_producers.rs",
+            "self.epoch < previous.epoch",
+            "self.epoch == u16::MAX",
+        )],
+        test: "all::streams::batches::a_batch_is_stored_once_and_in_order",
+    },
+    Mutation {
+        what: "batches: a retry is not recognized",
+        edits: &[(
+            "streams/table/batch_producers.rs",
+            "stored.number == batch.number && stored.records == batch.records",
+            "stored.number == batch.number && stored.records == 0",
+        )],
+        test: "all::streams::crashes::an_append_is_whole_after_a_power_cut",
+    },
+    Mutation {
+        what: "batches: the successor of a deleted stream demands number 0",
+        edits: &[(
+            "streams/append/batches.rs",
+            "producers.is_full() || table.was_deleted_recently(name)",
+            "producers.is_full()",
+        )],
+        test: "all::streams::batches::a_producer_continues_in_the_successor",
+    },
 ];

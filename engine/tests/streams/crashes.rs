@@ -1,6 +1,7 @@
 //! The power is cut at every operation of random work on streams. Afterwards every acknowledged
 //! operation is there, and an append to several streams is in all of them or in none. The work
-//! includes envelopes and commands, so the power is also cut while the format level rises.
+//! includes envelopes, commands and the batches of producers, so the power is also cut while the
+//! format level rises.
 
 use cairnlog_engine::Config;
 use cairnlog_engine::sim::{Explorer, Scenario, SimDisk};
@@ -33,6 +34,9 @@ impl Streams {
         let log = StreamLog::open_on(sim(disk), Streams::config(seed))?;
         for _ in 0..12 + random.below(12) {
             model.step(&log, random)?;
+            if random.below(4) == 0 {
+                model.produce(&log)?;
+            }
         }
         match random.below(2) {
             0 => log.close(),
@@ -79,6 +83,7 @@ impl Scenario for Streams {
             let log = StreamLog::open_on(sim(disk), Streams::config(*seed));
             let log = log.map_err(|error| error.to_string())?;
             model.check(&log)?;
+            model.retry_last_batch(&log)?;
             for _ in 0..4 {
                 model.step(&log, &mut random).map_err(|error| error.to_string())?;
             }

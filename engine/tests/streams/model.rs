@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::Record;
 use cairnlog_engine::streams::{
-    Command, NewRecord, StreamAppend, StreamError, StreamLog, StreamSettings,
+    Command, NewRecord, ProducerBatch, StreamAppend, StreamError, StreamLog, StreamSettings,
 };
 
 use crate::common::Random;
@@ -17,11 +17,28 @@ pub(crate) type Content = BTreeMap<String, (u64, bool, Vec<String>)>;
 pub(crate) struct Model {
     pub(crate) states: Vec<Content>,
     pub(crate) acknowledged: usize,
+    /// Set if the last operation was [`Model::produce`].
+    last_batch: Option<SentBatch>,
+}
+
+/// A producer's batch with one record, and the state that it leads to.
+#[derive(Clone, Debug)]
+struct SentBatch {
+    name: String,
+    producer: u64,
+    state: Content,
+}
+
+impl SentBatch {
+    fn send(&self, log: &StreamLog) -> Result<(), StreamError> {
+        let batch = ProducerBatch { producer: self.producer, epoch: 0, number: 0, records: 1 };
+        log.append_all(&[StreamAppend::to(&self.name).record("batch").with_batch(batch)]).map(drop)
+    }
 }
 
 impl Model {
     pub(crate) fn new() -> Model {
-        Model { states: vec![Content::new()], acknowledged: 0 }
+        Model { states: vec![Content::new()], acknowledged: 0, last_batch: None }
     }
 
     fn now(&self) -> Content {
@@ -30,6 +47,7 @@ impl Model {
 
     /// Runs a random operation.
     pub(crate) fn step(&mut self, log: &StreamLog, random: &mut Random) -> Result<(), StreamError> {
+        self.last_batch = None;
         let mut next = self.now();
         let at = random.below(4);
         let other = random.below(4);
@@ -93,6 +111,30 @@ impl Model {
             _ => return Ok(()),
         };
         done.inspect(|()| self.acknowledged = self.states.len() - 1)
+    }
+
+    /// Appends the batch of a new producer to the first open stream, if there is one.
+    pub(crate) fn produce(&mut self, log: &StreamLog) -> Result<(), StreamError> {
+        let mut next = self.now();
+        let Some((name, (_, _, records))) = next.iter_mut().find(|(_, stream)| !stream.1) else {
+            return Ok(());
+        };
+        records.push("batch".to_owned());
+        let (name, producer) = (name.clone(), self.states.len() as u64);
+        self.states.push(next.clone());
+        self.last_batch.insert(SentBatch { name, producer, state: next }).send(log)?;
+        self.acknowledged = self.states.len() - 1;
+        Ok(())
+    }
+
+    /// If the last operation was a batch, sends it again after [`Model::check`]. The batch must
+    /// then be stored once, whether or not its first attempt has survived.
+    pub(crate) fn retry_last_batch(&mut self, log: &StreamLog) -> Result<(), String> {
+        let Some(batch) = self.last_batch.take() else { return Ok(()) };
+        batch.send(log).map_err(|error| error.to_string())?;
+        self.states.push(batch.state);
+        self.acknowledged = self.states.len() - 1;
+        self.check(log)
     }
 
     /// Removes the older half of a stream's records, sometimes with a command.

@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::streams::{
-    NewRecord, StreamAppend, StreamError, StreamInfo, StreamLog, StreamReader, StreamRecords,
-    StreamSettings,
+    NewRecord, ProducerBatch, StreamAppend, StreamError, StreamInfo, StreamLog, StreamReader,
+    StreamRecords, StreamSettings,
 };
 use cairnlog_engine::{Config, Lsn};
 
@@ -59,6 +59,8 @@ struct Case {
     twin: Side,
     markers: u64,
     appended: Vec<Appended>,
+    /// The batches that producers have sent: the stream, its id, and the producer.
+    batches: Vec<(&'static str, Lsn, u64)>,
     /// A reader of the compacted log that stays open while that changes, and its stream.
     slow_reader: Option<(StreamInfo, StreamRecords)>,
     /// A reader in another process, which is refreshed only when the log is closed.
@@ -98,6 +100,7 @@ impl Case {
             twin: Side::open(twin_disk, twin_config),
             markers: 0,
             appended: Vec::new(),
+            batches: Vec::new(),
             slow_reader: None,
             other_process: None,
             totals,
@@ -141,6 +144,7 @@ impl Case {
             24..=26 => self.append_in_one_batch(),
             27..=30 => self.append_to_two(name),
             31..=34 => self.fill(name),
+            35 | 36 => self.produce(name, &info, sequence),
             _ => {
                 let records = self.records();
                 self.append(&[StreamAppend::to(name).records(&records)]);
@@ -236,6 +240,28 @@ impl Case {
         ];
         self.append(&parts);
         self.on_both(|log| log.append_all(&parts).map(drop));
+    }
+
+    /// Appends a new producer's batch with a commit that has metadata, and retries all earlier
+    /// batches. Their streams must remember them, although their records may have been removed.
+    fn produce(&mut self, name: &'static str, info: &StreamInfo, sequence: u64) {
+        let batch_of = |producer| ProducerBatch { producer, epoch: 0, number: 0, records: 1 };
+        for &(name, id, producer) in &self.batches {
+            let retry = StreamAppend::to(name).identified(id).record("retry");
+            let retry = [retry.with_batch(batch_of(producer))];
+            let end_lsn = self.twin.log.log().end_lsn();
+            let [found, expected] =
+                [&self.compacted, &self.twin].map(|side| side.log.append_all(&retry).ok());
+            assert_eq!(found, expected);
+            assert_eq!(self.twin.log.log().end_lsn(), end_lsn, "a retry stores nothing");
+        }
+
+        let record = self.record(10);
+        let part = StreamAppend::to(name).record(&record).with_batch(batch_of(self.markers));
+        self.append(&[part.committing_with("group", sequence, "metadata")]);
+        if !info.is_closed {
+            self.batches.push((name, info.id, self.markers));
+        }
     }
 
     /// Puts the records of several streams into one batch, so that some of them can die.

@@ -1,7 +1,7 @@
 //! The request of a simulated client for one append.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{NewRecord, StreamAppend, StreamSettings};
+use cairnlog_engine::streams::{NewRecord, ProducerBatch, StreamAppend, StreamSettings};
 
 use crate::admission::{Append, Content};
 use crate::sim::record::{Condition, RecordHeader, SCRATCH_STREAMS};
@@ -15,6 +15,8 @@ pub(super) const RESULTS: &str = "results";
 const WORKERS: &str = "workers";
 /// The scratch streams whose records have a key and a timestamp.
 pub(super) const STREAMS_WITH_ENVELOPES: [&str; 2] = ["s3", "s4"];
+/// The scratch stream in which each append is the batch of a new producer.
+const STREAM_WITH_BATCHES: &str = "s2";
 /// The key of every record in [`STREAMS_WITH_ENVELOPES`].
 pub(super) const KEY: &[u8] = b"key";
 
@@ -112,6 +114,11 @@ impl Request {
             Change::Stream(stream) if STREAMS_WITH_ENVELOPES.contains(&stream) => {
                 let part = StreamAppend::to(stream).creating(StreamSettings::default());
                 vec![self.records.iter().fold(part, |part, body| part.whole(whole_record(body)))]
+            }
+            Change::Stream(STREAM_WITH_BATCHES) => {
+                let producer = self.record_numbers().next().expect("the request has a record");
+                let batch = ProducerBatch { producer, epoch: 0, number: 0, records: 1 };
+                vec![with_records(STREAM_WITH_BATCHES).with_batch(batch)]
             }
             Change::Stream(stream) => vec![with_records(stream)],
             Change::DeleteStream(stream) => vec![StreamAppend::to(stream).deleting()],
