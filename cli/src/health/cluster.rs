@@ -147,6 +147,7 @@ impl<'a> ClusterHealth<'a> {
             }
         }
         problems.extend(self.detect_foreign_cluster(node));
+        problems.extend(self.detect_missing_kafka(node));
         problems.sort_by_key(|problem| problem.log);
         problems
     }
@@ -166,6 +167,17 @@ impl<'a> ClusterHealth<'a> {
         );
         Some(Problem::new(1, Kind::NotReady, &text))
     }
+
+    /// Returns a problem if the node may lead log 1, and lacks the listener that others have.
+    fn detect_missing_kafka(&self, node: &Value) -> Option<Problem> {
+        let serves_kafka = |node: &Value| items(&node["advertised"], "kafka").next().is_some();
+        let is_missing = node["role"] != "witness"
+            && !serves_kafka(node)
+            && self.nodes.iter().any(|other| serves_kafka(other));
+        let text = "the node runs without --kafka, so Kafka's consumer groups stop while it leads \
+                    log 1: set --kafka on all nodes";
+        is_missing.then(|| Problem::new(1, Kind::WithoutKafka, text))
+    }
 }
 
 #[cfg(test)]
@@ -184,6 +196,18 @@ mod tests {
         assert!(problem.text.contains("another cluster: its log ID is 7f"), "{problem:?}");
         let pair = ClusterHealth::of(&nodes[..2]);
         assert_eq!(pair.problems(&nodes[0]).len(), 1, "either of two may be the wrong one");
+    }
+
+    #[test]
+    fn a_replica_without_kafka_is_a_problem_if_another_has_it() {
+        let with = json!({"role": "leader", "ready": true, "advertised": {"kafka": ["a:9092"]}});
+        let [without, witness] =
+            ["follower", "witness"].map(|role| json!({"role": role, "ready": true}));
+        let health = ClusterHealth::of([&with, &without, &witness]);
+        let [problem] = &health.problems(&without)[..] else { panic!("one problem") };
+        assert_eq!(problem.kind, Kind::WithoutKafka);
+        assert_eq!([health.problems(&with), health.problems(&witness)], [[], []]);
+        assert_eq!(ClusterHealth::of([&without, &witness]).problems(&without), []);
     }
 
     #[test]

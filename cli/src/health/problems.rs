@@ -34,9 +34,12 @@ pub(crate) enum Kind {
     /// `log add` was interrupted before the log got its folder.
     Unfinished,
     Certificate,
+    /// Other nodes serve Kafka's clients, but this one does not.
+    WithoutKafka,
 }
 
 impl Kind {
+    /// The kinds that a node can find in its own status.
     pub(crate) const ALL: &[Kind] = &[
         Kind::NotReady,
         Kind::Refuses,
@@ -72,6 +75,7 @@ impl Kind {
             Kind::MembersDiffer => "members_differ",
             Kind::Unfinished => "unfinished",
             Kind::Certificate => "certificate",
+            Kind::WithoutKafka => "without_kafka",
         }
     }
 }
