@@ -1,27 +1,29 @@
 //! Kafka's protocol, request by request. `clients/kafka.rs` has the tests with real clients.
 
 mod client;
+mod cluster;
 mod groups;
 
 use std::io::{Read, Write};
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError as Error;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{
-    CreatePartitionsRequest, DeleteTopicsRequest, FetchRequest, FindCoordinatorRequest,
-    ListOffsetsRequest, MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
+    CreatePartitionsRequest, DeleteTopicsRequest, DescribeClusterRequest, FetchRequest,
+    FindCoordinatorRequest, MetadataRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
 use kafka_protocol::records::Record;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::client::{
     Connection, batch_of, fetch_request, numbered, produce_request, record, records_in, text, topic,
 };
 use crate::common::serving::Node;
-use crate::common::{Scratch, answer, bare, cairnlog, feed};
+use crate::common::{Scratch, answer, bare, cairnlog, contents, feed};
 
 const KAFKA: [&str; 2] = ["--kafka", "127.0.0.1:0"];
 
@@ -65,12 +67,7 @@ fn records_are_shared_with_other_front_ends() {
 
     for (time, expected) in [(-2, (0, -1)), (-1, (3, -1)), (1001, (1, 2000)), (i64::MAX, (-1, -1))]
     {
-        let partition = ListOffsetsPartition::default().with_timestamp(time);
-        let wanted = ListOffsetsTopic::default().with_name(topic("orders.eu"));
-        let request = ListOffsetsRequest::default()
-            .with_topics(vec![wanted.with_partitions(vec![partition])]);
-        let found = kafka.call(6, request).topics.remove(0).partitions.remove(0);
-        assert_eq!((found.offset, found.timestamp), expected, "{time}");
+        assert_eq!(kafka.offset_at("orders.eu", time), expected, "{time}");
     }
 }
 
@@ -117,14 +114,61 @@ fn a_final_refusal_stops_only_its_batch() {
     let node = start(&scratch, &[]);
     run(&node, "stream create", &["a", "--content-type", "application/json"]);
     let mut kafka = Connection::to(&node);
-    let long = "1".repeat(5 << 20);
-    kafka.send(
-        9,
-        &["1", "{", &long, "2"].map(|value| produce_request("a", 0, batch_of(&record(value)))),
-    );
-    let expected =
-        [(0, 0), (Error::InvalidRecord.code(), -1), (Error::MessageTooLarge.code(), -1), (0, 1)];
-    assert_eq!([(); 4].map(|()| kafka.produced().unwrap()), expected);
+    let [long, longer_than_a_frame] = [5 << 20, 18 << 20].map(|length| "1".repeat(length));
+    let values = ["1", "{", &long, &longer_than_a_frame, "2"];
+    kafka.send(9, &values.map(|value| produce_request("a", 0, batch_of(&record(value)))));
+    let too_large = (Error::MessageTooLarge.code(), -1);
+    let expected = [(0, 0), (Error::InvalidRecord.code(), -1), too_large, too_large, (0, 1)];
+    assert_eq!([(); 5].map(|()| kafka.produced().unwrap()), expected);
+}
+
+#[test]
+fn a_connection_writes_to_the_successor_of_a_deleted_topic() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    for _ in 0..2 {
+        assert_eq!(kafka.create("a", 1, &[]), 0);
+        assert_eq!(kafka.produce("a", 0, &record("x")), (0, 0));
+        run(&node, "stream delete", &["a"]);
+    }
+    assert_eq!(kafka.produce("a", 0, &record("x")), (Error::UnknownTopicOrPartition.code(), -1));
+}
+
+#[test]
+fn a_search_by_time_ignores_trimmed_records() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    for timestamp in [1000, 9000, 2000, 3000, 8000, 4000] {
+        assert_eq!(kafka.produce("a", 0, &Record { timestamp, ..record("x") }).0, 0);
+    }
+    run(&node, "stream trim", &["a", "--before", "2"]);
+    let found = [2000, 2500, 5000, 8500].map(|time| kafka.offset_at("a", time));
+    assert_eq!(found, [(2, 2000), (3, 3000), (4, 8000), (-1, -1)]);
+}
+
+#[test]
+fn a_long_record_ends_the_wait_for_min_bytes() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    let mut append = bare("append");
+    append.args(["--server", &node.quic, "--stream", "a"]);
+    assert!(feed(&mut append, "x\n".repeat(5000).as_bytes()).status.success());
+
+    let waiting = fetch_request("a", &[5000], 1 << 20).with_min_bytes(50_000);
+    kafka.send(12, &[waiting.with_max_wait_ms(30_000)]);
+    // A record that arrives before the request counts only as an average one.
+    kafka.socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+    let mut producer = Connection::to(&node);
+    let is_woken = (0..40).any(|_| {
+        assert_eq!(producer.produce("a", 0, &record(&"x".repeat(60_000))).0, 0);
+        kafka.socket.peek(&mut [0]).is_ok()
+    });
+    assert!(is_woken);
 }
 
 /// KAFKAFETCH-1.
@@ -157,6 +201,52 @@ fn a_fetch_keeps_its_limits() {
     assert_eq!(records_in(&woken.responses[0].partitions[1])[0].offset, 5);
 }
 
+#[test]
+fn a_command_of_s2_is_fetched_as_a_marker() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 1, &[]), 0);
+    let fence = json!({"records": [{"headers": [["", "fence"]], "body": "token"}]});
+    for offset in [0, 2] {
+        assert_eq!(kafka.produce("a", 0, &record("x")), (0, offset));
+        assert_eq!(crate::s2::ask(&node, "POST", "streams/a/records", fence.clone()).0, 200);
+    }
+    let fetched = records_in(&kafka.fetch(fetch_request("a", &[0], 1 << 20))[0]);
+    let kinds: Vec<_> = fetched.iter().map(|record| (record.offset, record.control)).collect();
+    assert_eq!(kinds, [(0, false), (1, true), (2, false), (3, true)]);
+}
+
+#[test]
+fn damage_stops_only_its_partition() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &["--scrub-bytes-per-second", "0"]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.create("a", 3, &[]), 0);
+    for (partition, value) in [(0, "before"), (0, "<damaged>"), (1, "other"), (0, "behind")] {
+        assert_eq!(kafka.produce("a", partition, &record(value)).0, 0);
+    }
+    // These push the others out of the server's memory.
+    for _ in 0..12 {
+        assert_eq!(kafka.produce("a", 2, &record(&"x".repeat(900_000))).0, 0);
+    }
+    for (path, bytes) in contents(&scratch.log()) {
+        if let Some(at) = bytes.windows(9).position(|window| window == b"<damaged>") {
+            let file = std::fs::File::options().write(true).open(path).unwrap();
+            file.write_all_at(b"?", at as u64).unwrap();
+            file.sync_all().unwrap();
+        }
+    }
+
+    let mut fetch = |offsets: &[i64]| -> Vec<(i16, usize)> {
+        let partitions = kafka.fetch(fetch_request("a", offsets, 1 << 20));
+        partitions.iter().map(|found| (found.error_code, records_in(found).len())).collect()
+    };
+    assert_eq!(fetch(&[0, 0]), [(0, 1), (0, 1)]);
+    assert_eq!(fetch(&[1, 0]), [(Error::KafkaStorageError.code(), 0), (0, 1)]);
+    assert_eq!(fetch(&[2]), [(0, 1)]);
+}
+
 /// TOPICS-1.
 #[test]
 fn topics_are_administered() {
@@ -175,6 +265,8 @@ fn topics_are_administered() {
     assert_eq!(kafka.create("a", 2, &[("segment.ms", "1")]), 0);
     assert_eq!(kafka.create("kept", 1, &[("cleanup.policy", "compact")]), 0);
     assert_eq!(kafka.metadata(Some("plain")).topics[0].partitions.len(), 1);
+    let unknown = kafka.metadata(Some("unknown")).topics[0].error_code;
+    assert_eq!(unknown, Error::UnknownTopicOrPartition.code());
     assert_eq!(listed(&mut kafka), [("a".to_owned(), 2), ("kept".to_owned(), 1)]);
 
     let grow = CreatePartitionsTopic::default().with_name(topic("a")).with_count(4);
@@ -185,6 +277,9 @@ fn topics_are_administered() {
         serde_json::from_str::<Value>(&info).unwrap()["settings"]["retain_seconds"].as_u64()
     };
     assert_eq!(["a", "a~3", "kept"].map(retention_of), [Some(604_800), Some(604_800), None]);
+
+    let cluster = kafka.call(0, DescribeClusterRequest::default());
+    assert_eq!((cluster.brokers.len(), cluster.controller_id.0), (1, 1));
 
     assert_eq!(kafka.create("plain", 5, &[]), Error::TopicAlreadyExists.code());
     let delete = DeleteTopicsRequest::default().with_topic_names(vec![topic("a"), topic("kept")]);
@@ -253,6 +348,25 @@ fn bad_frames_close_only_their_connection() {
     let transactional = FindCoordinatorRequest::default().with_key(text("t")).with_key_type(1);
     let refused = Connection::to(&node).call(3, transactional);
     assert!(refused.error_message.unwrap().contains("no transactions"));
+}
+
+#[test]
+fn requests_are_small_before_a_login() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("tokens.toml");
+    answer(bare("token").args(["admin", "--append", "", "--file"]).arg(&file));
+    let node = start(&scratch, &["--token-file", file.to_str().unwrap()]);
+
+    let mut kafka = Connection::to(&node);
+    kafka.send(9, &[produce_request("a", 0, batch_of(&record(&"x".repeat(64 << 10))))]);
+    assert_eq!(kafka.produced(), None);
+    node.wait_for_log(&["exceeds the limit of 65536 bytes for a client without access"]);
+
+    for (partitions, is_answered) in [(100, true), (200, false)] {
+        let mut kafka = Connection::to(&node);
+        kafka.send(12, &[fetch_request("a", &vec![0; partitions], 1)]);
+        assert_eq!(kafka.receive::<FetchRequest>().is_some(), is_answered, "{partitions}");
+    }
 }
 
 #[test]

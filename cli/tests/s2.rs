@@ -43,7 +43,7 @@ fn ask_with(node: &Node, method: &str, path: &str, headers: &str, body: &str) ->
     (status, if body.is_empty() { Value::Null } else { serde_json::from_str(body).expect(body) })
 }
 
-fn ask(node: &Node, method: &str, path: &str, body: Value) -> (u16, Value) {
+pub(crate) fn ask(node: &Node, method: &str, path: &str, body: Value) -> (u16, Value) {
     ask_with(node, method, path, "", &if body.is_null() { String::new() } else { body.to_string() })
 }
 

@@ -1,8 +1,9 @@
 //! Serves one socket: reads requests ahead, and answers them in order.
 //!
 //! Invariants
-//!  KAFKACONN-1. A frame over its limit closes the connection before any of it is read or stored.
-//!      Test: `bad_frames_close_only_their_connection` in tests/kafka.
+//!  KAFKACONN-1. Of a frame over its limit, at most [`FRAME_START_BYTES`] are kept in memory.
+//!      Tests: `bad_frames_close_only_their_connection` and `a_final_refusal_stops_only_its_batch`
+//!      in tests/kafka.
 //!
 //! Bounds: [`FRAME_BYTES_MAX`] for a frame. [`REQUESTS_AHEAD_MAX`] requests without an answer, with
 //! [`WINDOW_BYTES`] together.
@@ -23,6 +24,10 @@ use super::groups::Groups;
 use super::requests::{PendingReply, Reply, Session};
 
 const FRAME_BYTES_MAX: usize = 17 << 20;
+/// Up to Kafka's own limit, a longer frame is read and discarded, so that it can be answered.
+const DISCARDED_FRAME_BYTES_MAX: usize = 100 << 20;
+/// This much of a Produce names its first partition.
+const FRAME_START_BYTES: usize = 4096;
 /// The limit for a client that has no access, or not yet.
 const LOGIN_FRAME_BYTES_MAX: usize = 64 << 10;
 const REQUESTS_AHEAD_MAX: usize = 64;
@@ -42,6 +47,12 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request in the queue of a connection, with its share of the window.
 type Queued = (PendingReply, OwnedSemaphorePermit);
+
+enum Frame {
+    Whole(Bytes, FrameMemory),
+    /// The start of a frame that exceeds [`FRAME_BYTES_MAX`].
+    TooLong(Bytes),
+}
 
 /// Serves requests until either side closes the connection.
 pub(super) async fn serve(
@@ -84,23 +95,27 @@ async fn read_requests(
     let broker = Arc::clone(&session.client.broker);
     let window = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
     loop {
-        let (frame, memory, share) = tokio::select! {
+        let (frame, share) = tokio::select! {
             biased;
             _ = closing.wait_for(|must_close| *must_close) => return Ok(()),
             () = broker.stopped() => return Ok(()),
             frame = read_frame(&session.client, input, &window) => frame?,
         };
         let slot = queue.reserve().await.map_err(io::Error::other)?;
-        slot.send((session.begin(frame, memory).await, share));
+        let reply = match frame {
+            Frame::Whole(frame, memory) => session.begin(frame, memory).await,
+            Frame::TooLong(start) => session.refuse_too_long(start, FRAME_BYTES_MAX),
+        };
+        slot.send((reply, share));
     }
 }
 
-/// Returns the next frame, its memory, and its share of the connection's window.
+/// Returns the next frame, and its share of the connection's window.
 async fn read_frame(
     client: &Client,
     input: &mut (impl AsyncRead + Unpin),
     window: &Arc<Semaphore>,
-) -> io::Result<(Bytes, FrameMemory, OwnedSemaphorePermit)> {
+) -> io::Result<(Frame, OwnedSemaphorePermit)> {
     let has_access = client.permissions.is_ok();
     let (wait, bytes_max) = if has_access {
         (IDLE_TIMEOUT, FRAME_BYTES_MAX)
@@ -109,7 +124,7 @@ async fn read_frame(
     };
     let announced = timeout(wait, input.read_u32()).await??;
     let length = announced as usize;
-    if length > bytes_max {
+    if length > bytes_max && (!has_access || length > DISCARDED_FRAME_BYTES_MAX) {
         client.broker.warn(format!(
             "disconnected the Kafka client at {}: a request exceeds the limit of {bytes_max} \
              bytes{}, or is not in Kafka's protocol",
@@ -123,6 +138,10 @@ async fn read_frame(
     // its memory. It must not use up the budget of the others.
     let share = if has_access { announced.min(WINDOW_BYTES) } else { WINDOW_BYTES };
     let share = Arc::clone(window).acquire_many_owned(share).await.map_err(io::Error::other)?;
+    if length > bytes_max {
+        let start = timeout(TRANSFER_TIMEOUT, read_start(input, length)).await??;
+        return Ok((Frame::TooLong(start), share));
+    }
     let mut memory = FrameMemory::default();
     if has_access {
         let bytes = length + (length * DECODED_FACTOR).min(DECODED_BYTES_MAX);
@@ -140,7 +159,16 @@ async fn read_frame(
         Ok(())
     };
     timeout(TRANSFER_TIMEOUT, read).await??;
-    Ok((frame.into(), memory, share))
+    Ok((Frame::Whole(frame.into(), memory), share))
+}
+
+/// Reads a long frame, and keeps only its start.
+async fn read_start(input: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Bytes> {
+    let mut start = vec![0; FRAME_START_BYTES];
+    input.read_exact(&mut start).await?;
+    let mut rest = input.take((length - FRAME_START_BYTES) as u64);
+    tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
+    Ok(start.into())
 }
 
 /// Sends the replies in the order of their requests.

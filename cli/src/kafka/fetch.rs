@@ -139,11 +139,14 @@ async fn wait_for_records(
 ) -> Vec<Wanted> {
     let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let deadline = Instant::now() + wait.min(WAIT_MAX);
+    let mut bytes_at_start = None;
     loop {
         // Subscribe before the lookup, so that no record arrives unnoticed in between.
         let changes: Vec<_> = watches.0.values().map(|watch| Box::pin(watch.changed())).collect();
         let wanted = describe(client, request).await;
-        if is_ready(&wanted, request.min_bytes) || Instant::now() >= deadline {
+        let bytes = stored_bytes(&wanted);
+        let new_bytes = bytes.saturating_sub(*bytes_at_start.get_or_insert(bytes));
+        if is_ready(&wanted, new_bytes, request.min_bytes) || Instant::now() >= deadline {
             return wanted;
         }
         if watches.update(client, &wanted) {
@@ -183,15 +186,20 @@ async fn describe(client: &Client, request: &FetchRequest) -> Vec<Wanted> {
     wanted.collect()
 }
 
-/// Whether the request should be answered now. The bytes are estimated from the average record.
-fn is_ready(wanted: &[Wanted], bytes_min: i32) -> bool {
+fn stored_bytes(wanted: &[Wanted]) -> u64 {
+    wanted.iter().flat_map(|partition| &partition.info).map(|info| info.bytes).sum()
+}
+
+/// Whether the request should be answered now. `new_bytes` have arrived while it waited. The size
+/// of earlier records is estimated from the average record.
+fn is_ready(wanted: &[Wanted], new_bytes: u64, bytes_min: i32) -> bool {
     let mut bytes = 0_u64;
     for partition in wanted {
         let Ok((info, from)) = partition.position() else { return true };
         let average = info.bytes / (info.sequences.end - info.sequences.start).max(1);
         bytes = bytes.saturating_add((info.sequences.end - from).saturating_mul(average + 1));
     }
-    wanted.is_empty() || bytes >= u64::try_from(bytes_min).unwrap_or(0)
+    wanted.is_empty() || bytes.max(new_bytes) >= u64::try_from(bytes_min).unwrap_or(0)
 }
 
 /// Reads the record batches of each partition.

@@ -13,15 +13,17 @@ use super::refusal::Refusal;
 use super::topics::{self, Topic};
 use super::wire::ErrorCode;
 use super::wire::messages::{
-    FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest, MetadataResponse,
-    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+    DescribeClusterBroker, DescribeClusterResponse, FindCoordinatorRequest,
+    FindCoordinatorResponse, MetadataRequest, MetadataResponse, MetadataResponseBroker,
+    MetadataResponsePartition, MetadataResponseTopic,
 };
 
 pub(super) const NO_TRANSACTIONS: &str = "Cairnlog has no transactions: remove transactional.id";
 const KEY_TYPE_GROUP: i8 = 0;
 
 /// `None` if the list of topics is unavailable. The response has no error code for that, and an
-/// empty list would make groups drop their partitions.
+/// empty list would make groups drop their partitions. For the same reason, a topic that no leader
+/// can confirm is described from this node's copy.
 pub(super) async fn metadata(
     client: &Client,
     version: i16,
@@ -73,6 +75,27 @@ pub(super) async fn metadata(
     })
 }
 
+pub(super) async fn describe_cluster(client: &Client) -> DescribeClusterResponse {
+    if let Err(refusal) = client.check_cluster() {
+        let error_message = Some(refusal.text);
+        let error_code = refusal.code;
+        return DescribeClusterResponse { error_code, error_message, ..Default::default() };
+    }
+    let view = client.view_with_leader().await;
+    let brokers = view.brokers.iter().map(|(id, address)| DescribeClusterBroker {
+        broker_id: *id,
+        host: address.host.clone(),
+        port: address.port,
+        rack: None,
+    });
+    DescribeClusterResponse {
+        cluster_id: view.cluster_id().unwrap_or_default(),
+        controller_id: view.broker_for(1),
+        brokers: brokers.collect(),
+        ..Default::default()
+    }
+}
+
 async fn find_or_create(
     client: &Client,
     names: BTreeSet<String>,
@@ -95,6 +118,11 @@ async fn find_or_create(
             && client.may(Permission::Manage, stream)
         {
             topic = create(client, &name, stream).await;
+        } else if let Ok(stream) = stream
+            && topic.as_ref().is_err_and(is_unconfirmed)
+            && let Some(info) = client.streams().look_in_copy(stream).await
+        {
+            topic = Ok(Topic::of(&info));
         }
         results.push((name, topic));
     }
@@ -138,12 +166,13 @@ fn is_unknown(refusal: &Refusal) -> bool {
     refusal.code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
 }
 
+/// Whether a lookup has failed for lack of a leader, or because this node stops.
+fn is_unconfirmed(refusal: &Refusal) -> bool {
+    refusal.is_retriable() && !is_unknown(refusal)
+}
+
 fn code_for_metadata(refusal: &Refusal) -> ErrorCode {
-    if refusal.is_retriable() && !is_unknown(refusal) {
-        ErrorCode::LEADER_NOT_AVAILABLE
-    } else {
-        refusal.code
-    }
+    if is_unconfirmed(refusal) { ErrorCode::LEADER_NOT_AVAILABLE } else { refusal.code }
 }
 
 /// Takes the log of each partition besides the first one from `logs`.
@@ -161,6 +190,9 @@ fn partitions_of(
         let (isr_nodes, offline_replicas) = replica_nodes.iter().copied().partition(is_up);
         let (error_code, leader_id) = match log {
             Ok(log) => (ErrorCode::NONE, view.broker_for(log)),
+            Err(refusal) if is_unconfirmed(&refusal) => {
+                (ErrorCode::NONE, view.broker_for(topic.log))
+            }
             Err(refusal) => {
                 if is_unknown(&refusal) {
                     client.broker.warn(format!(

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use cairnlog_replication::frontend::{Permission, ReadCursor, StreamUse};
+use cairnlog_replication::frontend::{Permission, ReadCursor, RecordView, StreamUse};
 use cairnlog_replication::{Ack, StreamAppend, StreamInfo};
 
 use super::broker::Client;
@@ -20,6 +20,8 @@ use super::wire::messages::{
 const LATEST: i64 = -1;
 /// Stands for the start of a partition.
 const EARLIEST: i64 = -2;
+/// A search by time reads this many records at most. It then returns an offset that is too early.
+const SEARCHED_RECORDS_MAX: u64 = 100_000;
 
 pub(super) async fn list_offsets(
     client: &Client,
@@ -71,13 +73,22 @@ async fn find(client: &Client, info: &StreamInfo, time: i64) -> Result<(i64, i64
     if sequence >= info.sequences.end {
         return Ok((-1, -1));
     }
+    // The stream time also counts trimmed records, so it can point at an older record.
+    let visit = move |last: &mut (u64, u64), record: RecordView<'_>| {
+        let found = record.envelope.timestamp().unwrap_or_else(|| record.stream_time_ms());
+        *last = (record.sequence, found);
+        if found >= timestamp || record.sequence - sequence >= SEARCHED_RECORDS_MAX {
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    };
     let mut cursor = ReadCursor::at(sequence);
-    let read = client.streams().read_records(info, &mut cursor, -1, |timestamp, record| {
-        *timestamp = signed(record.envelope.timestamp().unwrap_or_else(|| record.stream_time_ms()));
-        ControlFlow::Break(())
-    });
+    let read = client.streams().read_records(info, &mut cursor, (sequence, timestamp), visit);
     match read.await.map_err(Refusal::from) {
-        Ok((timestamp, _)) => Ok((signed(sequence), timestamp)),
+        Ok(((offset, found), _)) if found < timestamp && offset + 1 >= info.sequences.end => {
+            Ok((-1, -1))
+        }
+        Ok(((offset, found), _)) => Ok((signed(offset), signed(found))),
         // The record was trimmed since the search.
         Err(refusal) if refusal.code == ErrorCode::OFFSET_OUT_OF_RANGE => {
             Err(Refusal { code: ErrorCode::NOT_LEADER_OR_FOLLOWER, ..refusal })

@@ -149,6 +149,17 @@ impl Writers {
 }
 
 impl Submitted {
+    /// A request of which no batch is stored.
+    pub(super) fn refused(request: ProduceRequest, refusal: &Refusal) -> Submitted {
+        let mut topics = Vec::new();
+        for topic in request.topic_data {
+            let partitions = topic.partition_data.iter();
+            let outcomes = partitions.map(|data| (data.index, Err(refusal.clone()))).collect();
+            topics.push((topic.name, outcomes));
+        }
+        Submitted(topics)
+    }
+
     /// Waits for the result of each batch.
     pub(super) async fn response(self) -> ProduceResponse {
         let mut responses = Vec::new();
@@ -327,13 +338,15 @@ async fn write_to(
     pieces: &mut mpsc::UnboundedReceiver<(Piece, Reply)>,
     replies: &mut VecDeque<Reply>,
 ) -> Result<(), Refusal> {
-    let mut writer = OrderedWriter::new(&broker.streams, info, Ack::Quorum).outliving_refusals();
+    // Clients name a topic, and cannot know that it was deleted and created again.
+    let writer = OrderedWriter::new(&broker.streams, info, Ack::Quorum).following_name();
+    let mut writer = writer.outliving_refusals();
     let stored = |receipt: PieceReceipt| Stored {
         offset: receipt.sequences.start,
         time_ms: receipt
             .first_stream_time_ms
             .filter(|_| info.options.timestamps == TimestampMode::Arrival),
-        first_offset: info.sequences.start,
+        first_offset: info.sequences.start.min(receipt.sequences.start),
     };
     loop {
         // Take all that has arrived, so that one append can join it.

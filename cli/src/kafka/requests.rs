@@ -15,11 +15,12 @@ use super::broker::{Client, FrameMemory};
 use super::fetch::{Watches, fetch};
 use super::groups::Groups;
 use super::login::Login;
-use super::produce::{Writers, init_producer_id};
+use super::produce::{Submitted, Writers, init_producer_id};
+use super::refusal::Refusal;
 use super::wire::messages::{ApiVersionsResponse, ProduceRequest, ProduceResponse};
 use super::wire::{
     ErrorCode, Request, RequestHeader, Response, decode_request, decode_request_within,
-    encode_response, supported_versions,
+    decode_start_of_produce, encode_response, supported_versions,
 };
 use super::{admin, metadata, offsets};
 
@@ -131,21 +132,39 @@ impl Session {
         ready(immediate).boxed()
     }
 
-    async fn produce(&mut self, header: RequestHeader, request: ProduceRequest) -> PendingReply {
-        let wants_response = request.acks != 0;
-        let submitted = self.writers.submit(&self.client, header.version, request).await;
-        Box::pin(async move {
-            let response = submitted.response().await;
-            if wants_response {
-                reply(&header, &response)
-            } else if has_error(&response) {
-                // That is the only way to tell a producer that reads no responses.
-                Reply::Close
-            } else {
-                Reply::Nothing
-            }
-        })
+    /// Refuses a request that exceeds `bytes_max`, of which only the start was kept. A producer
+    /// would send it again and again if its connection were closed.
+    pub(super) fn refuse_too_long(&self, start: Bytes, bytes_max: usize) -> PendingReply {
+        let text = format!("a request exceeds the limit of {bytes_max} bytes");
+        let peer = self.client.peer;
+        self.client.broker.warn(format!("refused the Kafka client at {peer}: {text}"));
+        let Some((header, request)) = decode_start_of_produce(start) else {
+            return ready(Reply::Close).boxed();
+        };
+        let acks = request.acks;
+        let refusal = Refusal::new(ErrorCode::MESSAGE_TOO_LARGE, text);
+        reply_to_producer(header, acks, Submitted::refused(request, &refusal))
     }
+
+    async fn produce(&mut self, header: RequestHeader, request: ProduceRequest) -> PendingReply {
+        let acks = request.acks;
+        let submitted = self.writers.submit(&self.client, header.version, request).await;
+        reply_to_producer(header, acks, submitted)
+    }
+}
+
+fn reply_to_producer(header: RequestHeader, acks: i16, submitted: Submitted) -> PendingReply {
+    Box::pin(async move {
+        let response = submitted.response().await;
+        if acks != 0 {
+            reply(&header, &response)
+        } else if has_error(&response) {
+            // That is the only way to tell a producer that reads no responses.
+            Reply::Close
+        } else {
+            Reply::Nothing
+        }
+    })
 }
 
 fn has_error(response: &ProduceResponse) -> bool {
@@ -229,6 +248,7 @@ async fn administer(
         Request::DescribeLogDirs(request) => {
             reply(header, &admin::describe_log_dirs(client, request).await)
         }
+        Request::DescribeCluster(_) => reply(header, &metadata::describe_cluster(client).await),
         Request::DescribeGroups(request) => reply(header, &groups.describe(client, request).await),
         Request::ListGroups(request) => reply(header, &groups.list(client, request).await),
         Request::DeleteGroups(request) => reply(header, &groups.delete(client, request).await),

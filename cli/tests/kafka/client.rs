@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -16,8 +17,9 @@ use kafka_protocol::messages::offset_commit_request::{
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    CreateTopicsRequest, FetchRequest, MetadataRequest, MetadataResponse, OffsetCommitRequest,
-    OffsetFetchRequest, ProduceRequest, RequestHeader, ResponseHeader, TopicName,
+    CreateTopicsRequest, FetchRequest, ListOffsetsRequest, MetadataRequest, MetadataResponse,
+    OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, RequestHeader, ResponseHeader,
+    TopicName,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, StrBytes};
 use kafka_protocol::records::{
@@ -59,6 +61,7 @@ requests! {
     CreateTopics: CreateTopicsRequest, CreateTopicsResponse;
     DeleteTopics: DeleteTopicsRequest, DeleteTopicsResponse;
     CreatePartitions: CreatePartitionsRequest, CreatePartitionsResponse;
+    DescribeCluster: DescribeClusterRequest, DescribeClusterResponse;
 }
 
 pub(super) fn text(text: &str) -> StrBytes {
@@ -202,6 +205,16 @@ impl Connection {
 
     pub(super) fn fetch(&mut self, request: FetchRequest) -> Vec<PartitionData> {
         self.call(12, request).responses.remove(0).partitions
+    }
+
+    /// The offset in partition 0 for a time, with the timestamp of its record.
+    pub(super) fn offset_at(&mut self, name: &str, time: i64) -> (i64, i64) {
+        let partition = ListOffsetsPartition::default().with_timestamp(time);
+        let wanted = ListOffsetsTopic::default().with_name(topic(name));
+        let request = ListOffsetsRequest::default()
+            .with_topics(vec![wanted.with_partitions(vec![partition])]);
+        let found = self.call(6, request).topics.remove(0).partitions.remove(0);
+        (found.offset, found.timestamp)
     }
 
     /// Commits an offset in partition 0 for the group `billing`. Returns the error code.

@@ -64,6 +64,10 @@ fn offsets_are_positions() {
         status if status.contains(r#""consumer":"billing","lag":1"#) => Ok(()),
         status => Err(status),
     });
+    let (_, metrics) = node.get("/metrics").unwrap();
+    assert!(metrics.contains("stream=\"a\",name=\"billing\"} 1\n"), "{metrics}");
+    let (_, page) = node.get("/page/api/lag").unwrap();
+    assert!(page.contains(r#""name":"billing""#) && page.contains(r#""lag":1"#), "{page}");
     assert!(run(&node, "stream info", &["a"]).contains("billing"));
     assert_eq!(kafka.call(4, ListGroupsRequest::default()).groups[0].group_state, text("Empty"));
 

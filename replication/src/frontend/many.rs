@@ -109,6 +109,19 @@ impl NodeStreams {
         results
     }
 
+    /// Describes a stream as this node's copy has it, without asking a leader. The description may
+    /// be out of date, but is available while the log has no leader, and while the node stops.
+    pub async fn look_in_copy(&self, name: &str) -> Option<StreamInfo> {
+        let number = search_log_of(name, &*self.process().ok()?).log;
+        let node = self.log(number).ok()?.node_even_if_stopping().ok()?;
+        let copy = node.log().filter(|_| !is_server_stream(name))?;
+        let name = name.to_owned();
+        let described = copy.committed_view(move |streams| streams.info(&name).0);
+        let mut info = with_time_limit(async { Ok(described.await?) }).await.ok()??;
+        info.log = number;
+        Some(info)
+    }
+
     /// Describes streams from this node's copy of a log. A result is missing or `None` if the copy
     /// cannot decide.
     async fn describe_in_copy<T: Send + 'static>(

@@ -196,7 +196,8 @@ type GroupResult = Result<Vec<PieceReceipt>, ClientError>;
 pub struct OrderedWriter {
     streams: NodeStreams,
     name: String,
-    id: Lsn,
+    /// `None` if any stream of that name takes the pieces.
+    id: Option<Lsn>,
     ack: Ack,
     waiting: VecDeque<Piece>,
     waiting_bytes: usize,
@@ -220,7 +221,7 @@ impl OrderedWriter {
         OrderedWriter {
             streams: streams.clone(),
             name: info.name.clone(),
-            id: info.id,
+            id: Some(info.id),
             ack,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
@@ -236,6 +237,12 @@ impl OrderedWriter {
     #[must_use]
     pub fn outliving_refusals(self) -> OrderedWriter {
         OrderedWriter { outlives_refusals: true, ..self }
+    }
+
+    /// Lets the writer continue in a later stream of the same name.
+    #[must_use]
+    pub fn following_name(self) -> OrderedWriter {
+        OrderedWriter { id: None, ..self }
     }
 
     /// Whether the writer has ended with an error, and has dropped all pieces.
@@ -317,7 +324,11 @@ impl OrderedWriter {
         let id = self.id;
         let ack = self.ack;
         Box::pin(async move {
-            let append = join(StreamAppend::to(&name).identified(id), &group);
+            let empty = match id {
+                Some(id) => StreamAppend::to(&name).identified(id),
+                None => StreamAppend::to(&name),
+            };
+            let append = join(empty, &group);
             let result = streams.append_with_receipt(&[append], ack).await.map(|receipt| {
                 receipt.parts.iter().flat_map(|part| split_receipt(part, &group)).collect()
             });

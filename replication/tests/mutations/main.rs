@@ -20,6 +20,7 @@ mod event_loop;
 mod failover;
 mod follower;
 mod gaps;
+mod kafka;
 #[path = "../../../engine/tests/mutations/mutation/mod.rs"]
 mod mutation;
 mod peer_repair;
@@ -63,7 +64,14 @@ static PROGRAM: Subject = Subject {
     made_of: &["engine", "replication"],
     without: &[],
     env: &[],
-    mutations: &[digests::DIGESTS, erase::ERASE, gaps::GAPS, sessions::SESSIONS, tokens::TOKENS],
+    mutations: &[
+        digests::DIGESTS,
+        erase::ERASE,
+        gaps::GAPS,
+        kafka::KAFKA,
+        sessions::SESSIONS,
+        tokens::TOKENS,
+    ],
 };
 
 /// The simulated clusters.

@@ -44,7 +44,11 @@ pub(super) const SESSIONS: &[Mutation] = &[
     },
     Mutation {
         what: "sessions: a writer continues in a new stream of the same name",
-        edits: &[(ORDERED, "StreamAppend::to(&name).identified(id)", "StreamAppend::to(&name)")],
+        edits: &[(
+            ORDERED,
+            "Some(id) => StreamAppend::to(&name).identified(id)",
+            "Some(_) => StreamAppend::to(&name)",
+        )],
         test: "all::sessions_belong_to_one_stream",
     },
     Mutation {

@@ -392,6 +392,7 @@ impl Group {
             leader: leader.to_owned(),
             member_id: id.to_owned(),
             members,
+            skip_assignment: id == leader && self.state == State::Stable,
         }
     }
 

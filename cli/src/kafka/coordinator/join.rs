@@ -45,7 +45,7 @@ impl Group {
         let mut member = Member::new(instance_id, profile, context.now_ms);
         let known_leader = match previous_id {
             Some(previous_id) if previous_id == id => self.rejoin(id, member, unchanged, context),
-            Some(previous_id) => self.replace(previous_id, id, member, context),
+            Some(previous_id) => self.replace(previous_id, id, member, join, context),
             None => {
                 let was_pending = self.pending.remove(id).is_some();
                 member.adopted = !was_pending && !join.member_id.is_empty();
@@ -142,20 +142,24 @@ impl Group {
     }
 
     /// Gives a static member's place to its successor. Returns the leader to tell it, if no
-    /// rebalance is needed. That is never the successor, whose assignments would be ignored.
+    /// rebalance is needed. Only a leader notices new partitions, so a leader's successor learns
+    /// that it leads, unless it would then make assignments, which are ignored.
     fn replace(
         &mut self,
         previous_id: &str,
         id: &str,
         member: Member,
+        join: &Join,
         context: &mut Context<'_>,
     ) -> Option<String> {
         let old = self.take(previous_id, GroupError::FencedInstanceId, context)?;
         self.insert(id, Member { assignment: old.assignment, ..member });
-        let known_leader = self.leader.clone();
-        if known_leader.as_deref() == Some(previous_id) {
+        let previous_leader = self.leader.clone();
+        if previous_leader.as_deref() == Some(previous_id) {
             self.leader = Some(id.to_owned());
         }
+        let known_leader =
+            if join.can_skip_assignment { self.leader.clone() } else { previous_leader };
         // Before the group is stable, the leader may be assigning to the previous id.
         let stays = self.state == State::Stable
             && self.vote(self.leader.as_deref()?) == Some(self.protocol_name.as_str());

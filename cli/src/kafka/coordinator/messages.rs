@@ -63,6 +63,8 @@ pub(crate) struct Join {
     pub(crate) protocols: Vec<(String, Bytes)>,
     /// Whether the client understands `Answer::MemberIdRequired`, as from version 4.
     pub(crate) requires_member_id: bool,
+    /// Whether the client can lead without assigning, as from version 9.
+    pub(crate) can_skip_assignment: bool,
 }
 
 /// A SyncGroup request.
@@ -94,6 +96,8 @@ pub(crate) enum Answer {
         member_id: String,
         /// Empty, except for the leader.
         members: Vec<JoinedMember>,
+        /// The leader has replaced a static member, and the assignments stay as they are.
+        skip_assignment: bool,
     },
     MemberIdRequired {
         member_id: String,

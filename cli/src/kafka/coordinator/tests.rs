@@ -30,6 +30,7 @@ pub(super) fn request(id: &str, instance: Option<&str>, protocols: &[&str]) -> J
         protocol_type: "consumer".to_owned(),
         protocols: protocols.iter().map(|name| (name.to_string(), bytes(name))).collect(),
         requires_member_id: false,
+        can_skip_assignment: false,
     }
 }
 
@@ -346,6 +347,24 @@ fn a_static_member_is_replaced_without_a_rebalance() {
     assert_eq!(bench.leave("", Some("z")), Err(UnknownMemberId));
     assert_eq!(bench.leave("", Some("x")), Ok(()));
     assert_eq!(bench.beat(&new.id, 1), Err(UnknownMemberId));
+}
+
+#[test]
+fn the_successor_of_a_static_leader_leads_without_assigning() {
+    let (mut bench, _, _) = Bench::stable_pair(fixed("", "x"), fixed("", "y"));
+    let ticket = bench.join(Join { can_skip_assignment: true, ..fixed("", "x") });
+    let Some(Answer::Joined { leader, member_id, members, skip_assignment, .. }) =
+        bench.answer(ticket)
+    else {
+        panic!("the successor has joined");
+    };
+    assert!(leader == member_id && members.len() == 2 && skip_assignment);
+    let ticket = bench.sync(&leader, 1, &[]);
+    assert_eq!(bench.assignment(ticket), "l");
+
+    // It has seen a new partition.
+    bench.join(fixed(&leader, "x"));
+    assert_eq!(bench.state(), "PreparingRebalance");
 }
 
 #[test]

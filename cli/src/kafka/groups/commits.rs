@@ -254,7 +254,8 @@ impl Groups {
         request: DeleteGroupsRequest,
     ) -> DeleteGroupsResponse {
         let mut results = Vec::new();
-        for group_id in request.groups_names {
+        // Each name costs a search through all topics, so a repeated one is answered once.
+        for group_id in BTreeSet::from_iter(request.groups_names) {
             let error_code = code_of_result(self.delete_offsets(client, &group_id).await);
             results.push(DeletableGroupResult { group_id, error_code });
         }

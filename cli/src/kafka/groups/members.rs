@@ -16,6 +16,8 @@ use crate::kafka::wire::{ErrorCode, RequestHeader};
 
 /// From this version of JoinGroup on, a new member gets its id before it joins.
 const MEMBER_ID_VERSION: i16 = 4;
+/// From this version of JoinGroup on, a leader can be told to make no assignments.
+const SKIP_ASSIGNMENT_VERSION: i16 = 9;
 /// From this version of LeaveGroup on, a request has a list of members.
 const MEMBER_LIST_VERSION: i16 = 3;
 /// The state and the protocol type of a group that has offsets, but no members.
@@ -40,6 +42,7 @@ impl Groups {
             protocol_type: request.protocol_type,
             protocols: request.protocols.into_iter().map(|one| (one.name, one.metadata)).collect(),
             requires_member_id: header.version >= MEMBER_ID_VERSION,
+            can_skip_assignment: header.version >= SKIP_ASSIGNMENT_VERSION,
         };
         let answer = self.handle_and_wait(client, &request.group_id, |coordinator, ticket, now| {
             coordinator.handle_join(ticket, join, now);
@@ -58,6 +61,7 @@ impl Groups {
                 leader,
                 member_id,
                 members,
+                skip_assignment,
             }) => {
                 let members = members.into_iter().map(|member| JoinGroupResponseMember {
                     member_id: member.member_id,
@@ -69,6 +73,7 @@ impl Groups {
                     protocol_type: Some(protocol_type),
                     protocol_name: Some(protocol_name),
                     leader,
+                    skip_assignment,
                     member_id,
                     members: members.collect(),
                     ..Default::default()

@@ -6,6 +6,7 @@ use super::decode::{Decode, DecodeError, ELEMENTS_MAX, Reader};
 use super::encode::{Encode, Writer};
 use super::messages::*;
 
+const PRODUCE_KEY: i16 = 0;
 const API_VERSIONS_KEY: i16 = 18;
 
 /// What every request begins with.
@@ -72,7 +73,7 @@ apis! {
     OffsetCommit = 8, 1..=8, Some(8), OffsetCommitRequest, OffsetCommitResponse;
     OffsetFetch = 9, 1..=7, Some(6), OffsetFetchRequest, OffsetFetchResponse;
     FindCoordinator = 10, 0..=3, Some(3), FindCoordinatorRequest, FindCoordinatorResponse;
-    JoinGroup = 11, 0..=7, Some(6), JoinGroupRequest, JoinGroupResponse;
+    JoinGroup = 11, 0..=9, Some(6), JoinGroupRequest, JoinGroupResponse;
     Heartbeat = 12, 0..=4, Some(4), HeartbeatRequest, HeartbeatResponse;
     LeaveGroup = 13, 0..=4, Some(4), LeaveGroupRequest, LeaveGroupResponse;
     SyncGroup = 14, 0..=5, Some(4), SyncGroupRequest, SyncGroupResponse;
@@ -92,6 +93,7 @@ apis! {
     DeleteGroups = 42, 0..=2, Some(2), DeleteGroupsRequest, DeleteGroupsResponse;
     IncrementalAlterConfigs = 44, 0..=1, Some(1),
         IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse;
+    DescribeCluster = 60, 0..=0, Some(0), DescribeClusterRequest, DescribeClusterResponse;
 }
 
 /// The versions that ApiVersions advertises.
@@ -116,25 +118,54 @@ pub(crate) fn decode_request_within(
     elements_max: usize,
 ) -> Result<(RequestHeader, Request), DecodeError> {
     let mut reader = Reader::new(frame, elements_max);
-    let api_key = i16::decode(&mut reader)?;
-    let version = i16::decode(&mut reader)?;
+    let (header, api) = decode_header(&mut reader)?;
+    if header.version > api.max_version {
+        return Ok((RequestHeader { version: 0, ..header }, Request::UnsupportedApiVersions));
+    }
+    Ok((header, (api.decode)(&mut reader)?))
+}
+
+/// Decodes the start of a frame, if that is a Produce for one partition. The request then has no
+/// records.
+pub(crate) fn decode_start_of_produce(start: Bytes) -> Option<(RequestHeader, ProduceRequest)> {
+    let reader = &mut Reader::new(start, 0);
+    let (header, _) = decode_header(reader).ok()?;
+    if header.api_key != PRODUCE_KEY || header.version < 3 {
+        return None;
+    }
+    let transactional_id = Decode::decode(reader).ok()?;
+    let acks = Decode::decode(reader).ok()?;
+    let timeout_ms = Decode::decode(reader).ok()?;
+    let topic_count = reader.length::<i32>().ok()??;
+    let name = Decode::decode(reader).ok()?;
+    let partition_count = reader.length::<i32>().ok()??;
+    let index = Decode::decode(reader).ok()?;
+
+    let partition_data = vec![PartitionProduceData { index, records: None }];
+    let topic_data = vec![TopicProduceData { name, partition_data }];
+    let request = ProduceRequest { transactional_id, acks, timeout_ms, topic_data };
+    (topic_count == 1 && partition_count == 1).then_some((header, request))
+}
+
+/// Also prepares `reader` for the body, unless that is of a newer version of ApiVersions.
+fn decode_header(reader: &mut Reader) -> Result<(RequestHeader, &'static Api), DecodeError> {
+    let api_key = i16::decode(reader)?;
+    let version = i16::decode(reader)?;
     let unsupported = DecodeError::Unsupported { api_key, version };
     let api = Api::find(api_key).ok_or(unsupported)?;
     let is_newer = version > api.max_version;
     if version < api.min_version || (is_newer && api_key != API_VERSIONS_KEY) {
         return Err(unsupported);
     }
-    let correlation_id = i32::decode(&mut reader)?;
+    let correlation_id = i32::decode(reader)?;
     // The client's id has a length of two bytes in flexible versions too.
-    let client_id = String::decode(&mut reader)?;
-    let header = RequestHeader { api_key, version, correlation_id, client_id };
-    if is_newer {
-        return Ok((RequestHeader { version: 0, ..header }, Request::UnsupportedApiVersions));
+    let client_id = String::decode(reader)?;
+    if !is_newer {
+        reader.version = version;
+        reader.is_flexible = api.is_flexible(version);
+        reader.skip_tagged_fields()?;
     }
-    reader.version = version;
-    reader.is_flexible = api.is_flexible(version);
-    reader.skip_tagged_fields()?;
-    Ok((header, (api.decode)(&mut reader)?))
+    Ok((RequestHeader { api_key, version, correlation_id, client_id }, api))
 }
 
 /// Encodes the whole frame that answers the request with this header, with its length.

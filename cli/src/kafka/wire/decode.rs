@@ -86,7 +86,9 @@ impl Reader {
     }
 
     /// Reads a length, which is `None` for null. It is a `Prefix` unless the version is flexible.
-    fn length<Prefix: Decode + Into<i32>>(&mut self) -> Result<Option<usize>, DecodeError> {
+    pub(super) fn length<Prefix: Decode + Into<i32>>(
+        &mut self,
+    ) -> Result<Option<usize>, DecodeError> {
         if self.is_flexible {
             return Ok(self.varint()?.checked_sub(1));
         }

@@ -20,8 +20,8 @@ pub(crate) use self::error_code::ErrorCode;
 #[allow(unused_imports, reason = "the program and the fuzz crate each name only a part")]
 pub(crate) use self::{
     api::{
-        Request, RequestHeader, Response, decode_request, decode_request_within, encode_response,
-        supported_versions,
+        Request, RequestHeader, Response, decode_request, decode_request_within,
+        decode_start_of_produce, encode_response, supported_versions,
     },
     batch::{Batch, BatchError, BatchWriter, FetchedRecord, Headers, Record, UNPACKED_BYTES_MAX},
     decode::DecodeError,

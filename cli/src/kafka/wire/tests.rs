@@ -112,6 +112,7 @@ compare! {
     sasl_authenticate: SaslAuthenticate, SaslAuthenticateResponse;
     create_partitions: CreatePartitions, CreatePartitionsResponse;
     delete_groups: DeleteGroups, DeleteGroupsResponse;
+    describe_cluster: DescribeCluster, DescribeClusterResponse;
 }
 
 #[test]
@@ -149,10 +150,10 @@ fn offset_commit_has_a_timestamp_in_version_1() {
 
 #[test]
 fn only_api_versions_is_answered_above_our_versions() {
-    assert_eq!(supported_versions().len(), 26);
+    assert_eq!(supported_versions().len(), 27);
     let expected = (header(18, 0), Request::UnsupportedApiVersions);
     assert_eq!(decode_request(frame(18, 5, &[])), Ok(expected));
-    for (api_key, version) in [(1, 3), (1, 13), (60, 0)] {
+    for (api_key, version) in [(1, 3), (1, 13), (61, 0)] {
         let text = decode_request(frame(api_key, version, &[])).unwrap_err().to_string();
         assert!(text.contains(&format!("key {api_key} and version {version}")), "{text}");
     }

@@ -221,3 +221,27 @@ responses! {
         responses: Vec<AlterConfigsResourceResponse>,
     }
 }
+
+requests! {
+    DescribeClusterRequest {
+        include_cluster_authorized_operations: bool,
+    }
+}
+
+responses! {
+    DescribeClusterResponse {
+        throttle_time_ms: i32,
+        error_code: ErrorCode,
+        error_message: Option<String>,
+        cluster_id: String,
+        controller_id: i32 = -1,
+        brokers: Vec<DescribeClusterBroker>,
+        cluster_authorized_operations: i32 = i32::MIN,
+    }
+    DescribeClusterBroker {
+        broker_id: i32,
+        host: String,
+        port: i32,
+        rack: Option<String>,
+    }
+}

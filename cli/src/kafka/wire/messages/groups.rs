@@ -81,6 +81,7 @@ requests! {
         group_instance_id: Option<String> [5..],
         protocol_type: String,
         protocols: Vec<JoinGroupRequestProtocol>,
+        reason: Option<String> [8..],
     }
     JoinGroupRequestProtocol {
         name: String,
@@ -96,6 +97,7 @@ responses! {
         protocol_type: Option<String> [7..],
         protocol_name: Option<String> [0.., null 7..],
         leader: String,
+        skip_assignment: bool [9..],
         member_id: String,
         members: Vec<JoinGroupResponseMember>,
     }

@@ -1,0 +1,73 @@
+//! What Kafka's clients see of a cluster that lacks nodes, or has a node of the last release.
+
+use kafka_protocol::error::ResponseError as Error;
+
+use super::KAFKA;
+use super::client::{Connection, batch_of, numbered, produce_request, record};
+use crate::common::serving::{Node, eventually};
+use crate::replicas::{Cluster, Loopback};
+use crate::versions::released;
+
+#[test]
+fn acks_1_waits_for_a_majority() {
+    let mut cluster = Cluster::new(Loopback, &KAFKA);
+    let mut kafka = Connection::to(&cluster.nodes[&1]);
+    eventually("a topic", || match Connection::to(&cluster.nodes[&1]).create("a", 1, &[]) {
+        code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
+        code => Err(code.to_string()),
+    });
+    // The writer of the partition exists, so the next batch needs no lookup at the leader.
+    assert_eq!(kafka.produce("a", 0, &record("x")), (0, 0));
+    cluster.kill(2);
+    cluster.kill(3);
+    kafka.send(9, &[produce_request("a", 0, batch_of(&record("y"))).with_acks(1)]);
+    let (code, offset) = kafka.produced().unwrap();
+    let retried = [Error::RequestTimedOut.code(), Error::NotLeaderOrFollower.code()];
+    assert!(retried.contains(&code) && offset == -1, "{code}");
+}
+
+/// A group whose topic seems to have no partitions gives up its assignments.
+#[test]
+fn a_node_without_a_leader_still_describes_its_topics() {
+    let mut cluster = Cluster::new(Loopback, &KAFKA);
+    let mut follower = Connection::to(&cluster.nodes[&2]);
+    eventually("a topic", || match follower.create("a", 2, &[]) {
+        code if code == 0 || code == Error::TopicAlreadyExists.code() => Ok(()),
+        code => Err(code.to_string()),
+    });
+    assert_eq!(follower.metadata(Some("a")).topics[0].partitions.len(), 2);
+    cluster.kill(1);
+    let topic = follower.metadata(Some("a")).topics.remove(0);
+    let codes: Vec<i16> = topic.partitions.iter().map(|partition| partition.error_code).collect();
+    assert_eq!((topic.error_code, codes), (0, vec![0, 0]));
+}
+
+#[test]
+fn batches_wait_until_the_last_old_node_is_upgraded() {
+    let Some(released) = released() else { return };
+    let mut cluster = Cluster::prepared(Loopback, &["--coordination", "manual"]);
+    cluster.programs.insert(3, released);
+    cluster.start_with(1, &KAFKA);
+    cluster.start_with(2, &KAFKA);
+    cluster.start(3);
+    cluster.promote(1);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    let created = cluster.client("stream create a", &[1]).output().unwrap();
+    assert!(created.status.success(), "{created:?}");
+
+    let produce = |node: &Node| Connection::to(node).produce("a", 0, &numbered("x", 0));
+    assert_eq!(produce(&cluster.nodes[&2]), (Error::NotLeaderOrFollower.code(), -1));
+    cluster.nodes[&2].wait_for_log(&["a Kafka client cannot write", "node 3"]);
+    assert_eq!(cluster.status(1)["format_level"], 3);
+    let status = cluster.client("status", &[1, 2, 3]).output().unwrap();
+    assert!(String::from_utf8_lossy(&status.stdout).contains("without --kafka"), "{status:?}");
+
+    cluster.nodes.remove(&3).unwrap().stop();
+    cluster.programs.clear();
+    cluster.start_with(3, &KAFKA);
+    eventually("the batch", || match produce(&cluster.nodes[&2]) {
+        (0, 0) => Ok(()),
+        refused => Err(format!("{refused:?}")),
+    });
+    assert_eq!(cluster.status(1)["format_level"], 7);
+}

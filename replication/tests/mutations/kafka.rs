@@ -1,0 +1,165 @@
+//! Mutations of the front end for Kafka's clients.
+
+use super::Mutation;
+
+const COMMITS: &str = "kafka/groups/commits.rs";
+const FETCH: &str = "kafka/fetch.rs";
+const GROUPS: &str = "kafka/groups/mod.rs";
+const METADATA: &str = "kafka/metadata.rs";
+const PRODUCE: &str = "kafka/produce.rs";
+const TOPICS: &str = "kafka/topics.rs";
+
+pub(super) const KAFKA: &[Mutation] = &[
+    Mutation {
+        what: "kafka: a topic that grows keeps its old count",
+        edits: &[(
+            TOPICS,
+            "with_count(OptionsChange::default(), count)",
+            "with_count(OptionsChange::default(), current)",
+        )],
+        test: "all::topics_are_administered",
+    },
+    Mutation {
+        what: "kafka: a compacted topic is created in a log with retention",
+        edits: &[(TOPICS, "check_policy(broker, configs, log)?;", "")],
+        test: "all::topics_are_administered",
+    },
+    Mutation {
+        what: "kafka: Metadata creates a topic without permission from the client",
+        edits: &[(METADATA, "&& may_create", "&& (may_create || true)")],
+        test: "all::topics_are_administered",
+    },
+    Mutation {
+        what: "kafka: a topic without its first partition is replaced",
+        edits: &[(METADATA, "stream_of_partition(stream, 1)", "stream_of_partition(stream, 999)")],
+        test: "all::a_topic_without_its_first_partition_is_not_replaced",
+    },
+    Mutation {
+        what: "kafka: a topic has no partitions while its log has no leader",
+        edits: &[(METADATA, "look_in_copy(stream)", "look_in_copy(&format!(\"{stream}~\"))")],
+        test: "all::a_node_without_a_leader_still_describes_its_topics",
+    },
+    Mutation {
+        what: "kafka: a writer ends with its stream",
+        edits: &[(PRODUCE, ".following_name()", "")],
+        test: "all::a_connection_writes_to_the_successor_of_a_deleted_topic",
+    },
+    Mutation {
+        what: "kafka: a transaction gets a coordinator",
+        edits: &[(
+            METADATA,
+            "request.key_type != KEY_TYPE_GROUP",
+            "false && request.key_type != KEY_TYPE_GROUP",
+        )],
+        test: "all::bad_frames_close_only_their_connection",
+    },
+    Mutation {
+        what: "kafka: a batch is acknowledged without a majority",
+        edits: &[(PRODUCE, "Ack::Quorum", "Ack::Local")],
+        test: "all::acks_1_waits_for_a_majority",
+    },
+    Mutation {
+        what: "kafka: a batch overtakes a retry",
+        edits: &[(PRODUCE, "self.must_close.send_replace(true);", "")],
+        test: "all::nothing_overtakes_a_retry",
+    },
+    Mutation {
+        what: "kafka: a final refusal stops the later batches",
+        edits: &[(PRODUCE, ".outliving_refusals()", "")],
+        test: "all::a_final_refusal_stops_only_its_batch",
+    },
+    Mutation {
+        what: "kafka: a retry is stored again",
+        edits: &[(PRODUCE, "producer_batch(&batch)?", "producer_batch(&batch)?.filter(|_| false)")],
+        test: "all::a_retry_gets_the_offset_of_its_first_attempt",
+    },
+    Mutation {
+        what: "kafka: a tombstone gets an empty value",
+        edits: &[(
+            PRODUCE,
+            "map_or_else(NewRecord::tombstone,",
+            "map_or_else(|| NewRecord::new(\"\"),",
+        )],
+        test: "all::records_are_shared_with_other_front_ends",
+    },
+    Mutation {
+        what: "kafka: anybody may produce",
+        edits: &[(PRODUCE, "client.check(Permission::Append, &stream)?;", "")],
+        test: "all::a_token_limits_a_client",
+    },
+    Mutation {
+        what: "kafka: a record above the limit is never sent",
+        edits: &[(FETCH, "self.bytes > 0 && bytes_before", "bytes_before")],
+        test: "all::a_fetch_keeps_its_limits",
+    },
+    Mutation {
+        what: "kafka: an offset beyond the end is accepted",
+        edits: &[(FETCH, "range.contains(offset)", "offset >= range.start()")],
+        test: "all::a_fetch_keeps_its_limits",
+    },
+    Mutation {
+        what: "kafka: a command is sent as a record",
+        edits: &[(FETCH, "envelope.command().is_some()", "false")],
+        test: "all::a_command_of_s2_is_fetched_as_a_marker",
+    },
+    Mutation {
+        what: "kafka: damage is not reported",
+        edits: &[(FETCH, "result.as_ref().is_ok_and(Vec::is_empty)", "false")],
+        test: "all::damage_stops_only_its_partition",
+    },
+    Mutation {
+        what: "kafka: anybody may fetch",
+        edits: &[
+            (FETCH, "client.check(Permission::Read, &stream)?;", ""),
+            (
+                FETCH,
+                "client.check(Permission::Read, &info.name)",
+                "Ok::<&StreamInfo, Refusal>(info)",
+            ),
+        ],
+        test: "all::a_token_limits_a_client",
+    },
+    Mutation {
+        what: "kafka: a frame before the login has the usual limit",
+        edits: &[(
+            "kafka/connection.rs",
+            "(TRANSFER_TIMEOUT, LOGIN_FRAME_BYTES_MAX)",
+            "(TRANSFER_TIMEOUT, FRAME_BYTES_MAX)",
+        )],
+        test: "all::requests_are_small_before_a_login",
+    },
+    Mutation {
+        what: "kafka: the next coordinator adopts nobody",
+        edits: &[(GROUPS, "adoption_ms: ADOPTION_MS", "adoption_ms: 0")],
+        test: "all::the_next_coordinator_adopts_a_member",
+    },
+    Mutation {
+        what: "kafka: a new log ends the adoption of older members",
+        edits: &[(GROUPS, "earlier_id_prefixes: id_prefixes", "earlier_id_prefixes: Vec::new()")],
+        test: "all::the_next_coordinator_adopts_a_member",
+    },
+    Mutation {
+        what: "kafka: a commit beyond the end is stored as the end",
+        edits: &[(COMMITS, ".filter(|next| *next <= self.end)", ".map(|next| next.min(self.end))")],
+        test: "all::offsets_are_positions",
+    },
+    Mutation {
+        what: "kafka: an offset cannot go back",
+        edits: &[(COMMITS, "position.next == next", "position.next >= next")],
+        test: "all::offsets_are_positions",
+    },
+    Mutation {
+        what: "kafka: a stranger commits for a group with members",
+        edits: &[(
+            COMMITS,
+            "Err(code) => vec![code; topic.partitions.len()]",
+            "Err(_) => commit_topic(&client, group, topic).await",
+        )],
+        test: "all::offsets_are_positions",
+    },
+    Mutation {
+        what: "kafka: offsets are shown without the permission to read",
+        edits: &[(COMMITS, "client.check(Permission::Read, &stream)?;", "")],
+        test: "all::a_token_limits_a_client",
+    },
+];
