@@ -49,10 +49,12 @@ fn offsets_are_positions() {
     let mut kafka = Connection::to(&node);
     assert_eq!(kafka.create("a", 1, &[]), 0);
     assert_eq!(kafka.committed("a"), Ok((-1, String::new())));
-    eventually("the end of the adoption", || match kafka.commit(NO_MEMBER, "a", 0) {
-        0 => Ok(()),
-        code => Err(code.to_string()),
-    });
+    node.stop();
+
+    // The commit waits until no member of the first coordinator can come back.
+    let node = start(&scratch, &[]);
+    let mut kafka = Connection::to(&node);
+    assert_eq!(kafka.commit(NO_MEMBER, "a", 0), 0);
     assert_eq!(kafka.committed("a"), Ok((0, "note".to_owned())));
     assert_eq!(kafka.commit(NO_MEMBER, "a", 1), Error::OffsetOutOfRange.code());
     assert_eq!(kafka.commit(NO_MEMBER, "b", 0), Error::UnknownTopicOrPartition.code());

@@ -130,7 +130,7 @@ pub(super) const KAFKA: &[Mutation] = &[
     },
     Mutation {
         what: "kafka: the next coordinator adopts nobody",
-        edits: &[(GROUPS, "adoption_ms: ADOPTION_MS", "adoption_ms: 0")],
+        edits: &[(GROUPS, "epoch.get() > 1", "false")],
         test: "all::the_next_coordinator_adopts_a_member",
     },
     Mutation {

@@ -138,9 +138,13 @@ impl Coordinator {
         }
     }
 
+    pub(crate) fn is_adopting(&self, now_ms: u64) -> bool {
+        now_ms < self.adoption_end_ms
+    }
+
     /// During adoption, a group may only look empty.
     pub(crate) fn check_empty(&self, group: &str, now_ms: u64) -> Result<(), GroupError> {
-        if now_ms < self.adoption_end_ms {
+        if self.is_adopting(now_ms) {
             return Err(GroupError::LoadInProgress);
         }
         match self.groups.get(group) {
@@ -230,7 +234,7 @@ impl Coordinator {
         let Some((prefix, _)) = member_id.split_once('-') else { return false };
         let is_ours = prefix == self.settings.id_prefix
             || self.settings.earlier_id_prefixes.iter().any(|earlier| earlier == prefix);
-        now_ms < self.adoption_end_ms && is_ours
+        self.is_adopting(now_ms) && is_ours
     }
 
     /// An id ends with the session timeout, for the coordinator that may adopt the member.

@@ -176,6 +176,9 @@ impl Groups {
             instance_id: request.group_instance_id.as_deref(),
             generation: request.generation_id_or_member_epoch,
         };
+        if member.member_id.is_empty() {
+            self.wait_for_end_of_adoption().await;
+        }
         let _turn = self.take_turn(group).await;
         let allowed = self
             .handle(&client, group, |coordinator, now| coordinator.handle_commit(member, now))
@@ -253,6 +256,7 @@ impl Groups {
         client: &Client,
         request: DeleteGroupsRequest,
     ) -> DeleteGroupsResponse {
+        self.wait_for_end_of_adoption().await;
         let mut results = Vec::new();
         // Each name costs a search through all topics, so a repeated one is answered once.
         for group_id in BTreeSet::from_iter(request.groups_names) {

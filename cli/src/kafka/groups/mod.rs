@@ -94,12 +94,13 @@ impl Groups {
     }
 
     fn begin_term(&self, epoch: Epoch, now_ms: u64) -> Option<Term> {
+        let has_predecessor = epoch.get() > 1;
         let mut id_prefixes = self.id_prefixes();
         let settings = Settings {
             id_prefix: id_prefixes.pop()?,
             earlier_id_prefixes: id_prefixes,
             id_seed: random_number()?,
-            adoption_ms: ADOPTION_MS,
+            adoption_ms: if has_predecessor { ADOPTION_MS } else { 0 },
             initial_delay_ms: INITIAL_DELAY_MS,
             memory_bytes_max: MEMORY_BYTES_MAX,
         };
@@ -159,6 +160,14 @@ impl Groups {
         match answer {
             Answer::Refused(error) => Err(self.code_of(error)),
             answer => Ok(answer),
+        }
+    }
+
+    /// Waits until it is known which groups are empty. Some clients would soon give up if they were
+    /// told to retry.
+    async fn wait_for_end_of_adoption(&self) {
+        while self.with_term(|term, now_ms| term.coordinator.is_adopting(now_ms)) == Some(true) {
+            sleep(TICK_INTERVAL).await;
         }
     }
 
