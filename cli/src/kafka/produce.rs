@@ -297,7 +297,7 @@ fn producer_batch(batch: &Batch<'_>) -> Result<Option<ProducerBatch>, Refusal> {
     let Ok(producer) = u64::try_from(batch.producer_id) else { return Ok(None) };
     match (u16::try_from(batch.producer_epoch), u32::try_from(batch.base_sequence)) {
         (Ok(epoch), Ok(number)) => {
-            Ok(Some(ProducerBatch { producer, epoch, number, records: batch.record_count }))
+            Ok(Some(ProducerBatch::new(producer, epoch, number, batch.record_count)))
         }
         _ => {
             let text = "the batch has a producer id, but a negative epoch or sequence";

@@ -12,7 +12,7 @@ use crate::common::{config, sim};
 fn send(log: &StreamLog, batches: &[(u64, u16, u32)]) -> Result<Range<u64>, StreamError> {
     let mut part = StreamAppend::to("a");
     for &(producer, epoch, number) in batches {
-        let batch = ProducerBatch { producer, epoch, number, records: 2 };
+        let batch = ProducerBatch::new(producer, epoch, number, 2);
         part = part.record("x").record("y").with_batch(batch);
     }
     Ok(log.append_all(&[part])?.remove(0))
@@ -78,7 +78,7 @@ fn batches_cover_their_part_and_obey_level_max() {
     config.level_max = Some(6);
     let log = StreamLog::open_on(sim(&SimDisk::new(1)), config).unwrap();
     create(&log, &["a"]);
-    let batch = ProducerBatch { producer: 1, epoch: 0, number: 0, records: 2 };
+    let batch = ProducerBatch::new(1, 0, 0, 2);
     let short = log.append_all(&[StreamAppend::to("a").record("x").with_batch(batch)]);
     assert!(matches!(short, Err(StreamError::Setting { .. })), "{short:?}");
     assert_eq!(send(&log, &[(1, 0, 0)]), Err(StreamError::LevelMax { needed: 7, level_max: 6 }));

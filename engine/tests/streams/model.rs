@@ -31,7 +31,7 @@ struct SentBatch {
 
 impl SentBatch {
     fn send(&self, log: &StreamLog) -> Result<(), StreamError> {
-        let batch = ProducerBatch { producer: self.producer, epoch: 0, number: 0, records: 1 };
+        let batch = ProducerBatch::new(self.producer, 0, 0, 1);
         log.append_all(&[StreamAppend::to(&self.name).record("batch").with_batch(batch)]).map(drop)
     }
 }

@@ -245,7 +245,7 @@ impl Case {
     /// Appends a new producer's batch with a commit that has metadata, and retries all earlier
     /// batches. Their streams must remember them, although their records may have been removed.
     fn produce(&mut self, name: &'static str, info: &StreamInfo, sequence: u64) {
-        let batch_of = |producer| ProducerBatch { producer, epoch: 0, number: 0, records: 1 };
+        let batch_of = |producer| ProducerBatch::new(producer, 0, 0, 1);
         for &(name, id, producer) in &self.batches {
             let retry = StreamAppend::to(name).identified(id).record("retry");
             let retry = [retry.with_batch(batch_of(producer))];

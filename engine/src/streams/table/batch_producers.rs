@@ -30,6 +30,7 @@ const NUMBER_MASK: u32 = (1 << 31) - 1;
 /// [`StreamAppend::with_batch`](crate::streams::StreamAppend::with_batch).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct ProducerBatch {
     /// The id of the producer.
     pub producer: u64,
@@ -42,6 +43,12 @@ pub struct ProducerBatch {
 }
 
 impl ProducerBatch {
+    /// The batch with this many `records`, of which the first has this `number`.
+    #[must_use]
+    pub const fn new(producer: u64, epoch: u16, number: u32, records: u32) -> ProducerBatch {
+        ProducerBatch { producer, epoch, number, records }
+    }
+
     /// The number with which the producer's next batch begins.
     fn next_number(&self) -> u32 {
         self.number.wrapping_add(self.records) & NUMBER_MASK

@@ -117,7 +117,7 @@ impl Request {
             }
             Change::Stream(STREAM_WITH_BATCHES) => {
                 let producer = self.record_numbers().next().expect("the request has a record");
-                let batch = ProducerBatch { producer, epoch: 0, number: 0, records: 1 };
+                let batch = ProducerBatch::new(producer, 0, 0, 1);
                 vec![with_records(STREAM_WITH_BATCHES).with_batch(batch)]
             }
             Change::Stream(stream) => vec![with_records(stream)],
