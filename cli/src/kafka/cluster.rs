@@ -4,11 +4,13 @@
 //! Each node publishes the addresses of its listeners in its status, where the others fetch them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cairnlog_replication::frontend::NodeMonitor;
 use cairnlog_replication::{Role, Status};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 /// The key of the listeners in the status field `advertised`.
@@ -39,6 +41,10 @@ impl Address {
 pub(super) struct Cluster {
     monitor: NodeMonitor,
     peers: Mutex<BTreeMap<u64, Peer>>,
+    /// Counts the views, so that each guesses another leader.
+    views: AtomicUsize,
+    /// Since when each [`Cluster::refresh`] has found no log with a leader.
+    leaderless_since: watch::Sender<Option<Instant>>,
 }
 
 #[derive(Debug)]
@@ -54,15 +60,30 @@ pub(super) struct View {
     /// The nodes that can serve clients, including this one.
     pub(super) brokers: BTreeMap<i32, Address>,
     pub(super) status: Status,
+    /// The other broker to which clients are sent for a log without a leader. This node may be cut
+    /// off from a healthy majority, so clients must not stay with it.
+    guessed_leader: Option<i32>,
 }
 
 impl Cluster {
     pub(super) fn new(monitor: NodeMonitor) -> Cluster {
-        Cluster { monitor, peers: Mutex::default() }
+        Cluster {
+            monitor,
+            peers: Mutex::default(),
+            views: AtomicUsize::new(0),
+            leaderless_since: watch::Sender::new(None),
+        }
     }
 
     /// Fetches the addresses of the other nodes. Returns the replicas that have no listener.
     pub(super) async fn refresh(&self) -> Vec<u64> {
+        let is_leaderless = self.is_leaderless();
+        self.leaderless_since.send_if_modified(|since| {
+            let before = *since;
+            *since = is_leaderless.then(|| before.unwrap_or_else(Instant::now));
+            *since != before
+        });
+
         let statuses = self.monitor.peer_statuses(STATUS_TIMEOUT).await;
         let mut peers = self.peers.lock();
         peers.retain(|id, _| statuses.keys().any(|node| node.get() == *id));
@@ -89,21 +110,24 @@ impl Cluster {
         let status = self.monitor.status().unwrap_or_default();
         let own_id = broker_id(status.node_id);
         let leaders: BTreeSet<u64> = logs_of(&status).filter_map(|(_, log)| log.leader).collect();
+        let lacks_leader = logs_of(&status).any(|(_, log)| log.leader.is_none());
         let mut brokers = BTreeMap::from([(own_id, own_address.clone())]);
         for (id, peer) in self.peers.lock().iter() {
             if let Some(address) = peer.addresses.get(listener)
-                && (peer.is_up || leaders.contains(id))
+                && (peer.is_up || leaders.contains(id) || lacks_leader)
             {
                 brokers.insert(broker_id(*id), address.clone());
             }
         }
-        View { own_id, brokers, status }
+        let others: Vec<i32> = brokers.keys().copied().filter(|id| *id != own_id).collect();
+        let turn = self.views.fetch_add(1, Ordering::Relaxed).checked_rem(others.len());
+        View { own_id, brokers, status, guessed_leader: turn.map(|turn| others[turn]) }
     }
 
     /// Like [`Cluster::view`], but waits for a while if log 1 has no leader, or if the address of
     /// that leader was never fetched.
     pub(super) async fn view_with_leader(&self, listener: usize, own_address: &Address) -> View {
-        let deadline = Instant::now() + ELECTION_WAIT;
+        let deadline = self.leaderless_since.borrow().unwrap_or_else(Instant::now) + ELECTION_WAIT;
         loop {
             let view = self.view(listener, own_address);
             let is_known =
@@ -115,21 +139,39 @@ impl Cluster {
         }
     }
 
+    /// Completes when this node has known no leader for longer than an election takes. Its clients
+    /// should then try another node, instead of waiting here.
+    pub(super) async fn stranded(&self) {
+        let mut since = self.leaderless_since.subscribe();
+        loop {
+            let found = since.wait_for(Option::is_some).await.ok().and_then(|since| *since);
+            if found.is_some_and(|since| since.elapsed() >= ELECTION_WAIT) && self.is_leaderless() {
+                return;
+            }
+            sleep(ELECTION_POLL_INTERVAL).await;
+        }
+    }
+
+    fn is_leaderless(&self) -> bool {
+        logs_of(&self.status()).all(|(_, log)| log.leader.is_none())
+    }
+
     pub(super) fn status(&self) -> Status {
         self.monitor.status().unwrap_or_default()
     }
 }
 
 impl View {
-    /// The broker to which clients should send the requests for a log: its leader, or else this
-    /// node, which forwards them.
+    /// The broker to which clients should send the requests for a log. If its leader has no
+    /// listener, that is this node, which forwards them.
     pub(super) fn broker_for(&self, log: u32) -> i32 {
         self.leader_of(log).unwrap_or(self.own_id)
     }
 
-    /// The leader of a log, if it is known and has a listener.
+    /// The leader of a log, if it has a listener, or a guess if this node knows no leader.
     pub(super) fn leader_of(&self, log: u32) -> Option<i32> {
-        let id = broker_id(self.status_of(log)?.leader?);
+        let Some(leader) = self.status_of(log)?.leader else { return self.guessed_leader };
+        let id = broker_id(leader);
         self.brokers.contains_key(&id).then_some(id)
     }
 

@@ -169,8 +169,7 @@ async fn describe(client: &Client, request: &FetchRequest) -> Vec<Wanted> {
             streams.push(stream_of(&topic.topic, partition.partition).and_then(|stream| {
                 client.check(Permission::Read, &stream)?;
                 if !seen.insert((&topic.topic, partition.partition)) {
-                    let text = "the request names this partition twice";
-                    return Err(Refusal::new(ErrorCode::INVALID_REQUEST, text));
+                    return Err(Refusal::repeated_partition());
                 }
                 Ok(stream)
             }));

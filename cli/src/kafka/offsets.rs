@@ -1,5 +1,6 @@
 //! The positions in a partition: ListOffsets finds them, and DeleteRecords moves the first one.
 
+use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use cairnlog_replication::frontend::{Permission, ReadCursor, RecordView, StreamUse};
@@ -20,18 +21,24 @@ use super::wire::messages::{
 const LATEST: i64 = -1;
 /// Stands for the start of a partition.
 const EARLIEST: i64 = -2;
-/// A search by time reads this many records at most. It then returns an offset that is too early.
-const SEARCHED_RECORDS_MAX: u64 = 100_000;
+/// A search by time reads about this much. It then returns an offset that is too early.
+const SEARCHED_BYTES_MAX: usize = 8 << 20;
+/// What a record adds to a search besides its content.
+const RECORD_OVERHEAD_BYTES: usize = 64;
 
 pub(super) async fn list_offsets(
     client: &Client,
     request: ListOffsetsRequest,
 ) -> ListOffsetsResponse {
     let mut streams = Vec::new();
+    let mut seen = HashSet::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
             streams.push(stream_of(&topic.name, partition.partition_index).and_then(|stream| {
                 client.check(Permission::Read, &stream)?;
+                if !seen.insert((&topic.name, partition.partition_index)) {
+                    return Err(Refusal::repeated_partition());
+                }
                 Ok(stream)
             }));
         }
@@ -74,10 +81,12 @@ async fn find(client: &Client, info: &StreamInfo, time: i64) -> Result<(i64, i64
         return Ok((-1, -1));
     }
     // The stream time also counts trimmed records, so it can point at an older record.
+    let mut bytes = 0;
     let visit = move |last: &mut (u64, u64), record: RecordView<'_>| {
         let found = record.envelope.timestamp().unwrap_or_else(|| record.stream_time_ms());
         *last = (record.sequence, found);
-        if found >= timestamp || record.sequence - sequence >= SEARCHED_RECORDS_MAX {
+        bytes += RECORD_OVERHEAD_BYTES + record.envelope.encoded().len() + record.bytes.len();
+        if found >= timestamp || bytes >= SEARCHED_BYTES_MAX {
             return ControlFlow::Break(());
         }
         ControlFlow::Continue(())

@@ -17,6 +17,10 @@ impl Refusal {
         Refusal { code, text: text.into() }
     }
 
+    pub(super) fn repeated_partition() -> Refusal {
+        Refusal::new(ErrorCode::INVALID_REQUEST, "the request names this partition twice")
+    }
+
     /// Whether a client sends the same request again after this error.
     pub(super) fn is_retriable(&self) -> bool {
         [

@@ -76,7 +76,17 @@ pub(super) async fn summarize_each<T: Send + 'static>(
     summarize: impl Fn(StreamInfo) -> T + Clone + Send + Sync + 'static,
 ) -> Vec<Result<T, Refusal>> {
     let names: Vec<String> = streams.iter().flatten().cloned().collect();
-    let mut found = client.streams().look_many(&names, kind, summarize).await.into_iter();
+    let found = tokio::select! {
+        biased;
+        found = client.streams().look_many(&names, kind, summarize) => found,
+        () = client.broker.cluster.stranded() => {
+            let text = "this node knows no leader: it may be cut off from the others";
+            let refusal = Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, text);
+            let refuse = |stream: &Result<String, Refusal>| stream.clone().and(Err(refusal.clone()));
+            return streams.iter().map(refuse).collect();
+        }
+    };
+    let mut found = found.into_iter();
     let result_for = |stream: &Result<String, Refusal>| match stream {
         Ok(_) => Ok(found.next().expect("each name has a result")?),
         Err(refusal) => Err(refusal.clone()),

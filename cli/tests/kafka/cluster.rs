@@ -42,6 +42,24 @@ fn a_node_without_a_leader_still_describes_its_topics() {
     assert_eq!((topic.error_code, codes), (0, vec![0, 0]));
 }
 
+/// The node cannot tell whether the others have ended, or have a leader and are out of its reach.
+#[test]
+fn a_node_without_a_leader_sends_clients_to_the_others() {
+    let mut cluster = Cluster::automatic(Loopback, &KAFKA);
+    let mut kafka = Connection::to(&cluster.nodes[&3]);
+    let mut wait_for_controller = |what: &str, wanted: &[i32]| {
+        eventually(what, || match kafka.metadata(Some("no topic")) {
+            found if found.brokers.len() == 3 && wanted.contains(&found.controller_id.0) => Ok(()),
+            found => Err(format!("{found:?}")),
+        });
+    };
+    wait_for_controller("three brokers", &[1, 2, 3]);
+    cluster.kill(1);
+    cluster.kill(2);
+    wait_for_controller("the first guess", &[1]);
+    wait_for_controller("the second guess", &[2]);
+}
+
 #[test]
 fn batches_wait_until_the_last_old_node_is_upgraded() {
     let Some(released) = released() else { return };

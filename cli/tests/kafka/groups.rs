@@ -89,7 +89,12 @@ fn the_next_coordinator_adopts_a_member() {
     let mut cluster =
         Cluster::automatic(Loopback, &[KAFKA, PATIENT, ["--segment-bytes", "1MiB"]].concat());
     cluster.lead(1, 1);
-    let (id, generation) = join(&mut Connection::to(&cluster.nodes[&1]), "");
+    let mut first = Connection::to(&cluster.nodes[&1]);
+    eventually("the first coordinator", || match heartbeat(&mut first, ("stranger", 1)) {
+        code if code == Error::UnknownMemberId.code() => Ok(()),
+        code => Err(code.to_string()),
+    });
+    let (id, generation) = join(&mut first, "");
     let member = (id.as_str(), generation);
     cluster.add_log(2, "orders/");
     let mut follower = Connection::to(&cluster.nodes[&2]);

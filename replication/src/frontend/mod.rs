@@ -17,10 +17,11 @@
 //!   stored.
 //! - **Reads are linearizable.** The description (metadata) of a stream, a list of streams, or a
 //!   read of all streams with a prefix includes every record that was acknowledged at `quorum`
-//!   before it began, on any node. Without a leader it fails.
+//!   before it began, on any node. Without a leader it fails. The exception is
+//!   [`NodeStreams::look_in_copy`].
 //! - **A description identifies one stream.** An operation that is given a
 //!   [`StreamInfo`](crate::StreamInfo) never refers to a later stream of the same name. Only a
-//!   committed deletion or trim makes it fail.
+//!   committed deletion or trim makes it fail. The exception is [`OrderedWriter::following_name`].
 //! - **The server's own state is hidden.** No name, list, prefix, claim or branch reaches the
 //!   streams below `__cairnlog/` that hold basins and tokens.
 //! - **A waiting reader is woken only by its own stream.**

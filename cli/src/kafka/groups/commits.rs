@@ -176,10 +176,11 @@ impl Groups {
             instance_id: request.group_instance_id.as_deref(),
             generation: request.generation_id_or_member_epoch,
         };
-        if member.member_id.is_empty() {
-            self.wait_for_end_of_adoption().await;
-        }
-        let _turn = self.take_turn(group).await;
+        let _turn = if member.member_id.is_empty() {
+            self.take_turn_after_adoption(group).await
+        } else {
+            self.take_turn(group).await
+        };
         let allowed = self
             .handle(&client, group, |coordinator, now| coordinator.handle_commit(member, now))
             .await;
@@ -256,7 +257,6 @@ impl Groups {
         client: &Client,
         request: DeleteGroupsRequest,
     ) -> DeleteGroupsResponse {
-        self.wait_for_end_of_adoption().await;
         let mut results = Vec::new();
         // Each name costs a search through all topics, so a repeated one is answered once.
         for group_id in BTreeSet::from_iter(request.groups_names) {
@@ -267,7 +267,7 @@ impl Groups {
     }
 
     async fn delete_offsets(&self, client: &Client, group: &str) -> Result<(), ErrorCode> {
-        let _turn = self.take_turn(group).await;
+        let _turn = self.take_turn_after_adoption(group).await;
         self.handle(client, group, |coordinator, now| coordinator.check_empty(group, now)).await?;
         let mut result = Err(ErrorCode::GROUP_ID_NOT_FOUND);
         for (topic, indices) in readable_topics(client).await? {

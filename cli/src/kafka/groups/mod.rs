@@ -37,8 +37,17 @@ pub(super) struct Groups {
     broker: Arc<Broker>,
     started: Instant,
     term: Mutex<Option<Term>>,
-    /// For each group that is storing or reading its offsets, the lock that orders these requests.
-    turns: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    /// The lock that orders the requests in each queue that is in use.
+    turns: Mutex<HashMap<Queue, Weak<tokio::sync::Mutex<()>>>>,
+}
+
+/// Requests of the named group that keep their order.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Queue {
+    /// Those that store or read offsets.
+    Offsets(String),
+    /// Those that need an empty group, before they enter the other queue.
+    ForEmptyGroup(String),
 }
 
 /// The state of one epoch. Dropping it answers the waiting requests.
@@ -163,20 +172,26 @@ impl Groups {
         }
     }
 
-    /// Waits until it is known which groups are empty. Some clients would soon give up if they were
-    /// told to retry.
-    async fn wait_for_end_of_adoption(&self) {
+    /// Waits until the earlier requests about the offsets of `group` have ended.
+    async fn take_turn(&self, group: &str) -> OwnedMutexGuard<()> {
+        self.wait_in(Queue::Offsets(group.to_owned())).await
+    }
+
+    /// Like [`Groups::take_turn`], but first waits until it is known whether the group is empty,
+    /// while adopted members commit. Some clients would soon give up if they were told to retry.
+    async fn take_turn_after_adoption(&self, group: &str) -> OwnedMutexGuard<()> {
+        let _place = self.wait_in(Queue::ForEmptyGroup(group.to_owned())).await;
         while self.with_term(|term, now_ms| term.coordinator.is_adopting(now_ms)) == Some(true) {
             sleep(TICK_INTERVAL).await;
         }
+        self.take_turn(group).await
     }
 
-    /// Waits until the earlier requests about the offsets of `group` have ended.
-    async fn take_turn(&self, group: &str) -> OwnedMutexGuard<()> {
+    async fn wait_in(&self, queue: Queue) -> OwnedMutexGuard<()> {
         let turn = {
             let mut turns = self.turns.lock();
-            let turn = turns.get(group).and_then(Weak::upgrade).unwrap_or_default();
-            turns.insert(group.to_owned(), Arc::downgrade(&turn));
+            let turn = turns.get(&queue).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(queue, Arc::downgrade(&turn));
             turn
         };
         turn.lock_owned().await

@@ -1,3 +1,4 @@
+import java.io.PrintStream;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.HashMap;
@@ -16,6 +17,7 @@ import org.apache.kafka.common.serialization.StringSerializer;
  * The last arguments are settings of a consumer, which commits after each poll.
  */
 public final class Worker {
+    private static final PrintStream EVENTS = System.out;
     private static final long SEND_INTERVAL_MS = 10;
     private static final Duration POLL_TIMEOUT = Duration.ofMillis(200);
 
@@ -24,6 +26,8 @@ public final class Worker {
     private Worker() {}
 
     public static void main(String[] arguments) {
+        // A logging library among the jars would write between the events.
+        System.setOut(System.err);
         Thread main = Thread.currentThread();
         Runtime.getRuntime().addShutdownHook(new Thread(() -> stop(main)));
         Map<String, Object> settings = new HashMap<>();
@@ -65,7 +69,7 @@ public final class Worker {
             String text = part.toString().replaceAll("[\"\\\\\\p{Cntrl}]", " ");
             line.add(part instanceof Number ? text : '"' + text + '"');
         }
-        System.out.println(line);
+        EVENTS.println(line);
     }
 
     private static void produce(Map<String, Object> settings, String topic)

@@ -173,16 +173,13 @@ class Cluster:
         self.outlast(node, seconds)
         self.nodes[node].send_signal(signal.SIGCONT)
 
-    def cut_off(self, node, seconds, packets=""):
+    def cut_off(self, node, seconds, packets="", before_healing=lambda: None):
         rules = "".join(f"{packets} ip {end} {host(node)} drop;" for end in ("saddr", "daddr"))
         chain = f"chain input {{ type filter hook input priority 0; {rules} }}"
         nft(f"table ip faults {{\n{chain}\n}}\n")
         self.outlast(node, seconds)
+        before_healing()
         nft("delete table ip faults\n")
-
-    def cut_off_from_peers(self, node, seconds):
-        """Clients still reach the node."""
-        self.cut_off(node, seconds, "ip protocol udp")
 
     def restart(self, node):
         say(f"restart node {node}: {self.leaders()}")
@@ -336,9 +333,17 @@ def finish(cluster, clients):
 
 
 def disturb(cluster, clients, libraries, options):
+    def wait_for_clients():
+        clients.wait_for_answers()
+        clients.wait_for_group()
+
+    def cut_off_from_peers(node, seconds):
+        """Clients still reach the node, and have to find the others."""
+        cluster.cut_off(node, seconds, "ip protocol udp", wait_for_clients)
+
     chance = random.Random(options.seed)
     faults = [cluster.kill, cluster.pause]
-    faults += [cluster.cut_off, cluster.cut_off_from_peers] * options.cut_off
+    faults += [cluster.cut_off, cut_off_from_peers] * options.cut_off
     end = time.monotonic() + options.seconds
     for turn in itertools.count():
         if turn >= len(faults) and time.monotonic() > end:

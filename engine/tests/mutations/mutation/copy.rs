@@ -92,9 +92,10 @@ impl PackageCopy {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["test", "--no-run", "--offline", "-p", self.subject.package]);
         cargo.arg("--no-default-features");
-        if self.subject.kind == Kind::Library {
-            cargo.args(["--features", "sim"]);
-        }
+        match self.subject.kind {
+            Kind::Library => cargo.args(["--features", "sim"]),
+            Kind::Program => cargo.args(["--features", "kafka"]),
+        };
         match binary {
             INTERLEAVINGS => cargo
                 .args(["--lib", "--target-dir", "target-shuttle"])
