@@ -110,7 +110,7 @@ impl Cluster {
         let status = self.monitor.status().unwrap_or_default();
         let own_id = broker_id(status.node_id);
         let leaders: BTreeSet<u64> = logs_of(&status).filter_map(|(_, log)| log.leader).collect();
-        let lacks_leader = logs_of(&status).any(|(_, log)| log.leader.is_none());
+        let lacks_leader = logs_of(&status).any(|(_, log)| trusted_leader(log).is_none());
         let mut brokers = BTreeMap::from([(own_id, own_address.clone())]);
         for (id, peer) in self.peers.lock().iter() {
             if let Some(address) = peer.addresses.get(listener)
@@ -132,7 +132,7 @@ impl Cluster {
             let view = self.view(listener, own_address);
             let is_known =
                 |id: u64| id == view.status.node_id || self.peers.lock().contains_key(&id);
-            if view.status.leader.is_some_and(is_known) || Instant::now() >= deadline {
+            if trusted_leader(&view.status).is_some_and(is_known) || Instant::now() >= deadline {
                 return view;
             }
             sleep(ELECTION_POLL_INTERVAL).await;
@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     fn is_leaderless(&self) -> bool {
-        logs_of(&self.status()).all(|(_, log)| log.leader.is_none())
+        logs_of(&self.status()).all(|(_, log)| trusted_leader(log).is_none())
     }
 
     pub(super) fn status(&self) -> Status {
@@ -170,7 +170,7 @@ impl View {
 
     /// The leader of a log, if it has a listener, or a guess if this node knows no leader.
     pub(super) fn leader_of(&self, log: u32) -> Option<i32> {
-        let Some(leader) = self.status_of(log)?.leader else { return self.guessed_leader };
+        let Some(leader) = trusted_leader(self.status_of(log)?) else { return self.guessed_leader };
         let id = broker_id(leader);
         self.brokers.contains_key(&id).then_some(id)
     }
@@ -199,6 +199,12 @@ impl View {
 pub(super) fn logs_of(status: &Status) -> impl Iterator<Item = (u32, &Status)> {
     let others = status.logs.iter().map(|log| (log.entry.number, &log.status));
     std::iter::once((1, status)).chain(others)
+}
+
+/// The leader of a log, unless this node's knowledge may be stale. A follower remembers its last
+/// leader after losing it, but is then not ready.
+fn trusted_leader(log: &Status) -> Option<u64> {
+    log.leader.filter(|_| log.role == Role::Leader || log.is_ready)
 }
 
 /// `serve` refuses `--kafka` with greater ids.

@@ -46,6 +46,8 @@ fn a_node_without_a_leader_still_describes_its_topics() {
 #[test]
 fn a_node_without_a_leader_sends_clients_to_the_others() {
     let mut cluster = Cluster::automatic(Loopback, &KAFKA);
+    // A follower remembers its leader, which an earlier leader does not.
+    cluster.lead(1, 1);
     let mut kafka = Connection::to(&cluster.nodes[&3]);
     let mut wait_for_controller = |what: &str, wanted: &[i32]| {
         eventually(what, || match kafka.metadata(Some("no topic")) {
@@ -56,8 +58,8 @@ fn a_node_without_a_leader_sends_clients_to_the_others() {
     wait_for_controller("three brokers", &[1, 2, 3]);
     cluster.kill(1);
     cluster.kill(2);
-    wait_for_controller("the first guess", &[1]);
-    wait_for_controller("the second guess", &[2]);
+    wait_for_controller("a guess besides the last leader", &[2]);
+    wait_for_controller("the next guess", &[1]);
 }
 
 #[test]
