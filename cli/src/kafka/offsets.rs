@@ -67,6 +67,12 @@ pub(super) async fn list_offsets(
     ListOffsetsResponse { throttle_time_ms: 0, topics }
 }
 
+/// The last record that a search by time has read.
+struct Candidate {
+    sequence: u64,
+    timestamp: u64,
+}
+
 /// The offset for a time, with the timestamp of its record. -1 stands for none.
 async fn find(client: &Client, info: &StreamInfo, time: i64) -> Result<(i64, i64), Refusal> {
     let timestamp = match time {
@@ -82,22 +88,23 @@ async fn find(client: &Client, info: &StreamInfo, time: i64) -> Result<(i64, i64
     }
     // The stream time also counts trimmed records, so it can point at an older record.
     let mut bytes = 0;
-    let visit = move |last: &mut (u64, u64), record: RecordView<'_>| {
-        let found = record.envelope.timestamp().unwrap_or_else(|| record.stream_time_ms());
-        *last = (record.sequence, found);
+    let visit = move |last: &mut Candidate, record: RecordView<'_>| {
+        last.sequence = record.sequence;
+        last.timestamp = record.envelope.timestamp().unwrap_or_else(|| record.stream_time_ms());
         bytes += RECORD_OVERHEAD_BYTES + record.envelope.encoded().len() + record.bytes.len();
-        if found >= timestamp || bytes >= SEARCHED_BYTES_MAX {
+        if last.timestamp >= timestamp || bytes >= SEARCHED_BYTES_MAX {
             return ControlFlow::Break(());
         }
         ControlFlow::Continue(())
     };
     let mut cursor = ReadCursor::at(sequence);
-    let read = client.streams().read_records(info, &mut cursor, (sequence, timestamp), visit);
+    let first = Candidate { sequence, timestamp };
+    let read = client.streams().read_records(info, &mut cursor, first, visit);
     match read.await.map_err(Refusal::from) {
-        Ok(((offset, found), _)) if found < timestamp && offset + 1 >= info.sequences.end => {
+        Ok((last, _)) if last.timestamp < timestamp && last.sequence + 1 >= info.sequences.end => {
             Ok((-1, -1))
         }
-        Ok(((offset, found), _)) => Ok((signed(offset), signed(found))),
+        Ok((last, _)) => Ok((signed(last.sequence), signed(last.timestamp))),
         // The record was trimmed since the search.
         Err(refusal) if refusal.code == ErrorCode::OFFSET_OUT_OF_RANGE => {
             Err(Refusal { code: ErrorCode::NOT_LEADER_OR_FOLLOWER, ..refusal })

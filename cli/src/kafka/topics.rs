@@ -82,8 +82,7 @@ pub(super) async fn summarize_each<T: Send + 'static>(
         () = client.broker.cluster.stranded() => {
             let text = "this node knows no leader: it may be cut off from the others";
             let refusal = Refusal::new(ErrorCode::NOT_LEADER_OR_FOLLOWER, text);
-            let refuse = |stream: &Result<String, Refusal>| stream.clone().and(Err(refusal.clone()));
-            return streams.iter().map(refuse).collect();
+            return streams.iter().map(|stream| stream.clone().and(Err(refusal.clone()))).collect();
         }
     };
     let mut found = found.into_iter();

@@ -46,7 +46,7 @@ fn a_node_without_a_leader_still_describes_its_topics() {
 #[test]
 fn a_node_without_a_leader_sends_clients_to_the_others() {
     let mut cluster = Cluster::automatic(Loopback, &KAFKA);
-    // A follower remembers its leader, which an earlier leader does not.
+    // Node 3 has to be a follower, because only a follower remembers the leader that it has lost.
     cluster.lead(1, 1);
     let mut kafka = Connection::to(&cluster.nodes[&3]);
     let mut wait_for_controller = |what: &str, wanted: &[i32]| {

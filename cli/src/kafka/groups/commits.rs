@@ -2,6 +2,7 @@
 //!
 //! Invariants
 //!  COMMITS-1. A group has one commit in flight, and a read of its offsets waits for that commit.
+//!      A commit without a member is in flight only from the end of an adoption on.
 //!  COMMITS-2. An offset is reported as missing only if the leader has confirmed that. A consumer
 //!      would otherwise jump to the end. Test: `offsets_are_positions` in tests/kafka.
 
