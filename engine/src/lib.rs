@@ -106,6 +106,7 @@ mod epoch;
 mod epoch_history;
 mod error;
 mod events;
+mod jobs;
 mod log;
 mod lsn;
 mod read;
@@ -149,6 +150,7 @@ pub mod answers {
     pub use crate::epoch::Epoch;
     pub use crate::format::consumer::ConsumerPosition;
     pub use crate::format::epoch::EpochEntry;
+    pub use crate::jobs::JobStatus;
     pub use crate::log::{Buffered, DropReason, Dropped, Truncated};
     pub use crate::state_log::{StateReport, StateTicket};
     pub use crate::stats::{Archive, Stats};
@@ -164,6 +166,7 @@ pub mod answers {
 /// | --- | --- |
 /// | [`ReplicaStreams`](internals::ReplicaStreams) and its types | the streams of a replica |
 /// | [`CheckpointSchedule`] | when a checkpoint is due |
+/// | [`Jobs`](internals::Jobs) | the reports of periodic jobs |
 /// | [`SegmentLengths`](internals::SegmentLengths) | the distance between two positions |
 /// | [`has_deletion`](internals::has_deletion) | finding a deleted stream in a log |
 /// | [`leaves_directory_empty`] | files that a log ignores |
@@ -177,6 +180,7 @@ pub mod internals {
     pub use crate::disk::os::{free_bytes, sync_directory};
     pub use crate::disk::priority::set_thread_nice;
     pub use crate::format::stream_runs::RecordOrigin;
+    pub use crate::jobs::{Job, Jobs};
     pub use crate::segment_lengths::{SegmentLengths, segment_bytes_reaching};
     pub use crate::streams::server::{
         DueOperation, FolderRecord, LivingCheck, LivingStreams, MergeStep, MissingRecords,

@@ -30,6 +30,7 @@ mod horizon;
 mod idle;
 #[cfg(all(test, shuttle))]
 mod interleavings;
+mod jobs;
 pub(crate) mod maintenance;
 mod open;
 mod ordered_appender;

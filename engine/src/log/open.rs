@@ -45,6 +45,7 @@ use crate::directory::watermark::{self, WatermarkStore};
 use crate::disk::{ALIGNMENT, Disk, OsDisk, Pool, Process};
 use crate::error::not_found;
 use crate::events::event;
+use crate::jobs::Jobs;
 use crate::recovery::Examined;
 use crate::segment::{Segment, Segments};
 use crate::stats::Counters;
@@ -262,6 +263,7 @@ impl Opening {
         };
 
         Ok(LogShared {
+            jobs: Jobs::new(Arc::clone(&disk)),
             disk,
             clock: Clock::default(),
             log_id,

@@ -37,6 +37,7 @@ use super::yielding::Yielding;
 use crate::disk::{Disk, Process, WriteQueue};
 use crate::epoch_history::EpochHistory;
 use crate::format::version::LEVEL_STREAMS;
+use crate::jobs::Jobs;
 use crate::segment::Segments;
 use crate::stats::Counters;
 use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -115,6 +116,7 @@ pub(crate) struct LogShared {
     pub(crate) retention: FollowerRetention,
 
     // Background work.
+    pub(crate) jobs: Jobs,
     pub(crate) maintenance: Mutex<Maintenance>,
     pub(super) retention_state: RetentionState,
     pub(crate) scrub: Scrub,
