@@ -46,7 +46,7 @@ const INITIAL_WINDOW_BYTES_MIN: u64 = 12_000;
 const INITIAL_ROUND_TRIP_MS_MIN: u64 = 10;
 const INITIAL_ROUND_TRIP_MS_MAX: u64 = 333;
 const IDLE_MS_MAX: u64 = 3_600_000;
-/// The connections of further logs send this many keep-alives before they would time out.
+/// The connections of further logs send this many keep-alives within [`Limits::idle_ms`].
 const KEEP_ALIVES_PER_TIMEOUT: u64 = 3;
 const HANDSHAKE_MS_MIN: u64 = 2000;
 const LANES_MAX: u32 = 1 << 16;
@@ -68,7 +68,8 @@ pub struct Limits {
     /// A client sends a keep-alive after this much silence. A node may have a thousand idle
     /// clients.
     pub client_keep_alive_ms: u64,
-    /// A connection ends after this long without any packet.
+    /// A connection ends after this long without any packet. Between nodes, the connections of
+    /// logs other than log 1 get a third more, because of their fewer keep-alives.
     pub idle_ms: u64,
     /// Maximum number of connected clients. Connections of other nodes do not count.
     pub connections_max: usize,
@@ -127,22 +128,33 @@ impl Limits {
 
     /// quinn's settings for connecting to a node as a node, for the log with this number.
     pub(super) fn peer_config(&self, log: u32) -> Arc<TransportConfig> {
-        // A server may have many idle logs, each with a connection to every other node.
-        let keep_alive_ms = match log {
-            1 => self.keep_alive_ms,
-            _ => self.keep_alive_ms.max(self.idle_ms / KEEP_ALIVES_PER_TIMEOUT),
-        };
-        self.outgoing_config(keep_alive_ms, self.connection_window_bytes())
+        let silence_ms = if log == 1 { 0 } else { self.further_log_silence_ms() };
+        let keep_alive_ms = self.keep_alive_ms.max(silence_ms);
+        let mut config = self.outgoing_config(keep_alive_ms, self.connection_window_bytes());
+        config.max_idle_timeout(Some(self.idle_timeout(silence_ms)));
+        Arc::new(config)
+    }
+
+    /// How long the connections of a log other than log 1 may be silent on purpose. A server may
+    /// have many idle logs, each with a connection to every other node.
+    fn further_log_silence_ms(&self) -> u64 {
+        self.idle_ms / KEEP_ALIVES_PER_TIMEOUT
+    }
+
+    /// The timeout of a connection that may have been silent for `silence_ms` when a stall begins.
+    fn idle_timeout(&self, silence_ms: u64) -> IdleTimeout {
+        let stall_ms = self.idle_ms.max(self.round_trip_ms.saturating_mul(3));
+        IdleTimeout::from(var_int(stall_ms.saturating_add(silence_ms).clamp(1, IDLE_MS_MAX)))
     }
 
     /// quinn's settings for connecting to a node as a client.
     pub(super) fn client_config(&self) -> Arc<TransportConfig> {
         // A slow reader must not block responses on other lanes.
         let window_bytes = self.window_bytes() * u64::from(self.lanes_max.clamp(1, LANES_MAX));
-        self.outgoing_config(self.client_keep_alive_ms, window_bytes)
+        Arc::new(self.outgoing_config(self.client_keep_alive_ms, window_bytes))
     }
 
-    fn outgoing_config(&self, keep_alive_ms: u64, window_bytes: u64) -> Arc<TransportConfig> {
+    fn outgoing_config(&self, keep_alive_ms: u64, window_bytes: u64) -> TransportConfig {
         // The node opens no bidirectional streams.
         let mut config = self.base_config(0, window_bytes);
 
@@ -156,20 +168,21 @@ impl Limits {
         config
             .ack_frequency_config(Some(ack_frequency))
             .keep_alive_interval(Some(Duration::from_millis(keep_alive_ms.max(1))));
-        Arc::new(config)
+        config
     }
 
     /// quinn's settings for accepting connections. The receive window is small until the caller has
     /// identified itself. Only the caller sends keep-alives.
     pub(super) fn server_config(&self) -> Arc<TransportConfig> {
-        Arc::new(self.base_config(self.lanes_max.max(1), CLIENT_WINDOW_BYTES_MIN))
+        let mut config = self.base_config(self.lanes_max.max(1), CLIENT_WINDOW_BYTES_MIN);
+        // QUIC uses the shorter timeout of the two sides, so this lets the caller choose.
+        config.max_idle_timeout(Some(self.idle_timeout(self.further_log_silence_ms())));
+        Arc::new(config)
     }
 
     /// The settings that both sides use. The other side may open `streams_max` bidirectional
     /// streams, and send `receive_window` bytes on all of them.
     fn base_config(&self, streams_max: u32, receive_window: u64) -> TransportConfig {
-        let idle_ms = self.idle_ms.max(self.round_trip_ms.saturating_mul(3));
-        let idle = var_int(idle_ms.clamp(1, IDLE_MS_MAX));
         let initial_round_trip_ms =
             self.round_trip_ms.clamp(INITIAL_ROUND_TRIP_MS_MIN, INITIAL_ROUND_TRIP_MS_MAX);
 
@@ -189,7 +202,7 @@ impl Limits {
             // One extra window, because quinn counts a buffer against this limit until all of it is
             // acknowledged.
             .send_window(self.connection_window_bytes() + self.window_bytes())
-            .max_idle_timeout(Some(IdleTimeout::from(idle)))
+            .max_idle_timeout(Some(self.idle_timeout(0)))
             // Determines when the first lost packet is sent again.
             .initial_rtt(Duration::from_millis(initial_round_trip_ms))
             .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
@@ -216,6 +229,21 @@ mod tests {
         assert_eq!(limits.initial_window_bytes(), 10_000_000);
         let data = limits.window_bytes() * u64::from(DATA_STREAMS_MAX);
         assert_eq!(limits.connection_window_bytes() - data, limits.window_bytes());
+    }
+
+    #[test]
+    fn an_idle_log_survives_the_same_stall_as_log_1() {
+        let limits = Limits { idle_ms: 2400, ..Limits::default() };
+        for (config, setting) in [
+            (limits.peer_config(1), "max_idle_timeout: Some(2400)"),
+            (limits.client_config(), "max_idle_timeout: Some(2400)"),
+            (limits.peer_config(5), "keep_alive_interval: Some(800ms)"),
+            (limits.peer_config(5), "max_idle_timeout: Some(3200)"),
+            (limits.server_config(), "max_idle_timeout: Some(3200)"),
+        ] {
+            // quinn has no getters for its settings.
+            assert!(format!("{config:?}").contains(setting), "{setting} is not in {config:?}");
+        }
     }
 
     #[test]
