@@ -5,7 +5,7 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsFd;
 
 use indicatif::BinaryBytes;
@@ -21,7 +21,7 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Prints a message to standard error. Control characters are escaped, so that text from users,
 /// files and servers cannot control the terminal.
 pub(crate) fn print_message(message: impl Display) {
-    let message = escape_controls(&message.to_string());
+    let message = escape_for_terminal(&escape_controls(&message.to_string()));
     // An error on standard error cannot be reported anywhere.
     let _ = writeln!(io::stderr(), "cairnlog: {message}");
 }
@@ -39,6 +39,26 @@ pub(crate) fn escape_controls(text: &str) -> String {
     escaped
 }
 
+/// Escapes the characters that control a terminal or reorder its text, except newlines and tabs.
+/// The escapes are those of JSON and TOML, so a text in these formats keeps its meaning.
+pub(crate) fn escape_for_terminal(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if (c.is_control() && !matches!(c, '\n' | '\t')) || is_bidirectional_control(c) {
+            let escape = format!("\\u{:04x}", u32::from(c));
+            escaped.push_str(&escape);
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
+/// Whether the character has the Unicode property `Bidi_Control`.
+fn is_bidirectional_control(c: char) -> bool {
+    matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 /// Standard output, unbuffered.
 pub(crate) fn raw_stdout() -> Result<File, Failure> {
     let descriptor = io::stdout().as_fd().try_clone_to_owned();
@@ -50,8 +70,17 @@ pub(crate) fn stdout() -> Result<BufWriter<File>, Failure> {
     Ok(BufWriter::with_capacity(BUFFER_BYTES, raw_stdout()?))
 }
 
-/// Prints the result of a command.
+/// Prints the result of a command. Only a terminal gets it [escaped](escape_for_terminal).
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
+    if io::stdout().is_terminal() {
+        print_unescaped(&escape_for_terminal(text))
+    } else {
+        print_unescaped(text)
+    }
+}
+
+/// Prints a text that may control the terminal.
+pub(crate) fn print_unescaped(text: &str) -> Result<(), Failure> {
     let written = raw_stdout()?.write_all(text.as_bytes());
     written.map_err(Failure::output)
 }

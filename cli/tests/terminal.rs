@@ -541,3 +541,36 @@ fn a_skipped_line_leaves_the_buffer() {
     assert_eq!(String::from_utf8(read).unwrap(), "{\"a\": 1}\n[2]\n");
     node.stop();
 }
+
+#[test]
+fn names_and_keys_cannot_control_a_terminal() {
+    let scratch = Scratch::new();
+    let name = "bills/\u{2067}fdp\u{202d}.exe";
+    let run = |words: &str| cairnlog(&words.replace("NAME", name), &scratch.log());
+    let line =
+        "{\"key\":\"\u{9d}0;\",\"headers\":[[\"h\u{90}\",\"\u{2067}\"]],\"data\":\"é\u{85}\"}";
+    let mut append = run("append --create --input-format json --stream NAME");
+    assert_code(&feed(&mut append, line.as_bytes()), 0);
+    let dangerous = ['\u{2067}', '\u{202d}', '\u{9d}', '\u{90}', '\u{85}'];
+
+    for words in [
+        "stream list",
+        "stream info NAME",
+        "stream list --format json",
+        "read --stream NAME --format json",
+    ] {
+        let (_, shown) = Typing::start(run(words)).end();
+        assert!(!shown.contains(dangerous) && shown.contains("\\u2067"), "{words}: {shown:?}");
+        let piped = String::from_utf8(answer(&mut run(words))).unwrap();
+        assert!(piped.contains('\u{2067}'), "{words}: {piped:?}");
+        if words.ends_with("json") {
+            let parse = |text| serde_json::from_str::<serde_json::Value>(text).unwrap();
+            assert_eq!(parse(&shown), parse(&piped));
+        }
+    }
+    for failing in ["stream info NAME/absent", "read --count NAME", "serve --config NAME"] {
+        let (_, shown) = Typing::start(run(failing)).end();
+        assert!(!shown.contains(dangerous) && shown.contains("fdp"), "{failing}: {shown:?}");
+    }
+    assert_eq!(Typing::start(run("read --stream NAME")).end().1, "é\u{85}\r\n");
+}

@@ -9,6 +9,10 @@ use clap::{Command, CommandFactory, Error};
 use super::Args;
 use super::location::parse_address;
 use super::variables::add_variable_tip;
+use crate::output::escape_for_terminal;
+
+/// The start of an ANSI sequence that sets a color.
+const COLOR_START: &str = "\x1b[";
 
 /// Command names that users know from other tools, each with its Cairnlog equivalent.
 const COMMAND_SYNONYMS: [(&str, &str); 9] = [
@@ -43,7 +47,10 @@ pub(super) fn exit(error: Error) -> ! {
     }
     let arguments = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
     let code = error.exit_code();
-    anstream::eprint!("{}", explain(error, &arguments.collect::<Vec<_>>()));
+    let text = explain(error, &arguments.collect::<Vec<_>>());
+    // The text quotes arguments. Its colors must remain.
+    let parts: Vec<String> = text.split(COLOR_START).map(escape_for_terminal).collect();
+    anstream::eprint!("{}", parts.join(COLOR_START));
     std::process::exit(code)
 }
 

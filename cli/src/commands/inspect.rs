@@ -7,7 +7,7 @@
 mod json;
 
 use std::fmt::Display;
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::ops::ControlFlow;
 
 use cairnlog_engine::Lsn;
@@ -29,12 +29,17 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     let directory = &args.path;
     report_uncovered_logs(directory, LeftOut::UseDirectory);
     let mut output = output::stdout()?;
+    let is_terminal = output.get_ref().is_terminal();
     let mut write_result = Ok(());
     let inspect_result = cairnlog_engine::offline::inspect(directory, &mut |item| {
-        write_result = match args.format {
-            Format::Text => writeln!(output, "{}", as_text(&item)),
-            Format::Json => writeln!(output, "{}", json::as_json(&item)),
+        let mut line = match args.format {
+            Format::Text => as_text(&item),
+            Format::Json => json::as_json(&item).to_string(),
         };
+        if is_terminal {
+            line = output::escape_for_terminal(&line);
+        }
+        write_result = writeln!(output, "{line}");
         // Stop at an output error, such as a closed pipe.
         if write_result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });

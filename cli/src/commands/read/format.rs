@@ -2,7 +2,7 @@
 //! preserves them unless they contain a newline.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::args::RecordFormat;
 use crate::exit::Failure;
+use crate::output::escape_for_terminal;
 
 /// A record from a directory or from a server, with all fields that the output can have.
 pub(in crate::commands) struct OutputRecord<'a> {
@@ -82,11 +83,13 @@ impl<'a> From<&'a cairnlog_replication::StreamRecord> for OutputRecord<'a> {
 pub(in crate::commands) struct RecordWriter {
     output: BufWriter<File>,
     format: RecordFormat,
+    is_terminal: bool,
 }
 
 impl RecordWriter {
     pub(in crate::commands) fn new(output: BufWriter<File>, format: RecordFormat) -> RecordWriter {
-        RecordWriter { output, format }
+        let is_terminal = output.get_ref().is_terminal();
+        RecordWriter { output, format, is_terminal }
     }
 
     /// Whether [`RecordWriter::write`] skips the record. A command has no body to print.
@@ -100,6 +103,7 @@ impl RecordWriter {
         }
         let written = match self.format {
             RecordFormat::Raw => write_raw(&mut self.output, record),
+            RecordFormat::Json if self.is_terminal => write_escaped_json(&mut self.output, record),
             RecordFormat::Json => write_json(&mut self.output, record),
         };
         written.map_err(Failure::output)
@@ -113,6 +117,12 @@ impl RecordWriter {
 fn write_raw(output: &mut impl Write, record: &OutputRecord<'_>) -> io::Result<()> {
     output.write_all(record.data)?;
     output.write_all(b"\n")
+}
+
+fn write_escaped_json(output: &mut impl Write, record: &OutputRecord<'_>) -> io::Result<()> {
+    let mut line = Vec::new();
+    write_json(&mut line, record)?;
+    output.write_all(escape_for_terminal(&String::from_utf8_lossy(&line)).as_bytes())
 }
 
 fn write_json(output: &mut impl Write, record: &OutputRecord<'_>) -> io::Result<()> {

@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::args::Format;
+use crate::output::escape_for_terminal;
 
 /// Large enough for bursts, because a terminal consumes events faster than even a flapping server
 /// produces them.
@@ -140,6 +141,8 @@ fn print_directly(event: Event) {
 }
 
 fn print(line: &str) {
+    // Events contain names that clients chose, and a file of events is read on a terminal too.
+    let line = escape_for_terminal(line);
     // An error on standard error cannot be reported anywhere.
     let _ = writeln!(io::stderr(), "{line}");
 }

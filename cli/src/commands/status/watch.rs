@@ -36,7 +36,8 @@ pub(super) fn run(cluster: &Cluster) -> Result<(), Failure> {
         let time = Local::now().format("%H:%M:%S");
         let text = format!("{time}  {summary}\n{}", nodes::to_text(&responses));
         if is_terminal {
-            output::print(&format!("{CURSOR_HOME}{}{PAGE_END}", text.replace('\n', LINE_END)))?;
+            let page = output::escape_for_terminal(&text).replace('\n', LINE_END);
+            output::print_unescaped(&format!("{CURSOR_HOME}{page}{PAGE_END}"))?;
         } else {
             output::print(&format!("{text}\n"))?;
         }
