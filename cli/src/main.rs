@@ -16,6 +16,7 @@ mod kafka;
 mod output;
 mod progress;
 mod signals;
+mod tcp;
 
 use std::process::ExitCode;
 

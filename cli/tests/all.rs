@@ -37,6 +37,7 @@ mod moto;
 mod mounted;
 #[cfg(target_os = "linux")]
 mod netns;
+mod predecessor;
 #[path = "common/replicas.rs"]
 mod replicas;
 mod rollback;

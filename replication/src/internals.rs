@@ -17,6 +17,9 @@
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::driver::storage::StorageError;
+#[cfg(feature = "server")]
+#[doc(inline)]
+pub use crate::server::predecessor::retry_while_in_use;
 #[doc(inline)]
 pub use crate::transport::Limits;
 #[doc(inline)]

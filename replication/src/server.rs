@@ -19,6 +19,7 @@ pub(crate) mod logs;
 mod memory;
 pub(crate) mod node_client;
 mod peers;
+pub(crate) mod predecessor;
 mod reading;
 mod renewal;
 mod session;

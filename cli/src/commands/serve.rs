@@ -46,6 +46,7 @@ use crate::args::{ServeArgs, unknown_variables};
 use crate::exit::{Context, Failure};
 use crate::http::{NodeSnapshot, Site, SiteConfig, raise_open_files};
 use crate::signals::Signals;
+use crate::tcp;
 use log::EventLog;
 
 /// The minimum number of HTTP threads, including the main thread. This is also the number on two
@@ -223,7 +224,7 @@ async fn serve(
 }
 
 async fn bind_http(address: &str) -> Result<TcpListener, Failure> {
-    TcpListener::bind(address).await.map_err(|error| {
+    tcp::listen(address).await.map_err(|error| {
         let failure = Failure::from(format!("cannot listen on --http {address}: {error}"));
         if error.kind() == io::ErrorKind::AddrInUse {
             failure.with_note(

@@ -24,6 +24,7 @@ use super::connection;
 use super::groups::Groups;
 use super::topics::has_retention;
 use crate::args::KafkaListener;
+use crate::tcp;
 
 const CONNECTIONS_MAX: u32 = 4096;
 /// The first byte of a TLS connection. As the start of a length, it would exceed every limit.
@@ -70,7 +71,7 @@ impl Listeners {
         let mut listeners = Vec::new();
         for flag in flags {
             let failed = |error| format!("cannot listen on --kafka {}: {error}", flag.listen);
-            let socket = TcpListener::bind(&flag.listen).await.map_err(failed)?;
+            let socket = tcp::listen(&flag.listen).await.map_err(failed)?;
             let bound = socket.local_addr().map_err(failed)?;
             let default = match peer_host {
                 Some(host) if bound.ip().is_unspecified() => {

@@ -3,15 +3,19 @@
 //! A server runs one *node* for each log of the cluster. This file starts the node of log 1, and
 //! `logs` starts the others. A *witness* is a node that votes but stores no records.
 
+use std::future::ready;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use cairnlog_engine::OpenError;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::logs::{Logs, NodeSlot};
 use super::memory::ClientMemory;
 use super::node_client::NodeClient;
+use super::predecessor::retry_while_in_use;
 use super::{Process, ServerError, logs, renewal, session};
 use crate::driver::storage::Storage;
 use crate::events::queue::EventSink;
@@ -21,7 +25,7 @@ use crate::node::config::ServerConfig;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
 use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
-use crate::transport::Endpoint;
+use crate::transport::{Endpoint, TransportError};
 
 /// Maximum number of lanes (QUIC streams with requests) that are served at once, for all clients
 /// together.
@@ -40,6 +44,7 @@ pub struct Server {
 impl Server {
     /// Starts a node. Needs a Tokio runtime with I/O and time. A node of a new cluster returns at
     /// once and waits for the others in the background; [`Status::is_forming`] is true meanwhile.
+    /// If the address or the directory is in use, waits up to 2 s for it.
     ///
     /// # Errors
     /// See [`ServerError`].
@@ -50,14 +55,15 @@ impl Server {
         event_sink.emit(event.text("directory", config.directory.display().to_string()));
 
         // Bind before the log is opened, so that an unusable address leaves no directory behind.
-        let endpoint = bind(&config)?;
+        let endpoint = retry_while_in_use(|| ready(bind(&config)), is_in_use).await?;
         // Opening the log may take long; no connections are accepted meanwhile.
         endpoint.let_in(false);
         lineage::move_logs_back(&config.directory)?;
         let storage = if config.is_witness() {
             None
         } else {
-            open_or_create_if_alone(&config, &event_sink, true).await?
+            let open = || open_or_create_if_alone(&config, &event_sink, true);
+            retry_while_in_use(open, is_in_use).await?
         };
         endpoint.let_in(true);
         Server::run(config, endpoint, event_sink, storage)
@@ -162,6 +168,17 @@ fn bind(config: &ServerConfig) -> Result<Endpoint, ServerError> {
     let endpoint = Endpoint::bind(config.listen, &security, &config.limits())?;
     endpoint.answer_as(config.node);
     Ok(endpoint)
+}
+
+/// Whether another process has the address or the directory.
+fn is_in_use(error: &ServerError) -> bool {
+    match error {
+        ServerError::Transport(TransportError::Bind { source, .. }) => {
+            source.kind() == ErrorKind::AddrInUse
+        }
+        ServerError::Open(OpenError::Locked(_)) => true,
+        _ => false,
+    }
 }
 
 #[cfg(test)]
