@@ -48,3 +48,4 @@ mod terminal;
 mod versions;
 mod whole_records;
 mod work;
+mod written_files;

@@ -20,6 +20,9 @@ pub use crate::driver::storage::StorageError;
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::server::predecessor::retry_while_in_use;
+#[cfg(feature = "server")]
+#[doc(inline)]
+pub use crate::text_file::{decode_text, describe_lookalike, is_utf16};
 #[doc(inline)]
 pub use crate::transport::Limits;
 #[doc(inline)]

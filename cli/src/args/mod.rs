@@ -193,7 +193,7 @@ pub(crate) fn parse() -> Result<Args, Failure> {
         _ => return Ok(args),
     };
     let Some(path) = &serve.config else { return Ok(args) };
-    let text = std::fs::read_to_string(path).context(path.display())?;
+    let text = settings::read_file(path)?;
     reparse_with_file(&text, name, std::env::args_os()).context(path.display())
 }
 

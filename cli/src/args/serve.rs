@@ -111,7 +111,7 @@ pub(crate) struct ServeArgs {
     pub(crate) adopt: bool,
     /// How the leader is elected. Use the same value on all nodes. [default: etcd with --etcd;
     /// quorum with three or more nodes, or if the directory used it before; otherwise manual]
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     coordination: Option<Coordination>,
     /// Client URLs of an existing etcd cluster (3.4 or later), for example http://10.0.0.1:2379.
     /// One reachable URL is enough. While etcd is down, everything works except failover and
@@ -146,10 +146,10 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 1000))]
     pub(crate) backup_keep_for: Option<u64>,
     /// Format of the events on standard error. Each event is one line, with its time in UTC.
-    #[arg(long, value_enum, default_value_t = Format::Text)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Text)]
     pub(crate) log_format: Format,
     /// Minimum level of the events to log.
-    #[arg(long, value_parser = one_of(LEVELS), default_value = "info")]
+    #[arg(long, value_parser = one_of(LEVELS), ignore_case = true, default_value = "info")]
     pub(crate) log_level: Level,
     #[command(flatten)]
     pub(crate) limits: Limits,
@@ -162,16 +162,16 @@ pub(crate) struct ServeArgs {
     /// --undo-seconds. With `on`, a leader turns compaction on for all nodes of its log, once they
     /// all support it. There is no way back: older versions can no longer open or back up the log.
     /// `off` pauses compaction and erasure on this node. [default: compact if it was turned on]
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     pub(crate) compact: Option<Switch>,
     /// Compress old segments, and new objects of --backup-to. Turn it on only when all nodes
     /// support compression: older versions cannot continue such a backup, and open the directory
     /// only after `cairnlog unpack`.
-    #[arg(long, value_enum, default_value_t = Switch::Off)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::Off)]
     pub(crate) pack: Switch,
     /// Recycle the files of deleted segments. Deleted records stay readable in such a file until
     /// they are overwritten. With `off`, the files are deleted.
-    #[arg(long, value_enum, default_value_t = Switch::On)]
+    #[arg(long, value_enum, ignore_case = true, default_value_t = Switch::On)]
     pub(crate) reuse_files: Switch,
     /// Maximum read rate of the scrub, which detects corruption and writes parity files. The scrub
     /// slows down while clients append. 0 turns off scrubbing and parity. [default: 64MiB]
@@ -214,7 +214,7 @@ pub(crate) struct ServeArgs {
     pub(crate) round_trip_ms: Option<u64>,
     /// Pass several packets to the kernel at once (generic segmentation offload). Turn it off if
     /// packets get lost: some network cards implement it incorrectly. [default: on]
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     pub(crate) gso: Option<Switch>,
 }
 

@@ -9,8 +9,10 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::fs::read_to_string;
+use std::fs;
+use std::path::Path;
 
+use cairnlog_replication::internals::{decode_text, describe_lookalike};
 use clap::builder::OsStr;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory};
@@ -57,7 +59,7 @@ pub(crate) struct Setting {
 /// All settings of this process: from its arguments, its environment and its configuration file.
 pub(crate) fn settings(args: &ServeArgs) -> Result<Vec<Setting>, Failure> {
     let text = match &args.config {
-        Some(path) => read_to_string(path).context(path.display())?,
+        Some(path) => read_file(path)?,
         None => String::new(),
     };
     // A syntax error is reported by `with_file_as_defaults` below.
@@ -69,6 +71,11 @@ pub(crate) fn settings(args: &ServeArgs) -> Result<Vec<Setting>, Failure> {
     let (name, matches) = matches.subcommand().expect("the arguments were parsed before");
     let command = command.find_subcommand(name).expect("clap matched this subcommand");
     Ok(command.get_arguments().filter_map(|arg| setting_of(arg, matches, &file)).collect())
+}
+
+/// The text of a configuration file.
+pub(super) fn read_file(path: &Path) -> Result<String, Failure> {
+    fs::read(path).and_then(decode_text).context(path.display())
 }
 
 /// Returns `None` for an argument that a file cannot set.
@@ -187,7 +194,11 @@ fn to_flag_values(arg: &Arg, key: &str, value: Value) -> Result<Vec<OsStr>, Stri
 fn describe_toml_error(text: &str, error: &toml::de::Error) -> String {
     let start = error.span().map_or(0, |span| span.start.min(text.len()));
     let line = text.as_bytes()[..start].iter().filter(|byte| **byte == b'\n').count() + 1;
-    if let Some(corrected) = text.lines().nth(line - 1).and_then(with_quotes) {
+    let content = text.lines().nth(line - 1).unwrap_or_default();
+    if let Some(lookalike) = describe_lookalike(content) {
+        return format!("line {line}: {lookalike}");
+    }
+    if let Some(corrected) = with_quotes(content) {
         return format!("line {line}: the value is a string without quotes; write {corrected}");
     }
     let message = error.message().replace('\n', ", ");

@@ -68,7 +68,7 @@ pub(super) fn one_of<T: Copy + Send + Sync>(
 ) -> impl TypedValueParser<Value = T> {
     let names = choices.iter().map(|choice| PossibleValue::new(choice.name).help(choice.help));
     PossibleValuesParser::new(names).map(|name| {
-        let choice = choices.iter().find(|choice| choice.name == name);
+        let choice = choices.iter().find(|choice| choice.name.eq_ignore_ascii_case(&name));
         choice.expect("clap refuses other names").value
     })
 }
@@ -149,7 +149,8 @@ pub(super) const LEVELS: &[Choice<Level>] = &[
 #[derive(Debug, ClapArgs)]
 pub(crate) struct BackendArgs {
     /// I/O driver for disk writes.
-    #[arg(long, value_parser = one_of(BACKENDS), default_value = "auto", env = "CAIRNLOG_BACKEND")]
+    #[arg(long, value_parser = one_of(BACKENDS), ignore_case = true)]
+    #[arg(default_value = "auto", env = "CAIRNLOG_BACKEND")]
     backend: DiskDriver,
 }
 
@@ -181,7 +182,8 @@ pub(crate) struct Limits {
           env = "CAIRNLOG_RETAIN_SECONDS")]
     retain_seconds: Option<u64>,
     /// Write a parity file for each sealed segment, from which corrupt blocks can be rebuilt.
-    #[arg(long, value_enum, default_value_t = Switch::On, env = "CAIRNLOG_PARITY")]
+    #[arg(long, value_enum, ignore_case = true)]
+    #[arg(default_value_t = Switch::On, env = "CAIRNLOG_PARITY")]
     parity: Switch,
     /// Highest format level to which an append may raise the log: 4 to 7. Level 5 adds keys,
     /// headers, timestamps, commands and stream options, level 6 compaction and erasure, and level 7

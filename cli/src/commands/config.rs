@@ -9,6 +9,7 @@ use cairnlog_replication::frontend::Tokens;
 use toml::Value;
 
 use super::serve::configuration;
+use super::token::wildcard_warnings;
 use crate::args::{ConfigArgs, ServeArgs, Setting, settings};
 use crate::exit::Failure;
 use crate::output;
@@ -22,7 +23,10 @@ pub(crate) fn run(args: &ConfigArgs) -> Result<(), Failure> {
 fn check(args: &ServeArgs) -> Result<(), Failure> {
     configuration::from_args(args)?;
     if let Some(path) = &args.token_file {
-        Tokens::read(path).map_err(|error| error.to_string())?;
+        let file = Tokens::read(path).map_err(|error| error.to_string())?;
+        for text in file.tokens.iter().flat_map(wildcard_warnings) {
+            output::print_message(format_args!("warning: {text}"));
+        }
     }
     check_certificates(args)
 }

@@ -34,7 +34,7 @@ use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
 use cairnlog_replication::events::EventSender;
-use cairnlog_replication::frontend::{AccessPolicy, Resources};
+use cairnlog_replication::frontend::{AccessPolicy, Resources, Tokens};
 use cairnlog_replication::{Event, EventKind, NodeId, Server, ServerConfig, ServerError};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
@@ -42,6 +42,7 @@ use tokio::time::sleep;
 
 use super::connecting;
 use super::ownership::switch_to_owner_of;
+use super::token::wildcard_warnings;
 use crate::args::{ServeArgs, unknown_variables};
 use crate::exit::{Context, Failure};
 use crate::http::{NodeSnapshot, Site, SiteConfig, raise_open_files};
@@ -85,6 +86,12 @@ fn configure_and_serve(args: &ServeArgs, event_log: &EventLog) -> Result<(), Fai
              during scrubbing (background checksum verification), which is disabled: set \
              `scrub_bytes_per_second` above 0",
         ));
+    }
+    // `site_config` reports a token file that cannot be read.
+    if let Some(Ok(file)) = args.token_file.as_deref().map(Tokens::read) {
+        for text in file.tokens.iter().flat_map(wildcard_warnings) {
+            event_log.announce(warning(text));
+        }
     }
     config.events = Some(event_log.sender());
 

@@ -2,6 +2,7 @@
 //!
 //! Crash: the file is replaced atomically, so it has either the old or the new content.
 
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -9,6 +10,7 @@ use std::path::Path;
 
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::frontend::{Token, Tokens};
+use cairnlog_replication::internals::decode_text;
 use chrono::{DateTime, SecondsFormat};
 
 use super::ownership::switch_to_owner_of;
@@ -31,6 +33,9 @@ pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
     token.append.extend(args.group.iter().map(|group| group_permission_name(group)));
     token.manage.clone_from(&args.manage);
     token.issue = args.issue;
+    for text in wildcard_warnings(&token) {
+        output::print_message(format_args!("warning: {text}"));
+    }
     let secret = token.generate_secret().map_err(|error| error.to_string())?;
 
     // The entry is appended as text, so that the rest of the file keeps its comments.
@@ -44,6 +49,24 @@ pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
     switch_to_owner_of(path);
     replace_file(path, &text).context(path.display())?;
     output::print(&format!("{secret}\n"))
+}
+
+/// Warns about each prefix that looks like a pattern. Such a prefix is valid, because the name of a
+/// stream may contain `*`.
+pub(super) fn wildcard_warnings(token: &Token) -> Vec<String> {
+    let prefixes: BTreeSet<&String> =
+        token.read.iter().chain(&token.append).chain(&token.manage).collect();
+    let mut warnings = Vec::new();
+    for prefix in prefixes {
+        if let Some((start, _)) = prefix.split_once('*') {
+            warnings.push(format!(
+                "the prefix {prefix:?} of the token {:?} matches only names with a literal `*`, \
+                 which is not a wildcard: the prefix {start:?} matches all names that start with it",
+                token.name
+            ));
+        }
+    }
+    warnings
 }
 
 fn check_arguments(args: &TokenArgs) -> Result<(), Failure> {
@@ -63,7 +86,7 @@ fn check_arguments(args: &TokenArgs) -> Result<(), Failure> {
 /// Returns the text of the token file, which is empty if the file does not exist. Fails if the
 /// file is not valid, or already has a token called `name`.
 fn read_and_check_name_is_unused(path: &Path, name: &str) -> Result<String, Failure> {
-    let text = match fs::read_to_string(path) {
+    let text = match fs::read(path).and_then(decode_text) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
         result => result.context(path.display())?,
     };

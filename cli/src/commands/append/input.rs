@@ -13,6 +13,7 @@ use std::fmt;
 use std::io::{self, Read};
 use std::ops::ControlFlow;
 
+use cairnlog_replication::internals::is_utf16;
 use serde::de::IgnoredAny;
 
 use super::lines::{Lines, TooLong};
@@ -23,6 +24,9 @@ use crate::exit::{Context, Failure};
 
 /// Some editors begin files with this mark.
 pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// Why a line in UTF-16 is skipped where JSON is required.
+pub(super) const UTF16_REASON: &str = "it is encoded as UTF-16 (convert the input to UTF-8)";
 
 /// The outcome of submitting a batch of lines.
 pub(super) enum Submitted {
@@ -236,8 +240,12 @@ pub(super) fn reject_invalid_json(source: &Source, first_line: u64, batch: &mut 
         *line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
         let Err(error) = serde_json::from_slice::<IgnoredAny>(line) else { return true };
 
-        let reason = describe_json_error(&error);
-        rejected.report(number, line, Failure::no(format!("it is not valid JSON ({reason})")));
+        let reason = if is_utf16(line) {
+            UTF16_REASON.to_owned()
+        } else {
+            format!("it is not valid JSON ({})", describe_json_error(&error))
+        };
+        rejected.report(number, line, Failure::no(reason));
         rejected.save(&[*line, b"\n"].concat());
         false
     });

@@ -13,11 +13,12 @@ use std::fmt;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use cairnlog_replication::internals::is_utf16;
 use cairnlog_replication::{Envelope, EnvelopeError, NewRecord};
 use serde::de::{Error, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::input::{BYTE_ORDER_MARK, describe_json_error};
+use super::input::{BYTE_ORDER_MARK, UTF16_REASON, describe_json_error};
 use super::source::Source;
 use crate::exit::Failure;
 
@@ -85,6 +86,9 @@ fn parse(line: &[u8], stream: Requirements) -> Result<Option<ParsedRecord>, Stri
     if line.is_empty() {
         return Ok(None);
     }
+    if is_utf16(line) {
+        return Err(UTF16_REASON.to_owned());
+    }
     // Serde would also accept an array with the values of the fields.
     if !line.starts_with(b"{") {
         return Err("it is not a JSON object".to_owned());
@@ -133,10 +137,10 @@ struct Fields {
     #[serde(deserialize_with = "base64_headers")]
     headers_base64: Option<Vec<u8>>,
     timestamp: Option<u64>,
-    tombstone: bool,
+    tombstone: Option<bool>,
     envelope_base64: Option<String>,
-    command: Option<IgnoredAny>,
-    operation: bool,
+    command: Option<CommandFields>,
+    operation: Option<bool>,
     // The remaining fields give the place of the original. The copy gets its own.
     #[serde(rename = "sequence")]
     _sequence: IgnoredAny,
@@ -152,9 +156,21 @@ struct Fields {
     _stream: IgnoredAny,
 }
 
+/// The field `command`. It is empty for a command that only `envelope_base64` describes.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a `command` that is an object with `fence` or `trim`")]
+struct CommandFields {
+    fence: Option<String>,
+    trim: Option<u64>,
+}
+
 impl Fields {
     fn into_record(mut self) -> Result<Option<ParsedRecord>, String> {
-        if self.command.is_some() || self.operation {
+        let command = self.command.take();
+        let is_fence_or_trim = command
+            .as_ref()
+            .is_some_and(|command| command.fence.is_some() || command.trim.is_some());
+        if is_fence_or_trim || self.operation == Some(true) {
             return Ok(None);
         }
         let body = bytes_of("data", self.data.take(), self.data_base64.take())?;
@@ -176,6 +192,9 @@ impl Fields {
             envelope = copy;
         }
 
+        if command.is_some() {
+            return Err("its `command` has neither `fence` nor `trim`".to_owned());
+        }
         if body.is_none() && !Envelope::of_valid(&envelope).is_tombstone() {
             return Err("it has none of `data`, `data_base64` and `\"tombstone\":true`".to_owned());
         }
@@ -190,7 +209,8 @@ impl Fields {
             (text, base64) => text.or(base64).unwrap_or_default(),
         };
 
-        let mut record = if self.tombstone { NewRecord::tombstone() } else { NewRecord::new("") };
+        let is_tombstone = self.tombstone == Some(true);
+        let mut record = if is_tombstone { NewRecord::tombstone() } else { NewRecord::new("") };
         if let Some(key) = &key {
             record = record.key(key);
         }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::{Expiry, Token};
+use crate::text_file::{decode_text, describe_lookalike};
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// Some editors begin a file with this character.
@@ -39,15 +40,17 @@ impl Tokens {
     /// # Errors
     /// The file cannot be read, is longer than 4 MiB, or is not valid.
     pub fn read(path: &Path) -> Result<Tokens, TokenFileError> {
-        let mut text = String::new();
+        let unreadable = |error| TokenFileError::Unreadable { path: path.to_owned(), error };
+        let mut bytes = Vec::new();
         // Read one byte more than the limit, to detect a file that exceeds it.
         File::open(path)
-            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
-            .map_err(|error| TokenFileError::Unreadable { path: path.to_owned(), error })?;
-        if text.len() as u64 > FILE_BYTES_MAX {
+            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+            .map_err(unreadable)?;
+        if bytes.len() as u64 > FILE_BYTES_MAX {
             return Err(TokenFileError::TooLong { path: path.to_owned() });
         }
 
+        let text = decode_text(bytes).map_err(unreadable)?;
         Tokens::parse(&text)
             .map_err(|error| TokenFileError::Invalid { path: path.to_owned(), error })
     }
@@ -86,9 +89,9 @@ impl From<Vec<Token>> for Tokens {
 
 fn syntax_error(text: &str, error: &toml::de::Error) -> InvalidTokens {
     let text_before = error.span().map_or("", |span| &text[..span.start]);
-    // Lines are numbered from 1, also if no text precedes the error.
-    let line = text_before.lines().count().max(1);
-    InvalidTokens::Syntax { line, message: error.message().to_owned() }
+    let line = text_before.split('\n').count();
+    let lookalike = text.lines().nth(line - 1).and_then(describe_lookalike);
+    InvalidTokens::Syntax { line, message: lookalike.unwrap_or_else(|| error.message().to_owned()) }
 }
 
 /// A token file cannot be used. An operator has to correct it.

@@ -1,0 +1,61 @@
+//! Explains the mistakes in a text file that its author cannot see in an editor: the encoding, and
+//! characters that look like those of ASCII.
+
+use std::io::{self, ErrorKind};
+
+/// Whether `bytes` begin like UTF-16: with its byte order mark, or with ASCII between zeros.
+#[must_use]
+pub fn is_utf16(bytes: &[u8]) -> bool {
+    let has_mark = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
+    has_mark || matches!(bytes, [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..])
+}
+
+/// The content of a file as text.
+///
+/// # Errors
+/// The content is not UTF-8.
+pub fn decode_text(bytes: Vec<u8>) -> io::Result<String> {
+    let invalid = |cause: &str| {
+        io::Error::new(ErrorKind::InvalidData, format!("{cause}: save the file as UTF-8"))
+    };
+    if is_utf16(&bytes) {
+        return Err(invalid("the text is encoded as UTF-16"));
+    }
+    String::from_utf8(bytes).map_err(|error| {
+        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+        let line = valid.split(|byte| *byte == b'\n').count();
+        invalid(&format!("line {line} is not valid UTF-8"))
+    })
+}
+
+/// Describes the first character of a line of TOML that is invisible, or only looks like a space or
+/// a quote. Strings and comments may contain such characters.
+#[must_use]
+pub fn describe_lookalike(line: &str) -> Option<String> {
+    let mut open_quote = None;
+    for (column, character) in (1_usize..).zip(line.trim_start_matches('\u{feff}').chars()) {
+        if open_quote.is_some() {
+            open_quote = open_quote.filter(|quote| *quote != character);
+            continue;
+        }
+        let (name, advice) = match character {
+            '#' => return None,
+            '"' | '\'' => {
+                open_quote = Some(character);
+                continue;
+            }
+            '\u{a0}' | '\u{202f}' => ("a no-break space", "replace it with a plain space"),
+            '\u{2018}'..='\u{201f}' => ("a typographic quote", "replace it with \""),
+            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => {
+                ("an invisible character", "remove it")
+            }
+            _ if character.is_whitespace() && !character.is_ascii() => {
+                ("a Unicode space", "replace it with a plain space")
+            }
+            _ => continue,
+        };
+        let code = u32::from(character);
+        return Some(format!("column {column} has {name} (U+{code:04X}); {advice}"));
+    }
+    None
+}
