@@ -18,6 +18,9 @@
 //!  DAMAGE-4. After a cut before the horizon of compaction, the checkpoint there stays, as if it
 //!      had been received. The records that are fetched again may not have been erased yet. Test:
 //!      `damage_before_the_horizon_keeps_the_checkpoint`.
+//!  DAMAGE-5. If a trimmed log has no checkpoint before the cut, its oldest one stays in the same
+//!      way, provided that it covers only committed records. Test:
+//!      `a_committed_checkpoint_after_the_damage_is_kept`.
 //!
 //! A crash leaves either the damaged log, or a recorded cut that the next open completes.
 
@@ -26,6 +29,7 @@ use std::time::Duration;
 use super::open::Opening;
 use crate::directory::file_names::{Name, classify};
 use crate::directory::superblock::SuperblockStore;
+use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Entry, device_error};
 use crate::format::checkpoint::Kind;
 use crate::format::version::LEVEL_COMPACTION;
@@ -83,20 +87,30 @@ impl Opening {
         entries: &[Entry],
     ) -> Result<bool, OpenError> {
         let superblock = self.superblock.current();
-        let Some(cut) = self.cut_before_damage(superblock, found, entries) else {
+        let Some(cut) = self.cut_before_damage(superblock, found) else {
             return Ok(false);
         };
+        let horizon_lsn = self.horizon_lsn();
+        let has_state = can_restore_state(superblock, horizon_lsn, entries, cut.lsn);
+        let later_state_lsn =
+            if has_state { None } else { self.oldest_committed_checkpoint(entries) };
+        if !has_state && later_state_lsn.is_none() {
+            return Ok(false);
+        }
         self.superblock.repair_copies(&*self.disk)?;
 
         // At least one record after the cut counts as missing, even if nothing else shows how far
         // the log was durable.
         let end_lsn = found.facts.evidence_lsn.max(cut.lsn.next());
-        let horizon_lsn = self.horizon_lsn();
         self.superblock.change_with_compaction(|superblock, state| {
             if cut.lsn < horizon_lsn {
                 // DAMAGE-4.
                 superblock.beginning.state_lsn = horizon_lsn;
                 state.erased_lsn = Lsn::NONE;
+            }
+            if let Some(lsn) = later_state_lsn {
+                // DAMAGE-5.
+                superblock.beginning.state_lsn = lsn;
             }
             state.handle_cut(superblock, cut.lsn);
             superblock.cut = cut;
@@ -112,12 +126,7 @@ impl Opening {
 
     /// The cut after which damage is discarded, or `None` if that is not allowed or would not
     /// help.
-    fn cut_before_damage(
-        &self,
-        superblock: &Superblock,
-        found: &Examined,
-        entries: &[Entry],
-    ) -> Option<Cut> {
+    fn cut_before_damage(&self, superblock: &Superblock, found: &Examined) -> Option<Cut> {
         if !(self.config.is_replica && self.config.gives_up_damage) {
             return None;
         }
@@ -131,8 +140,23 @@ impl Opening {
         // install.
         let may_replace_pending =
             superblock.restore.end_lsn == Lsn::NONE && !pending.installs_snapshot();
-        let is_usable = can_restore_state(superblock, self.horizon_lsn(), entries, cut.lsn);
-        (is_usable && is_earlier && may_replace_pending).then_some(cut)
+        (is_earlier && may_replace_pending).then_some(cut)
+    }
+
+    /// The oldest checkpoint that covers the trimmed and compacted records, and only committed
+    /// ones. Other replicas have the same records before it.
+    fn oldest_committed_checkpoint(&self, entries: &[Entry]) -> Option<Lsn> {
+        let superblock = self.superblock.current();
+        let watermark = WatermarkStore::read(&*self.disk).ok()??;
+        if watermark.log_id != superblock.log_id {
+            return None;
+        }
+        let usable = superblock.first_lsn.max(self.horizon_lsn())..=watermark.commit_lsn;
+        let lsns = entries.iter().filter_map(|entry| match classify(&entry.name) {
+            Name::Checkpoint(Kind::State, lsn) if usable.contains(&lsn) => Some(lsn),
+            _ => None,
+        });
+        lsns.min()
     }
 
     /// The LSN before which records may have been removed by compaction; 0 if none can have been.

@@ -206,8 +206,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: a trimmed log continues without a state",
         edits: &[(
             "log/damage.rs",
-            "(is_usable && is_earlier",
-            "((is_usable || true) && is_earlier",
+            "if !has_state && later_state_lsn",
+            "if false && later_state_lsn",
         )],
         test: "all::replica::damaged",
     },

@@ -310,7 +310,7 @@ fn damage_is_not_discarded_without_permission() {
     assert!(matches!(opened, Err(OpenError::Io(_))), "{opened:?}");
 }
 
-/// After a trim, damage is discarded only if a checkpoint from before the damage exists.
+/// After a trim, damage is discarded only if a checkpoint covers the trimmed records.
 #[test]
 fn a_trimmed_log_needs_a_checkpoint_before_the_damage() {
     for has_state in [true, false] {
@@ -341,6 +341,41 @@ fn a_trimmed_log_needs_a_checkpoint_before_the_damage() {
             }
             Err(OpenError::Damaged { .. }) => assert!(!has_state),
             Err(other) => panic!("{other}"),
+        }
+    }
+}
+
+/// DAMAGE-5.
+#[test]
+fn a_committed_checkpoint_after_the_damage_is_kept() {
+    for is_committed in [true, false] {
+        let node = Node::open_with(1, SimDisk::new(4), config());
+        node.lead(1);
+        while node.place().segment < 3 {
+            node.append(7000);
+        }
+        let damaged = node.place();
+        node.append(3000);
+        let at = node.place().lsn;
+        node.replica.set_commit_lsn(if is_committed { at } else { damaged.lsn });
+        node.log().checkpoint(at, |out| out.write_all(b"state")).expect("nothing fails");
+        node.log().trim(damaged.lsn).expect("nothing fails");
+        assert!(node.log().first_lsn() > Lsn::FIRST);
+        let disk = node.disk.clone();
+        node.replica.close().expect("nothing fails");
+        disk.flip_bit(&file_name(damaged.segment), 8 * (damaged.offset + 600));
+
+        // The second open must not take the checkpoint as evidence of a new loss.
+        for _ in 0..2 {
+            match Replica::open_on(Arc::new(disk.clone()), config()) {
+                Ok((replica, _)) => {
+                    assert!(is_committed && replica.durable_place() == damaged);
+                    assert_eq!((replica.state_lsn(), replica.log().checkpoints()), (at, vec![at]));
+                    replica.close().expect("nothing fails");
+                }
+                Err(OpenError::Damaged { .. }) => assert!(!is_committed),
+                Err(other) => panic!("{other}"),
+            }
         }
     }
 }
