@@ -6,7 +6,7 @@
 //!
 //! The log contains all changes since the snapshot. A new snapshot is written to a temporary file,
 //! synced and renamed, so a crash leaves the old or the new one. Opening fails if the snapshot
-//! cannot be read.
+//! cannot be read, or does not match its checksum.
 //!
 //! openraft may build a snapshot while it installs another one, so writes of snapshots can race.
 //!
@@ -33,6 +33,9 @@ use super::types::{RegisterValue, Types};
 
 const FILE_NAME: &str = "register.json";
 const TEMPORARY_NAME: &str = "register.json.tmp";
+/// Starts the last field of the file: the CRC-32 of the bytes before it. Older versions neither
+/// write nor read it.
+const CHECKSUM_FIELD: &str = ",\"checksum\":";
 
 type Meta = SnapshotMeta<u64, u64>;
 
@@ -41,6 +44,28 @@ type Meta = SnapshotMeta<u64, u64>;
 struct SnapshotFile {
     meta: Meta,
     held: RegisterValue,
+}
+
+impl SnapshotFile {
+    fn encode(&self) -> io::Result<String> {
+        let json = serde_json::to_string(self)?;
+        Ok(close_with_checksum(json.strip_suffix('}').expect("a struct becomes an object")))
+    }
+
+    fn decode(bytes: &[u8]) -> io::Result<SnapshotFile> {
+        if let Some((fields, _)) = String::from_utf8_lossy(bytes).rsplit_once(CHECKSUM_FIELD)
+            && close_with_checksum(fields).as_bytes() != bytes
+        {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch"));
+        }
+        serde_json::from_slice(bytes)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    }
+}
+
+/// Completes a JSON object that lacks its closing brace.
+fn close_with_checksum(fields: &str) -> String {
+    format!("{fields}{CHECKSUM_FIELD}{}}}", crc32fast::hash(fields.as_bytes()))
 }
 
 #[derive(Debug, Default)]
@@ -68,10 +93,7 @@ impl Machine {
     /// The file cannot be read, or is not a snapshot.
     pub(super) fn open(folder: &Path) -> io::Result<Machine> {
         let saved: Option<SnapshotFile> = match std::fs::read(folder.join(FILE_NAME)) {
-            Ok(bytes) => {
-                let saved = serde_json::from_slice(&bytes);
-                Some(saved.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?)
-            }
+            Ok(bytes) => Some(SnapshotFile::decode(&bytes)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
@@ -123,7 +145,7 @@ impl Machine {
 
 fn write_snapshot_file(folder: &Path, saved: &SnapshotFile) -> io::Result<()> {
     let mut file = File::create(folder.join(TEMPORARY_NAME))?;
-    file.write_all(&serde_json::to_vec(saved)?)?;
+    file.write_all(saved.encode()?.as_bytes())?;
     file.sync_all()?;
     std::fs::rename(folder.join(TEMPORARY_NAME), folder.join(FILE_NAME))?;
     sync_directory(folder)
@@ -245,6 +267,24 @@ mod tests {
     fn saved_bytes_stay() {
         let saved = serde_json::to_vec(&snapshot(7)).expect("it has numbers and texts");
         crate::golden_tests::assert_kept("register-snapshot", [("Saved", saved)]);
+    }
+
+    #[test]
+    fn a_flipped_bit_never_changes_a_snapshot() {
+        let without_checksum = |saved: SnapshotFile| serde_json::to_vec(&saved).unwrap();
+        let expected = without_checksum(snapshot(46));
+        let file = snapshot(46).encode().unwrap().into_bytes();
+        for intact in [&expected, &file] {
+            assert_eq!(without_checksum(SnapshotFile::decode(intact).unwrap()), expected);
+        }
+        for bit in 0..8 * file.len() {
+            let mut damaged = file.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            match SnapshotFile::decode(&damaged) {
+                Ok(saved) => assert_eq!(without_checksum(saved), expected, "bit {bit}"),
+                Err(error) => assert_eq!(error.kind(), io::ErrorKind::InvalidData),
+            }
+        }
     }
 
     /// REGISTER-MACHINE-1.
