@@ -18,8 +18,8 @@ const ENGINE: &str = "setters sync lsn epoch stats disk format config segment_le
     events jobs directory checkpoint wal record segment epoch_history recovery log read consumer
     state_log replica streams scrub offline engine_error raft_log sim";
 const REPLICATION: &str =
-    "setters layout ticks protocol wire transport coordination events driver producers admission
-    status lineage backup node client server frontend internals sim";
+    "setters layout text_file ticks protocol wire transport coordination events driver producers
+    admission status lineage backup node client server frontend internals sim";
 
 /// Layers of `cli/src/http`, lowest first. Modules of one layer do not import from each other.
 const HTTP: &[&[&str]] = &[

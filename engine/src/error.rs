@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use crate::config::ConfigError;
 use crate::disk::{is_medium_error, is_process_error};
+use crate::format::file_name;
 use crate::format::version::Fault;
 use crate::{Lsn, LsnRange};
 
@@ -162,7 +163,7 @@ pub enum OpenError {
     },
     /// Durable records are damaged or missing; see the verdict. Nothing was changed. Read the rest
     /// with [`LogReader`](crate::LogReader), then restore or repair the directory.
-    #[error("{directory}: {}; nothing was changed", .report.verdict)]
+    #[error("{directory}: {}; nothing was changed", describe_with_file(&.report.verdict))]
     Damaged {
         /// The directory.
         directory: String,
@@ -196,6 +197,16 @@ pub enum OpenError {
     /// A system call failed; see its error.
     #[error(transparent)]
     Io(IoFailure),
+}
+
+/// The verdict, and the name of the file in which the damage begins.
+fn describe_with_file(verdict: &Verdict) -> String {
+    match verdict {
+        Verdict::Damaged(Corruption { segment, .. }) | Verdict::LostDurable { segment, .. } => {
+            format!("{verdict}; the file is {}", file_name(*segment))
+        }
+        _ => verdict.to_string(),
+    }
 }
 
 impl From<IoFailure> for OpenError {

@@ -19,6 +19,9 @@
 pub use crate::driver::storage::StorageError;
 #[cfg(feature = "server")]
 #[doc(inline)]
+pub use crate::node::rejoin_advice;
+#[cfg(feature = "server")]
+#[doc(inline)]
 pub use crate::server::predecessor::retry_while_in_use;
 #[cfg(feature = "server")]
 #[doc(inline)]

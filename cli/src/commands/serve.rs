@@ -35,6 +35,7 @@ use std::time::{Duration, Instant};
 
 use cairnlog_replication::events::EventSender;
 use cairnlog_replication::frontend::{AccessPolicy, Resources, Tokens};
+use cairnlog_replication::internals::rejoin_advice;
 use cairnlog_replication::{Event, EventKind, NodeId, Server, ServerConfig, ServerError};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
@@ -287,7 +288,7 @@ async fn start(
     node_thread: &Handle,
     signals: &mut Signals,
 ) -> Result<Option<Arc<Server>>, Failure> {
-    let directory = config.directory.clone();
+    let settings = config.clone();
     let listen = listen.to_owned();
     let mut task = node_thread
         .spawn(async move { Server::start(resolve_listen_address(config, &listen).await).await });
@@ -302,8 +303,14 @@ async fn start(
     // Nothing has been acknowledged yet, so even a storage error exits with code 2, not 3.
     match joined.unwrap_or_else(|panic| resume_unwind(panic.into_panic())) {
         Ok(server) => Ok(Some(Arc::new(server))),
-        Err(ServerError::Open(error)) => Err(Failure::open(&directory, &error)),
-        Err(error) => Err(error).context(directory.display()),
+        Err(ServerError::Open(error)) => {
+            let failure = Failure::open(&settings.directory, &error);
+            match rejoin_advice(&error, &settings) {
+                Some(advice) => Err(failure.with_note(&advice)),
+                None => Err(failure),
+            }
+        }
+        Err(error) => Err(error).context(settings.directory.display()),
     }
 }
 

@@ -3,6 +3,7 @@
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::{AppendError, OpenError};
 
+use super::config::ServerConfig;
 use super::requests::json;
 use crate::driver::storage::StorageError;
 use crate::transport::TransportError;
@@ -37,10 +38,40 @@ impl ServerError {
         matches!(self, ServerError::Storage(_))
     }
 
+    /// The text of the error. For a damaged log, also the next step.
+    pub(crate) fn with_next_step(&self, config: &ServerConfig) -> String {
+        let ServerError::Open(error) = self else { return self.to_string() };
+        match rejoin_advice(error, config) {
+            Some(advice) => format!("{error}; {advice}"),
+            None if is_damage(error) => format!(
+                "{error}; `cairnlog repair --dir {}` shows what can be repaired",
+                config.directory.display()
+            ),
+            None => error.to_string(),
+        }
+    }
+
     /// The error to report if a background task has ended unexpectedly without returning an error.
     pub(super) fn task_ended() -> ServerError {
         ServerError::Storage(StorageError::Append(AppendError::Closed))
     }
+}
+
+/// The next step for a node of a cluster whose log is too damaged to open. `None` for other errors,
+/// and for a single server.
+#[must_use]
+pub fn rejoin_advice(error: &OpenError, config: &ServerConfig) -> Option<String> {
+    (is_damage(error) && config.has_other_replicas()).then(|| {
+        format!(
+            "if the other nodes have a leader, no repair is needed: move {} aside and start this \
+             node with an empty directory, so that it copies the log and rejoins as a new disk does",
+            config.directory.display()
+        )
+    })
+}
+
+fn is_damage(error: &OpenError) -> bool {
+    matches!(error, OpenError::Damaged { .. } | OpenError::Superblock { .. })
 }
 
 /// Why a request about streams has no result.

@@ -41,8 +41,8 @@ mod streams;
 mod tables;
 pub(crate) mod work;
 
-pub use error::ServerError;
 pub(crate) use error::failure;
+pub use error::{ServerError, rejoin_advice};
 pub(crate) use local_node::{Host, LocalNode, UNKNOWN_BYTES};
 pub(crate) use log::Log;
 pub(crate) use site::{CommittedLogs, Site};
