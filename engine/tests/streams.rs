@@ -27,6 +27,7 @@ mod model;
 mod options;
 mod quiet;
 mod reserved;
+mod retention;
 mod settings;
 mod stream_time;
 mod truncating;

@@ -361,6 +361,7 @@ impl Scan<'_> {
             return Ok(Some(DueOperation { operation, scanned: Some(ScannedStream::of(stream)) }));
         }
 
+        let Some(stream) = &streams.committed_streams(&[stream.id]).pop() else { return Ok(None) };
         let mut first_sequence = stream.size_trim_point().unwrap_or(0);
         if is_active && let Some(lsn) = self.age_trim_lsn(stream) {
             first_sequence = first_sequence.max(streams.sequence_at(stream, lsn)?);
@@ -430,13 +431,15 @@ impl OldRecords {
         }
 
         let view = streams.view();
+        // Later records may be appended during a search, or be rolled back after it.
+        let committed_lsn = streams.committed_lsn();
         for period in clock.periods() {
             // The first period includes the records that the log has dropped.
             let start_lsn =
                 if period.from_ms == 0 { Lsn::NONE } else { view.lsn_at_time(period.from_ms)? };
             for (limit_ms, ranges) in &mut ranges_by_limit {
                 let end_lsn = view.lsn_at_time(period.now_ms.saturating_sub(*limit_ms))?;
-                ranges.push(start_lsn..end_lsn);
+                ranges.push(start_lsn..end_lsn.min(committed_lsn));
             }
         }
         Ok(OldRecords(ranges_by_limit))

@@ -180,6 +180,15 @@ impl Streams {
         self.lock().table.find(name).cloned()
     }
 
+    /// Copies the streams with these ids, without their uncommitted records and settings. The index
+    /// has all records of such a copy, and no rollback can invalidate what is derived from it.
+    pub(super) fn committed_streams(&self, ids: &[Lsn]) -> Vec<Stream> {
+        let live = self.lock();
+        // Read under the lock, so that the table has not settled a later record.
+        let committed_lsn = self.committed_lsn();
+        live.table.streams_before(ids, committed_lsn)
+    }
+
     /// Describes a stream. Also returns the table's end LSN.
     pub(super) fn info(&self, name: &str) -> (Result<StreamInfo, StreamError>, Lsn) {
         let (stream, lsn) = self.with_table_and_lsn(|table| table.find(name).cloned());

@@ -8,6 +8,7 @@
 //! - A *slot* is the position of a stream in the table's vector of streams.
 //! - A change of the table is *settled* once its record can no longer be rolled back.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::StreamTable;
@@ -31,16 +32,8 @@ pub(super) struct UndoEntry {
 /// A change of the table, with the state before it.
 #[derive(Debug)]
 pub(super) enum Undo {
-    /// Records were appended to the stream in `slot`. The other fields hold the old values.
-    Records {
-        slot: u32,
-        next_sequence: u64,
-        first_lsn: Lsn,
-        last_lsn: Lsn,
-        bytes: u64,
-        /// `None` unless the stream has a size limit.
-        size_marks: Option<Box<SizeMarks>>,
-    },
+    /// Records were appended to the stream in `slot`.
+    Records { slot: u32, before: BeforeAppend },
     /// The stream in the last slot was created.
     Created,
     /// An operation changed the stream in `slot`.
@@ -56,6 +49,29 @@ pub(super) enum Undo {
     Metadata { before: Box<Metadata> },
 }
 
+/// The old values of the fields of a stream that an append changes.
+#[derive(Debug)]
+pub(super) struct BeforeAppend {
+    next_sequence: u64,
+    first_lsn: Lsn,
+    last_lsn: Lsn,
+    bytes: u64,
+    /// `None` unless the stream has a size limit.
+    size_marks: Option<Box<SizeMarks>>,
+}
+
+impl BeforeAppend {
+    fn restore(&self, stream: &mut Stream) {
+        if let Some(size_marks) = &self.size_marks {
+            stream.change_extras(|extras| extras.size_marks.clone_from(size_marks));
+        }
+        stream.next_sequence = self.next_sequence;
+        stream.bytes = self.bytes;
+        stream.first_lsn = self.first_lsn;
+        stream.last_lsn = self.last_lsn;
+    }
+}
+
 impl Undo {
     /// Captures the fields that an append to the stream in `slot` changes.
     pub(super) fn before_append(slot: u32, stream: &Stream) -> Undo {
@@ -66,7 +82,8 @@ impl Undo {
             }
             _ => None,
         };
-        Undo::Records { slot, next_sequence, first_lsn, last_lsn, bytes, size_marks }
+        let before = BeforeAppend { next_sequence, first_lsn, last_lsn, bytes, size_marks };
+        Undo::Records { slot, before }
     }
 
     /// The slot that the change refers to, if it stores one.
@@ -120,18 +137,35 @@ impl StreamTable {
         }
     }
 
+    /// Copies the streams with these ids, with the records and settings that they had before the
+    /// record at `lsn`, which must not be settled. Leaves out the streams that were created since,
+    /// and deleted ones. The copies are in the order of their ids.
+    pub(in crate::streams) fn streams_before(&self, ids: &[Lsn], lsn: Lsn) -> Vec<Stream> {
+        let slots = ids.iter().filter(|id| **id < lsn).filter_map(|id| self.slot_of(*id));
+        let mut copies: BTreeMap<u32, Stream> =
+            slots.map(|slot| (slot, self.at(slot).clone())).collect();
+
+        for entry in self.undo_log.iter().rev().take_while(|entry| entry.lsn >= lsn) {
+            match &entry.undo {
+                Undo::Records { slot, before } => {
+                    if let Some(copy) = copies.get_mut(slot) {
+                        before.restore(copy);
+                    }
+                }
+                Undo::Changed { slot, before } => {
+                    if let Some(copy) = copies.get_mut(slot) {
+                        copy.clone_from(before);
+                    }
+                }
+                _ => {}
+            }
+        }
+        copies.into_values().collect()
+    }
+
     fn revert(&mut self, undo: Undo) {
         match undo {
-            Undo::Records { slot, next_sequence, first_lsn, last_lsn, bytes, size_marks } => {
-                let stream = self.at_mut(slot);
-                if let Some(size_marks) = size_marks {
-                    stream.change_extras(|extras| extras.size_marks = *size_marks);
-                }
-                stream.next_sequence = next_sequence;
-                stream.bytes = bytes;
-                stream.first_lsn = first_lsn;
-                stream.last_lsn = last_lsn;
-            }
+            Undo::Records { slot, before } => before.restore(self.at_mut(slot)),
             Undo::Created => {
                 let stream = self.streams.pop().expect("the created stream is in the last slot");
                 self.remove_name(&stream.name);

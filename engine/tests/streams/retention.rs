@@ -1,0 +1,107 @@
+//! What may happen between the scan that finds a trim or a deletion, and its append.
+
+use std::ops::Range;
+
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::internals::{DueOperation, ReplicaStreams, StreamSubmission};
+use cairnlog_engine::streams::{StreamAppend, StreamSettings};
+
+use crate::common::replicas::{LOG, Node};
+
+/// A leader whose test decides when it commits, scans, and applies the results of a scan.
+struct Leader {
+    node: Node,
+    streams: ReplicaStreams,
+}
+
+impl Leader {
+    /// The stream `a` has these settings, and three committed records of 10 bytes each.
+    fn with(settings: StreamSettings) -> Leader {
+        let node = Node::new(1, LOG);
+        node.lead(1);
+        ReplicaStreams::switch_on(&node.replica).unwrap();
+        let streams = ReplicaStreams::open(&node.replica).unwrap();
+        streams.lead(Epoch::new(1)).unwrap();
+        let leader = Leader { node, streams };
+        leader.submit(StreamAppend::to_log().resuming_expiry());
+        leader.submit(StreamAppend::to("a").creating(settings).records(&["0123456789"; 3]));
+        leader.commit();
+        leader
+    }
+
+    fn submit(&self, part: StreamAppend<'_>) {
+        let mut parts = [part];
+        self.streams.prepare(&mut parts).unwrap();
+        self.submit_prepared(&parts);
+    }
+
+    fn submit_prepared(&self, parts: &[StreamAppend<'_>]) {
+        let submitted = self.streams.submit(self.streams.led(), parts, None);
+        assert!(matches!(submitted, Ok(StreamSubmission::New(..))), "{submitted:?}");
+    }
+
+    fn commit(&self) {
+        self.node.replica.set_commit_lsn(self.node.log().sync().unwrap());
+        self.streams.follow().unwrap();
+    }
+
+    fn pass_seconds(&self, seconds: u64) {
+        self.node.disk.pass_ms(seconds * 1000);
+    }
+
+    fn scan(&self) -> Vec<DueOperation> {
+        self.streams.due().unwrap()
+    }
+
+    fn apply(&self, operations: &[DueOperation]) {
+        for operation in operations {
+            self.streams.submit_due(self.streams.led(), operation).unwrap();
+        }
+        self.commit();
+    }
+
+    /// The sequence numbers of a stream, after a check that all its records can be read.
+    fn readable(&self, name: &str) -> Option<Range<u64>> {
+        let sequences = self.streams.info(name).0.ok()?.sequences;
+        let records = self.streams.read(name, sequences.start).unwrap();
+        assert!(records.map(|record| record.unwrap().sequence).eq(sequences.clone()));
+        Some(sequences)
+    }
+}
+
+fn keep_for(seconds: u64) -> StreamSettings {
+    StreamSettings::default().retain_seconds(seconds)
+}
+
+#[test]
+fn a_record_in_flight_outlives_the_older_ones() {
+    for is_durable in [false, true] {
+        let leader = Leader::with(keep_for(60));
+        leader.pass_seconds(90);
+        leader.submit(StreamAppend::to("a").records(&["new", "newer"]));
+        if is_durable {
+            leader.node.log().sync().unwrap();
+        }
+        leader.apply(&leader.scan());
+        assert_eq!(leader.readable("a"), Some(3..5));
+
+        leader.pass_seconds(90);
+        leader.apply(&leader.scan());
+        assert_eq!(leader.readable("a"), Some(5..5));
+    }
+}
+
+#[test]
+fn refused_records_do_not_count_for_a_size_limit() {
+    let leader = Leader::with(StreamSettings::default().retain_bytes(100));
+    let disk = &leader.node.disk;
+    disk.set_copy_on_write(true);
+    disk.set_free_bytes(Some(0));
+    leader.submit(StreamAppend::to("a").records(&[[7; 80]; 4]));
+    let operations = leader.scan();
+    leader.node.log().sync().expect_err("the disk is full");
+    disk.set_free_bytes(None);
+    leader.pass_seconds(5);
+    leader.apply(&operations);
+    assert_eq!(leader.readable("a"), Some(0..3));
+}
