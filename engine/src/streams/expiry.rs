@@ -34,6 +34,7 @@ use super::clock::{ClockReading, TrustedClock};
 use super::error::StreamError;
 use super::operation::Operation;
 use super::replica_streams::ReplicaStreams;
+use super::settings::StreamSettings;
 use super::shared::{LiveTable, Streams};
 use super::table::{Expiry, Stream};
 use crate::epoch::Epoch;
@@ -67,13 +68,15 @@ pub enum StreamUse {
 #[derive(Debug)]
 pub struct DueOperation {
     operation: Operation,
-    /// For a deletion, the stream as the scan has found it. A change cancels the deletion.
+    /// The stream as the scan has found it. A change cancels the operation.
     scanned: Option<ScannedStream>,
 }
 
 /// The state of a stream that decides whether it has expired.
 #[derive(Debug, PartialEq, Eq)]
 struct ScannedStream {
+    id: Lsn,
+    settings: Option<StreamSettings>,
     /// The LSN of the stream's newest use.
     used_lsn: Lsn,
     /// An empty stream gets its records back without a use if its trim is rolled back.
@@ -82,7 +85,12 @@ struct ScannedStream {
 
 impl ScannedStream {
     fn of(stream: &Stream) -> ScannedStream {
-        ScannedStream { used_lsn: stream.used_lsn(), is_empty: stream.sequences().is_empty() }
+        ScannedStream {
+            id: stream.id,
+            settings: stream.settings().cloned(),
+            used_lsn: stream.used_lsn(),
+            is_empty: stream.sequences().is_empty(),
+        }
     }
 }
 
@@ -306,6 +314,13 @@ impl ReplicaStreams {
             // The stream has changed since the scan. The next scan decides again.
             return Ok(());
         }
+        if let Operation::Trim { stream: name, .. } = &due.operation
+            && let Some(scanned) = &due.scanned
+            && let Ok(stream) = live.table.find(name)
+            && (stream.id != scanned.id || stream.settings() != scanned.settings.as_ref())
+        {
+            return Ok(());
+        }
 
         match admit_operation(&mut live, self.log.shared(), &due.operation) {
             // If the log had no capacity, the next scan finds the operation again.
@@ -372,7 +387,7 @@ impl Scan<'_> {
 
         let first_lsn = streams.batch_lsn_of(stream, first_sequence)?.get();
         let operation = Operation::Trim { stream: name, first_sequence, first_lsn };
-        Ok(Some(DueOperation { operation, scanned: None }))
+        Ok(Some(DueOperation { operation, scanned: Some(ScannedStream::of(stream)) }))
     }
 
     /// The LSN below which the records of a stream are too old, or `None` if even its oldest record

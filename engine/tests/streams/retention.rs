@@ -105,3 +105,46 @@ fn refused_records_do_not_count_for_a_size_limit() {
     leader.apply(&operations);
     assert_eq!(leader.readable("a"), Some(0..3));
 }
+
+/// Runs `meanwhile` between scan and apply, for each setting that removes something from `a`.
+/// Asserts that this leaves three records.
+fn assert_cancels(meanwhile: impl Fn(&Leader, StreamSettings)) {
+    let no_limit = StreamSettings::default;
+    for limit in [keep_for(60), no_limit().retain_bytes(5), no_limit().expire_idle_seconds(60)] {
+        let leader = Leader::with(limit.clone());
+        leader.pass_seconds(90);
+        leader.apply(&leader.scan());
+        assert_ne!(leader.readable("a"), Some(0..3), "nothing is due with {limit:?}");
+
+        let leader = Leader::with(limit.clone());
+        leader.pass_seconds(90);
+        let operations = leader.scan();
+        meanwhile(&leader, limit.clone());
+        leader.apply(&operations);
+        assert_eq!(leader.readable("a"), Some(0..3), "{limit:?}");
+    }
+}
+
+#[test]
+fn a_decision_does_not_reach_the_successor_of_a_stream() {
+    assert_cancels(|leader, limit| {
+        // The leader refuses this if it deletes the stream as idle first.
+        let deletion = [StreamAppend::to("a").deleting()];
+        leader.streams.submit(leader.streams.led(), &deletion, None).unwrap();
+        leader.submit(StreamAppend::to("a").creating_new(limit).records(&["x"; 3]));
+    });
+}
+
+#[test]
+fn a_wider_limit_cancels_a_trim() {
+    let by_size = |bytes: u64| StreamSettings::default().retain_bytes(bytes);
+    for (narrow, wide) in [(keep_for(60), keep_for(600)), (by_size(5), by_size(500))] {
+        let leader = Leader::with(narrow);
+        leader.pass_seconds(90);
+        let operations = leader.scan();
+        assert_eq!(operations.len(), 1);
+        leader.submit(StreamAppend::to("a").setting(wide));
+        leader.apply(&operations);
+        assert_eq!(leader.readable("a"), Some(0..3));
+    }
+}
