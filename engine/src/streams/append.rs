@@ -110,7 +110,21 @@ struct TrimHint {
     first_sequence: u64,
     /// No record from `first_sequence` on has a lower LSN.
     #[serde(skip)]
-    first_lsn: Option<Lsn>,
+    first_lsn: Option<PreparedLsn>,
+}
+
+/// The result of a lookup among the committed records of a stream, before the table was locked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PreparedLsn {
+    stream_id: Lsn,
+    lsn: Lsn,
+}
+
+impl PreparedLsn {
+    /// `None` if another stream has taken over the name since the lookup.
+    fn for_stream(self, stream_id: Lsn) -> Option<Lsn> {
+        (self.stream_id == stream_id).then_some(self.lsn)
+    }
 }
 
 /// Where a new stream branches off another one.
@@ -129,7 +143,7 @@ struct BranchPoint<'a> {
     copied_bytes: u64,
     /// The LSN of the last inherited record. Set by [`StreamAppend::prepare`].
     #[serde(skip)]
-    last_lsn: Option<Lsn>,
+    last_lsn: Option<PreparedLsn>,
 }
 
 /// The position of an append's records in one stream.
@@ -180,7 +194,7 @@ enum Change<'a> {
         first_sequence: u64,
         /// No record that is kept has a lower LSN. Set by [`StreamAppend::prepare`].
         #[serde(skip)]
-        first_lsn: Option<Lsn>,
+        first_lsn: Option<PreparedLsn>,
     },
     /// Makes the append idempotent.
     Produce(Request<'a>),

@@ -240,7 +240,9 @@ impl ReplicaStreams {
         if state.scanned_lsn < first_segment.extent().end_lsn {
             return Ok(());
         }
-        let dead_lsn = state.scanned_lsn.min(last_dead.extent().end_lsn);
+        // The scan takes time, in which a consumer of the log may have moved backward again.
+        let consumed_lsn = self.streams.with_table(StreamTable::consumed_lsn);
+        let dead_lsn = state.scanned_lsn.min(last_dead.extent().end_lsn).min(consumed_lsn);
         shared.trim_with_reason(dead_lsn, DropReason::Dead)?;
         if let Some(remaining) = shared.segments.first()
             && remaining.extent().end_lsn <= dead_lsn

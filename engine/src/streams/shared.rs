@@ -189,6 +189,12 @@ impl Streams {
         live.table.streams_before(ids, committed_lsn)
     }
 
+    /// Like [`Streams::committed_streams`], for the stream with this name.
+    pub(super) fn committed_stream(&self, name: &str) -> Option<Stream> {
+        let id = self.lock().table.find(name).ok()?.id;
+        self.committed_streams(&[id]).pop()
+    }
+
     /// Describes a stream. Also returns the table's end LSN.
     pub(super) fn info(&self, name: &str) -> (Result<StreamInfo, StreamError>, Lsn) {
         let (stream, lsn) = self.with_table_and_lsn(|table| table.find(name).cloned());
@@ -238,15 +244,23 @@ impl Streams {
 
     /// Visits all streams until `visit` breaks. The table is locked during each visit, but is
     /// unlocked after [`ENTRIES_PER_LOCK`] entries, so the scan is not a consistent snapshot.
-    pub(super) fn scan(&self, mut visit: impl FnMut(&Stream) -> ControlFlow<()>) {
-        let mut first_slot = 0;
+    pub(super) fn scan(&self, visit: impl FnMut(&Stream) -> ControlFlow<()>) {
+        self.scan_from(Lsn::NONE, visit);
+    }
+
+    /// Like [`Streams::scan`], for the streams from this id on, in the order of their ids.
+    pub(super) fn scan_from(
+        &self,
+        mut first_id: Lsn,
+        mut visit: impl FnMut(&Stream) -> ControlFlow<()>,
+    ) {
         loop {
             let live = self.lock();
+            // The slots may have been renumbered while the table was unlocked.
+            let first_slot = live.table.count_slots_before(first_id);
             let slots = live.table.slots_from(first_slot, ENTRIES_PER_LOCK);
-            if slots.is_empty() {
-                return;
-            }
-            first_slot += slots.len();
+            let Some(last) = slots.last() else { return };
+            first_id = last.id.next();
             for stream in slots {
                 if !stream.is_deleted && visit(stream).is_break() {
                     return;

@@ -540,6 +540,11 @@ impl StreamTable {
         slots
     }
 
+    /// The number of slots whose streams have a lower id.
+    pub(super) fn count_slots_before(&self, id: Lsn) -> usize {
+        self.streams.partition_point(|stream| stream.id < id)
+    }
+
     fn at(&self, slot: u32) -> &Stream {
         &self.streams[slot as usize]
     }

@@ -110,18 +110,18 @@ pub(super) const ENVELOPING: &[Mutation] = &[
     Mutation {
         what: "envelopes: an append does not cancel the deletion of an empty stream",
         edits: &[(
-            "streams/expiry.rs",
-            "ScannedStream::of(stream) != *scanned",
-            "ScannedStream::of(stream) != *scanned && false",
+            "streams/expiry/due.rs",
+            "self.basis.has_expired(stream, state)",
+            "(self.basis.has_expired(stream, state) || true)",
         )],
         test: "all::streams::options::an_append_cancels_the_deletion",
     },
     Mutation {
         what: "envelopes: a refused trim does not cancel the deletion of an empty stream",
         edits: &[(
-            "streams/expiry.rs",
-            "is_empty: stream.sequences().is_empty()",
-            "is_empty: true",
+            "streams/expiry/ages.rs",
+            "stream.needed_lsn_from(self.lsns.start).is_none()",
+            "(stream.needed_lsn_from(self.lsns.start).is_none() || true)",
         )],
         test: "all::streams::options::a_refused_trim_cancels_the_deletion",
     },

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::internals::{DueOperation, ReplicaStreams, StreamSubmission};
+use cairnlog_engine::internals::{DueOperation, ReplicaStreams, StreamSubmission, StreamUse};
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
 use crate::common::replicas::{LOG, Node};
@@ -43,6 +43,22 @@ impl Leader {
     fn commit(&self) {
         self.node.replica.set_commit_lsn(self.node.log().sync().unwrap());
         self.streams.follow().unwrap();
+    }
+
+    /// Starts another epoch, which knows nothing of the last one's memory.
+    fn lead_again(&self) {
+        self.node.replica.follow();
+        self.node.lead(2);
+        self.streams.lead(Epoch::new(2)).unwrap();
+        self.commit();
+        self.scan();
+    }
+
+    /// Counts as a read over HTTP. Returns whether it was logged.
+    fn note_read(&self) -> bool {
+        let is_logged = self.streams.note_use(self.streams.led(), "a", StreamUse::Read).unwrap();
+        self.commit();
+        is_logged
     }
 
     fn pass_seconds(&self, seconds: u64) {
@@ -147,4 +163,95 @@ fn a_wider_limit_cancels_a_trim() {
         leader.apply(&operations);
         assert_eq!(leader.readable("a"), Some(0..3));
     }
+}
+
+#[test]
+fn a_decision_ends_with_its_epoch() {
+    assert_cancels(|leader, _| leader.lead_again());
+}
+
+#[test]
+fn removing_an_idle_limit_cancels_the_deletion() {
+    let leader = Leader::with(StreamSettings::default().expire_idle_seconds(60));
+    leader.lead_again();
+    leader.pass_seconds(90);
+    let operations = leader.scan();
+    assert_eq!(operations.len(), 1);
+    leader.submit(StreamAppend::to("a").setting(StreamSettings::default()));
+    leader.apply(&operations);
+    assert_eq!(leader.readable("a"), Some(0..3));
+}
+
+#[test]
+fn the_next_leader_allows_for_a_read_that_was_not_logged() {
+    let leader = Leader::with(StreamSettings::default().expire_idle_seconds(80_000));
+    leader.scan();
+    leader.pass_seconds(9000);
+    assert!(!leader.note_read());
+    leader.lead_again();
+    leader.pass_seconds(79_000);
+    leader.apply(&leader.scan());
+    assert_eq!(leader.readable("a"), Some(0..3));
+
+    leader.pass_seconds(3000);
+    leader.apply(&leader.scan());
+    assert_eq!(leader.readable("a"), None);
+}
+
+#[test]
+fn the_commits_of_a_consumer_do_not_keep_reads_out_of_the_log() {
+    let leader = Leader::with(StreamSettings::default().expire_idle_seconds(800));
+    leader.pass_seconds(200);
+    leader.submit(StreamAppend::to("a").committing("mailer", 1));
+    assert!(leader.note_read());
+    assert!(!leader.note_read());
+}
+
+#[test]
+fn retention_reaches_the_streams_after_many_busy_ones() {
+    let leader = Leader::with(StreamSettings::default());
+    let names: Vec<String> = (0..2300).map(|number| format!("busy/{number}")).collect();
+    for _ in 0..3 {
+        for some in names.chunks(50) {
+            for name in some {
+                leader.submit(StreamAppend::to(name).creating(keep_for(10)).record("x"));
+            }
+            leader.commit();
+        }
+        leader.pass_seconds(20);
+        leader.scan().chunks(50).for_each(|operations| leader.apply(operations));
+    }
+    for name in &names {
+        assert!(leader.streams.info(name).0.unwrap().sequences.start > 0, "{name}");
+    }
+}
+
+#[test]
+fn the_lookup_for_a_trim_does_not_reach_the_successor_of_a_stream() {
+    let leader = Leader::with(StreamSettings::default());
+    leader.submit(StreamAppend::to("b").creating(StreamSettings::default()).records(&["x"; 3]));
+    leader.commit();
+    let mut trim = [StreamAppend::to("b").trimming(1)];
+    leader.streams.prepare(&mut trim).unwrap();
+
+    // The records of this successor are older than those that the lookup has seen.
+    leader.submit(StreamAppend::to("b").deleting());
+    leader.submit(StreamAppend::to("b").creating(StreamSettings::default()).branching("a", None));
+    leader.submit_prepared(&trim);
+    leader.commit();
+    assert_eq!(leader.readable("b"), Some(1..3));
+}
+
+#[test]
+fn the_lookup_for_a_branch_does_not_reach_the_successor_of_its_source() {
+    let leader = Leader::with(StreamSettings::default());
+    let new_stream = |name| StreamAppend::to(name).creating(StreamSettings::default());
+    let mut branch = [new_stream("b").branching("a", Some(2))];
+    leader.streams.prepare(&mut branch).unwrap();
+
+    leader.submit(StreamAppend::to("a").deleting());
+    leader.submit(new_stream("a").records(&["x"; 3]));
+    leader.submit_prepared(&branch);
+    leader.commit();
+    assert_eq!(leader.readable("b"), Some(0..2));
 }

@@ -282,7 +282,7 @@ pub(super) fn resolve_branch(
     let last_lsn = if next_sequence == range.end {
         source.last_lsn
     } else {
-        point.last_lsn.unwrap_or(Lsn::NONE)
+        point.last_lsn.and_then(|lsn| lsn.for_stream(source.id)).unwrap_or(Lsn::NONE)
     };
     Ok(Branch { source_id: source.id, next_sequence, last_lsn, copied_bytes: point.copied_bytes })
 }

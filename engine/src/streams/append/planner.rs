@@ -28,7 +28,7 @@ use super::conditions::{
 use super::duplicates::find_duplicate;
 use super::plan::{Plan, StreamRef};
 use super::stamping::{Stamped, Stamping};
-use super::{Change, StreamAppend, StreamPlace};
+use super::{Change, PreparedLsn, StreamAppend, StreamPlace};
 use crate::Lsn;
 use crate::format::envelope::StreamTime;
 use crate::streams::error::StreamError;
@@ -280,7 +280,9 @@ impl<'a: 't, 't> Planner<'a, 't> {
         let hint = part
             .trim_hint
             .filter(|hint| hint.first_sequence <= first_sequence || first_new <= first_sequence);
-        let first_lsn = hint.and_then(|hint| hint.first_lsn).unwrap_or(Lsn::NONE).get();
+        let stream_id = self.table.find(name).map_or(Lsn::NONE, |stream| stream.id);
+        let first_lsn = hint.and_then(|hint| hint.first_lsn?.for_stream(stream_id));
+        let first_lsn = first_lsn.unwrap_or(Lsn::NONE).get();
         self.plan.push_operation(Operation::Trim {
             stream: name.to_owned(),
             first_sequence,
@@ -420,13 +422,14 @@ impl<'a: 't, 't> Planner<'a, 't> {
         &mut self,
         name: &str,
         first_sequence: u64,
-        first_lsn: Option<Lsn>,
+        first_lsn: Option<PreparedLsn>,
     ) -> Result<(), StreamError> {
         let stream = self.table.find(name)?;
         if first_sequence > stream.next_sequence {
             return Err(StreamError::out_of_range(name, first_sequence, stream.sequences()));
         }
 
+        let first_lsn = first_lsn.and_then(|lsn| lsn.for_stream(stream.id));
         let first_lsn = first_lsn.unwrap_or(stream.first_lsn).get();
         self.add_operation(Operation::Trim { stream: name.to_owned(), first_sequence, first_lsn })
     }

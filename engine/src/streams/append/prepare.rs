@@ -10,7 +10,7 @@
 //! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
 //!   logs.
 
-use super::{BranchPoint, Change, StreamAppend};
+use super::{BranchPoint, Change, PreparedLsn, StreamAppend};
 use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::error::ReadError;
@@ -50,18 +50,15 @@ impl StreamAppend<'_> {
 
         if let Some(hint) = &mut self.trim_hint
             && let Some(name) = &self.stream
-            && let Ok(stream) = streams.stream(name)
         {
-            hint.first_lsn = Some(streams.batch_lsn_of(&stream, hint.first_sequence)?);
+            hint.first_lsn = first_lsn_after_trim(streams, name, hint.first_sequence)?;
         }
 
         for change in &mut self.changes {
             match change {
                 Change::Trim { first_sequence, first_lsn } => {
-                    if let Some(name) = &self.stream
-                        && let Ok(stream) = streams.stream(name)
-                    {
-                        *first_lsn = Some(streams.batch_lsn_of(&stream, *first_sequence)?);
+                    if let Some(name) = &self.stream {
+                        *first_lsn = first_lsn_after_trim(streams, name, *first_sequence)?;
                     }
                 }
                 Change::ResumeExpiry { timeline } => *timeline = timeline_of(shared),
@@ -77,14 +74,26 @@ impl StreamAppend<'_> {
     }
 }
 
+/// A lower bound for the LSNs of the records of a stream from `first_sequence` on.
+fn first_lsn_after_trim(
+    streams: &Streams,
+    name: &str,
+    first_sequence: u64,
+) -> Result<Option<PreparedLsn>, StreamError> {
+    let Some(stream) = streams.committed_stream(name) else { return Ok(None) };
+    let lsn = streams.batch_lsn_of(&stream, first_sequence)?;
+    Ok(Some(PreparedLsn { stream_id: stream.id, lsn }))
+}
+
 impl BranchPoint<'_> {
     /// Looks up the LSN of the last record that the branch inherits.
     fn prepare(&mut self, streams: &Streams) -> Result<(), StreamError> {
         if let Some(sequence) = self.sequence
             && let Some(last_sequence) = sequence.checked_sub(1)
-            && let Ok(source) = streams.stream(&self.source)
+            && let Some(source) = streams.committed_stream(&self.source)
         {
-            self.last_lsn = streams.lsn_of_record(&source, last_sequence)?;
+            let lsn = streams.lsn_of_record(&source, last_sequence)?;
+            self.last_lsn = lsn.map(|lsn| PreparedLsn { stream_id: source.id, lsn });
         }
         Ok(())
     }

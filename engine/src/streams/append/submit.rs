@@ -104,13 +104,14 @@ impl ReplicaStreams {
             self.expire_or_renew(&mut live, name, StreamUse::Look)?;
         }
 
+        let first_lsn = live.table.end_lsn();
         let result = admit_append(&mut live, shared, appends, producer_run, LogShared::try_submit);
         let decided_at_lsn = live.table.end_lsn();
         match result {
             Ok(Some(Admitted::Appended { ticket, positions })) => {
                 // Only an accepted append counts as a use of its streams.
                 for name in appends.iter().filter_map(StreamAppend::stream_name) {
-                    self.restart_idle_timer(&live, name);
+                    self.restart_idle_timer(&live, name, first_lsn);
                 }
                 Ok(StreamSubmission::New(ticket, positions))
             }

@@ -1,0 +1,145 @@
+//! Appends the trims and deletions that a scan has found, unless their reason is gone.
+//!
+//! Invariant EXPIRY-4. An operation is appended only in the epoch and on the timeline of its scan,
+//! only for the stream that was scanned, and only if the present settings still demand it. All of
+//! that is checked under the lock that assigns its LSN. Tests: tests/streams/retention.rs.
+
+use std::sync::Arc;
+
+use super::ExpiryState;
+use super::ages::Ages;
+use crate::Lsn;
+use crate::epoch::Epoch;
+use crate::streams::append::admit_operation;
+use crate::streams::error::StreamError;
+use crate::streams::operation::Operation;
+use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::shared::LiveTable;
+use crate::streams::table::{Expiry, Stream};
+
+/// An operation that the settings of a stream require.
+#[derive(Debug)]
+pub struct DueOperation {
+    pub(super) basis: Arc<Basis>,
+    pub(super) decision: Decision,
+}
+
+/// What all decisions of one round of scans rest on.
+#[derive(Debug)]
+pub(super) struct Basis {
+    pub(super) epoch: Epoch,
+    pub(super) timeline: String,
+    /// The monotonic time at which the round began.
+    pub(super) started_ms: u64,
+    /// `None` while expiry is paused. Only size limits are enforced then.
+    pub(super) ages: Option<Ages>,
+}
+
+impl Basis {
+    pub(super) fn has_expired(&self, stream: &Stream, state: &ExpiryState) -> bool {
+        let idle_ms = state.idle_ms(stream.id, self.started_ms);
+        self.ages.as_ref().is_some_and(|ages| ages.has_expired(stream, idle_ms))
+    }
+
+    /// See [`Ages::trim_lsn`].
+    pub(super) fn age_trim_lsn(&self, stream: &Stream) -> Option<Lsn> {
+        self.ages.as_ref()?.trim_lsn(stream)
+    }
+}
+
+/// Refers to a stream by its id, because another stream may take over the name.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Decision {
+    /// Ties expiry to the timeline, so that a later restore pauses it.
+    EnableExpiry,
+    Delete {
+        stream_id: Lsn,
+    },
+    Trim {
+        stream_id: Lsn,
+        limit: Limit,
+        first_sequence: u64,
+        first_lsn: Lsn,
+    },
+}
+
+/// The setting that demands a trim, with its value at the scan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Limit {
+    Seconds(u64),
+    Bytes(u64),
+}
+
+impl Limit {
+    pub(super) fn of_age(stream: &Stream) -> Option<Limit> {
+        stream.settings()?.retain_seconds.map(Limit::Seconds)
+    }
+
+    pub(super) fn of_size(stream: &Stream) -> Option<Limit> {
+        stream.settings()?.retain_bytes.map(Limit::Bytes)
+    }
+
+    fn is_in_effect(self, stream: &Stream, expiry: Expiry) -> bool {
+        match self {
+            Limit::Seconds(_) => expiry == Expiry::Active && Limit::of_age(stream) == Some(self),
+            Limit::Bytes(_) => Limit::of_size(stream) == Some(self),
+        }
+    }
+}
+
+impl DueOperation {
+    /// The operation to append, or `None` if the decision is obsolete (EXPIRY-4).
+    fn confirm(&self, live: &LiveTable, state: &ExpiryState) -> Option<Operation> {
+        let Basis { epoch, timeline, .. } = &*self.basis;
+        if live.leader_epoch() != *epoch || state.timeline.as_ref() != Some(timeline) {
+            return None;
+        }
+
+        let expiry = live.table.expiry_on(timeline);
+        match self.decision {
+            Decision::EnableExpiry => (expiry == Expiry::Undecided)
+                .then(|| Operation::Expire { timeline: timeline.clone() }),
+            Decision::Delete { stream_id } => {
+                let stream = live.table.find_by_id(stream_id)?;
+                let is_due = expiry == Expiry::Active && self.basis.has_expired(stream, state);
+                let stream = stream.name.to_string();
+                is_due.then_some(Operation::Delete { stream, is_expired: true })
+            }
+            Decision::Trim { stream_id, limit, first_sequence, first_lsn } => {
+                let stream = live.table.find_by_id(stream_id)?;
+                if !limit.is_in_effect(stream, expiry) || first_sequence <= stream.first_sequence {
+                    return None;
+                }
+                let stream = stream.name.to_string();
+                Some(Operation::Trim { stream, first_sequence, first_lsn: first_lsn.get() })
+            }
+        }
+    }
+}
+
+impl ReplicaStreams {
+    /// Appends an operation from [`ReplicaStreams::due`], unless it has become obsolete. If the log
+    /// has no capacity, the next round of scans finds the operation again.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::submit`].
+    pub fn submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<(), StreamError> {
+        self.try_submit_due(epoch, due).map(drop)
+    }
+
+    /// Like [`ReplicaStreams::submit_due`], but returns false if the log has no capacity.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::submit`].
+    pub fn try_submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<bool, StreamError> {
+        let mut live = self.lock_as_leader(epoch)?;
+        live.roll_back_refused(self.log.shared());
+        let operation = due.confirm(&live, &self.expiry.lock());
+        let Some(operation) = operation else { return Ok(true) };
+        match admit_operation(&mut live, self.log.shared(), &operation) {
+            // The stream is left to its branches, or an operator has to accept a loss first.
+            Err(error) if error.is_refusal() => Ok(true),
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Finds the trims and deletions that are due. A *round* visits all streams in the order of their
+//! ids, in one or more *scans*.
+//!
+//! Invariants, with tests in tests/streams/retention.rs
+//!  EXPIRY-5. A trim covers only records that were committed when it was computed, and only
+//!     committed records count for a size limit.
+//!  EXPIRY-6. Each round reaches every stream, however many others are due or cannot be read.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use super::ages::Ages;
+use super::due::{Basis, Decision, DueOperation, Limit};
+use super::timeline_of;
+use crate::Lsn;
+use crate::streams::error::StreamError;
+use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::table::{Expiry, Stream};
+
+/// The time from the last scan of a round to the next round, and the longest pause within a round.
+const ROUND_INTERVAL_MS: u64 = 1000;
+/// The pause between two scans of a round is this many times as long as the first of them took.
+const PAUSE_FACTOR: u64 = 4;
+/// One scan ends after this many streams that may need an operation.
+const CANDIDATES_MAX: usize = 1000;
+/// The number of streams that are copied while the table stays locked.
+const COPIES_PER_LOCK: usize = 64;
+
+/// The progress of one round.
+#[derive(Debug)]
+pub(super) struct Round {
+    basis: Arc<Basis>,
+    /// The id at which the next scan begins. `None` once the round is complete.
+    next_id: Option<Lsn>,
+    /// Streams from this id on were created during the round, and wait for the next one.
+    end_id: Lsn,
+    /// The decisions that the caller has not taken yet.
+    decisions: Vec<Decision>,
+    /// The last failure that made the round leave out a stream.
+    error: Option<StreamError>,
+}
+
+impl Round {
+    fn take_operations(&mut self) -> Vec<DueOperation> {
+        let with_basis = |decision| DueOperation { basis: Arc::clone(&self.basis), decision };
+        self.decisions.drain(..).map(with_basis).collect()
+    }
+}
+
+impl ReplicaStreams {
+    /// Finds the next operations that the settings of streams require. A leader appends them with
+    /// [`ReplicaStreams::submit_due`]. Call it often: it returns nothing unless a scan is due.
+    ///
+    /// # Errors
+    /// None. A stream that cannot be read is left out.
+    pub fn due(&self) -> Result<Vec<DueOperation>, StreamError> {
+        let epoch = self.led();
+        let reading = self.read_clocks();
+        let mut state = self.expiry.lock();
+        state.clock.handle_reading(reading);
+        if reading.elapsed_ms < state.next_scan_ms {
+            return Ok(Vec::new());
+        }
+        // Keeps other threads from scanning at the same time.
+        state.next_scan_ms = reading.elapsed_ms + ROUND_INTERVAL_MS;
+        let unfinished = state.round.take().filter(|round| round.basis.epoch == epoch);
+        drop(state);
+
+        let mut round = unfinished.unwrap_or_else(|| self.begin_round());
+        self.scan(&mut round);
+        let operations = round.take_operations();
+
+        let ended_ms = self.log.shared().disk.elapsed_ms();
+        if round.next_id.is_some() {
+            let pause_ms = PAUSE_FACTOR * (ended_ms - reading.elapsed_ms);
+            let mut state = self.expiry.lock();
+            state.next_scan_ms = ended_ms + pause_ms.min(ROUND_INTERVAL_MS);
+            state.round = Some(round);
+        }
+        Ok(operations)
+    }
+
+    /// Finds all operations that the settings of streams require now.
+    ///
+    /// # Errors
+    /// The log or the index cannot be read for some stream.
+    pub fn all_due(&self) -> Result<Vec<DueOperation>, StreamError> {
+        let mut round = self.begin_round();
+        while round.next_id.is_some() {
+            self.scan(&mut round);
+        }
+        match round.error {
+            Some(error) => Err(error),
+            None => Ok(round.take_operations()),
+        }
+    }
+
+    /// Reads the clocks, and looks up which records are older than each limit in use.
+    fn begin_round(&self) -> Round {
+        let shared = self.log.shared();
+        // This may wait for the disk, so it is done before the table is locked.
+        let timeline = timeline_of(shared);
+        let reading = self.read_clocks();
+        let committed_lsns = self.log.first_lsn()..self.streams.committed_lsn();
+
+        let live = self.streams.lock();
+        let epoch = live.leader_epoch();
+        let end_id = live.table.end_lsn();
+        let expiry = live.table.expiry_on(&timeline);
+        let mut state = self.expiry.lock();
+        state.clock.handle_reading(reading);
+        state.uses.retain(|id, _| live.table.slot_of(*id).is_some());
+        state.timeline = Some(timeline.clone());
+        let ages = Ages::new(state.clock.clone(), committed_lsns, shared.config.is_replica);
+        drop(state);
+        drop(live);
+
+        let mut first_id = None;
+        let mut limits_ms = BTreeSet::new();
+        self.streams.scan_streams_with_limits(|stream| {
+            first_id.get_or_insert(stream.id);
+            limits_ms.extend(ages.limits_ms(stream));
+            ControlFlow::Continue(())
+        });
+
+        let mut error = None;
+        let mut ages = (expiry != Expiry::Paused).then_some(ages);
+        if let Some(ages) = &mut ages {
+            let view = self.streams.view();
+            for limit_ms in limits_ms {
+                if let Err(failure) = ages.look_up(&view, limit_ms) {
+                    error = Some(failure.into());
+                }
+            }
+        }
+
+        let mut decisions = Vec::new();
+        if expiry == Expiry::Undecided && first_id.is_some() {
+            decisions.push(Decision::EnableExpiry);
+        }
+        let basis = Arc::new(Basis { epoch, timeline, started_ms: reading.elapsed_ms, ages });
+        Round { basis, next_id: first_id, end_id, decisions, error }
+    }
+
+    /// Advances a round by up to [`CANDIDATES_MAX`] streams that may need an operation.
+    fn scan(&self, round: &mut Round) {
+        let Some(first_id) = round.next_id.take() else { return };
+        let basis = &*round.basis;
+        let mut expired_ids = Vec::new();
+        let mut trim_ids = Vec::new();
+        self.streams.scan_from(first_id, |stream| {
+            if stream.id >= round.end_id {
+                return ControlFlow::Break(());
+            }
+            if !stream.has_limits() {
+                return ControlFlow::Continue(());
+            }
+            if expired_ids.len() + trim_ids.len() == CANDIDATES_MAX {
+                round.next_id = Some(stream.id);
+                return ControlFlow::Break(());
+            }
+            if basis.has_expired(stream, &self.expiry.lock()) {
+                expired_ids.push(stream.id);
+            } else if stream.size_trim_point().is_some() || basis.age_trim_lsn(stream).is_some() {
+                trim_ids.push(stream.id);
+            }
+            ControlFlow::Continue(())
+        });
+
+        let deletions = expired_ids.into_iter().map(|stream_id| Decision::Delete { stream_id });
+        round.decisions.extend(deletions);
+        // The index is searched with copies, so that the table is not locked meanwhile.
+        for ids in trim_ids.chunks(COPIES_PER_LOCK) {
+            for stream in self.streams.committed_streams(ids) {
+                // If the trim by age goes further, it makes the trim by size obsolete.
+                for trim in [self.trim_by_age(basis, &stream), self.trim_by_size(&stream)] {
+                    match trim {
+                        Ok(decision) => round.decisions.extend(decision),
+                        Err(error) => round.error = Some(error),
+                    }
+                }
+            }
+        }
+    }
+
+    fn trim_by_age(&self, basis: &Basis, stream: &Stream) -> Result<Option<Decision>, StreamError> {
+        let Some(limit) = Limit::of_age(stream) else { return Ok(None) };
+        let Some(lsn) = basis.age_trim_lsn(stream) else { return Ok(None) };
+        if stream.records_end() <= lsn {
+            return self.trim_to(stream, stream.next_sequence, limit);
+        }
+        self.trim_to(stream, self.streams.sequence_at(stream, lsn)?, limit)
+    }
+
+    fn trim_by_size(&self, stream: &Stream) -> Result<Option<Decision>, StreamError> {
+        let Some(limit) = Limit::of_size(stream) else { return Ok(None) };
+        let Some(first_sequence) = stream.size_trim_point() else { return Ok(None) };
+        self.trim_to(stream, first_sequence, limit)
+    }
+
+    fn trim_to(
+        &self,
+        stream: &Stream,
+        first_sequence: u64,
+        limit: Limit,
+    ) -> Result<Option<Decision>, StreamError> {
+        if first_sequence <= stream.first_sequence {
+            return Ok(None);
+        }
+        let first_lsn = if first_sequence == stream.next_sequence {
+            // A lower bound for the records in flight, which needs no search.
+            stream.last_lsn
+        } else {
+            self.streams.batch_lsn_of(stream, first_sequence)?
+        };
+        Ok(Some(Decision::Trim { stream_id: stream.id, limit, first_sequence, first_lsn }))
+    }
+}
