@@ -15,7 +15,7 @@ const COLUMNS_MAX: usize = 100;
 /// Modules of each crate, lowest first: a module imports only from those before it. A reader who
 /// follows a record from `Log::append` to the disk goes down the engine's list once.
 const ENGINE: &str = "setters sync lsn epoch stats disk format config segment_lengths error
-    events jobs directory checkpoint wal record segment epoch_history recovery log read consumer
+    events jobs directory wal record segment checkpoint epoch_history recovery log read consumer
     state_log replica streams scrub offline engine_error raft_log sim";
 const REPLICATION: &str =
     "setters layout text_file ticks protocol wire transport coordination events driver producers

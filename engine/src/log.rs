@@ -24,6 +24,7 @@ pub(crate) mod commit_thread;
 pub(crate) mod committer;
 mod create;
 mod damage;
+mod damaged_checkpoints;
 mod erasing;
 mod flush;
 mod horizon;

@@ -7,7 +7,7 @@
 //! segment that has both is *protected*. To *pack* a segment is to compress it.
 //!
 //! This file holds the *rounds* of the scrub, each of which checks all sealed segments. `thread`
-//! decides when to scrub, `segment` scrubs one segment, `checkpoints` those of a compacted log, and
+//! decides when to scrub, `segment` scrubs one segment, `checkpoints` the checkpoints, and
 //! `pace` limits the rate. `offline::repair` works on logs that no process has open.
 //!
 //! Invariants
@@ -146,6 +146,7 @@ impl LogShared {
     /// round.
     fn detect_missing_files(&self) {
         let Ok(names) = self.disk.names() else { return };
+        self.detect_missing_checkpoints(&names);
         let segments_on_disk: BTreeSet<u64> =
             names.iter().filter_map(|name| parse_file_name(name)).collect();
         for segment in self.segments.all() {

@@ -48,6 +48,14 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
              --copy to truncate the log at the gap. Otherwise, the disk has lost these records",
         );
     }
+    if report.are_streams_lost {
+        output::print_message(
+            "cannot repair the streams: `cairnlog verify` lists the checkpoints that are corrupt or \
+             missing. Start a node of a cluster, which then fetches a checkpoint from its peers. \
+             Otherwise, restore a backup; `cairnlog read --dir` still prints the records",
+        );
+        return Err(Exit::No.into());
+    }
     if report.is_done || report.steps.is_empty() { Ok(()) } else { Err(Exit::No.into()) }
 }
 
@@ -89,7 +97,9 @@ fn as_text(report: &RepairReport) -> String {
         Some(verdict) => line("end", verdict),
         None => line("end", &"both copies of the log's metadata (superblock) are corrupt"),
     }
-    if report.steps.is_empty() {
+    if report.are_streams_lost {
+        line("lost", &"all streams: no checkpoint is usable, and the oldest records are gone");
+    } else if report.steps.is_empty() {
         line("repair", &"no corruption was found");
     }
     for step in &report.steps {
@@ -115,6 +125,7 @@ fn as_json(report: &RepairReport) -> Value {
         "verdict": report.verdict.as_ref().map(verdict_as_json),
         "steps": report.steps.iter().map(step_as_json).collect::<Vec<_>>(),
         "lost": lost.iter().map(range).collect::<Vec<_>>(),
+        "streams_lost": report.are_streams_lost,
         "kept": report.kept,
         "done": report.is_done,
     })
@@ -135,6 +146,9 @@ fn step_as_json(step: &RepairStep) -> Value {
             step_with_range("give_up", segment, offset, lsns)
         }
         RepairStep::SetAside { name } => json!({ "kind": "set_aside", "name": name }),
+        RepairStep::RebuildCheckpoint { name } => {
+            json!({ "kind": "rebuild_checkpoint", "name": name })
+        }
         RepairStep::DiscardCheckpoint { name } => {
             json!({ "kind": "discard_checkpoint", "name": name })
         }

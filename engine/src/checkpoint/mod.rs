@@ -20,8 +20,9 @@
 //!
 //! Crash: may leave a temporary file, which the next open removes, or one checkpoint more than
 //! configured.
-//! Bounds: one buffer of 64 KiB for each writer and reader.
+//! Bounds: one buffer of 64 KiB for each writer and reader, and what `parity` needs.
 
+mod parity;
 mod reader;
 mod schedule;
 mod transfer;
@@ -38,11 +39,12 @@ use crate::format::table::{self, TABLE_BYTES_MAX};
 use crate::format::{Superblock, TableEntry};
 use crate::{EpochEntry, Lsn};
 
+pub(crate) use parity::Protection;
 pub use reader::CheckpointReader;
 pub(crate) use reader::{check_file, content, newest};
 pub use schedule::CheckpointSchedule;
 pub(crate) use transfer::{install, open_transfer, remove_transfers, transfer_exists};
-pub(crate) use writer::{ErrorLatchingWriter, PieceWriter, write, write_unnamed};
+pub(crate) use writer::{ErrorLatchingWriter, PieceWriter, copy_unnamed, write};
 
 /// The LSNs of all checkpoints of a kind, newest first, valid or not.
 pub(crate) fn list(disk: &dyn Disk, kind: Kind) -> io::Result<Vec<Lsn>> {

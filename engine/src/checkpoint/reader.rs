@@ -4,11 +4,13 @@
 //! KiB, each with its own checksum, so that it can be streamed without holding all of it in memory.
 //!
 //! The checkpoint at the horizon of compaction has a second file with the same bytes. What is
-//! damaged in the first file is read from the second.
+//! damaged in the first file is read from the second. What neither file has intact is rebuilt from
+//! parity.
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use super::parity::{self, Protection};
 use crate::directory::file_names::{Name, classify, horizon_name};
 use crate::directory::files::read_blocks;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
@@ -29,6 +31,8 @@ pub struct CheckpointReader {
     file: Arc<dyn DiskFile>,
     /// The second copy, if there is one with the same header.
     copy: Option<Arc<dyn DiskFile>>,
+    /// Whether the files may have parity that this reader does not use yet.
+    has_untried_parity: bool,
     pub(crate) header: CheckpointHeader,
     /// The start value of the pieces' checksums.
     seed: u32,
@@ -70,17 +74,22 @@ impl CheckpointReader {
         lsn: Lsn,
         log_id: u128,
     ) -> io::Result<CheckpointReader> {
-        let mut file = disk.open(name, Access::Read)?;
-        for _ in 1..OPEN_ATTEMPTS_MAX {
-            // `Disk::open` opens two file descriptors. If the checkpoint was replaced in between,
-            // they refer to different files, and the length would not match the header. So open it
-            // again unless the name still refers to this file.
-            if disk.has_file(name, &*file) {
-                break;
-            }
-            file = disk.open(name, Access::Read)?;
-        }
+        let file = open_current(disk, name)?;
+        let read = |file| CheckpointReader::of_file(file, kind, lsn, log_id);
+        let reader = match read(Arc::clone(&file)) {
+            Ok(reader) => reader,
+            Err(error) => parity::rebuilt(&file).and_then(|file| read(file).ok()).ok_or(error)?,
+        };
+        Ok(CheckpointReader { has_untried_parity: true, ..reader })
+    }
 
+    /// Reads a file as it is, without its parity.
+    fn of_file(
+        file: Arc<dyn DiskFile>,
+        kind: Kind,
+        lsn: Lsn,
+        log_id: u128,
+    ) -> io::Result<CheckpointReader> {
         let header = CheckpointHeader::decode(&read_blocks(&*file, 0, HEADER_BYTES)?)?;
         if header.log_id != log_id {
             return Err(Fault::ForeignLog.into());
@@ -95,6 +104,7 @@ impl CheckpointReader {
         Ok(CheckpointReader {
             file,
             copy: None,
+            has_untried_parity: false,
             seed: header.seed(),
             header,
             next_piece_number: 0,
@@ -155,11 +165,25 @@ impl CheckpointReader {
         if let Err(error) = load_from(&*self.file)
             && self.copy.as_deref().is_none_or(|copy| load_from(copy).is_err())
         {
-            return Err(error);
+            if !self.has_untried_parity {
+                return Err(error);
+            }
+            self.use_parity();
+            return self.load_next_piece();
         }
         self.unread = 0..content_bytes;
         self.next_piece_number += 1;
         Ok(true)
+    }
+
+    /// From now on, reads each file with the help of its parity, if it has any.
+    fn use_parity(&mut self) {
+        self.has_untried_parity = false;
+        for file in std::iter::once(&mut self.file).chain(&mut self.copy) {
+            if let Some(rebuilt) = parity::rebuilt(file) {
+                *file = rebuilt;
+            }
+        }
     }
 
     /// Adds the checkpoint's LSN and the piece number to an error that reports damage.
@@ -188,22 +212,45 @@ impl Read for CheckpointReader {
     }
 }
 
-/// Verifies one file of a checkpoint without the help of the other, and returns its header. Calls
-/// `progress` after each piece that was read.
+/// Opens a file that another thread may be replacing.
+fn open_current(disk: &dyn Disk, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+    let mut file = disk.open(name, Access::Read)?;
+    for _ in 1..OPEN_ATTEMPTS_MAX {
+        // `Disk::open` opens two file descriptors. If the checkpoint was replaced in between, they
+        // refer to different files, and the length would not match the header. So open it again
+        // unless the name still refers to this file.
+        if disk.has_file(name, &*file) {
+            break;
+        }
+        file = disk.open(name, Access::Read)?;
+    }
+    Ok(file)
+}
+
+/// A checkpoint file without any damage.
+#[derive(Debug)]
+pub(crate) struct IntactFile {
+    pub(crate) header: CheckpointHeader,
+    pub(crate) protection: Protection,
+}
+
+/// Verifies one file of a checkpoint as it is on the disk, with its parity. Calls `progress` after
+/// each piece that was read.
 pub(crate) fn check_file(
     disk: &dyn Disk,
     name: &str,
     log_id: u128,
     progress: &dyn Fn(),
-) -> io::Result<CheckpointHeader> {
+) -> io::Result<IntactFile> {
     let (kind, lsn) = match classify(name) {
         Name::Checkpoint(kind, lsn) => (kind, lsn),
         Name::Horizon(lsn) => (Kind::State, lsn),
         _ => return Err(Fault::Misplaced.into()),
     };
-    let mut reader = CheckpointReader::open_file(disk, name, kind, lsn, log_id)?;
+    let mut reader = CheckpointReader::of_file(open_current(disk, name)?, kind, lsn, log_id)?;
     reader.check(progress)?;
-    Ok(reader.header)
+    let protection = parity::check(&reader.file, &reader.header)?;
+    Ok(IntactFile { header: reader.header, protection })
 }
 
 /// The newest valid checkpoint among `lsns` (newest first), and why newer ones were skipped. Calls

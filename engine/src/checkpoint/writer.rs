@@ -8,8 +8,11 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
+use super::CheckpointReader;
+use super::parity::{self, Protection};
 use crate::directory::files::{DirectoryInDoubt, NewFile};
 use crate::disk::{Aligned, Disk, DiskFile};
+use crate::error::is_full;
 use crate::format::checkpoint::{
     HEADER_BYTES, PIECE_BYTES, PIECE_CONTENT_BYTES, file_name, piece_bytes, piece_offset,
     seal_piece,
@@ -24,18 +27,31 @@ use crate::format::{CheckpointHeader, to_u64};
 pub(crate) fn write(
     disk: &dyn Disk,
     header: CheckpointHeader,
+    protection: Protection,
     save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<()> {
-    let file = write_unnamed(disk, &file_name(header.kind, header.lsn), header, save)?;
+    let file = write_unnamed(disk, &file_name(header.kind, header.lsn), header, protection, save)?;
     file.rename()?;
     disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))
 }
 
+/// Like [`write_unnamed`], with the header and the content of an existing checkpoint.
+pub(crate) fn copy_unnamed<'a>(
+    disk: &'a dyn Disk,
+    name: &str,
+    mut original: CheckpointReader,
+    protection: Protection,
+) -> io::Result<NewFile<'a>> {
+    let header = original.header.clone();
+    write_unnamed(disk, name, header, protection, &mut |out| io::copy(&mut original, out).map(drop))
+}
+
 /// Writes and syncs a checkpoint file. The caller renames it to `name`, and syncs the directory.
-pub(crate) fn write_unnamed<'a>(
+fn write_unnamed<'a>(
     disk: &'a dyn Disk,
     name: &str,
     mut header: CheckpointHeader,
+    protection: Protection,
     save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<NewFile<'a>> {
     let file = NewFile::create(disk, name, to_u64(HEADER_BYTES))?;
@@ -43,7 +59,7 @@ pub(crate) fn write_unnamed<'a>(
     let mut out = ErrorLatchingWriter::new(&mut writer);
     let saved = save(&mut out);
     out.end(saved)?;
-    writer.finish(&mut header)?;
+    writer.finish(&mut header, protection)?;
     Ok(file)
 }
 
@@ -132,13 +148,24 @@ impl PieceWriter {
         Ok(())
     }
 
-    /// Writes the last piece and the header, and syncs the file.
-    pub(crate) fn finish(mut self, header: &mut CheckpointHeader) -> io::Result<()> {
+    /// Writes the last piece, the header and the parity, and syncs the file.
+    pub(crate) fn finish(
+        mut self,
+        header: &mut CheckpointHeader,
+        protection: Protection,
+    ) -> io::Result<()> {
         self.flush_piece()?;
         header.content_bytes = self.content_bytes;
         let mut block = Aligned::zeroed(HEADER_BYTES);
         header.encode(&mut block);
         self.file.write_at(&block, 0)?;
+        if protection == Protection::Parity {
+            match parity::append(&self.file, header) {
+                // The checkpoint may be what frees the disk. The scrub adds the parity later.
+                Err(error) if is_full(&error) => {}
+                appended => appended?,
+            }
+        }
         self.file.sync()
     }
 }

@@ -32,7 +32,7 @@ use std::io::{self, Write};
 use super::Log;
 use super::maintenance::Maintenance;
 use super::shared::LogShared;
-use crate::checkpoint;
+use crate::checkpoint::{self, Protection};
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::files::DirectoryInDoubt;
 use crate::format::checkpoint::{Kind, file_name};
@@ -63,8 +63,12 @@ pub(crate) struct CheckpointControl {
     /// Records were removed from streams below this LSN, and their space can be reclaimed as soon
     /// as a checkpoint covers it. 0 if the newest checkpoint covers all removals.
     pub(crate) unsaved_lsn: AtomicU64,
-    /// The scrub has found a damaged checkpoint, and no new one was taken since.
+    /// A checkpoint is damaged, or another replica needs one, and none was taken since.
     pub(crate) is_replacement_due: AtomicBool,
+    /// The checkpoints are scrubbed before the next round: after an open, and after damage.
+    pub(crate) is_scrub_due: AtomicBool,
+    /// The damaged files, each with its fault, that the application has not fetched yet.
+    pub(crate) damage_reports: Mutex<Vec<String>>,
 }
 
 impl Default for CheckpointControl {
@@ -76,6 +80,8 @@ impl Default for CheckpointControl {
             due_lsn: AtomicU64::new(0),
             unsaved_lsn: AtomicU64::new(0),
             is_replacement_due: AtomicBool::new(false),
+            is_scrub_due: AtomicBool::new(true),
+            damage_reports: Mutex::new(Vec::new()),
         }
     }
 }
@@ -144,16 +150,13 @@ impl Log {
             let horizon_lsn = shared.horizon_lsn();
             // The records after an earlier checkpoint may lack operations.
             let lsns = &all_lsns[..all_lsns.partition_point(|lsn| *lsn >= horizon_lsn)];
-            let (reader, damage_notes) =
-                checkpoint::newest(&*shared.disk, Kind::State, lsns, shared.log_id, &|| ());
+            let (reader, damage_notes) = shared.first_usable_checkpoint(lsns);
             if reader.is_none() {
                 if self.checkpoints() != all_lsns {
                     // Newer checkpoints have replaced these meanwhile.
                     continue;
                 }
                 if horizon_lsn > Lsn::NONE {
-                    // A replica now wants the checkpoint of another one.
-                    shared.mark_checkpoints_damaged(lsns);
                     return Err(no_checkpoint_since(horizon_lsn, damage_notes));
                 }
                 if !lsns.is_empty() && shared.front().lsn > Lsn::FIRST {
@@ -161,9 +164,6 @@ impl Log {
                     return Err(ReadError::Io(IoFailure::new("restore", "any checkpoint", error)));
                 }
             }
-
-            // Checkpoints are tried newest first, and each damaged one produces one note.
-            shared.mark_checkpoints_damaged(&lsns[..damage_notes.len()]);
             return Ok(reader);
         }
     }
@@ -171,6 +171,9 @@ impl Log {
 
 /// The error for a compacted log that has no usable checkpoint. `notes` describe the damaged ones.
 fn no_checkpoint_since(horizon_lsn: Lsn, mut notes: Vec<String>) -> ReadError {
+    if notes.is_empty() {
+        notes.push(format!("{} is missing", file_name(Kind::State, horizon_lsn)));
+    }
     notes.push(format!(
         "the records before LSN {horizon_lsn} were compacted, and no checkpoint from there on is \
          usable. Restore the directory from a backup; `cairnlog read --dir` still prints its records"
@@ -200,14 +203,6 @@ impl LogShared {
             None if maintenance.checkpoints.is_empty() => Lsn::MAX,
             // All checkpoints are damaged, so the state is rebuilt from the first record.
             None => Lsn::NONE,
-        }
-    }
-
-    fn mark_checkpoints_damaged(&self, lsns: &[Lsn]) {
-        if !lsns.is_empty() {
-            let mut maintenance = self.lock_maintenance();
-            maintenance.damaged_checkpoints.retain(|lsn| !lsns.contains(lsn));
-            maintenance.damaged_checkpoints.extend(lsns);
         }
     }
 
@@ -259,7 +254,7 @@ impl LogShared {
             }
             let is_taken = lsn == newest_lsn && !maintenance.damaged_checkpoints.contains(&lsn);
             if is_taken && placement == Placement::UnlessTaken {
-                self.checkpoints.is_replacement_due.store(false, Ordering::Release);
+                self.finish_replacement(&maintenance);
                 return Ok(());
             }
         }
@@ -278,14 +273,16 @@ impl LogShared {
         if replaces {
             header.time_ms = header.time_ms.max(self.earliest_replacement_time_ms(lsn));
         }
-        let written = checkpoint::write(&*self.disk, header, save);
+        let written = checkpoint::write(&*self.disk, header, self.checkpoint_protection(), save);
         written
             .map_err(|error| self.handle_checkpoint_failure(&file_name(Kind::State, lsn), error))?;
 
         let mut maintenance =
             self.lock_maintenance_with_timeout().map_err(ChangeError::Poisoned)?;
+        if placement != Placement::Earlier {
+            self.finish_replacement(&maintenance);
+        }
         maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
-        self.checkpoints.is_replacement_due.store(false, Ordering::Release);
         self.end_reserve_loan(&mut maintenance);
         // A replica that catches up keeps its own checkpoints (CATCH-UP-2).
         if placement == Placement::Earlier || self.way_back_lsn() > Lsn::NONE {
@@ -300,6 +297,14 @@ impl LogShared {
         // Segments that older checkpoints needed can be dropped now.
         self.threads.background.raise();
         Ok(())
+    }
+
+    /// Notes that the newest checkpoint is intact, so that the scrub can remove the damaged ones.
+    fn finish_replacement(&self, maintenance: &Maintenance) {
+        let was_due = self.checkpoints.is_replacement_due.swap(false, Ordering::AcqRel);
+        if was_due && !maintenance.damaged_checkpoints.is_empty() {
+            self.checkpoints.is_scrub_due.store(true, Ordering::Release);
+        }
     }
 
     /// Lets maintenance recreate the reserve, which a failed checkpoint may have deleted.
@@ -414,7 +419,9 @@ impl LogShared {
         epochs.retain(|started| started.segment < first_unlisted_segment);
         let content = table::encode(&entries, &epochs);
         let header = self.checkpoint_header(Kind::Segments, lsn);
-        let written = checkpoint::write(&*self.disk, header, &mut |out| out.write_all(&content));
+        let written = checkpoint::write(&*self.disk, header, Protection::Checksums, &mut |out| {
+            out.write_all(&content)
+        });
 
         // Advance even if the write failed: the only cost is that the next open reads more files,
         // and the table is written again after more segments are sealed.

@@ -5,9 +5,8 @@
 //!
 //! Invariants
 //!  COMPACTION-HORIZON-1. The checkpoint at the horizon stays until the horizon or the first LSN
-//!  passes it, and has a second copy: checkpoints have no parity, and the records cannot replace
-//!  this one. COMPACTION-HORIZON-2. No checkpoint before the horizon stays once the log has reached
-//!  it.
+//!      passes it, and has a second copy: the records cannot replace it.
+//!  COMPACTION-HORIZON-2. No checkpoint before the horizon stays once the log has reached it.
 //!
 //! Crash: leaves the old or the new horizon, and possibly files that the next open removes.
 
@@ -227,11 +226,9 @@ impl LogShared {
     /// Writes the checkpoint at `lsn` to one of its two files. The caller holds the turn of
     /// checkpoints.
     pub(crate) fn copy_checkpoint(&self, lsn: Lsn, name: &str) -> io::Result<()> {
-        let mut original = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id)?;
-        let header = original.header.clone();
-        let file = checkpoint::write_unnamed(&*self.disk, name, header, &mut |out| {
-            io::copy(&mut original, out).map(drop)
-        })?;
+        let original = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id)?;
+        let protection = self.checkpoint_protection();
+        let file = checkpoint::copy_unnamed(&*self.disk, name, original, protection)?;
         let maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
         if !maintenance.checkpoints.contains(&lsn) {
             // Retention or a truncation has removed the checkpoint, and it must not come back.

@@ -98,6 +98,11 @@ pub enum RepairStep {
         /// The file.
         name: String,
     },
+    /// Rebuild a file of a checkpoint from parity, or from its second copy. Nothing is lost.
+    RebuildCheckpoint {
+        /// The file.
+        name: String,
+    },
 }
 
 impl std::fmt::Display for RepairStep {
@@ -110,6 +115,9 @@ impl std::fmt::Display for RepairStep {
             ),
             RepairStep::MendSegment { segment } => {
                 write!(f, "rebuild segment {segment} from parity; nothing is lost")
+            }
+            RepairStep::RebuildCheckpoint { name } => {
+                write!(f, "rebuild {name} from parity or from its second copy; nothing is lost")
             }
             RepairStep::RewriteSegment { segment } => {
                 write!(f, "rewrite the file of segment {segment}; no known record is lost")
@@ -173,6 +181,9 @@ pub struct RepairReport {
     /// The names of the backup files in the log's directory: copies of replaced files, and files
     /// that were set aside. Remove them when you no longer need them.
     pub kept: Vec<String>,
+    /// Whether the streams cannot be opened even after the steps: old records were dropped or
+    /// compacted, and no checkpoint after them is usable. Only a backup or another replica helps.
+    pub are_streams_lost: bool,
 }
 
 impl RepairReport {

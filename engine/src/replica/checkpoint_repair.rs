@@ -1,14 +1,14 @@
 //! Replaces a checkpoint that this replica needs, and cannot make from its own log, by that of
 //! another replica. The caller moves the bytes.
 //!
-//! The *horizon* is the LSN of the checkpoint by which dead records are removed. A compacted log
-//! needs the checkpoint of another replica in two cases:
+//! The *horizon* is the LSN of the checkpoint by which dead records are removed. A log needs the
+//! checkpoint of another replica in two cases:
 //! - A damaged segment can only be repaired with batches of a later horizon. The damage may keep
 //!   this replica from ever reaching that LSN by itself.
-//! - All its checkpoints from the horizon on are damaged or missing.
+//! - It has dropped or compacted records, and all checkpoints after them are damaged or missing.
 //!
-//! The received checkpoint becomes the horizon. Unlike in `log::catching_up`, the log has reached
-//! it already, so a leader can do this too.
+//! With compaction, the received checkpoint becomes the horizon. Unlike in `log::catching_up`, the
+//! log has reached it already, so a leader can do this too.
 //!
 //! Invariants, with tests in tests/segment_repair/compacted.rs
 //!  CHECKPOINT-REPAIR-1. The checkpoint covers only records that are committed in this log. Test:
@@ -23,7 +23,7 @@
 use std::io::{self, Write};
 
 use super::Replica;
-use crate::checkpoint::{self, CheckpointReader, PieceWriter};
+use crate::checkpoint::{CheckpointReader, PieceWriter, Protection};
 use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, transfer_name};
 use crate::directory::files::remove_if_exists;
 use crate::error::{ChangeError, IoFailure};
@@ -55,21 +55,37 @@ impl Replica {
     #[must_use]
     pub fn wanted_checkpoint(&self) -> Option<WantedCheckpoint> {
         let shared = self.shared();
-        let horizon_lsn = shared.horizon_lsn();
+        let start_lsn = shared.first_replayable_lsn();
         let requested_lsn = shared.requested_horizon();
-        if (horizon_lsn == Lsn::NONE && requested_lsn.is_none()) || shared.is_catching_up() {
+        if (start_lsn <= Lsn::FIRST && requested_lsn.is_none()) || shared.is_catching_up() {
             return None;
         }
         let maintenance = shared.maintenance.try_lock()?;
-        let start_lsn = horizon_lsn.max(maintenance.superblock.current().first_lsn);
-        let has_lost_all =
-            horizon_lsn > Lsn::NONE && maintenance.intact_checkpoints().all(|lsn| lsn < start_lsn);
+        // The first horizon of a log is always a checked one.
+        let needs_first_horizon = requested_lsn.is_some() && shared.horizon_lsn() == Lsn::NONE;
+        let has_lost_all = shared.has_lost_all_checkpoints(&maintenance) && !needs_first_horizon;
         drop(maintenance);
 
         let lsn_min = if has_lost_all { start_lsn } else { requested_lsn?.max(start_lsn) };
         let lsn_max = committed_lsn(shared);
         let wanted = WantedCheckpoint { lsn_min, lsn_max, must_be_horizon: !has_lost_all };
         (lsn_min <= lsn_max).then_some(wanted)
+    }
+
+    /// Whether the log has dropped or compacted records, and all checkpoints that cover them are
+    /// missing or known to be damaged.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lost_all_checkpoints(&self) -> bool {
+        let shared = self.shared();
+        shared.has_lost_all_checkpoints(&shared.lock_maintenance())
+    }
+
+    /// The checkpoint files that were found damaged since the last call, each with its fault.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_checkpoint_damage(&self) -> Vec<String> {
+        std::mem::take(&mut *self.shared().checkpoints.damage_reports.lock())
     }
 
     /// The oldest intact checkpoint of this replica that another one can use.
@@ -82,7 +98,12 @@ impl Replica {
         lsns.retain(|lsn| usable.contains(lsn) && (*lsn == horizon_lsn || !wanted.must_be_horizon));
         lsns.reverse();
         // The first valid one of this list is the oldest.
-        checkpoint::newest(&*shared.disk, Kind::State, &lsns, shared.log_id, &|| ()).0
+        let (checkpoint, _) = shared.first_usable_checkpoint(&lsns);
+        if checkpoint.is_none() && !wanted.must_be_horizon && wanted.lsn_min > Lsn::FIRST {
+            // The other replica may have dropped more records than this one. It will ask again.
+            shared.request_new_checkpoint();
+        }
+        checkpoint
     }
 
     /// Starts to receive the content of another replica's checkpoint at `lsn`.
@@ -118,7 +139,8 @@ pub struct CheckpointRepair {
 }
 
 impl CheckpointRepair {
-    /// Makes the received content a checkpoint of this log, and its horizon.
+    /// Makes the received content a checkpoint of this log. It becomes the horizon if the log is
+    /// compacted, or the repair of a segment needs that.
     ///
     /// # Errors
     /// [`ChangeError::Trimmed`] if the horizon has passed it meanwhile. Others as for
@@ -128,7 +150,7 @@ impl CheckpointRepair {
         let TemporaryFile { shared, name } = &file;
         let lsn = header.lsn;
         let mut received = writer
-            .finish(&mut header)
+            .finish(&mut header, Protection::Checksums)
             .and_then(|()| {
                 CheckpointReader::open_file(&*shared.disk, name, Kind::State, lsn, shared.log_id)
             })
@@ -136,8 +158,10 @@ impl CheckpointRepair {
         shared.checkpoint(lsn, Placement::Earlier, &mut |out| {
             io::copy(&mut received, out).map(drop)
         })?;
-        shared.raise_horizon(lsn)?;
-        shared.forget_requested_horizon();
+        if shared.horizon_lsn() > Lsn::NONE || shared.requested_horizon().is_some() {
+            shared.raise_horizon(lsn)?;
+            shared.forget_requested_horizon();
+        }
         Ok(())
     }
 }

@@ -301,7 +301,9 @@ impl TransferWriter {
         let TransferWriter { shared, mut header, writer } = self;
         let disk = &*shared.disk;
         let lsn = header.lsn;
-        writer.finish(&mut header).map_err(|error| transfer_write_error(lsn, error))?;
+        writer
+            .finish(&mut header, shared.checkpoint_protection())
+            .map_err(|error| transfer_write_error(lsn, error))?;
         disk.rename(&temporary_name(lsn), &transfer_name(lsn))
             .map_err(|error| transfer_write_error(lsn, error))?;
         shared

@@ -1,28 +1,51 @@
-//! Scrubs the checkpoints of a compacted log. They are the only source of its streams, and have no
-//! parity.
+//! Scrubs the checkpoints of streams and producers, which become their only source when old records
+//! are dropped or compacted.
 //!
-//! The *horizon* is the LSN before which compaction may have removed records. The checkpoint there
-//! is stored twice, so each of its files is repaired from the other one. Any other damaged
-//! checkpoint stops counting as kept, and the application is asked for a new one.
+//! A damaged file is rewritten from its parity or, at the horizon of compaction, from its second
+//! copy. A file without parity gets it. A checkpoint that cannot be repaired stops counting as
+//! kept, and is removed when the application has written a newer one.
 //!
 //! Bounds: one piece of a checkpoint; the pace of the scrub.
 
 use std::io;
 
 use crate::Lsn;
-use crate::checkpoint::{self, CheckpointReader};
+use crate::checkpoint::{self, CheckpointReader, Protection};
 use crate::directory::file_names::horizon_name;
-use crate::error::{if_readable, is_file_content_error};
-use crate::events::event;
+use crate::error::{fault_of, is_file_content_error};
 use crate::format::checkpoint::{Kind, PIECE_BYTES, file_name};
-use crate::format::{CheckpointHeader, to_u64};
+use crate::format::to_u64;
 use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
 
+/// A file of a checkpoint that has to be written again.
+struct Rewrite {
+    name: String,
+    /// `None` if the file only lacks parity, or is a second copy that is not up to date.
+    damage: Option<io::Error>,
+}
+
 impl LogShared {
-    /// Reads all checkpoints, if the log is or will be compacted.
+    /// Whether the log depends on checkpoints that should not wait for the next round.
+    pub(super) fn is_checkpoint_scrub_due(&self) -> bool {
+        self.checkpoints.is_scrub_due.load(Ordering::Acquire)
+            && self.guards_checkpoints()
+            && self.first_replayable_lsn() > Lsn::FIRST
+    }
+
+    /// Makes the scrub of the checkpoints due if the directory, which has `names`, lacks one.
+    pub(super) fn detect_missing_checkpoints(&self, names: &[String]) {
+        let Some(maintenance) = self.maintenance.try_lock() else { return };
+        if maintenance.intact_checkpoints().any(|lsn| !names.contains(&file_name(Kind::State, lsn)))
+        {
+            self.checkpoints.is_scrub_due.store(true, Ordering::Release);
+        }
+    }
+
+    /// Reads all checkpoints, the newest first.
     pub(super) fn scrub_checkpoints(&self) {
-        if !self.is_compaction_on() && self.horizon_lsn() == Lsn::NONE {
+        self.checkpoints.is_scrub_due.store(false, Ordering::Release);
+        if !self.guards_checkpoints() {
             return;
         }
         let lsns = self.lock_maintenance().checkpoints.clone();
@@ -44,63 +67,80 @@ impl LogShared {
         // If the log is stopping, the pace no longer pauses.
         let progress = || drop(pace.report(to_u64(PIECE_BYTES)));
         if self.checkpoint_files_to_replace(lsn, &progress)?.is_empty() {
-            // A reader may have taken a passing error of the disk for damage.
-            self.lock_maintenance().damaged_checkpoints.retain(|damaged| *damaged != lsn);
+            self.record_usable_checkpoint(lsn);
             return Ok(());
         }
 
         // The checkpoint may have been replaced or removed while it was read.
         let _one_at_a_time = self.checkpoints.turn.lock();
         self.check_changes_allowed().map_err(io::Error::other)?;
-        let names = self.checkpoint_files_to_replace(lsn, &|| ())?;
+        let rewrites = self.checkpoint_files_to_replace(lsn, &|| ())?;
         let opened = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id);
         match opened.and_then(|mut reader| reader.check(&|| ())) {
             Ok(()) => {}
             Err(error) if is_file_content_error(&error) => {
-                self.record_damaged_checkpoint(lsn, &error);
-                return Ok(());
+                let name = file_name(Kind::State, lsn);
+                self.record_damaged_checkpoint(lsn, &format!("{name}: {error}"));
+                // Other errors of the disk may be temporary.
+                let is_lost = fault_of(&error).is_some() || error.kind() == io::ErrorKind::NotFound;
+                return if is_lost { self.remove_if_superseded(lsn) } else { Ok(()) };
             }
             Err(error) => return Err(error),
         }
-        for name in names {
+        for Rewrite { name, damage } in rewrites {
             self.copy_checkpoint(lsn, &name)?;
-            event!(WARN, self.disk, "restored a checkpoint from its second copy", file = name);
+            if let Some(damage) = damage {
+                self.report_checkpoint_damage(&format!("{name}: {damage}; repaired"));
+            }
         }
-        self.lock_maintenance().damaged_checkpoints.retain(|damaged| *damaged != lsn);
+        self.record_usable_checkpoint(lsn);
         Ok(())
     }
 
-    /// The files of a checkpoint that are missing or damaged, or are the copy of an older version.
+    /// The files of a checkpoint that are missing or damaged, lack their parity, or are the copy of
+    /// an older version.
     fn checkpoint_files_to_replace(
         &self,
         lsn: Lsn,
         progress: &dyn Fn(),
-    ) -> io::Result<Vec<String>> {
-        let header_if_intact = |name: &str| -> io::Result<Option<CheckpointHeader>> {
-            if_readable(checkpoint::check_file(&*self.disk, name, self.log_id, progress))
-        };
-        let mut names = Vec::new();
-        let name = file_name(Kind::State, lsn);
-        let original = header_if_intact(&name)?;
-        if original.is_none() {
-            names.push(name);
-        }
+    ) -> io::Result<Vec<Rewrite>> {
+        let wants_parity = self.checkpoint_protection() == Protection::Parity;
+        let mut names = vec![file_name(Kind::State, lsn)];
         if lsn == self.horizon_lsn() {
-            let copy = header_if_intact(&horizon_name(lsn))?;
-            if copy.is_none() || (original.is_some() && original != copy) {
-                names.push(horizon_name(lsn));
+            names.push(horizon_name(lsn));
+        }
+        let mut original = None;
+        let mut rewrites = Vec::new();
+        for name in names {
+            match checkpoint::check_file(&*self.disk, &name, self.log_id, progress) {
+                Ok(file) => {
+                    let is_outdated = original.as_ref().is_some_and(|first| *first != file.header);
+                    if is_outdated || (wants_parity && file.protection != Protection::Parity) {
+                        rewrites.push(Rewrite { name, damage: None });
+                    }
+                    original = Some(file.header);
+                }
+                // The second copy may not have been written yet.
+                Err(error) if original.is_some() && error.kind() == io::ErrorKind::NotFound => {
+                    rewrites.push(Rewrite { name, damage: None });
+                }
+                Err(error) if is_file_content_error(&error) => {
+                    rewrites.push(Rewrite { name, damage: Some(error) });
+                }
+                Err(error) => return Err(error),
             }
         }
-        Ok(names)
+        Ok(rewrites)
     }
 
-    fn record_damaged_checkpoint(&self, lsn: Lsn, error: &io::Error) {
-        let mut maintenance = self.lock_maintenance();
-        if maintenance.intact_checkpoints().any(|known| known == lsn) {
-            maintenance.damaged_checkpoints.push(lsn);
-            self.checkpoints.is_replacement_due.store(true, Ordering::Release);
-            self.counters.lock().damage_found += 1;
-            event!(ERROR, self.disk, "found a corrupt checkpoint", lsn = lsn, error = error);
+    /// Removes a damaged checkpoint, if there is an intact one after it.
+    fn remove_if_superseded(&self, lsn: Lsn) -> io::Result<()> {
+        let mut maintenance = self.lock_maintenance_for_change().map_err(io::Error::other)?;
+        if maintenance.intact_checkpoints().any(|known| known > lsn) {
+            checkpoint::remove(&*self.disk, Kind::State, lsn)?;
+            maintenance.checkpoints.retain(|known| *known != lsn);
+            maintenance.damaged_checkpoints.retain(|known| *known != lsn);
         }
+        Ok(())
     }
 }

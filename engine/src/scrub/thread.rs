@@ -84,6 +84,7 @@ impl LogShared {
     fn has_segment_work(&self) -> bool {
         self.scrub.is_estimate_due.load(Ordering::Relaxed)
             || self.is_scrub_round_due()
+            || self.is_checkpoint_scrub_due()
             || self.segments.unprotected().iter().any(|segment| self.can_protect(segment))
             || self.next_segment_to_pack().is_some()
     }
@@ -95,6 +96,9 @@ impl LogShared {
     /// Protects, samples and scrubs what is due, and packs one segment. Returns whether there was
     /// one to pack.
     fn do_segment_work(&self) -> bool {
+        if self.is_checkpoint_scrub_due() {
+            self.scrub_checkpoints();
+        }
         self.protect_sealed_segments();
         if self.scrub.is_estimate_due.swap(false, Ordering::Relaxed) {
             // After an error, the previous estimate stays.

@@ -28,8 +28,7 @@ use std::sync::Arc;
 use reed_solomon_simd::engine::Naive;
 use reed_solomon_simd::rate::{DefaultRateDecoder, RateDecoder as _};
 
-pub(super) use self::rebuilt_file::RebuiltFile;
-pub(crate) use self::rebuilt_file::rebuilt;
+pub(crate) use self::rebuilt_file::{RebuiltFile, rebuilt};
 pub(crate) use self::writer::ParityWriter;
 use super::open::packed_parity_offset;
 use crate::directory::files::read_blocks;
@@ -132,8 +131,8 @@ impl Parity {
         Ok(Some(parity))
     }
 
-    /// Loads the parity at the offset `start` of a packed file. It protects all bytes before it.
-    pub(super) fn load_embedded(raw: Arc<dyn DiskFile>, start: u64) -> Result<Parity, Fault> {
+    /// Loads the parity at the offset `start` of a file. It protects all bytes before it.
+    pub(crate) fn load_embedded(raw: Arc<dyn DiskFile>, start: u64) -> Result<Parity, Fault> {
         // The offset of the parity is also the number of bytes that it protects.
         Parity::load(raw, start, start)
     }

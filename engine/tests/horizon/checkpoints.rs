@@ -2,6 +2,7 @@
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::offline::{RepairStep, repair_on};
 use cairnlog_engine::streams::{StreamLog, StreamReader, StreamSettings};
 use cairnlog_engine::{Log, LogReader, Lsn};
 
@@ -20,9 +21,61 @@ fn horizon_files(disk: &SimDisk) -> [String; 2] {
     [copy.replace(".horizon", ".checkpoint"), copy]
 }
 
+/// Overwrites the content and the parity of a checkpoint file.
+fn destroy(disk: &SimDisk, name: &str) {
+    let mut bytes = disk.read_file(name);
+    bytes[4096..].fill(0xee);
+    disk.write_file(name, &bytes);
+}
+
+#[test]
+fn a_flipped_bit_in_any_block_of_both_files_costs_nothing() {
+    let fixture = Fixture::erased(1, 2);
+    let disk = &fixture.disk;
+    let files = horizon_files(disk);
+    let original = disk.read_file(&files[0]);
+    for offset in (30..original.len() as u64).step_by(4096) {
+        for is_offline in [false, true] {
+            files.iter().for_each(|name| disk.flip_bit(name, 8 * offset));
+            assert_eq!(verify(disk).damaged_files.len(), 2, "byte {offset}");
+            assert!(StreamReader::open_on(sim(disk)).unwrap().info("kept/a").is_ok());
+            if is_offline {
+                let report = repair_on(disk, true).unwrap();
+                let steps = files.clone().map(|name| RepairStep::RebuildCheckpoint { name });
+                assert!(!report.are_streams_lost && report.steps == steps, "{report:?}");
+                report.kept.iter().for_each(|name| disk.remove_file(name));
+            } else {
+                let log = open(disk);
+                assert!(content_of(&log).unwrap() == fixture.living);
+                log.log().scrub().unwrap();
+                log.close().unwrap();
+            }
+            assert!(files.iter().all(|name| disk.read_file(name) == original), "byte {offset}");
+        }
+    }
+}
+
+#[test]
+fn parity_covers_a_checkpoint_of_several_slabs() {
+    let disk = compacted_from_the_first_record();
+    let (log, _) = Log::open_on(sim(&disk), config()).unwrap();
+    log.append(b"more").unwrap();
+    let content: Vec<u8> = (0..1_100_000_u32).flat_map(u32::to_le_bytes).collect();
+    log.checkpoint(log.durable_lsn(), |out| out.write_all(&content)).unwrap();
+    let name = files_ending(&disk, ".checkpoint").pop().unwrap();
+    let last_byte = disk.read_file(&name).len() as u64 - 1;
+    for offset in [9, 70_000, 3_000_000, 4_300_000, last_byte] {
+        disk.flip_bit(&name, 8 * offset);
+    }
+    let mut read = Vec::new();
+    std::io::copy(&mut log.newest_checkpoint().unwrap().unwrap(), &mut read).unwrap();
+    assert!(read == content);
+}
+
 #[test]
 fn each_file_of_the_horizon_replaces_the_other() {
-    let damages: [fn(&SimDisk, &str); 4] = [
+    let damages: [fn(&SimDisk, &str); 5] = [
+        destroy,
         |disk, name| disk.flip_bit(name, HEADER_BIT),
         |disk, name| disk.flip_bit(name, CONTENT_BIT),
         |disk, name| disk.make_unreadable(name, 4096..4608),
@@ -74,7 +127,7 @@ fn the_scrub_has_a_damaged_checkpoint_replaced() {
     let disk = &fixture.disk;
     let log = open(disk);
     for name in horizon_files(disk) {
-        disk.flip_bit(&name, CONTENT_BIT);
+        destroy(disk, &name);
     }
     log.log().scrub().unwrap();
     assert!(log.log().needs_checkpoint());
@@ -108,8 +161,7 @@ fn compacted_from_the_first_record() -> SimDisk {
 
 #[test]
 fn without_a_checkpoint_the_streams_are_refused_and_the_records_are_readable() {
-    let damages: [fn(&SimDisk, &str); 2] =
-        [|disk, name| disk.flip_bit(name, CONTENT_BIT), |disk, name| disk.remove_file(name)];
+    let damages: [fn(&SimDisk, &str); 2] = [destroy, |disk, name| disk.remove_file(name)];
     for damage in damages {
         let disk = compacted_from_the_first_record();
         horizon_files(&disk).iter().for_each(|name| damage(&disk, name));
@@ -119,6 +171,7 @@ fn without_a_checkpoint_the_streams_are_refused_and_the_records_are_readable() {
         assert!(Log::open_on(sim(&disk), config()).unwrap().0.newest_checkpoint().is_err());
         let report = verify(&disk);
         assert!(!report.is_whole() && report.notes.concat().contains("Restore"), "{report:?}");
+        assert!(repair_on(&disk, true).unwrap().are_streams_lost);
 
         let records = LogReader::open_on(sim(&disk)).unwrap().iter(..).unwrap().skipping_removed();
         let texts: Vec<Vec<u8>> = records.map(|record| record.unwrap().to_vec()).collect();
@@ -133,7 +186,7 @@ fn a_truncation_needs_a_checkpoint_from_the_horizon_on() {
     let lsn = log.log().end_lsn();
     log.append("kept", &["later"]).unwrap();
     log.close().unwrap();
-    horizon_files(&disk).iter().for_each(|name| disk.flip_bit(name, CONTENT_BIT));
+    horizon_files(&disk).iter().for_each(|name| destroy(&disk, name));
 
     let (log, _) = Log::open_on(sim(&disk), config()).unwrap();
     log.truncate(lsn).expect_err("it would remove the last usable checkpoint");

@@ -119,7 +119,7 @@ fn a_repair_rebuilds_a_compacted_segment_from_parity() {
     disk.flip_bit(&files_ending(disk, ".checkpoint")[0], 8 * 4100);
     let steps = repair_on(disk, true).unwrap().steps;
     assert!(
-        matches!(steps[..], [RepairStep::MendSegment { .. }, RepairStep::SetAside { .. }]),
+        matches!(steps[..], [RepairStep::MendSegment { .. }, RepairStep::RebuildCheckpoint { .. }]),
         "{steps:?}"
     );
     assert_intact(disk);

@@ -42,7 +42,7 @@ pub(super) const COMPACTED_REPAIR: &[Mutation] = &[
     Mutation {
         what: "compacted repair: a replica without a checkpoint asks for none",
         edits: &[(
-            "replica/checkpoint_repair.rs",
+            "log/damaged_checkpoints.rs",
             "maintenance.intact_checkpoints().all(|lsn| lsn < start_lsn)",
             "false",
         )],

@@ -220,7 +220,7 @@ fn a_replica_that_has_lost_all_checkpoints_gets_one_from_another() {
             if removes {
                 erased.disk.remove_file(&name);
             } else {
-                erased.disk.flip_bit(&name, 100);
+                erased.disk.write_file(&name, &[0xee; 8192]);
             }
         }
         let erased = restarted(erased);

@@ -156,6 +156,7 @@ impl PeerConnection {
             Message::About(_) | Message::Clock { .. } if self.inner.version < ABOUT_VERSION => {}
             Message::Lineages { .. } if self.inner.version < LINEAGES_VERSION => {}
             Message::Pause { .. } if self.inner.version < PAUSE_VERSION => {}
+            Message::AskCheckpoint(_) if self.inner.version < COMPACTION_VERSION => {}
             _ if message.is_datagram() => self.send_datagram(&message),
             _ => self.inner.control.send(ONLY_FLOW, vec![frame::encode(&message).into()]),
         }

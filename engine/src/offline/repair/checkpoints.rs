@@ -1,5 +1,5 @@
-//! Finds the checkpoints that a repair sets aside: damaged files, and checkpoints whose table of
-//! streams is not what the records before them result in.
+//! Finds the checkpoints that a repair rewrites or sets aside: damaged files, and checkpoints whose
+//! table of streams is not what the records before them result in.
 //!
 //! The *horizon* is the LSN before which compaction may have removed records. The checkpoint there
 //! has a second copy. The *survey* is the pass that divides each segment into intact and lost
@@ -14,29 +14,52 @@ use super::plan::Plan;
 use super::survey::{Piece, Surveyed};
 use crate::Lsn;
 use crate::checkpoint::{self, CheckpointReader};
-use crate::directory::file_names::{Name, classify, horizon_name};
+use crate::directory::file_names::{Name, classify};
 use crate::disk::{Disk, Entry};
 use crate::format::BatchHeader;
-use crate::format::checkpoint::{Kind, file_name};
+use crate::format::checkpoint::Kind;
+use crate::format::version::LEVEL_STREAMS;
 use crate::segment::batches::Window;
 use crate::streams::checkpoint_audit::CheckpointAudit;
 
-/// The names of the damaged checkpoint files. If both files of the checkpoint at the horizon are
-/// damaged, but in different places, they stay: the scrub repairs them from each other.
-pub(super) fn damaged(disk: &dyn Disk, entries: &[Entry], log_id: u128) -> Vec<String> {
+/// A damaged file whose content can be rebuilt from parity, or from the second copy.
+pub(super) struct RepairableFile {
+    pub(super) name: String,
+    pub(super) lsn: Lsn,
+}
+
+/// Adds the damaged checkpoint files to a plan, and whether the streams are lost with them.
+pub(super) fn add_damaged(disk: &dyn Disk, entries: &[Entry], plan: &mut Plan) {
+    let log_id = plan.superblock.log_id;
+    let start_lsn = plan.superblock.first_lsn.max(plan.horizon_lsn);
     let is_intact = |name: &str| checkpoint::check_file(disk, name, log_id, &|| ()).is_ok();
-    let is_needed = |lsn: Lsn, other_file: String| {
-        !is_intact(&other_file) && open_intact(disk, lsn, log_id).is_some()
-    };
-    let is_useless = |name: &&String| match classify(name) {
-        Name::Checkpoint(Kind::Segments, _) => !is_intact(name),
-        Name::Checkpoint(Kind::State, lsn) => {
-            !is_intact(name) && !is_needed(lsn, horizon_name(lsn))
+    let mut has_state = start_lsn <= Lsn::FIRST;
+    let mut unusable = Vec::new();
+    for Entry { name, .. } in entries {
+        match classify(name) {
+            Name::Checkpoint(Kind::Segments, _) if !is_intact(name) => {
+                plan.damaged_files.push(name.clone());
+            }
+            Name::Checkpoint(Kind::State, lsn) | Name::Horizon(lsn) => {
+                if is_intact(name) {
+                    has_state |= lsn >= start_lsn;
+                } else if open_intact(disk, lsn, log_id).is_some() {
+                    has_state |= lsn >= start_lsn;
+                    plan.repairable_checkpoints.push(RepairableFile { name: name.clone(), lsn });
+                } else {
+                    unusable.push(name.clone());
+                }
+            }
+            // The next open finishes its installation.
+            Name::Transfer(lsn) => has_state |= lsn == plan.superblock.beginning.state_lsn,
+            _ => {}
         }
-        Name::Horizon(lsn) => !is_intact(name) && !is_needed(lsn, file_name(Kind::State, lsn)),
-        _ => false,
-    };
-    entries.iter().map(|entry| &entry.name).filter(is_useless).cloned().collect()
+    }
+    plan.are_streams_lost = plan.level >= LEVEL_STREAMS && !has_state;
+    // Without the streams, the files stay, so that `verify` and the server can report them.
+    if !plan.are_streams_lost {
+        plan.damaged_files.extend(unusable);
+    }
 }
 
 fn open_intact(disk: &dyn Disk, lsn: Lsn, log_id: u128) -> Option<CheckpointReader> {

@@ -9,6 +9,7 @@
 //! that was copied while its log was being written. Its log is ended early, at a truncation point
 //! (*cut*) before the first missing record.
 
+use super::checkpoints::RepairableFile;
 use super::survey::{Survey, Surveyed, Tail};
 use super::{RepairError, RepairReport, RepairStep, checkpoints, new_superblock};
 
@@ -33,7 +34,10 @@ pub(super) struct Plan {
     pub(super) horizon_lsn: Lsn,
     /// The checkpoint files that do not match the records, newest first.
     pub(super) mismatching_checkpoints: Vec<String>,
-    /// Damaged checkpoints, and unusable segment files after the end of the log.
+    pub(super) repairable_checkpoints: Vec<RepairableFile>,
+    /// Whether the streams need a checkpoint, and none is usable.
+    pub(super) are_streams_lost: bool,
+    /// Unusable checkpoints, and unusable segment files after the end of the log.
     pub(super) damaged_files: Vec<String>,
     /// Where to truncate the log, if the directory is a copy with missing records.
     pub(super) early_end: Option<EarlyEnd>,
@@ -77,11 +81,7 @@ impl Plan {
         let evidence_lsn = evidence(&superblock, watermark.as_ref())
             .max(table.evidence_lsn)
             .max(examined_evidence_lsn);
-        let tail = match verdict {
-            Some(Verdict::Clean | Verdict::TornTail { .. }) => Tail::TornAtWorst,
-            Some(_) => Tail::Damaged,
-            None => Tail::Unknown,
-        };
+        let tail = tail_after(verdict.as_ref());
 
         let survey = Survey { disk, superblock: &superblock, files: &files, evidence_lsn, tail };
         let mut segments = survey.run().map_err(|error| match error.downcast::<RepairError>() {
@@ -89,7 +89,7 @@ impl Plan {
             Err(error) => failed(error).into(),
         })?;
 
-        let mut damaged_files = checkpoints::damaged(disk, &entries, superblock.log_id);
+        let mut damaged_files = Vec::new();
         if let Some(Verdict::Damaged(Corruption { segment, .. })) = &verdict {
             let last_number = segments.last().map_or(0, |last| last.header.segment);
             match segments.iter_mut().find(|surveyed| surveyed.header.segment == *segment) {
@@ -109,7 +109,7 @@ impl Plan {
             ),
             None => new_superblock::level_and_horizon(&segments, &entries),
         };
-        Ok(Plan {
+        let mut plan = Plan {
             level,
             horizon_lsn,
             mismatching_checkpoints: Vec::new(),
@@ -119,7 +119,11 @@ impl Plan {
             damaged_files,
             early_end: None,
             accepts_loss: true,
-        })
+            repairable_checkpoints: Vec::new(),
+            are_streams_lost: false,
+        };
+        checkpoints::add_damaged(disk, &entries, &mut plan);
+        Ok(plan)
     }
 
     /// Whether the superblock was derived from the other files, and has to be written.
@@ -140,6 +144,8 @@ impl Plan {
         if self.level >= LEVEL_COMPACTION {
             self.mismatching_checkpoints = checkpoints::mismatching(disk, self)
                 .map_err(|error| IoFailure::new("check", "the checkpoints", error))?;
+            let discarded = &self.mismatching_checkpoints;
+            self.repairable_checkpoints.retain(|file| !discarded.contains(&file.name));
         }
         Ok(())
     }
@@ -218,6 +224,9 @@ impl Plan {
                 steps.push(RepairStep::RewriteSegment { segment });
             }
         }
+        for file in &self.repairable_checkpoints {
+            steps.push(RepairStep::RebuildCheckpoint { name: file.name.clone() });
+        }
         for name in &self.damaged_files {
             steps.push(RepairStep::SetAside { name: name.clone() });
         }
@@ -231,7 +240,22 @@ impl Plan {
         if self.clears_data_loss() {
             steps.push(RepairStep::AcceptLoss { end_lsn: self.superblock.missing.end_lsn });
         }
-        RepairReport { verdict: self.verdict.clone(), steps, is_done: false, kept: Vec::new() }
+        RepairReport {
+            verdict: self.verdict.clone(),
+            steps,
+            is_done: false,
+            kept: Vec::new(),
+            are_streams_lost: self.are_streams_lost,
+        }
+    }
+}
+
+/// What the verdict of recovery says about the end of the log.
+fn tail_after(verdict: Option<&Verdict>) -> Tail {
+    match verdict {
+        Some(Verdict::Clean | Verdict::TornTail { .. }) => Tail::TornAtWorst,
+        Some(_) => Tail::Damaged,
+        None => Tail::Unknown,
     }
 }
 

@@ -17,8 +17,10 @@ use std::io;
 use std::sync::Arc;
 
 use super::RepairError;
+use super::checkpoints::RepairableFile;
 use super::plan::{EarlyEnd, Plan};
 use super::survey::{Piece, Surveyed};
+use crate::checkpoint::{CheckpointReader, Protection};
 use crate::directory::files::{NewFile, copy, keep, remove_if_exists, rename_aside};
 use crate::directory::superblock::{FILE_NAME, SuperblockStore};
 use crate::disk::{Disk, DiskFile};
@@ -43,6 +45,11 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
         let new_name =
             rename_aside(disk, name).map_err(|error| IoFailure::new("rename", name, error))?;
         kept.push(new_name);
+    }
+
+    for file in &plan.repairable_checkpoints {
+        rebuild_checkpoint(disk, plan, file, &mut kept)
+            .map_err(|error| IoFailure::new("repair", &file.name, error))?;
     }
 
     for segment in &plan.segments {
@@ -88,6 +95,19 @@ fn apply_to_superblock(plan: &Plan, superblock: &mut Superblock) {
             superblock.missing = Missing { end_lsn, epoch: cut.epoch };
         }
     }
+}
+
+/// Replaces a file of a checkpoint, and adds the name of the old file's copy to `kept`.
+fn rebuild_checkpoint(
+    disk: &dyn Disk,
+    plan: &Plan,
+    damaged: &RepairableFile,
+    kept: &mut Vec<String>,
+) -> io::Result<()> {
+    let content = CheckpointReader::open(disk, Kind::State, damaged.lsn, plan.superblock.log_id)?;
+    let file = checkpoint::copy_unnamed(disk, &damaged.name, content, Protection::Parity)?;
+    keep(disk, &damaged.name, kept)?;
+    rename_durably(disk, file)
 }
 
 /// Replaces the file of a segment, and adds the name of the old file's copy to `kept`.

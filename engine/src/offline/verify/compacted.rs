@@ -1,5 +1,6 @@
 //! Verifies what the checksums of a compacted log cannot show: that it has a usable checkpoint, and
-//! every record that is alive in that checkpoint.
+//! every record that is alive in that checkpoint. Streams also need a checkpoint if the log has
+//! dropped its oldest segments.
 //!
 //! The *horizon* is the LSN before which compaction may have removed records. Only a checkpoint
 //! from there on can restore the streams.
@@ -10,6 +11,7 @@ use super::{DamagedFile, VerifyReport};
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::Disk;
 use crate::format::checkpoint::{Kind, file_name};
+use crate::format::version::LEVEL_STREAMS;
 use crate::format::{BatchHeader, Superblock};
 use crate::recovery::read_superblock;
 use crate::streams::living_check::LivingCheck;
@@ -28,23 +30,31 @@ pub(super) struct StreamsCheck {
 }
 
 impl StreamsCheck {
-    /// Reads the newest usable checkpoint of a compacted log, or reports that there is none.
+    /// Reads the newest usable checkpoint if the streams need one, or reports that there is none.
     pub(super) fn begin(
         disk: &dyn Disk,
         superblock: &Superblock,
         report: &mut VerifyReport,
     ) -> io::Result<StreamsCheck> {
         let horizon_lsn = report.horizon_lsn;
-        if horizon_lsn == Lsn::NONE {
+        let start_lsn = horizon_lsn.max(superblock.first_lsn);
+        // The checkpoint of a snapshot gets its name at the end of the installation.
+        let has_trimmed_streams = superblock.first_lsn > Lsn::FIRST
+            && !superblock.cut.installs_snapshot()
+            && SuperblockStore::read_requirements(disk).level >= LEVEL_STREAMS;
+        if horizon_lsn == Lsn::NONE && !has_trimmed_streams {
             return Ok(StreamsCheck::default());
         }
         let listed = checkpoint::list(disk, Kind::State)?;
         let mut lsns = listed.clone();
-        lsns.retain(|lsn| *lsn >= horizon_lsn.max(superblock.first_lsn));
+        lsns.retain(|lsn| *lsn >= start_lsn);
         // The log must reach the checkpoint, but a writer may have taken newer ones meanwhile.
         lsns.sort_by_key(|lsn| *lsn > report.end_lsn);
         let (usable, _) = checkpoint::newest(disk, Kind::State, &lsns, superblock.log_id, &|| ());
         if let Some(checkpoint) = usable {
+            if horizon_lsn == Lsn::NONE {
+                return Ok(StreamsCheck::default());
+            }
             let checkpoint_lsn = checkpoint.lsn();
             let living = LivingCheck::new(&mut BufReader::new(checkpoint))?;
             return Ok(StreamsCheck { checkpoint_lsn, living });
@@ -55,11 +65,11 @@ impl StreamsCheck {
             return Ok(StreamsCheck::default());
         }
         if lsns.is_empty() {
-            let name = file_name(Kind::State, horizon_lsn);
+            let name = file_name(Kind::State, start_lsn);
             report.damaged_files.push(DamagedFile { name, fault: Fault::Missing });
         }
         report.notes.push(format!(
-            "no checkpoint from the horizon (LSN {horizon_lsn}) on is usable, so the streams cannot \
+            "no checkpoint from LSN {start_lsn} on is usable, so the streams cannot \
              be opened. Restore the directory from a backup; `read --dir` still prints its records"
         ));
         Ok(StreamsCheck::default())

@@ -102,7 +102,10 @@ fn a_table_that_lacks_the_first_segment_is_not_used() {
         content_bytes: 0,
     };
     let content = table::encode(&listed, &[]);
-    checkpoint::write(&disk, header, &mut |out| out.write_all(&content)).unwrap();
+    checkpoint::write(&disk, header, checkpoint::Protection::Checksums, &mut |out| {
+        out.write_all(&content)
+    })
+    .unwrap();
     let forged = Superblock { first_lsn: listed[0].header.base_lsn, ..superblock };
 
     let found = examine(&disk, &forged, None, &disk.list().unwrap(), Examination::READ).unwrap();

@@ -84,24 +84,34 @@ impl ParityWriter {
         end_lsn: Lsn,
         digest: Digest,
     ) -> io::Result<()> {
-        assert_eq!(self.slab, self.layout.slabs(), "all of the segment was added");
-        let mut table = Aligned::zeroed(self.layout.table_bytes());
-        let header = ParityHeader {
+        self.write_metadata(|table_checksum| ParityHeader {
             log_id: segment.log_id,
             segment: segment.segment,
             base_lsn: segment.base_lsn,
             end_lsn,
             segment_bytes: self.protected_bytes,
             digest,
-            table_checksum: self.checksums.encode(&mut table),
-        };
+            table_checksum,
+        })?;
+        self.file.sync()
+    }
+
+    /// Writes both copies of the table of checksums, and of the header that `header_for` returns
+    /// for the checksum of that table. The last block of the parity is written last.
+    pub(crate) fn write_metadata(
+        &self,
+        header_for: impl FnOnce(u32) -> ParityHeader,
+    ) -> io::Result<()> {
+        assert_eq!(self.slab, self.layout.slabs(), "all of the data was added");
+        let mut table = Aligned::zeroed(self.layout.table_bytes());
+        let header = header_for(self.checksums.encode(&mut table));
         let mut block = Aligned::zeroed(HEADER_BYTES);
         header.encode(&mut block);
 
         for (header_at, table_at) in self.layout.copies() {
-            self.file.write_at(&block, self.start + header_at)?;
             self.file.write_at(&table, self.start + table_at)?;
+            self.file.write_at(&block, self.start + header_at)?;
         }
-        self.file.sync()
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Fetches a checkpoint that this node needs for its compacted log from one of the peers, in parts.
+//! Fetches a checkpoint that this node cannot rebuild from its log from one of the peers, in parts.
 //! The log says which checkpoints it can use.
 //!
 //! Any node may ask any peer: the node that lacks the checkpoint may be the leader. No segment is
