@@ -156,6 +156,8 @@ pub(crate) enum Event {
     /// This node is about to stop. If it leads, it hands over to another node. The loop drops the
     /// sender when another node leads, or when waiting for a successor has become pointless.
     HandOver(oneshot::Sender<()>),
+    /// Whether the tables of streams and producers cannot be loaded or updated.
+    TablesFailed(bool),
     /// Ends the loop.
     Stop,
 }

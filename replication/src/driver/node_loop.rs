@@ -336,6 +336,7 @@ impl NodeLoop {
             Event::LeaderCommitted { leader, epoch, commit_lsn } => {
                 self.node.handle_committed(leader, epoch, commit_lsn);
             }
+            Event::TablesFailed(has_failed) => self.failover.handover.lacks_tables = has_failed,
             Event::ChangeMembers(change) => self.node.request_change(change),
             Event::HandOver(response) => {
                 self.shutdown_waiter = Some(response);

@@ -114,6 +114,8 @@ pub(crate) struct NodeStatus {
     /// Why the log refused records. `None` as soon as a record becomes durable again, or there is
     /// free space.
     pub(crate) refused: Option<String>,
+    /// Whether the disk has stopped responding to writes.
+    pub(crate) is_disk_stalled: bool,
     /// The state of the register of epochs, which may explain why no node leads.
     pub(crate) register: RegisterState,
     /// Whether an operator chooses the leader.

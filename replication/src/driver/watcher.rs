@@ -326,6 +326,11 @@ impl Watcher {
         self.refused.as_deref()
     }
 
+    /// Whether the disk was reported as stalled, and has not responded since.
+    pub(super) fn is_disk_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
     /// Reports when the disk stalls or resumes: it stalls if `durable` stops advancing towards
     /// `end`, the end of the appended records. Any progress also clears the reason for a refusal.
     pub(super) fn handle_log_progress(

@@ -113,9 +113,9 @@ kinds! {
     /// without a leader as far as this node knows.
     10 => Leads: Info, "leads", "this node is the leader";
     /// This leader asks another node to lead, because its own disk is full or much slower than
-    /// those of the followers. `node`.
+    /// those of the followers, or it cannot load its tables. `node`.
     11 => HandsOver: Warn, "hands_over",
-        "the leader's disk is full or slow: handing leadership over to another node";
+        "the leader's disk is full, slow or corrupt: handing leadership over to another node";
     /// This node stopped leading. `epoch`.
     12 => LeadershipLost: Warn, "leadership_lost", "this node is no longer the leader";
     /// The cluster has had no leader for 10 s. `reason`: the cause, and what to do.
@@ -307,6 +307,14 @@ kinds! {
     /// The election timeouts are the configured ones again.
     71 => TimeoutsRestored: Info, "timeouts_restored",
         "the election timeouts are back at their configured values";
+    /// A checkpoint file is corrupt or missing. The node repairs it, writes a new checkpoint, or
+    /// fetches one from a peer. `reason`: the file and its fault.
+    72 => CheckpointDamaged: Error, "checkpoint_damaged", "a checkpoint is corrupt or missing";
+    /// The tables of streams and producers cannot be loaded or updated. `reason`: the file, and the
+    /// next step.
+    73 => TablesFailed: Error, "tables_failed", "this node cannot serve clients, and is not ready";
+    /// The tables work again.
+    74 => TablesLoaded: Info, "tables_loaded", "this node has loaded its streams and producers";
 }
 
 /// Number of kinds.

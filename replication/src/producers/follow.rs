@@ -14,6 +14,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::CheckpointReader;
 use cairnlog_engine::errors::{AppendError, IoFailure, ReadError};
 use cairnlog_engine::format::batch::{BatchHeader, producer_runs};
+use cairnlog_engine::format::checkpoint::{Kind, file_name};
 use cairnlog_engine::internals::skip_streams;
 use cairnlog_engine::replica::Replica;
 
@@ -28,6 +29,20 @@ const TABLE_BYTES_MAX: u64 = 64 << 20;
 pub(crate) fn initial_table(replica: &Replica) -> Result<ProducerTable, ReadError> {
     let stored = stored_table(replica)?;
     Ok(stored.unwrap_or_else(|| ProducerTable::new(Limits::default(), Lsn::FIRST)))
+}
+
+/// Fails if the log has dropped records, and has no checkpoint that covers them. Call it after
+/// [`initial_table`], which finds the damaged checkpoints.
+pub(crate) fn require_checkpoint(replica: &Replica) -> Result<(), ReadError> {
+    if !replica.has_lost_all_checkpoints() {
+        return Ok(());
+    }
+    let first_lsn = first_replayable_lsn(replica);
+    let message = format!(
+        "the records before LSN {first_lsn} are gone, and the file {} or a later one is missing",
+        file_name(Kind::State, first_lsn)
+    );
+    Err(unreadable_table(std::io::Error::other(message)))
 }
 
 /// Advances `table` to `end_lsn` by applying the records of the log.

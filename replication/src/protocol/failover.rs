@@ -35,6 +35,8 @@
 //! - FAILOVER-5. The members change only while the leader's epoch is active in the register.
 //!   Exception: one of two replicas continues alone (`alone`). Test:
 //!   `a_replaced_directory_becomes_a_member`.
+//! - FAILOVER-6. A node that cannot serve clients votes, and supplies its records, but campaigns
+//!   only if no other node has done so in time. Test: `an_impaired_node_campaigns_last`.
 //!
 //! Times are milliseconds of the node's clock.
 
@@ -60,6 +62,9 @@ pub use super::grant::{ActivationResult, EpochGrant, EpochRequest};
 /// For how many heartbeat intervals a replica defers to a peer that has more records. That peer may
 /// time out one interval later, and then needs time for its own PreVote round.
 const LAGGING_WAIT_HEARTBEATS: u64 = 3;
+/// An impaired node defers to the others for this many times as long as a node needs to become
+/// leader. That exceeds their longest pause between two attempts.
+const IMPAIRED_WAIT_LEAD_TIMES: u64 = 4;
 /// Pause before the next attempt to mark an epoch as active.
 pub(super) const ACTIVATION_RETRY_MS: u64 = 1000;
 /// Minimum time before a membership change, measured from the previous change or from the
@@ -120,7 +125,7 @@ enum Step {
         /// Whether one of these replicas has many more records than this one.
         is_lagging: bool,
     },
-    /// Enough replicas agree, but one of them has more records and may go first.
+    /// Enough replicas agree, but may go first: one has more records, or this node is impaired.
     Waiting { until_ms: u64 },
     /// Waits for the register's response to the request with this number.
     AcquiringEpoch { number: u64, until_ms: u64, mode: CampaignMode },
@@ -389,13 +394,16 @@ impl Failover {
     }
 
     /// Requests an epoch if enough replicas have timed out. If one of them has many more records,
-    /// this node waits first.
+    /// or this node is impaired (FAILOVER-6), this node waits first.
     fn count_prevotes(&mut self, now_ms: u64, node: &Node) {
         let Step::PreVoting { consents, is_lagging, .. } = &self.step else { return };
         if !node.can_elect_and_commit(consents.len()) {
             return;
         }
-        if *is_lagging {
+        if self.handover.is_impaired() && node.connected_voters() > 0 {
+            let wait_ms = IMPAIRED_WAIT_LEAD_TIMES * self.timeouts.lead_time_ms(0);
+            self.step = Step::Waiting { until_ms: now_ms + wait_ms };
+        } else if *is_lagging {
             self.step =
                 Step::Waiting { until_ms: now_ms + LAGGING_WAIT_HEARTBEATS * self.interval_ms };
         } else {

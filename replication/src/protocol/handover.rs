@@ -20,6 +20,8 @@
 //!   replica gets records then. Test: `a_slow_disk_stays_slow_while_it_creates_a_segment`.
 //! - HANDOVER-5. A node that is about to stop waits only for a successor that can commit records
 //!   without it. Test: `a_stopping_leader_waits_only_for_a_successor`.
+//! - HANDOVER-6. A node is *impaired* if it cannot load its tables, or its disk hangs. It then
+//!   hands over, and declines handovers. Test: `an_impaired_node_hands_over_and_declines`.
 //!
 //! Times are milliseconds of the node's clock.
 
@@ -168,6 +170,10 @@ impl DiskLag {
 /// Watches a leader's disk, and chooses successors.
 #[derive(Debug, Default)]
 pub(crate) struct Handover {
+    /// Whether the tables of streams and producers cannot be loaded or updated.
+    pub(crate) lacks_tables: bool,
+    /// Whether the disk has stopped responding to writes.
+    pub(crate) is_disk_stalled: bool,
     refusing: Option<RefusalPeriod>,
     /// This node accepts no handover before this time.
     declines_until_ms: u64,
@@ -205,9 +211,14 @@ impl Handover {
         self.lag.are_appends_blocked = are_appends_blocked;
     }
 
+    /// Whether this node could not serve clients as their leader.
+    pub(crate) fn is_impaired(&self) -> bool {
+        self.lacks_tables || self.is_disk_stalled
+    }
+
     /// Whether this node accepts a handover.
     pub(super) fn accepts(&self, now_ms: u64) -> bool {
-        self.stop.is_none() && now_ms >= self.declines_until_ms
+        self.stop.is_none() && now_ms >= self.declines_until_ms && !self.is_impaired()
     }
 
     /// Prepares a graceful shutdown. The node accepts no handover from now on and, if it leads,
@@ -242,7 +253,7 @@ impl Handover {
         let is_slow = self.measure_slowness(now_ms, node);
         let is_full = self.is_full(now_ms, node);
         let stop = if self.awaits_successor(now_ms, node) { self.stop } else { None };
-        let should_hand_over = is_slow || is_full || stop.is_some();
+        let should_hand_over = is_slow || is_full || stop.is_some() || self.is_impaired();
         if !should_hand_over || now_ms < self.next_request_ms {
             return None;
         }

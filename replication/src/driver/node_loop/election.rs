@@ -35,7 +35,7 @@ impl NodeLoop {
         while let Some(task) = self.failover.poll_task() {
             match task {
                 ElectionTask::Send(to, message) => {
-                    // Only a handover because of a full or slow disk is reported. A handover before
+                    // Only a handover because of a fault is reported. A handover before
                     // a graceful shutdown is routine.
                     if message == Message::HandOver && !is_stopping {
                         self.watcher.handle_handover(to, now_ms);
@@ -84,6 +84,12 @@ impl NodeLoop {
     /// Starts a campaign at an operator's request. `response` receives the outcome.
     pub(super) fn campaign(&mut self, response: oneshot::Sender<Result<Epoch, String>>) {
         self.promotion_response = Some(response);
+        let has_other_leader =
+            self.node.leader().is_some_and(|node| self.links.contains_key(&node));
+        if has_other_leader && self.failover.handover.is_impaired() {
+            let reason = "this node cannot serve clients: `cairnlog status` has the reason";
+            return self.finish_promotion(Err(reason.to_owned()));
+        }
         self.failover.campaign(self.now_ms, &self.node);
         // Start a manual campaign now, so that the role below shows whether it has started.
         if self.failover.manual.is_some() && self.node.role() == RoleKind::Follower {

@@ -49,6 +49,10 @@ impl NodeLoop {
                 let reason = self.watcher.explain_failure(reason);
                 self.finish_promotion(Err(format!("epoch {epoch}: {reason}")));
             }
+            // The cause is a damaged checkpoint of this node, which has an event of its own.
+            Notice::TooFarBehind(_) if self.storage.replica().wanted_checkpoint().is_some() => {
+                return;
+            }
             _ => {}
         }
         self.watcher.handle_notice(notice, self.now_ms);
@@ -133,6 +137,8 @@ impl NodeLoop {
         status.election_failure = self.watcher.election_failure().map(str::to_owned);
         status.refused = self.watcher.refused().map(str::to_owned);
         self.update_watcher(&status, end, now_ms);
+        status.is_disk_stalled = self.watcher.is_disk_stalled();
+        self.failover.handover.is_disk_stalled = status.is_disk_stalled;
         // The status is published before the events, so that a subscriber that reacts to an event
         // sees a status that is at least as new.
         *self.status.lock() = status;

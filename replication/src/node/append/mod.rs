@@ -68,7 +68,7 @@ pub(super) struct Appends {
     /// Notified when a write has ended, this node has gained or lost the leadership, or a table has
     /// become ready.
     changed: Notify,
-    /// Why the tables make no progress, if the last attempt to update them has failed.
+    /// Why the tables cannot be loaded or updated, and the next step.
     table_error: Mutex<Option<String>>,
     /// One permit for each byte that may be in flight, so that no task blocks inside the log.
     budget: Semaphore,
@@ -139,9 +139,8 @@ impl Appends {
         *self.table_error.lock() = error;
     }
 
-    /// Whether the last attempt to update the tables has failed.
-    pub(super) fn has_table_error(&self) -> bool {
-        self.table_error.lock().is_some()
+    pub(super) fn table_error(&self) -> Option<String> {
+        self.table_error.lock().clone()
     }
 
     /// The latency of recent appends; `None` if there were none.
@@ -167,9 +166,9 @@ impl Appends {
     fn timeout_failure(&self) -> Failure {
         let text = "this node cannot accept appends yet: it is still loading the state of its \
                     producers and streams";
-        match &*self.table_error.lock() {
+        match self.table_error() {
             None => failure(Outcome::Retryable, Reason::Busy, text),
-            Some(error) => failure(Outcome::Retryable, Reason::Storage, format!("{text}: {error}")),
+            Some(error) => failure(Outcome::Retryable, Reason::Storage, error),
         }
     }
 }

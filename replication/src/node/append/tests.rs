@@ -1,6 +1,6 @@
 //! Appends whose writes the test settles itself, on a simulated disk that is full at times.
 
-use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::streams::StreamSettings;
 
 use super::*;
@@ -161,4 +161,25 @@ async fn a_retry_is_not_answered_for_refused_records() {
         "{response:?}"
     );
     server.shutdown().await.expect("a clean shutdown");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_write_hangs_is_not_ready() {
+    let disk = SimDisk::new(1);
+    let server = start_on(&disk);
+    assert!(start_write(&server, 1).await.expect("the log has capacity").end().await.is_durable);
+    // Background work may write too.
+    for nth in 1..=8 {
+        disk.hang_nth(OperationKind::Write, nth);
+    }
+    let _write = start_write(&server, 2).await.expect("the log has capacity");
+    let mut status = log(&server).status();
+    let is_stalled = |reason: &str| reason.starts_with("the disk is not responding");
+    // The log fails after 30 s.
+    while status.is_live && !status.not_ready_because.as_deref().is_some_and(is_stalled) {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        status = log(&server).status();
+    }
+    disk.restart_losing_all();
+    assert!(status.is_live && !status.is_ready, "{status:?}");
 }

@@ -137,7 +137,16 @@ impl Log {
                  space on the disk of {directory}: the node then continues without a restart"
             ));
         }
-        if self.is_loading_streams() {
+        if status.is_disk_stalled {
+            let directory = self.site.config.directory.display();
+            return Some(format!(
+                "the disk is not responding: check the device of {directory}, and the kernel's log"
+            ));
+        }
+        if let Some(reason) = self.appends.table_error() {
+            return Some(reason);
+        }
+        if self.has_streams() && self.streams.get().is_none() {
             return Some("the node is still loading the list of streams".to_owned());
         }
         match status.role {
@@ -145,12 +154,6 @@ impl Log {
             Role::Candidate => Some("election in progress".to_owned()),
             _ => self.why_follower_is_not_ready(status),
         }
-    }
-
-    /// Whether the table of streams is still being loaded after a start. If it cannot be read, the
-    /// node counts as ready, because the log itself still works.
-    fn is_loading_streams(&self) -> bool {
-        self.has_streams() && self.streams.get().is_none() && !self.appends.has_table_error()
     }
 
     fn why_leader_is_not_ready(&self, status: &NodeStatus) -> Option<String> {

@@ -6,7 +6,7 @@
 //! does the same for the table of streams (`ReplicaStreams`).
 //!
 //! `checkpoints` saves the tables. `upkeep` does the work that may read much of the log, and runs
-//! in a separate thread so that the tables do not wait for it.
+//! in a separate thread so that the tables do not wait for it. `health` reports failures.
 //!
 //! Terms
 //! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
@@ -27,6 +27,7 @@
 //! installs a snapshot gets the tables of the leader as such a checkpoint.
 
 mod checkpoints;
+mod health;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -34,19 +35,21 @@ mod upkeep;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Epoch;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError};
+use cairnlog_engine::{Epoch, Lsn};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::checkpoints::Checkpoints;
+use self::health::{Health, report_damaged_checkpoints};
 use self::upkeep::Upkeep;
 use super::{CommittedLogs, Log};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::storage::StorageError;
 use crate::events::{Event, EventKind};
 use crate::producers::{
-    ProducerTable, follow, initial_table, table_for_leader, wait_for_pending_writes,
+    ProducerTable, follow, initial_table, require_checkpoint, table_for_leader,
+    wait_for_pending_writes,
 };
 use crate::ticks;
 
@@ -125,6 +128,7 @@ struct Tables {
     /// The epoch that this node leads, set once the admitter has been notified of it.
     leader_epoch: Option<Epoch>,
     checkpoints: Checkpoints,
+    health: Health,
 }
 
 impl Tables {
@@ -138,18 +142,19 @@ impl Tables {
         // An error in the table of streams is only recorded, so that appends outside of streams
         // continue.
         let streams = self.update_streams(log);
-        log.appends.set_table_error(match (&producers, &streams) {
-            (Err(error), _) => Some(error.to_string()),
-            (Ok(()), Err(error)) => Some(error.to_string()),
-            (Ok(()), Ok(())) => None,
-        });
+        report_damaged_checkpoints(log);
+        match (&producers, &streams) {
+            (Err(error), _) => self.health.handle_error(log, error),
+            (Ok(()), Err(error)) => self.health.handle_error(log, error),
+            (Ok(()), Ok(())) => self.health.handle_success(log),
+        }
         let checkpoint_due_in = self.checkpoint_if_due(log);
         producers?;
 
         let engine = &log.site.config.engine;
         let has_retention = engine.retain_seconds.is_some() || engine.retain_bytes.is_some();
-        if log.has_streams() || has_retention {
-            // Records expire, and retention asks for checkpoints, even in an idle log.
+        if log.has_streams() || has_retention || log.engine().first_lsn() > Lsn::FIRST {
+            // Records expire, and retention or damage asks for checkpoints, even in an idle log.
             let until_tick = ticks::next(SLOW_INTERVAL).duration_since(Instant::now());
             return Ok(checkpoint_due_in.min(until_tick));
         }
@@ -170,7 +175,7 @@ impl Tables {
         let replica = log.replica();
         let table = match &mut self.producers {
             Some(table) => table,
-            None => self.producers.insert(initial_table(replica)?),
+            None => self.producers.insert(load_producers(log)?),
         };
         let committed_lsn = log.committed_lsn();
         let segment_lsn = replica.newest_segment_lsn();
@@ -220,6 +225,16 @@ impl Tables {
         }
         Ok(())
     }
+}
+
+/// Reads the table of producers from the newest checkpoint.
+fn load_producers(log: &Log) -> Result<ProducerTable, StorageError> {
+    let table = initial_table(log.replica())?;
+    // Only a plain log that was trimmed outside of a cluster may never have had a checkpoint.
+    if log.has_streams() || log.protocol_status().members.len() > 1 {
+        require_checkpoint(log.replica())?;
+    }
+    Ok(table)
 }
 
 /// The table of streams. The first call reads it from the log.

@@ -87,6 +87,26 @@ fn an_isolated_node_does_not_campaign() {
     assert_eq!(prevote_number(&tasks(&mut failover)), number + 1);
 }
 
+/// FAILOVER-6.
+#[test]
+fn an_impaired_node_campaigns_last() {
+    let (node, mut failover, _) = second(promise(4));
+    failover.handover.lacks_tables = true;
+    failover.check_node(0, || 0, &node);
+    failover.check_node(PATIENCE_MS, || 0, &node);
+    let number = prevote_number(&tasks(&mut failover));
+    failover.handle_message(PATIENCE_MS, node_id(3), &consent(number, true), &node);
+    assert_eq!(tasks(&mut failover), []);
+
+    failover.handle_message(PATIENCE_MS, node_id(3), &Message::PreVote { number: 8 }, &node);
+    assert_eq!(tasks(&mut failover), [ElectionTask::Send(node_id(3), consent(8, true))]);
+
+    let due_ms = failover.poll_timeout(&node);
+    assert!(due_ms > 2 * PATIENCE_MS + (INTERVAL_MS << PAUSE_DOUBLINGS_MAX));
+    failover.check_node(due_ms, || 0, &node);
+    assert!(matches!(tasks(&mut failover)[..], [ElectionTask::AcquireEpoch { .. }]));
+}
+
 #[test]
 fn only_a_granted_epoch_is_used() {
     let (mut node, mut failover, mine) = second(promise(4));

@@ -56,6 +56,18 @@ fn a_full_leader_asks_a_complete_replica() {
     );
 }
 
+/// HANDOVER-6.
+#[test]
+fn an_impaired_node_hands_over_and_declines() {
+    let node = leader_with_all(7);
+    let without_tables = Handover { lacks_tables: true, ..Handover::default() };
+    let stalled = Handover { is_disk_stalled: true, ..Handover::default() };
+    for mut handover in [without_tables, stalled] {
+        assert!(!handover.accepts(2000));
+        assert_eq!(handover.successor(2000, &node), Some(node_id(2)));
+    }
+}
+
 #[test]
 fn a_full_replica_declines() {
     let node = leader_with_all(7);

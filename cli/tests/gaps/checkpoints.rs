@@ -1,0 +1,197 @@
+//! Servers whose checkpoints are damaged, and are the only source of their streams and producers.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::{KEPT_RECORDS, compact, write_streams};
+use crate::common::serving::{Node, eventually, text};
+use crate::common::{
+    SEGMENT, Scratch, answer, assert_code, bare, cairnlog, contents, feed, of_program,
+};
+use crate::replicas::{Cluster, Loopback};
+use crate::versions::released;
+
+fn checkpoint_files(directory: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<PathBuf> =
+        fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths
+        .retain(|path| path.extension().is_some_and(|end| end == "checkpoint" || end == "horizon"));
+    assert!(!paths.is_empty());
+    paths
+}
+
+fn damage_checkpoints(directory: &Path, damage: fn(&Path)) {
+    checkpoint_files(directory).iter().for_each(|path| damage(path));
+}
+
+fn flip_bit(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    bytes[4200] ^= 4;
+    fs::write(path, bytes).unwrap();
+}
+
+fn cut_short(path: &Path) {
+    // A running node may have removed the file.
+    if let Ok(file) = fs::File::options().write(true).open(path) {
+        file.set_len(4500).unwrap();
+    }
+}
+
+fn remove(path: &Path) {
+    fs::remove_file(path).unwrap();
+}
+
+/// Three nodes that have dropped their oldest segments, which `append` has filled.
+fn trimmed_cluster(append: &str) -> Cluster<Loopback> {
+    let flags = [&SEGMENT[..], &["--retain-bytes", "192KiB"]].concat();
+    let cluster = Cluster::automatic(Loopback, &flags);
+    cluster.leader();
+    let lines = format!("{}\n", "z".repeat(2000)).repeat(20);
+    for _ in 0..12 {
+        text(feed(&mut cluster.client(append, &[1, 2, 3]), lines.as_bytes()));
+    }
+    for number in 1..=3 {
+        eventually("a dropped segment", || match cluster.status(number) {
+            status if status["first_lsn"].as_u64() > Some(1) => Ok(()),
+            status => Err(status.to_string()),
+        });
+    }
+    cluster
+}
+
+fn wait_until_verified(directory: &Path) {
+    eventually("an intact directory", || {
+        let output = cairnlog("verify", directory).output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
+}
+
+fn assert_heals_from_peers(append: &str) {
+    let mut cluster = trimmed_cluster(append);
+    let format_level = cluster.status(2)["format_level"].clone();
+    for damage in [cut_short, remove] {
+        cluster.nodes.remove(&2).unwrap().stop();
+        damage_checkpoints(&cluster.directory(2), damage);
+        cluster.start(2);
+        cluster.nodes[&2].wait_for_log(&[" error tables_failed: ", ".checkpoint", "other nodes"]);
+        cluster.nodes[&2].wait_for_log(&[" info tables_loaded: "]);
+        cluster.promote(2);
+        text(feed(&mut cluster.client(append, &[2]), b"after the repair\n"));
+        wait_until_verified(&cluster.directory(2));
+    }
+    assert_eq!(cluster.status(2)["format_level"], format_level);
+}
+
+#[test]
+fn a_trimmed_node_fetches_its_streams() {
+    assert_heals_from_peers("append --stream orders --create");
+}
+
+#[test]
+fn a_trimmed_node_fetches_its_producers() {
+    assert_heals_from_peers("append");
+}
+
+#[test]
+fn a_node_without_tables_supplies_the_records_that_only_it_has() {
+    let mut cluster = trimmed_cluster("append --stream orders --create");
+    cluster.wait_until_equal(cluster.leader());
+    cluster.nodes.remove(&3).unwrap().stop();
+    text(feed(&mut cluster.client("append --stream late --create", &[1, 2]), b"newest\n"));
+    cluster.kill(1);
+    cluster.kill(2);
+    damage_checkpoints(&cluster.directory(2), cut_short);
+
+    cluster.start(2);
+    cluster.nodes[&2].wait_for_log(&[" error tables_failed: "]);
+    cluster.start(3);
+    cluster.nodes[&2].wait_until_ready();
+    cluster.leader();
+    assert_eq!(answer(&mut cluster.client("read --stream late", &[2, 3])), b"newest\n");
+}
+
+#[test]
+fn an_idle_leader_replaces_the_checkpoints_that_a_new_disk_needs() {
+    let mut cluster = trimmed_cluster("append --stream orders --create");
+    cluster.kill(3);
+    fs::remove_dir_all(cluster.directory(3)).unwrap();
+    cluster.leader();
+    for number in [1, 2] {
+        damage_checkpoints(&cluster.directory(number), cut_short);
+    }
+    cluster.start(3);
+    cluster.nodes[&3].wait_until_ready();
+}
+
+#[test]
+fn a_server_without_its_streams_is_not_ready() {
+    for damage in [cut_short, remove] {
+        let scratch = Scratch::new();
+        let log = scratch.log();
+        write_streams(&log);
+        compact(&log);
+        damage_checkpoints(&log, damage);
+        assert_code(&cairnlog("repair", &log).arg("--confirm").output().unwrap(), 1);
+
+        let mut serve = cairnlog("serve", &log);
+        serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(SEGMENT);
+        let node = Node::start(&mut serve);
+        node.wait_for_log(&[" error tables_failed: ", ".checkpoint", "restore a backup"]);
+        node.wait_for_log(&[" info leads: "]);
+        assert_eq!(node.get("/readyz").unwrap().0, 503);
+        let status: serde_json::Value = serde_json::from_str(&node.status()).unwrap();
+        assert!(status["problems"].to_string().contains(".checkpoint"), "{status}");
+        assert_code(&bare("ready").args(["--http", &node.http]).output().unwrap(), 1);
+        node.stop();
+    }
+}
+
+#[test]
+fn a_server_repairs_flipped_bits_in_all_checkpoints() {
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    write_streams(&log);
+    compact(&log);
+    damage_checkpoints(&log, flip_bit);
+    let node = super::serve(&log, &[]);
+    node.wait_for_log(&[" checkpoint_damaged: ", ".horizon", "repaired"]);
+    wait_until_verified(&log);
+    node.stop();
+}
+
+/// CHECKPOINT-PARITY-1.
+#[test]
+fn an_erasure_by_the_last_release_leaves_no_parity() {
+    let Some(released) = released() else { return };
+    let scratch = Scratch::new();
+    let log = scratch.log();
+    write_streams(&log);
+    let mut append = cairnlog("append", &log);
+    text(feed(append.args(["--stream", "customer-17", "--create"]), b"private\n"));
+    compact(&log);
+    let protected = checkpoint_files(&log);
+    let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
+    // The header of the parity, which is the last block, identifies the parity.
+    let file = fs::read(&protected[0]).unwrap();
+    let parity_header = &file[file.len() - 4096..];
+    assert!(cairnlog_engine::format::parity::ParityHeader::decode(parity_header).is_ok());
+
+    answer(&mut of_program(&released, &cairnlog("verify", &log)));
+    let mut erase = bare("stream erase customer-17 --confirm");
+    answer(&mut of_program(&released, erase.arg("--dir").arg(&log)));
+    assert!(protected.iter().all(|path| !path.exists()));
+    for (path, bytes) in contents(&log) {
+        assert!(!has(&bytes, b"customer-17") && !has(&bytes, parity_header), "{path:?}");
+    }
+
+    // After the upgrade, the checkpoints of the release get parity.
+    let node = super::serve(&log, &[]);
+    eventually("parity", || {
+        let is_long = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() > 8192);
+        checkpoint_files(&log).iter().all(is_long).then_some(()).ok_or_else(String::new)
+    });
+    node.stop();
+    damage_checkpoints(&log, flip_bit);
+    let read = text(cairnlog("read", &log).args(["--stream", "kept"]).output().unwrap());
+    assert_eq!(read.lines().count(), KEPT_RECORDS);
+}
