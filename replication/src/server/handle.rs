@@ -44,7 +44,7 @@ pub struct Server {
 impl Server {
     /// Starts a node. Needs a Tokio runtime with I/O and time. A node of a new cluster returns at
     /// once and waits for the others in the background; [`Status::is_forming`] is true meanwhile.
-    /// If the address or the directory is in use, waits up to 2 s for it.
+    /// If the address or the directory is in use, waits up to 4 s for it.
     ///
     /// # Errors
     /// See [`ServerError`].

@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// After this time, the holder is taken to be a server that continues to run.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+const WAIT_MAX: Duration = Duration::from_secs(4);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Retries `acquire` for up to 2 s while it fails with an error that `is_in_use` accepts.
+/// Retries `acquire` for up to 4 s while it fails with an error that `is_in_use` accepts.
 ///
 /// # Errors
 /// The error of the last attempt.
