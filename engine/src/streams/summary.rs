@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
+use super::compaction::CompactionWait;
 use super::replica_streams::ReplicaStreams;
 use super::table::{Positions, RESERVED_PREFIX, Stream};
 use crate::segment_lengths::SegmentLengths;
@@ -70,7 +71,7 @@ pub struct StreamsSummary {
     /// Settings of the log that remove records which a stream would keep, for up to ten streams.
     pub overruled: Vec<String>,
     /// A warning that names what pins the oldest segment. Set only if at least half of the stored
-    /// bytes belong to removed records, and compaction is off.
+    /// bytes belong to removed records. With compaction on, only a consumer pins segments.
     pub held_back: Option<String>,
     holder: Option<Holder>,
     missed: MissedRecords,
@@ -242,10 +243,7 @@ impl ReplicaStreams {
         // Report a holder only if removed bytes exceed live bytes even after allowing for the error
         // of the index's estimate.
         let uncertain_bytes = self.streams.index.lock().uncertain_bytes_from(first_lsn);
-        // Compaction needs no segment to be dropped, and reports itself what it waits for.
-        if summary.dead_bytes.saturating_sub(uncertain_bytes) > summary.bytes
-            && !self.log.shared().is_compaction_on()
-        {
+        if summary.dead_bytes.saturating_sub(uncertain_bytes) > summary.bytes {
             summary.holder = self.holder(summary.oldest.as_deref(), oldest_lsn);
         }
         summary.held_back =
@@ -313,6 +311,13 @@ impl ReplicaStreams {
         }
         let lsns = first.header.base_lsn..first.extent().end_lsn;
 
+        // Compaction needs no segment to be dropped, but stops at a consumer anywhere in the log.
+        if self.log.shared().is_compaction_on() {
+            return match self.compaction().waits_for {
+                Some(CompactionWait::Consumer(name)) => Some(Holder::LogConsumer(name)),
+                _ => self.consumer_before(lsns.end),
+            };
+        }
         if let Some(name) = oldest
             && oldest_lsn < lsns.end
         {
@@ -329,14 +334,18 @@ impl ReplicaStreams {
         if unused.is_some() {
             return unused;
         }
-        let (consumers, _) = self.streams.log_consumers();
-        if let Some(consumer) =
-            consumers.into_iter().find(|consumer| consumer.next < lsns.end.get())
-        {
-            return Some(Holder::LogConsumer(consumer.name));
+        if let Some(consumer) = self.consumer_before(lsns.end) {
+            return Some(consumer);
         }
         let plain_lsn = self.reclaim.lock().plain_record_lsn()?;
         lsns.contains(&plain_lsn).then_some(Holder::PlainRecord(plain_lsn))
+    }
+
+    /// A consumer of the whole log that has not read up to `lsn`.
+    fn consumer_before(&self, lsn: Lsn) -> Option<Holder> {
+        let (consumers, _) = self.streams.log_consumers();
+        let consumer = consumers.into_iter().find(|consumer| consumer.next < lsn.get())?;
+        Some(Holder::LogConsumer(consumer.name))
     }
 
     /// Warnings for operators since the last call.
