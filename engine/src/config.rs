@@ -74,8 +74,9 @@ pub struct Config {
     /// many sealed segments are waiting for parity or compression. 0 turns the scrub and parity
     /// off. Default: 64 MiB.
     pub scrub_bytes_per_second: u64,
-    /// Time between two scrubs of all sealed segments. The first one starts at a random time in the
-    /// last quarter of this interval after the open. Default: one day.
+    /// Time between two scrubs of all sealed segments. It also counts while the log is closed, and
+    /// an unfinished scrub continues after an open. The first wait after an open is up to a quarter
+    /// shorter, at random. Default: one day.
     pub scrub_interval_seconds: u64,
     /// The maximum size of the batches that a truncation may remove. The batches are first copied
     /// to a file beside the log. Default: 1 GiB.

@@ -6,9 +6,10 @@
 //! records. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A
 //! segment that has both is *protected*. To *pack* a segment is to compress it.
 //!
-//! This file holds the *rounds* of the scrub, each of which checks all sealed segments. `thread`
-//! decides when to scrub, `segment` scrubs one segment, `checkpoints` the checkpoints, and
-//! `pace` limits the rate. `offline::repair` works on logs that no process has open.
+//! A *round* checks all sealed segments. This file runs one on request, and `round` the periodic
+//! ones. `thread` shares the scrub thread among its jobs, `segment` scrubs one segment,
+//! `checkpoints` the checkpoints, and `pace` limits the rate. `offline::repair` works on logs that
+//! no process has open.
 //!
 //! Invariants
 //!  SCRUB-1. Parity is computed only from batches that were verified in the same pass, so parity
@@ -33,6 +34,7 @@ mod compacting;
 mod pace;
 mod packing;
 mod replacing;
+mod round;
 mod segment;
 mod thread;
 
@@ -44,6 +46,7 @@ use crate::disk::{Access, DiskFile};
 use crate::error::is_file_content_error;
 use crate::events::event;
 use crate::format::{file_name, parse_file_name};
+use crate::jobs::Job;
 use crate::log::shared::LogShared;
 use crate::segment::{Segment, open_segment};
 use crate::sync::atomic::Ordering;
@@ -74,12 +77,13 @@ impl LogShared {
     pub(crate) fn protect_sealed_segments(&self) {
         for segment in self.segments.unprotected() {
             if self.can_protect(&segment) {
-                self.scrub_segment(&segment);
+                self.scrub_segment_for(Job::Parity, &segment);
             }
             if self.threads.is_stopping() {
                 return;
             }
         }
+        self.jobs.finish_round(Job::Parity);
     }
 
     /// Runs one round: scrubs the checkpoints, and every sealed segment.
@@ -100,20 +104,41 @@ impl LogShared {
             }
         }
         self.counters.lock().scrub_rounds += 1;
+        if !self.is_scrubbing() {
+            // This round was requested, and no other will follow.
+            self.jobs.turn_off(Job::Parity);
+        }
     }
 
     /// Scrubs one sealed segment. Errors are only counted: the next round tries again.
     pub(crate) fn scrub_segment(&self, segment: &Arc<Segment>) {
-        if self.lock_state().writer.is_poisoned() {
-            return;
+        let _ = self.try_scrub_segment(segment);
+    }
+
+    /// Scrubs one sealed segment, and reports to `job`. Returns false after an error.
+    fn scrub_segment_for(&self, job: Job, segment: &Arc<Segment>) -> bool {
+        let result = self.try_scrub_segment(segment);
+        match &result {
+            Ok(()) => self.jobs.record_progress(job),
+            Err(error) => {
+                self.jobs.record_error(job, format_args!("segment {}: {error}", segment.number()));
+            }
         }
-        let Ok(_turn) = self.take_turn_after_others() else { return };
+        result.is_ok()
+    }
+
+    /// Damage is not an error here, because it is recorded and reported as such.
+    fn try_scrub_segment(&self, segment: &Arc<Segment>) -> io::Result<()> {
+        if self.lock_state().writer.is_poisoned() {
+            return Ok(());
+        }
+        let _turn = self.take_turn_after_others().map_err(io::Error::other)?;
         let outcome = self.check_or_protect(segment);
 
-        let Ok(_maintenance) = self.lock_maintenance_with_timeout() else { return };
+        let _maintenance = self.lock_maintenance_with_timeout().map_err(io::Error::other)?;
         if !self.segments.has(segment) {
             // The segment was dropped or truncated meanwhile.
-            return;
+            return Ok(());
         }
         match outcome {
             Ok(Outcome::Intact) => self.scrub.forget(segment.number()),
@@ -126,8 +151,12 @@ impl LogShared {
                 }
             }
             // The disk is full, or a block is unreadable.
-            Err(_) => self.counters.lock().scrub_failures += 1,
+            Err(error) => {
+                self.counters.lock().scrub_failures += 1;
+                return Err(error);
+            }
         }
+        Ok(())
     }
 
     /// Records damage that this node cannot repair.

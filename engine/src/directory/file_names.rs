@@ -7,6 +7,7 @@
 
 use crate::format::bytes::parse_number;
 use crate::format::checkpoint::{self, Kind};
+use crate::format::scrub::SCRUB_FILE_NAME;
 use crate::format::{fork, parity, segment};
 use crate::{Epoch, Lsn};
 
@@ -15,6 +16,8 @@ use crate::{Epoch, Lsn};
 pub(crate) enum Name {
     Superblock,
     Watermark,
+    /// How far the scrub has come.
+    ScrubPosition,
     Segment(u64),
     /// A dropped segment, kept for reuse.
     Spare(u64),
@@ -104,6 +107,7 @@ pub(crate) fn classify(name: &str) -> Name {
     match name {
         SUPERBLOCK_FILE_NAME => Name::Superblock,
         WATERMARK_FILE_NAME => Name::Watermark,
+        SCRUB_FILE_NAME => Name::ScrubPosition,
         RESERVE_FILE_NAME => Name::Reserve,
         _ => classify_by_suffix(name).or_else(|| classify_derived(name)).unwrap_or(Name::Foreign),
     }
@@ -123,10 +127,13 @@ pub(crate) fn is_unknown(name: &str) -> bool {
 ///
 /// `lost+found` belongs to the file system, and `.DS_Store` to the Finder of macOS. The list of
 /// backups is ignored because a running server recreates it, even while an operator is emptying the
-/// directory.
+/// directory. The same holds for the position of the scrub.
 #[must_use]
 pub fn leaves_directory_empty(name: &str) -> bool {
-    name == "lost+found" || name == FINDER_FILE_NAME || is_backup_list(name)
+    name == "lost+found"
+        || name == SCRUB_FILE_NAME
+        || name == FINDER_FILE_NAME
+        || is_backup_list(name)
 }
 
 /// Whether this is the list of a server's backups, or an unfinished version of it.

@@ -17,6 +17,7 @@ pub mod living;
 #[doc(hidden)]
 pub mod packed;
 pub mod parity;
+pub(crate) mod scrub;
 pub mod segment;
 pub(crate) mod sparse_frame;
 pub mod stream_runs;

@@ -1,6 +1,8 @@
 //! Gives applications and the server access to the reports of a log's background jobs.
 
 use super::Log;
+use super::shared::LogShared;
+use crate::events::event;
 use crate::jobs::{JobStatus, Jobs};
 
 impl Log {
@@ -10,6 +12,18 @@ impl Log {
     #[must_use]
     pub fn jobs(&self) -> Vec<JobStatus> {
         self.shared.jobs.statuses()
+    }
+}
+
+impl LogShared {
+    /// Emits an event for each job that is overdue or failing. For a replica, its server does that.
+    pub(super) fn warn_about_jobs(&self) {
+        if self.config.is_replica {
+            return;
+        }
+        for problem in self.jobs.take_warnings().iter().filter_map(JobStatus::problem) {
+            event!(WARN, self.disk, "a background job needs attention", problem = problem);
+        }
     }
 }
 

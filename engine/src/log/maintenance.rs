@@ -38,6 +38,7 @@ use crate::directory::watermark::WatermarkStore;
 use crate::directory::{consumer_files, watermark};
 use crate::format::Watermark;
 use crate::format::superblock::CELL_BYTES_MAX;
+use crate::jobs::Job;
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, Instant, MutexGuard};
 use crate::{ChangeError, IoFailure, Lsn};
@@ -135,6 +136,7 @@ impl LogShared {
             while !self.threads.is_stopping() {
                 let needs_another_round = self.run_maintenance();
                 self.supervise_scrub();
+                self.warn_about_jobs();
                 if !needs_another_round {
                     break;
                 }
@@ -167,6 +169,7 @@ impl LogShared {
             // damage, and compress segments until none is left.
             self.protect_sealed_segments();
             while self.pack_next_segment() {}
+            self.report_packing();
         }
 
         match result {
@@ -197,9 +200,16 @@ impl LogShared {
     /// Runs the steps of a round that must succeed: any failure except a full disk poisons the log.
     /// Returns true if the watermark needs another round soon.
     fn run_required_steps(&self, maintenance: &mut Maintenance) -> Result<bool, IoFailure> {
-        self.seal_finished_segments(maintenance)?;
-        self.finish_catch_up(maintenance)?;
-        self.apply_retention(maintenance)?;
+        let sealed = self
+            .seal_finished_segments(maintenance)
+            .and_then(|()| self.finish_catch_up(maintenance));
+        // Retention may free the space that these steps lack.
+        if sealed.as_ref().err().is_none_or(IoFailure::is_full) {
+            let retained = self.apply_retention(maintenance);
+            self.jobs.record_round(Job::LogRetention, &retained);
+            retained?;
+        }
+        sealed?;
         self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX)?;
 
         // Write the watermark at most once per interval.

@@ -10,6 +10,7 @@ use std::io;
 use std::time::Instant;
 
 use super::signals::Signal;
+use crate::format::scrub::ScrubPosition;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
 use crate::sync::thread::JoinHandle;
 use crate::sync::{Mutex, Weak};
@@ -32,6 +33,9 @@ pub(crate) struct Scrub {
     pub(crate) signal: Signal,
     /// When the next round is due. `None` if there will be none.
     pub(crate) next_round_at: Mutex<Option<Instant>>,
+    pub(crate) position: Mutex<ScrubPosition>,
+    /// When `position` was last written to its file.
+    pub(crate) saved_at: Mutex<Option<Instant>>,
     /// When to check next for missing segment files, on the clock of `Disk::elapsed_ms`.
     pub(crate) next_listing_ms: AtomicU64,
     /// Held while a segment is scrubbed. Two scrubs at once would write the same temporary file,

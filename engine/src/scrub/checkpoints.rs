@@ -15,6 +15,7 @@ use crate::directory::file_names::horizon_name;
 use crate::error::{fault_of, is_file_content_error};
 use crate::format::checkpoint::{Kind, PIECE_BYTES, file_name};
 use crate::format::to_u64;
+use crate::jobs::Job;
 use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
 
@@ -54,11 +55,13 @@ impl LogShared {
         }
     }
 
-    /// Reads one checkpoint, and repairs or disowns it. Errors are only counted: the next round
-    /// tries again.
+    /// Reads one checkpoint, and repairs or disowns it. After an error, the next round tries again.
     pub(crate) fn scrub_checkpoint(&self, lsn: Lsn) {
-        if self.check_and_repair_checkpoint(lsn).is_err() {
-            self.counters.lock().scrub_failures += 1;
+        let Err(error) = self.check_and_repair_checkpoint(lsn) else { return };
+        self.counters.lock().scrub_failures += 1;
+        // Between two rounds, another job has asked for the check, and reports its own failure.
+        if self.is_scrub_round_due() {
+            self.jobs.record_error(Job::Scrub, format_args!("checkpoint at LSN {lsn}: {error}"));
         }
     }
 

@@ -23,7 +23,7 @@ use crate::sync::atomic::Ordering;
 /// While records are appended, the scrub runs at its rate divided by this number. An append may
 /// have to wait while the scrub reads and checks one piece. The rate must be low enough that fewer
 /// than 1 in 100 appends wait, or the p99 latency rises.
-const BUSY_DIVISOR: u64 = 32;
+pub(super) const BUSY_DIVISOR: u64 = 32;
 
 /// If this many segments wait for parity or packing, the scrub runs at its full rate even while
 /// records are appended. With half as many, it runs at half its rate. This lets the scrub keep up

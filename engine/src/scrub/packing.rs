@@ -32,6 +32,7 @@ use crate::disk::{Aligned, DiskFile};
 use crate::error::{is_full, none_if_missing_or_damaged};
 use crate::format::packed::{FRAME_BYTES, LEVEL};
 use crate::format::{file_name, to_u64};
+use crate::jobs::Job;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
 use crate::segment::parity::rebuilt;
@@ -55,9 +56,7 @@ impl Log {
         let segments = &self.shared.segments;
         let waiting = self.shared.unpacked().len() as u64;
         let estimate = *scrub.estimate.lock();
-        let errors = scrub.pack_errors.lock();
-        let error = errors.iter().find(|(segment, _)| segments.get(**segment).is_some());
-        let error = error.map(|(segment, (_, error))| format!("segment {segment}: {error}"));
+        let error = self.shared.packing_error();
         let could_save_bytes = match estimate {
             Some((_, saved)) => Some(saved * waiting),
             None => (waiting == 0).then_some(0),
@@ -95,6 +94,27 @@ impl Log {
 }
 
 impl LogShared {
+    /// Why the oldest segment that could not be packed has failed.
+    fn packing_error(&self) -> Option<String> {
+        let errors = self.scrub.pack_errors.lock();
+        let error = errors.iter().find(|(segment, _)| self.segments.get(**segment).is_some());
+        error.map(|(segment, (_, error))| format!("segment {segment}: {error}"))
+    }
+
+    /// Reports the state of packing, if it is on. A round is complete when no segment waits.
+    pub(crate) fn report_packing(&self) {
+        if !self.config.pack {
+            return;
+        }
+        self.jobs.set_pause(Job::Packing, self.scrub_cycle_ms_max());
+        match self.packing_error() {
+            None if self.scrub.waiting.load(Ordering::Relaxed) > 0 => {
+                self.jobs.record_wait(Job::Packing);
+            }
+            error => self.jobs.record_round(Job::Packing, &error.map_or(Ok(()), Err)),
+        }
+    }
+
     /// The segments that are ready for packing, oldest first.
     pub(crate) fn unpacked(&self) -> Vec<Arc<Segment>> {
         let committed_lsn = self.commit_lsn();

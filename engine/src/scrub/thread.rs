@@ -3,14 +3,21 @@
 //! The maintenance thread starts it when a segment has to be protected, packed or compacted, or
 //! when a round is due. Between two rounds, an idle log therefore has no scrub thread.
 //!
+//! The thread works in *cycles*. In each, every job that is due gets a bounded step, so none
+//! starves.
+//!
 //! Threads: at most one scrub thread for each log. `log::owner` joins it.
 
-use std::time::{Duration, Instant};
+use std::collections::VecDeque;
 
 use super::RETRY_PAUSE;
+use super::pace::BUSY_DIVISOR;
 use crate::disk::priority::set_thread_nice;
+use crate::format::to_u64;
+use crate::jobs::Job;
 use crate::log::scrub_state::ScrubJob;
 use crate::log::shared::LogShared;
+use crate::segment::Segment;
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, has_ended, thread};
 
@@ -20,18 +27,17 @@ const NICE: i32 = 19;
 /// The interval between checks for missing segment files, and between estimates of what packing
 /// saves. Listing the 32,768 files of a log of 1 TiB takes about 20 ms.
 const LIST_INTERVAL_MS: u64 = 10_000;
+/// One cycle protects this many segments. The other jobs get one each: they are less urgent.
+const PROTECTED_PER_CYCLE: usize = 8;
+/// One cycle reads and writes at most about this many segments.
+const SEGMENTS_PER_CYCLE: usize = 2 * PROTECTED_PER_CYCLE;
 
 impl LogShared {
-    /// Schedules the first round at a random time in the last quarter of the interval, so that logs
-    /// which were opened together do not all scrub at once.
-    pub(crate) fn schedule_first_scrub_round(&self) {
-        let interval = Duration::from_secs(self.config.scrub_interval_seconds);
-        let random_byte = u32::from(self.nonce.to_le_bytes()[0]);
-        self.schedule_scrub_round(interval - interval / 4 / 256 * random_byte);
-    }
-
-    fn schedule_scrub_round(&self, delay: Duration) {
-        *self.scrub.next_round_at.lock() = Instant::now().checked_add(delay);
+    /// How long a cycle may take at the lowest rate of the scrub.
+    pub(crate) fn scrub_cycle_ms_max(&self) -> u64 {
+        let bytes = self.config.segment_bytes * to_u64(SEGMENTS_PER_CYCLE);
+        // Without a rate, there are no pauses.
+        (bytes * BUSY_DIVISOR * 1000).checked_div(self.config.scrub_bytes_per_second).unwrap_or(0)
     }
 
     /// Checks for missing files if that is due, and starts the scrub thread if it has work. The
@@ -46,8 +52,14 @@ impl LogShared {
         }
 
         let is_running = self.scrub.thread.lock().as_ref().is_some_and(|thread| !has_ended(thread));
-        if !is_running && self.has_scrub_work() {
+        if is_running || !self.can_scrub_continue() {
+            return;
+        }
+        if self.has_scrub_work() {
             self.start_scrub_thread();
+        } else if self.is_scrubbing() {
+            self.finish_parity_round();
+            self.report_packing();
         }
     }
 
@@ -63,8 +75,13 @@ impl LogShared {
     }
 
     /// Whether the scrub is turned on. If not, its thread only runs the job.
-    fn is_scrubbing(&self) -> bool {
+    pub(super) fn is_scrubbing(&self) -> bool {
         self.config.scrub_bytes_per_second > 0
+    }
+
+    /// False once the log is stopping or has failed.
+    pub(super) fn can_scrub_continue(&self) -> bool {
+        !self.threads.is_stopping() && self.check_health().is_ok()
     }
 
     fn due_job(&self) -> Option<Arc<dyn ScrubJob>> {
@@ -89,26 +106,46 @@ impl LogShared {
             || self.next_segment_to_pack().is_some()
     }
 
-    fn is_scrub_round_due(&self) -> bool {
-        self.scrub.next_round_at.lock().is_some_and(|due_at| Instant::now() >= due_at)
+    /// Protects the next segments. `unprotected` has the rest of the current round, so a segment
+    /// that fails is retried only after all others.
+    fn advance_parity_round(&self, unprotected: &mut VecDeque<Arc<Segment>>) {
+        self.jobs.set_pause(Job::Parity, self.scrub_cycle_ms_max());
+        if unprotected.is_empty() {
+            unprotected.extend(self.segments.unprotected());
+            unprotected.retain(|segment| self.can_protect(segment));
+        }
+        for segment in unprotected.drain(..unprotected.len().min(PROTECTED_PER_CYCLE)) {
+            if self.can_scrub_continue() && self.can_protect(&segment) {
+                self.scrub_segment_for(Job::Parity, &segment);
+            }
+        }
+        if unprotected.is_empty() {
+            self.finish_parity_round();
+        }
     }
 
-    /// Protects, samples and scrubs what is due, and packs one segment. Returns whether there was
-    /// one to pack.
-    fn do_segment_work(&self) -> bool {
+    fn finish_parity_round(&self) {
+        if self.lacks_space.load(Ordering::Acquire) {
+            self.jobs.record_wait(Job::Parity);
+        } else {
+            self.jobs.finish_round(Job::Parity);
+        }
+    }
+
+    /// Gives parity, the scrub and packing one step each. Returns whether more work may be ready.
+    fn do_segment_work(&self, unprotected: &mut VecDeque<Arc<Segment>>) -> bool {
         if self.is_checkpoint_scrub_due() {
             self.scrub_checkpoints();
         }
-        self.protect_sealed_segments();
+        self.advance_parity_round(unprotected);
         if self.scrub.is_estimate_due.swap(false, Ordering::Relaxed) {
             // After an error, the previous estimate stays.
             let _ = self.estimate_packing();
         }
-        if self.is_scrub_round_due() {
-            self.scrub_all();
-            self.schedule_scrub_round(Duration::from_secs(self.config.scrub_interval_seconds));
-        }
-        self.pack_next_segment()
+        let has_scrubbed = self.advance_scrub_round();
+        let has_packed = self.pack_next_segment();
+        self.report_packing();
+        has_scrubbed || has_packed || !unprotected.is_empty()
     }
 
     /// The scrub thread. Runs until no work is left, compaction is turned on, or the log stops.
@@ -118,10 +155,11 @@ impl LogShared {
         if !compacts {
             set_thread_nice(NICE);
         }
+        let mut unprotected = VecDeque::new();
         // Only a privileged thread can raise its priority again, so a new one takes over.
-        while !self.threads.is_stopping() && compacts == self.is_compaction_on() {
-            let has_packed = self.is_scrubbing() && self.do_segment_work();
-            if self.run_job_step() || has_packed {
+        while self.can_scrub_continue() && compacts == self.is_compaction_on() {
+            let has_more = self.is_scrubbing() && self.do_segment_work(&mut unprotected);
+            if self.run_job_step() || has_more {
                 continue;
             }
             if !self.has_scrub_work() {

@@ -152,7 +152,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "scrub: two threads scrub at once",
         edits: &[(
             "scrub.rs",
-            "let Ok(_turn) = self.take_turn_after_others() else { return };",
+            "let _turn = self.take_turn_after_others().map_err(io::Error::other)?;",
             "",
         )],
         test: "all::parity::a_power_cut_while_two_scrub",
