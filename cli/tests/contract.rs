@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::common::serving::eventually;
 use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, feed};
 use crate::replicas::{Cluster, Loopback};
-use cairnlog_engine::answers::Archive;
+use cairnlog_engine::answers::{Archive, JobStatus};
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, StreamsSummary};
 use cairnlog_replication::events::EventKind;
 use cairnlog_replication::{BackupStatus, CertificateStatus, MismatchStatus, Role, Status};
@@ -98,6 +98,10 @@ fn with_mismatches() -> Value {
     compaction.waits_for = Some(CompactionWait::Backup);
     status.compaction = Some(compaction);
     status.compaction_refused_because = Some("node 3 is too old".to_owned());
+    let mut job = JobStatus::default();
+    job.last_error = Some("no permission".to_owned());
+    job.last_error_age_ms = Some(7);
+    status.jobs = vec![job];
     // It has ended long ago.
     status.certificates = vec![CertificateStatus::default()];
     status.to_json()

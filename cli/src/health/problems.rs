@@ -3,9 +3,14 @@
 //! A node runs several numbered logs. Log 1 always exists. Each further log serves the streams
 //! under one name prefix, its *folder*. *Packing* compresses old segments.
 
+use cairnlog_engine::internals::Job;
 use serde_json::{Value, json};
 
 use super::{Replica, items, replicas_of};
+
+/// The failures of these jobs have their own kinds of problem.
+const JOBS_WITH_OWN_KIND: [Job; 4] =
+    [Job::Backup, Job::BackupPruning, Job::Packing, Job::Compaction];
 
 /// The category of a problem. The names are used as metric labels, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +27,10 @@ pub(crate) enum Kind {
     PackingFails,
     /// Compaction cannot continue without an operator.
     CompactionFails,
+    /// A background job is due, but makes no progress.
+    JobOverdue,
+    /// Every round of a background job has errors.
+    JobFails,
     /// Streams do not expire, for example after a restore.
     ExpiryPaused,
     /// The log's retention removes records that a stream's settings would keep.
@@ -49,6 +58,8 @@ impl Kind {
         Kind::BackupFails,
         Kind::PackingFails,
         Kind::CompactionFails,
+        Kind::JobOverdue,
+        Kind::JobFails,
         Kind::ExpiryPaused,
         Kind::RetentionOverrules,
         Kind::DeletionHeldBack,
@@ -68,6 +79,8 @@ impl Kind {
             Kind::BackupFails => "backup_fails",
             Kind::PackingFails => "packing_fails",
             Kind::CompactionFails => "compaction_fails",
+            Kind::JobOverdue => "job_overdue",
+            Kind::JobFails => "job_fails",
             Kind::ExpiryPaused => "expiry_paused",
             Kind::RetentionOverrules => "retention_overrules",
             Kind::DeletionHeldBack => "deletion_held_back",
@@ -120,6 +133,7 @@ impl NodeHealth {
             checker.check_availability();
             checker.check_storage();
             checker.check_compaction();
+            checker.check_jobs();
             checker.check_streams();
             checker.check_followers();
             if replica.log == 1 {
@@ -217,6 +231,24 @@ impl Checker<'_> {
         }
     }
 
+    fn check_jobs(&mut self) {
+        for job in items(self.replica.status, "jobs") {
+            let name = job["name"].as_str().unwrap_or_default();
+            if job["overdue"] == true {
+                let seconds = job["round_age_ms"].as_u64().unwrap_or(0) / 1000;
+                let text = format!(
+                    "the background job {name} is overdue: it has completed no round for \
+                     {seconds} s. Check the disk and the CPU load"
+                );
+                self.add(Kind::JobOverdue, &text);
+            }
+            if job["failing"] == true && !JOBS_WITH_OWN_KIND.map(Job::name).contains(&name) {
+                let error = job["last_error"].as_str().unwrap_or_default();
+                self.add(Kind::JobFails, &format!("the background job {name} is failing: {error}"));
+            }
+        }
+    }
+
     fn check_streams(&mut self) {
         let streams = &self.replica.status["streams"];
         // Every replica knows about the pause, so only the leader's report is used.
@@ -296,6 +328,7 @@ mod tests {
             "refuses_because": "full", "degraded_because": "alone", "damaged_segments": [4],
             "mismatches": [{"segment": 3}], "backup": {"error": "no bucket"},
             "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
+            "jobs": [{"name": "scrub", "overdue": true}, {"name": "index", "failing": true}],
             "compaction": {"waits_for": "space", "waits_because": "the disk is full"},
             "streams": {"expiry_paused_because": "restored", "overruled": ["too short"],
                 "held_back_because": "an old record"}})

@@ -20,6 +20,7 @@ use std::time::Duration;
 use super::{CheckpointPolicy, StateError, StateMachine, StateReport};
 use crate::checkpoint::{CheckpointSchedule, ErrorLatchingWriter};
 use crate::error::ChangeError;
+use crate::jobs::Job;
 use crate::log::signals::Signal;
 use crate::log::tasks::{READY_IN_A_ROW_MAX, yield_now};
 use crate::read::TaskReader;
@@ -357,7 +358,13 @@ impl<S: StateMachine> Shared<S> {
 
     /// Takes a checkpoint that no caller waits for, and stores its failure.
     fn checkpoint_and_record_failure(&self) {
-        let failure = self.checkpoint().err().map(|error| error.to_string());
+        let jobs = &self.log.shared().jobs;
+        jobs.set_pause(Job::Checkpoint, 0);
+        let result = self.checkpoint();
+        jobs.record_round(Job::Checkpoint, &result);
+        // Only new records make the next checkpoint due.
+        jobs.set_pause(Job::Checkpoint, u64::MAX);
+        let failure = result.err().map(|error| error.to_string());
         if failure.is_some() {
             let now_ms = self.elapsed_ms();
             // Report the failure to the schedule, which backs off before the next attempt.

@@ -24,6 +24,7 @@ use super::error::StreamError;
 use super::replica_streams::{IndexFlush, ReplicaStreams};
 use crate::checkpoint::CheckpointSchedule;
 use crate::error::{ChangeError, IoFailure};
+use crate::jobs::{Job, Jobs};
 use crate::log::Placement;
 use crate::log::signals::Signal;
 use crate::sync::plain::Mutex;
@@ -129,7 +130,12 @@ impl Work {
         self.streams.log.shared().has_threads
     }
 
+    fn jobs(&self) -> &Jobs {
+        &self.streams.log.shared().jobs
+    }
+
     fn run(&self) {
+        self.jobs().turn_on(Job::StreamRetention);
         while !self.is_stopping.load(Ordering::SeqCst) {
             self.run_round();
             self.signal.wait_timeout(ROUND_INTERVAL);
@@ -145,56 +151,70 @@ impl Work {
         let _ = self.checkpoint(&mut self.schedule.lock());
     }
 
-    /// Does the work that is due. Errors are ignored: they come from the disk, the log reports them
-    /// to appenders, and the next round retries.
+    /// Does the work that is due. A job that fails reports its error, and does not stop the others.
     fn run_round(&self) {
-        let _ = self.streams.update_index(IndexFlush::WhenDue);
+        self.jobs().record_round(Job::Index, &self.streams.update_index(IndexFlush::WhenDue));
+        self.checkpoint_if_due();
+        if let Err(error) = self.enforce_stream_limits() {
+            self.jobs().record_error(Job::StreamRetention, error);
+        }
+    }
 
+    /// Takes a checkpoint if the log has grown enough, or if retention needs one.
+    fn checkpoint_if_due(&self) {
+        let jobs = self.jobs();
+        jobs.record_progress(Job::Checkpoint);
+        jobs.record_progress(Job::RetentionCheckpoint);
         let bytes = self.batch_bytes();
         let now_ms = self.elapsed_ms();
         let mut schedule = self.schedule.lock();
         schedule.set_interval(self.streams.drop_dead());
         if schedule.due_in_ms(bytes, now_ms) == Some(0) {
-            let _ = self.checkpoint(&mut schedule);
-        } else if schedule.pause_ms(EXTRA_CHECKPOINT_PAUSE_MS, now_ms) == 0 {
-            let _ = self.checkpoint_for_retention(&mut schedule);
+            jobs.record_round(Job::Checkpoint, &self.checkpoint(&mut schedule));
+            return;
         }
-        drop(schedule);
-        let _ = self.enforce_stream_limits();
-    }
-
-    /// Takes a checkpoint if retention needs one before it can drop a segment.
-    fn checkpoint_for_retention(
-        &self,
-        schedule: &mut CheckpointSchedule,
-    ) -> Result<(), StreamError> {
+        if schedule.pause_ms(EXTRA_CHECKPOINT_PAUSE_MS, now_ms) > 0 {
+            return;
+        }
         if self.streams.log.needs_checkpoint() {
             // Records that belong to no stream bypass the table, so advance the table past them
             // first.
-            self.streams.follow()?;
-            return self.checkpoint(schedule);
+            let result = self.streams.follow().and_then(|()| self.checkpoint(&mut schedule));
+            jobs.record_round(Job::Checkpoint, &result);
+        } else {
+            jobs.finish_round(Job::Checkpoint);
+            self.checkpoint_earlier_if_needed();
         }
+    }
 
+    /// Takes a checkpoint before the newest one, if retention cannot drop a segment without it.
+    fn checkpoint_earlier_if_needed(&self) {
         let shared = self.streams.log.shared();
         let started_ms = shared.disk.elapsed_ms();
         let mut earlier_schedule = self.earlier_schedule.lock();
         if earlier_schedule.pause_ms(EXTRA_CHECKPOINT_PAUSE_MS, started_ms) > 0 {
-            return Ok(());
+            return;
         }
-        let Some(lsn) = self.streams.needs_earlier_checkpoint() else { return Ok(()) };
+        let Some(lsn) = self.streams.needs_earlier_checkpoint() else {
+            self.jobs().finish_round(Job::RetentionCheckpoint);
+            return;
+        };
         let result = self.streams.table_at(lsn).and_then(|table| {
             Ok(shared.checkpoint(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?)
         });
         earlier_schedule.note(0, started_ms, shared.disk.elapsed_ms(), result.is_ok());
-        result
+        self.jobs().record_round(Job::RetentionCheckpoint, &result);
     }
 
-    /// Appends the trims and deletions that the settings of streams require.
+    /// Appends the trims and deletions that the settings of streams require. The scan reports its
+    /// own rounds.
     fn enforce_stream_limits(&self) -> Result<(), StreamError> {
         let refusals = self.refusals();
         let operations = self.streams.due()?;
         for operation in &operations {
-            self.streams.submit_due(self.streams.led(), operation)?;
+            if let Err(error) = self.streams.submit_due(self.streams.led(), operation) {
+                self.jobs().record_error(Job::StreamRetention, error);
+            }
         }
         if !operations.is_empty() {
             self.streams.log.shared().sync(Some(refusals))?;

@@ -32,6 +32,7 @@ pub use self::status::{CompactionStatus, CompactionWait, Erasure};
 use crate::Lsn;
 use crate::events::event;
 use crate::format::living::LivingRecords;
+use crate::jobs::Job;
 use crate::log::scrub_state::ScrubJob;
 use crate::log::shared::LogShared;
 use crate::read::View;
@@ -153,6 +154,7 @@ impl Compactor {
     fn step(&self) -> bool {
         let mut work = self.work.lock();
         let inputs = self.inputs.lock().clone();
+        self.shared.jobs.set_pause(Job::Compaction, self.shared.scrub_cycle_ms_max());
         let urgency = (inputs.erase_lsn, inputs.is_disk_full);
         let is_routine = work.round.as_ref().is_some_and(|round| round.purpose == Purpose::Routine);
         if (is_routine && work.planned_for != urgency) || self.shared.is_catching_up() {
@@ -238,6 +240,7 @@ impl Compactor {
             self.shared.finish_erasure(end_lsn).map_err(failure)?;
             event!(INFO, self.shared.disk, "erased the dead records", end_lsn = end_lsn);
         }
+        self.shared.jobs.finish_round(Job::Compaction);
         // Another round may have become due meanwhile.
         Ok(true)
     }
@@ -253,11 +256,34 @@ impl Compactor {
         status.segments_done = status.segments_total.saturating_sub(left);
     }
 
+    /// Reports why compaction pauses, and for how long.
+    fn report_pause(&self, wait: Option<&CompactionWait>, pause_ms: u64) {
+        let jobs = &self.shared.jobs;
+        if self.inputs.lock().erase_lsn.is_none() || wait == Some(&CompactionWait::Paused) {
+            jobs.turn_off(Job::Compaction);
+            return;
+        }
+        jobs.set_pause(Job::Compaction, pause_ms + self.shared.scrub_cycle_ms_max());
+        match wait {
+            None | Some(CompactionWait::UndoWindow) => jobs.finish_round(Job::Compaction),
+            Some(
+                error @ (CompactionWait::TableDiffers(_)
+                | CompactionWait::Space(_)
+                | CompactionWait::Failure(_)),
+            ) => {
+                jobs.record_error(Job::Compaction, error);
+                jobs.finish_round(Job::Compaction);
+            }
+            Some(_) => jobs.record_wait(Job::Compaction),
+        }
+    }
+
     /// Publishes what compaction waits for, and schedules the next attempt.
     fn pause(&self, erasure_wait: Option<CompactionWait>, wait: Option<CompactionWait>) {
         let pause_ms = pause_ms_for(erasure_wait.as_ref()).min(pause_ms_for(wait.as_ref()));
         self.due_ms.store(self.shared.disk.elapsed_ms() + pause_ms, Ordering::SeqCst);
         let wait = erasure_wait.or(wait);
+        self.report_pause(wait.as_ref(), pause_ms);
         let mut status = self.status.lock();
         if let Some(differs @ CompactionWait::TableDiffers(_)) = &wait
             && status.waits_for != wait

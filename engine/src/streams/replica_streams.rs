@@ -438,9 +438,9 @@ impl ReplicaStreams {
     /// The log or the index cannot be read or written. Call it again.
     pub fn keep_index(&self) -> Result<(), StreamError> {
         self.detect_clock_jump();
-        self.update_index(IndexFlush::WhenDue)?;
+        let result = self.update_index(IndexFlush::WhenDue);
         self.summarize();
-        Ok(())
+        result
     }
 
     /// Adds the newest batches to the index, and writes its entries to a file as `flush` requests.

@@ -25,6 +25,8 @@ const REDACTED_HELD_BACK: &str =
     "the disk space of deleted records cannot be freed, because an older record is still retained";
 /// Replaces the status field `compaction.waits_because` if it contains the name of a consumer.
 const REDACTED_CONSUMER: &str = "a consumer of the whole log has not read these records";
+/// Replaces the status field `jobs[].last_error`, which may contain a stream name.
+const REDACTED_JOB_ERROR: &str = "the error is shown only to clients that may read all streams";
 
 /// Reports the state of a node and of its cluster, for health checks and metrics.
 /// [`Server::monitor`] returns it.
@@ -91,6 +93,14 @@ fn hide_stream_names(status: &mut Value) {
         && compaction["waits_for"] == "consumer"
     {
         compaction["waits_because"] = REDACTED_CONSUMER.into();
+    }
+
+    if let Some(Value::Array(jobs)) = status.get_mut("jobs") {
+        for job in jobs {
+            if let Some(Value::String(error)) = job.get_mut("last_error") {
+                REDACTED_JOB_ERROR.clone_into(error);
+            }
+        }
     }
 
     let Some(Value::Object(streams)) = status.get_mut("streams") else { return };

@@ -32,6 +32,7 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
+use cairnlog_engine::internals::Jobs;
 use cairnlog_engine::streams::ReplicaStreams;
 use cairnlog_engine::{Epoch, Lsn, Replica};
 use parking_lot::Mutex;
@@ -119,6 +120,10 @@ impl Log {
     /// The storage engine's log, which holds this node's records.
     pub(crate) fn engine(&self) -> &cairnlog_engine::Log {
         self.replica().log()
+    }
+
+    pub(crate) fn jobs(&self) -> &Jobs {
+        Jobs::of(self.engine())
     }
 
     /// The epoch in which this node is the leader. `None` if it is not the leader.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::answers::Archive;
+use cairnlog_engine::answers::{Archive, JobStatus};
 use cairnlog_engine::streams::{CompactionStatus, CompactionWait, LogEntry, StreamsSummary};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -164,6 +164,8 @@ pub struct Status {
     pub compaction: Option<CompactionStatus>,
     /// On a leader: why it cannot turn compaction on, although its settings ask for that.
     pub compaction_refused_because: Option<String>,
+    /// The background jobs that this node runs for the log.
+    pub jobs: Vec<JobStatus>,
     /// See [`ServerConfig::advertised`](crate::ServerConfig#structfield.advertised).
     pub advertised: BTreeMap<String, Vec<String>>,
     /// The logs of this node besides log 1.
@@ -242,6 +244,7 @@ impl Status {
         status["format_level"] = json!(self.format_level);
         status["compaction"] = json!(self.compaction.as_ref().map(compaction_to_json));
         status["compaction_refused_because"] = json!(self.compaction_refused_because);
+        status["jobs"] = json!(self.jobs);
         if !self.advertised.is_empty() {
             status["advertised"] = json!(self.advertised);
         }

@@ -86,11 +86,14 @@ mod tests {
         let streams = json!({"overruled": ["retain_bytes removes records of salaries"],
             "held_back_because": "stream salaries keeps the oldest segment"});
         let compaction = json!({"waits_for": "consumer", "waits_because": "consumer salaries"});
-        let log = json!({"log": 2, "ready": true, "streams": streams, "compaction": compaction});
+        let job = json!({"name": "index", "failing": true, "last_error": "stream salaries"});
+        let log = json!({"log": 2, "ready": true, "streams": streams, "compaction": compaction,
+            "jobs": [job]});
         let mut node = json!({"ready": true, "logs": [log]});
         Permissions::none().redact_status(&mut node);
         let reported = NodeHealth::added_to(&node);
-        assert_eq!(reported["problems"][0]["kind"], "retention_overrules");
+        assert_eq!(reported["problems"][0]["kind"], "job_fails");
+        assert_eq!(reported["problems"][1]["kind"], "retention_overrules");
         assert!(!reported.to_string().contains("salaries"), "{reported}");
     }
 }

@@ -25,7 +25,7 @@ use crate::driver::setup::Setup;
 use crate::driver::storage::Storage;
 use crate::lineage::random;
 use crate::node::config::{Coordination, ServerConfig, in_ms};
-use crate::node::operator::{backup, enable_compaction};
+use crate::node::operator::{backup, enable_compaction, job_warnings};
 use crate::node::peers::LogIdentity;
 use crate::node::peers::handler::PeerHandler;
 use crate::node::{Log, ServerError, tables, work};
@@ -78,6 +78,7 @@ impl Opening {
         tokio::spawn(tables::run(Arc::clone(&log)));
         backup::spawn(&log)?;
         enable_compaction::spawn(&log);
+        job_warnings::spawn(&log);
         self.node.set_log(log);
         tokio::spawn(work::passing::hand_over_on_leader_change(Arc::downgrade(&self.node)));
         self.monitor_responder(responder_task);

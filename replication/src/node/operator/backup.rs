@@ -28,7 +28,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::LogPosition;
-use cairnlog_engine::internals::set_thread_nice;
+use cairnlog_engine::internals::{Job, set_thread_nice};
 
 use self::erasing::Erasure;
 use self::pruning::Pruner;
@@ -39,6 +39,7 @@ use crate::backup::{
 use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind, now_ms};
 use crate::node::Log;
+use crate::node::config::in_ms;
 use crate::status::report::BackupStatus;
 
 /// A node that does not lead pauses this many times as long as the leader.
@@ -128,6 +129,7 @@ impl BackupThread {
             let address = BackupPlace::new(log.storage.identity().lineage_id, &self.url);
             let directory = log.site.config.directory.clone();
             let is_announced = log.site.peers.knows_backup(&address.mark());
+            log.jobs().set_pause(Job::Backup, 0);
             drop(log);
             // A local file lists the addresses that have had a backup. If that file cannot be read,
             // assume that it lists this address.
@@ -138,7 +140,8 @@ impl BackupThread {
                 expects_backup,
             });
             let pause = self.pause();
-            due = Instant::now() + if leads { pause } else { pause * FOLLOWER_PAUSE_FACTOR };
+            let pause = if leads { pause } else { pause * FOLLOWER_PAUSE_FACTOR };
+            due = Instant::now() + pause;
 
             let Some(log) = self.source.running_log() else { return };
             if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
@@ -159,6 +162,7 @@ impl BackupThread {
                 let copier = self.copier.as_ref().filter(|_| leads && result.is_ok());
                 pruner.advance(&log, copier.map(Copier::store))
             });
+            log.jobs().set_pause(Job::Backup, in_ms(pause));
             log.record_backup_result(result, prune_error);
         }
     }
@@ -185,7 +189,10 @@ impl BackupThread {
             copier.expect_backup();
         }
         if input.leads {
-            copier.copy(&mut self.source, input.with_checkpoint, &mut |_| ())
+            let log = Weak::clone(&self.source.log);
+            copier.copy(&mut self.source, input.with_checkpoint, &mut |_| {
+                record_progress(&log, Job::Backup)
+            })
         } else {
             copier.look(&mut self.source)
         }
@@ -207,6 +214,12 @@ impl BackupThread {
         let checkpoint_interval = self.pruner.as_ref().map_or(Duration::MAX, Pruner::interval);
         let copier = Copier::new(store).with_checkpoint_interval(checkpoint_interval);
         Ok(copier.with_packing(self.is_packed))
+    }
+}
+
+fn record_progress(log: &Weak<Log>, job: Job) {
+    if let Some(log) = log.upgrade() {
+        log.jobs().record_progress(job);
     }
 }
 
@@ -247,6 +260,11 @@ impl Log {
         result: Result<Copied, BackupError>,
         prune_error: Option<String>,
     ) {
+        if matches!(result, Err(BackupError::Missing)) {
+            self.jobs().record_wait(Job::Backup);
+        } else {
+            self.jobs().record_round(Job::Backup, &result);
+        }
         let mut state = self.backup.lock();
         let was_failing = state.error.take().is_some();
         state.error = match result {

@@ -4,6 +4,7 @@
 pub(super) mod backup;
 pub(super) mod enable_compaction;
 mod erasure;
+pub(super) mod job_warnings;
 mod membership;
 mod promote;
 mod readiness;

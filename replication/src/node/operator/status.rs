@@ -153,6 +153,7 @@ impl Log {
             streams: self.streams.get().map(ReplicaStreams::summary),
             compaction: self.streams.get().map(ReplicaStreams::compaction),
             compaction_refused_because: self.compaction_refusal.lock().clone(),
+            jobs: self.engine().jobs(),
             advertised: BTreeMap::new(),
             logs: Vec::new(),
             counters: counters(&stats, &protocol),

@@ -23,12 +23,14 @@
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::errors::ChangeError;
+use cairnlog_engine::internals::Job;
 use cairnlog_engine::streams::{ReplicaStreams, SavedStreams};
 use cairnlog_engine::{CheckpointSchedule, Lsn};
 
 use super::Tables;
 use crate::driver::clock::Clock;
 use crate::node::Log;
+use crate::node::config::in_ms;
 use crate::producers::{ProducerTable, encode};
 
 /// Bytes of the log between two checkpoints.
@@ -88,12 +90,18 @@ impl Tables {
         self.checkpoints.is_requested = replica.log().needs_checkpoint();
 
         if self.next_checkpoint_in(log_bytes) == Duration::ZERO {
+            log.jobs().set_pause(Job::Checkpoint, 0);
             let attempt = self.take_checkpoint(log);
             let ended_ms = self.checkpoints.clock.now_ms();
             let is_accepted = attempt != Attempt::Refused;
             self.checkpoints.schedule.note(log_bytes, started_ms, ended_ms, is_accepted);
+        } else if self.checkpoints.schedule.pause_ms(RETENTION_PAUSE_MS, started_ms) == 0 {
+            // Nothing is due, not even the retry of a failed checkpoint.
+            log.jobs().finish_round(Job::Checkpoint);
         }
-        self.next_checkpoint_in(log_bytes)
+        let due_in = self.next_checkpoint_in(log_bytes);
+        log.jobs().set_pause(Job::Checkpoint, in_ms(due_in));
+        due_in
     }
 
     /// Takes the final checkpoints, so that the next start reads little of the log.
@@ -197,6 +205,10 @@ fn save(
         }
         out.write_all(&encoded_producers)
     });
+    // `Outdated` means that a newer checkpoint exists.
+    if !matches!(result, Err(ChangeError::Outdated { .. })) {
+        log.jobs().record_round(Job::Checkpoint, &result);
+    }
     match result {
         Err(ChangeError::NotTaken(_)) => Attempt::Refused,
         // After other errors, the next checkpoint replaces this one.

@@ -1,8 +1,8 @@
 //! Background work on the in-memory tables that may read much of the log: checkpoints at earlier
 //! LSNs, the expiry of streams, and their index.
 //!
-//! It runs in a blocking thread, one round at a time. Whatever fails is tried again in the next
-//! round.
+//! It runs in a blocking thread, one round at a time. A job that fails reports its error, does not
+//! stop the others, and is tried again in the next round.
 //!
 //! Terms
 //! - *Table of streams*: the in-memory state of all named streams of a log.
@@ -11,7 +11,8 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::streams::{CompactionWait, StreamError};
+use cairnlog_engine::internals::Job;
+use cairnlog_engine::streams::{CompactionWait, ReplicaStreams, StreamError};
 use cairnlog_engine::{CheckpointSchedule, Epoch, Lsn};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -35,6 +36,12 @@ pub(super) struct Upkeep {
 
 impl Upkeep {
     pub(super) fn start_unless_running(&mut self, log: &Arc<Log>) {
+        // This is not part of the round, so that it also happens while a round hangs.
+        if log.leads() && log.streams.get().is_some() {
+            log.jobs().turn_on(Job::StreamRetention);
+        } else {
+            log.jobs().turn_off(Job::StreamRetention);
+        }
         if self.round.as_ref().is_some_and(|round| !round.is_finished()) {
             return;
         }
@@ -42,9 +49,11 @@ impl Upkeep {
         let log = Arc::clone(log);
         let earlier_checkpoints = Arc::clone(&self.earlier_checkpoints);
         self.round = Some(tokio::task::spawn_blocking(move || {
+            log.jobs().set_pause(Job::RetentionCheckpoint, 0);
             earlier_checkpoints.lock().take_if_needed(&log);
-            // After an error, the next round tries again.
-            let _ = maintain_streams(&log);
+            // An idle log without streams and retention has no further round.
+            log.jobs().set_pause(Job::RetentionCheckpoint, u64::MAX);
+            maintain_streams(&log);
         }));
     }
 }
@@ -104,9 +113,15 @@ impl EarlierCheckpoints {
             Some(streams) => streams.needs_earlier_checkpoint(),
             None => log.engine().needs_earlier_checkpoint(),
         };
-        let Some(lsn) = needed_lsn else { return };
-        // The error can be dropped, because the log reports disk errors itself.
-        let is_taken = take_earlier_checkpoint(log, lsn).unwrap_or(false);
+        let Some(lsn) = needed_lsn else {
+            log.jobs().finish_round(Job::RetentionCheckpoint);
+            return;
+        };
+        let result = take_earlier_checkpoint(log, lsn);
+        if !matches!(result, Ok(false)) {
+            log.jobs().record_round(Job::RetentionCheckpoint, &result);
+        }
+        let is_taken = result.unwrap_or(false);
         // The log size is passed as 0, because this schedule is not driven by bytes.
         self.schedule.note(0, started_ms, self.clock.now_ms(), is_taken);
     }
@@ -134,24 +149,36 @@ fn take_earlier_checkpoint(log: &Log, lsn: Lsn) -> Result<bool, StreamError> {
 
 /// On a leader, removes the streams and records that have expired. On every node, updates the index
 /// of streams; after a restore, that reads the whole log.
-fn maintain_streams(log: &Log) -> Result<(), StreamError> {
-    let Some(streams) = log.streams.get() else { return Ok(()) };
-    let epoch = streams.led();
-    if epoch != Epoch::NONE {
-        for due in streams.due()? {
-            // Block client appends meanwhile, so that this record cannot come between the check of
-            // an expected LSN and its append.
-            let _paused = log.appends.pause();
-            if log.led() != Some(epoch) {
-                break;
-            }
-            streams.submit_due(epoch, &due)?;
-            log.handle.notify_appended();
-        }
+fn maintain_streams(log: &Log) {
+    let Some(streams) = log.streams.get() else { return };
+    let jobs = log.jobs();
+    jobs.turn_on(Job::Index);
+    if let Err(error) = enforce_stream_limits(log, streams) {
+        jobs.record_error(Job::StreamRetention, error);
     }
-    streams.keep_index()?;
+    jobs.record_round(Job::Index, &streams.keep_index());
     for warning in streams.take_warnings() {
         log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
+    }
+}
+
+/// On a leader, appends the trims and deletions that are due. The scan reports its own rounds.
+fn enforce_stream_limits(log: &Log, streams: &ReplicaStreams) -> Result<(), StreamError> {
+    let epoch = streams.led();
+    if epoch == Epoch::NONE {
+        return Ok(());
+    }
+    for due in streams.due()? {
+        // Block client appends meanwhile, so that this record cannot come between the check of an
+        // expected LSN and its append.
+        let _paused = log.appends.pause();
+        if log.led() != Some(epoch) {
+            break;
+        }
+        match streams.submit_due(epoch, &due) {
+            Ok(()) => log.handle.notify_appended(),
+            Err(error) => log.jobs().record_error(Job::StreamRetention, error),
+        }
     }
     Ok(())
 }

@@ -248,6 +248,25 @@ pub(super) const LOG_METRICS: &[Metric] = &[
     },
 ];
 
+/// Metrics that are read from each entry of `jobs`.
+pub(super) const JOB_METRICS: &[Metric] = &[
+    Metric {
+        name: "job_round_age_seconds",
+        source: Millis("/round_age_ms"),
+        help: "Time since the background job last completed a round without an error.",
+    },
+    Metric {
+        name: "job_failing",
+        source: Field("/failing"),
+        help: "Whether every round of the background job has errors.",
+    },
+    Metric {
+        name: "job_overdue",
+        source: Field("/overdue"),
+        help: "Whether the background job is due, but makes no progress.",
+    },
+];
+
 /// Metrics that are read from each entry of `followers`.
 pub(super) const FOLLOWER_METRICS: &[Metric] = &[
     Metric {

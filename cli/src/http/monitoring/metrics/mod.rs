@@ -14,7 +14,9 @@ use cairnlog_replication::Role;
 use cairnlog_replication::events::{EventKind, Level};
 use serde_json::Value;
 
-use self::fields::{CERTIFICATE_METRICS, CONSUMER_METRICS, FOLLOWER_METRICS, LOG_METRICS, Metric};
+use self::fields::{
+    CERTIFICATE_METRICS, CONSUMER_METRICS, FOLLOWER_METRICS, JOB_METRICS, LOG_METRICS, Metric,
+};
 use super::exposition::{Exposition, Label};
 use super::observed::{Counter, EventCount, LogCounts, NodeSnapshot};
 use crate::health::{Kind, NodeHealth, replicas_of};
@@ -106,6 +108,11 @@ impl<'a> SampleWriter<'a> {
             let help = "1 for what compaction waits for, which is `nothing` if it does not wait.";
             let reason = compaction["waits_for"].as_str().unwrap_or("nothing");
             self.add("compaction_waits", help, &[Label::new("reason", reason)], 1);
+        }
+
+        for job in elements(status, "/jobs") {
+            // Prometheus itself sets the label `job`.
+            self.add_fields(JOB_METRICS, job, &[Label::new("name", string_field(job, "name"))]);
         }
 
         for follower in elements(status, "/followers") {

@@ -18,9 +18,9 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::internals::set_thread_nice;
+use cairnlog_engine::internals::{Job, set_thread_nice};
 
-use super::NICE;
+use super::{NICE, record_progress};
 use crate::backup::{BackupError, Store, prune_before};
 use crate::node::Log;
 
@@ -71,14 +71,18 @@ impl Pruner {
     ) -> Option<String> {
         if let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) {
             match thread.join() {
-                Ok(outcome) => self.handle(outcome),
-                Err(_) => self.fail("an internal error has stopped it", self.interval()),
+                Ok(outcome) => self.handle(log, outcome),
+                Err(_) => self.fail(log, "an internal error has stopped it", self.interval()),
             }
         }
         if !log.leads() {
             // The next leader reports on its own prunes.
             self.error = None;
             self.due = Instant::now();
+            log.jobs().turn_off(Job::BackupPruning);
+        } else if self.thread.is_none() {
+            // The backup starts the next prune, and is itself overdue or failing if it cannot.
+            log.jobs().set_pause(Job::BackupPruning, u64::MAX);
         }
         if let Some(store) = store
             && self.thread.is_none()
@@ -93,30 +97,34 @@ impl Pruner {
     fn start(&mut self, log: &Arc<Log>, store: Arc<dyn Store>) {
         let period_ms = u64::try_from(self.period.as_millis()).unwrap_or(u64::MAX);
         let since_ms = log.engine().trusted_time_ms().saturating_sub(period_ms);
-        let log = Arc::downgrade(log);
+        log.jobs().set_pause(Job::BackupPruning, 0);
+        let weak_log = Arc::downgrade(log);
         let thread = std::thread::Builder::new().name("cairnlog-prune".to_owned());
-        match thread.spawn(move || prune(&log, &*store, since_ms)) {
+        match thread.spawn(move || prune(&weak_log, &*store, since_ms)) {
             Ok(thread) => self.thread = Some(thread),
-            Err(error) => self.fail(&error.to_string(), RETRY_PAUSE_MAX),
+            Err(error) => self.fail(log, &error.to_string(), RETRY_PAUSE_MAX),
         }
     }
 
-    fn handle(&mut self, outcome: Outcome) {
+    fn handle(&mut self, log: &Log, outcome: Outcome) {
         match outcome {
             Outcome::Pruned => {
+                log.jobs().finish_round(Job::BackupPruning);
                 self.error = None;
                 self.due = Instant::now() + self.interval();
             }
             // The prune is still due.
             Outcome::Stopped => {}
             Outcome::Failed(error @ (BackupError::Store(_) | BackupError::Busy)) => {
-                self.fail(&error.to_string(), RETRY_PAUSE_MAX);
+                self.fail(log, &error.to_string(), RETRY_PAUSE_MAX);
             }
-            Outcome::Failed(error) => self.fail(&error.to_string(), self.interval()),
+            Outcome::Failed(error) => self.fail(log, &error.to_string(), self.interval()),
         }
     }
 
-    fn fail(&mut self, reason: &str, pause: Duration) {
+    fn fail(&mut self, log: &Log, reason: &str, pause: Duration) {
+        log.jobs().record_error(Job::BackupPruning, reason);
+        log.jobs().finish_round(Job::BackupPruning);
         self.error = Some(format!("new records are copied, but pruning has failed: {reason}"));
         self.due = Instant::now() + pause.min(self.interval());
     }
@@ -131,6 +139,7 @@ fn prune(log: &Weak<Log>, store: &dyn Store, since_ms: u64) -> Outcome {
     set_thread_nice(NICE);
     let mut is_stopped = false;
     let result = prune_before(store, since_ms, &mut |_| {
+        record_progress(log, Job::BackupPruning);
         is_stopped = !log.upgrade().is_some_and(|log| may_prune(&log));
         if is_stopped { Err(BackupError::Busy) } else { Ok(()) }
     });
