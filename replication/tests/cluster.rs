@@ -19,7 +19,9 @@ use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairnlog_replication::sim::{AppendReport, Broken, CompactionReport, Recovery, Report, World};
+use cairnlog_replication::sim::{
+    AppendReport, Broken, CompactionReport, Recovery, Report, RetentionReport, World,
+};
 use parking_lot::Mutex;
 
 fn variable(name: &str) -> Option<u64> {
@@ -208,6 +210,33 @@ fn compaction_loses_no_living_record() {
     ];
     for (case, count) in rare_cases {
         assert!(count >= seeds.div_ceil(50), "{seeds} clusters had only {count} {case}");
+    }
+}
+
+/// Runs a cluster whose streams have limits. Every third one compacts its log.
+fn run_with_retention(seed: u64) -> Result<RetentionReport, Broken> {
+    let new = if seed.is_multiple_of(3) { World::compacting } else { World::new };
+    traced_if_requested(new(seed, nodes_of(seed))).run_with_retention()
+}
+
+/// The same faults and promises, while leaders trim and delete streams by their limits.
+#[test]
+fn retention_removes_only_what_is_due() {
+    if let Some(seed) = variable("CAIRNLOG_SEED") {
+        println!("{:?}", run_with_retention(seed).unwrap());
+        return;
+    }
+    let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(12);
+    let report = run_all(seeds, run_with_retention, RetentionReport::add);
+    println!("{seeds} seeds: {report:?}");
+    let cases = [
+        ("records trimmed by age", report.trimmed_by_age),
+        ("records trimmed by size", report.trimmed_by_size),
+        ("expired streams", report.expired_streams),
+        ("failovers after a scan", report.scans_before_failover),
+    ];
+    for (case, count) in cases {
+        assert!(count >= seeds / 4, "{seeds} clusters had only {count} {case}");
     }
 }
 

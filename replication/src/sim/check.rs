@@ -9,9 +9,11 @@
 //! - P10. The log contains no refused record, and no record twice. `history` checks that.
 //!
 //! Compaction may remove operations, and the records that were dead at a node's horizon (`deaths`).
+//! The limits of streams may remove only records that are due (`retention`).
 
 mod deaths;
 mod history;
+mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -21,6 +23,7 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::Replica;
 
 pub(super) use self::history::History;
+use self::retention::Retention;
 use super::record::RecordHeader;
 pub use super::report::Report;
 use crate::protocol::divergence::EPOCHS_MAX;
@@ -79,6 +82,10 @@ pub(super) struct Checker {
 impl Checker {
     pub(super) fn history(&self) -> &History {
         &self.history
+    }
+
+    pub(super) fn retention_mut(&mut self) -> &mut Retention {
+        self.history.retention_mut()
     }
 
     /// The committed record at the given LSN, if any node has been able to read it.
@@ -188,7 +195,9 @@ impl Checker {
         for lsn in (lsns.start.get()..lsns.end.get()).map(Lsn::new) {
             let is_operation =
                 self.committed(lsn).is_some_and(|record| RecordHeader::decode(record).is_none());
-            let is_dead = is_operation || self.history.deaths().was_dead_at(lsn, horizon_lsn);
+            let is_dead = is_operation
+                || self.history.deaths().was_dead_at(lsn, horizon_lsn)
+                || self.history.retention().was_dead_at(lsn, horizon_lsn);
             if lsn >= horizon_lsn || !is_dead {
                 return Err(Broken(format!(
                     "node {node} lacks LSN {lsn}, which is alive at its horizon {horizon_lsn}"

@@ -16,5 +16,5 @@ mod report;
 pub mod world;
 
 pub use check::Broken;
-pub use report::{AppendReport, CompactionReport, Report};
+pub use report::{AppendReport, CompactionReport, Report, RetentionReport};
 pub use world::{Recovery, World};

@@ -15,6 +15,10 @@ const IN_STREAM: u64 = u64::from_le_bytes(*b"\xffscratch");
 /// The offset of that field.
 const KIND_OFFSET: usize = 24;
 
+/// The streams that have limits of age, size or idleness.
+pub(super) const LIMITED_STREAMS: [&str; 12] =
+    ["l0", "l1", "l2", "l3", "l4", "l5", "l6", "l7", "l8", "l9", "l10", "l11"];
+
 /// What a record says about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordHeader {
@@ -46,6 +50,8 @@ pub(super) enum Condition {
     Result(u64),
     /// No condition. The record is in the one of [`SCRATCH_STREAMS`] with this index.
     InStream(usize),
+    /// No condition. The record is in the one of [`LIMITED_STREAMS`] with this index.
+    InLimitedStream(usize),
 }
 
 impl RecordHeader {
@@ -57,6 +63,7 @@ impl RecordHeader {
             Condition::Lsn(lsn) => (1, lsn.get()),
             Condition::Job(job) => (2, job),
             Condition::Result(job) => (3, job),
+            Condition::InLimitedStream(index) => (4, index as u64),
             Condition::InStream(index) => (IN_STREAM, index as u64),
         };
         let fields: [u64; HEADER_FIELDS] =
@@ -76,6 +83,7 @@ impl RecordHeader {
             1 => Condition::Lsn(Lsn::new(value)),
             2 => Condition::Job(value),
             3 => Condition::Result(value),
+            4 => Condition::InLimitedStream(usize::try_from(value).ok()?),
             IN_STREAM => Condition::InStream(usize::try_from(value).ok()?),
             // Operations are JSON, so they have no zero bytes.
             _ => return None,

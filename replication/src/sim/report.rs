@@ -183,3 +183,27 @@ impl CompactionReport {
         self.continued_after_restore += other.continued_after_restore;
     }
 }
+
+/// Statistics of the streams with limits in one or more runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetentionReport {
+    /// Records that were trimmed because of their age.
+    pub trimmed_by_age: u64,
+    /// Records that were trimmed because of the size of their stream.
+    pub trimmed_by_size: u64,
+    /// Streams that were deleted because they were idle.
+    pub expired_streams: u64,
+    /// Scans whose epoch had ended when their results were to be appended.
+    pub scans_before_failover: u64,
+}
+
+impl RetentionReport {
+    /// Adds the statistics of another run. The order does not matter.
+    pub fn add(&mut self, other: &RetentionReport) {
+        self.trimmed_by_age += other.trimmed_by_age;
+        self.trimmed_by_size += other.trimmed_by_size;
+        self.expired_streams += other.expired_streams;
+        self.scans_before_failover += other.scans_before_failover;
+    }
+}

@@ -12,6 +12,7 @@
 //! | `clients`, `request` | the clients |
 //! | `faults`, `damage`, `lineages` | crashes, partitions, bad disks, and operators |
 //! | `compaction`, `backup` | compaction and erasure, on the nodes and in a backup |
+//! | `retention` | the limits of streams, and the clients of such streams |
 //! | `disasters`, `new_cluster` | recovery from a compacted log, and the cluster that follows |
 //! | `responses`, `notices`, `streams`, `recovered` | nothing: these modules check guarantees |
 //!
@@ -38,10 +39,14 @@ mod recovered;
 mod register;
 mod request;
 mod responses;
+mod retention;
 mod streams;
 mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::internals::DueOperation;
 
 use self::backup::Backup;
 use self::clients::Clients;
@@ -162,6 +167,13 @@ enum Work {
     Scrub,
     /// The node compacts its segments, if that is due.
     Upkeep,
+    /// A leader looks for the trims and deletions that the limits of streams require.
+    ScanForRetention,
+    /// The node appends what it has found as the leader of `epoch`.
+    ApplyRetention {
+        epoch: Epoch,
+        operations: Vec<DueOperation>,
+    },
 }
 
 /// Orders the events: by time, and at the same time in the order in which they were scheduled.
@@ -204,6 +216,8 @@ pub struct World {
     may_restore_older_copies: bool,
     /// See [`World::harsh`].
     is_harsh: bool,
+    /// See [`World::run_with_retention`].
+    has_limited_streams: bool,
     /// See [`World::with_backup`].
     backup: Option<Backup>,
     /// See [`World::with_disaster`]. `None` once it has happened.
@@ -303,6 +317,7 @@ impl World {
             out_of_service_ms: random.pick(&[u64::MAX, 1000]),
             may_restore_older_copies: false,
             is_harsh: false,
+            has_limited_streams: false,
             backup: None,
             disaster: None,
             standby: None,
@@ -384,6 +399,9 @@ impl World {
         while let Some((key, event)) = self.events.pop_first() {
             self.now_ms = key.time_ms;
             self.report.events += 1;
+            if self.has_limited_streams {
+                self.synchronize_clocks();
+            }
             if matches!(event, Event::CheckRecovery)
                 && (self.now_ms > RECOVERY_END_MS || self.check_recovered().is_ok())
             {
@@ -456,6 +474,10 @@ impl World {
             Work::FinishRepair => self.finish_repair(id),
             Work::Scrub => self.scrub(id),
             Work::Upkeep => self.run_upkeep(id),
+            Work::ScanForRetention => self.scan_for_retention(id),
+            Work::ApplyRetention { epoch, operations } => {
+                self.apply_retention(id, epoch, &operations)
+            }
         }
     }
 

@@ -26,6 +26,7 @@ mod mutation;
 mod peer_repair;
 mod producers;
 mod quorums;
+mod retention;
 mod sessions;
 mod tokens;
 
@@ -53,6 +54,7 @@ static REPLICATION: Subject = Subject {
         quorums::QUORUMS,
         follower::FOLLOWER,
         producers::PRODUCERS,
+        retention::RETENTION,
     ],
 };
 

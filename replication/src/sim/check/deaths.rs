@@ -35,8 +35,7 @@ impl Deaths {
     }
 
     /// Handles a record that no client has made. All but deletions are ignored.
-    pub(super) fn handle_operation(&mut self, lsn: Lsn, record: &[u8]) {
-        let Ok(operation) = serde_json::from_slice::<serde_json::Value>(record) else { return };
+    pub(super) fn handle_operation(&mut self, lsn: Lsn, operation: &serde_json::Value) {
         if operation["operation"] == "delete"
             && let Some(name) = operation["stream"].as_str()
             && let Some(stream) = self.streams.get_mut(name)

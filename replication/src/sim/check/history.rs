@@ -14,8 +14,9 @@ use cairnlog_engine::Lsn;
 
 use super::Broken;
 use super::deaths::Deaths;
+use super::retention::Retention;
 use crate::producers::ProducerTable;
-use crate::sim::record::{Condition, RecordHeader, SCRATCH_STREAMS};
+use crate::sim::record::{Condition, LIMITED_STREAMS, RecordHeader, SCRATCH_STREAMS};
 
 /// The state after the committed records before `end_lsn`.
 #[derive(Debug)]
@@ -30,6 +31,7 @@ pub(in crate::sim) struct History {
     jobs: u64,
     results: u64,
     deaths: Deaths,
+    retention: Retention,
 }
 
 impl Default for History {
@@ -42,6 +44,7 @@ impl Default for History {
             jobs: 0,
             results: 0,
             deaths: Deaths::default(),
+            retention: Retention::default(),
         }
     }
 }
@@ -66,13 +69,23 @@ impl History {
         &self.deaths
     }
 
+    pub(in crate::sim) fn retention(&self) -> &Retention {
+        &self.retention
+    }
+
+    pub(super) fn retention_mut(&mut self) -> &mut Retention {
+        &mut self.retention
+    }
+
     /// Applies the committed record at [`History::end_lsn`].
     pub(super) fn apply(&mut self, record: &[u8]) -> Result<(), Broken> {
         let lsn = self.end_lsn;
         self.end_lsn = lsn.next();
         let Some(header) = RecordHeader::decode(record) else {
-            self.deaths.handle_operation(lsn, record);
-            return Ok(());
+            let operation: serde_json::Value = serde_json::from_slice(record).unwrap_or_default();
+            self.deaths.handle_operation(lsn, &operation);
+            let checked = self.retention.handle_operation(lsn, &operation);
+            return checked.map_err(|text| Broken(format!("{operation} at LSN {lsn} {text}")));
         };
         let broken = |what: &str| Err(Broken(format!("{header:?} at LSN {lsn} {what}")));
 
@@ -94,6 +107,10 @@ impl History {
         match header.condition {
             Condition::None => {}
             Condition::InStream(index) => self.deaths.handle_record(lsn, SCRATCH_STREAMS[index]),
+            Condition::InLimitedStream(index) => {
+                let bytes = record.len() as u64;
+                self.retention.handle_record(lsn, LIMITED_STREAMS[index], header.number, bytes);
+            }
             Condition::Lsn(expected) if expected == lsn => {}
             Condition::Job(job) if job == self.jobs => self.jobs += 1,
             Condition::Result(job) if job == self.results && job < self.jobs => self.results += 1,

@@ -156,6 +156,11 @@ impl Clients {
         self.read_lsns = [Lsn::NONE; READERS];
     }
 
+    /// A new record of an anonymous client, with little padding.
+    pub(super) fn short_record(&mut self, change: Change, random: &mut Random) -> Vec<u8> {
+        self.records.record(change, None, random.below(LASTING_PADDING_BYTES_MAX))
+    }
+
     fn add_producer(&mut self, workload: Workload, ack: Ack) {
         let producer = Producer::new(self.producers.len(), workload, ack, &mut self.records);
         self.producers.push(producer);
@@ -199,7 +204,7 @@ impl Clients {
         let records = match change {
             Change::DeleteStream(_) => Vec::new(),
             Change::Log { .. } if self.erase_per_mille.is_some() => {
-                vec![self.records.record(change, None, random.below(LASTING_PADDING_BYTES_MAX))]
+                vec![self.short_record(change, random)]
             }
             _ => vec![self.records.record(change, None, random.below(PADDING_BYTES_MAX))],
         };
@@ -221,7 +226,7 @@ impl Clients {
 
 impl Process {
     /// Whether clients send appends here: the node claims to lead, and keeps up with them.
-    fn is_append_target(&self) -> bool {
+    pub(super) fn is_append_target(&self) -> bool {
         let progress = self.progress();
         let uncommitted = self.storage.replica().log().end_lsn().since(progress.commit_lsn);
         let uncommitted_max = if progress.degraded { DEGRADED_BACKLOG_MAX } else { BACKLOG_MAX };

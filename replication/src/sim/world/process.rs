@@ -130,6 +130,7 @@ impl World {
         let scrub_ms = self.now_ms + self.random.below(SCRUB_INTERVAL_MS_MAX);
         self.schedule_work(id, scrub_ms, Work::Scrub);
         self.schedule_upkeep(id);
+        self.schedule_retention_scan(id);
         self.update_retention(id);
         for peer in self.node_ids().into_iter().filter(|peer| *peer != id) {
             let connect_ms = self.now_ms + 1 + self.random.below(CONNECT_DELAY_MS_MAX);

@@ -4,7 +4,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{NewRecord, ProducerBatch, StreamAppend, StreamSettings};
 
 use crate::admission::{Append, Content};
-use crate::sim::record::{Condition, RecordHeader, SCRATCH_STREAMS};
+use crate::sim::record::{Condition, LIMITED_STREAMS, RecordHeader, SCRATCH_STREAMS};
 use crate::wire::request::{Ack, Sequence};
 
 /// The stream to which writers append under the condition of a sequence number.
@@ -27,7 +27,7 @@ pub(super) struct Request {
     pub(super) change: Change,
     /// `None` if the append is not idempotent.
     pub(super) sequence: Option<Sequence>,
-    /// Exactly one, except for [`Change::Log`], [`Change::DeleteStream`] and [`Change::Erase`].
+    /// Exactly one, except for [`Change::Log`] and the changes that add no record.
     pub(super) records: Vec<Vec<u8>>,
     /// Where the response goes. `None` for a client that does not wait for it.
     pub(super) reply_to: Option<Attempt>,
@@ -46,6 +46,9 @@ pub(super) enum Change {
     },
     /// Adds a record to a stream, and creates the stream if necessary.
     Stream(&'static str),
+    /// Like [`Change::Stream`]. If the stream is created, it gets this limit.
+    LimitedStream(&'static str, Limit),
+    SetLimit(&'static str, Limit),
     DeleteStream(&'static str),
     /// Turns compaction on, and erases what was dead at this LSN, which may be 0.
     Erase(Lsn),
@@ -53,6 +56,27 @@ pub(super) enum Change {
     Job(u64),
     /// Adds the result of a job, and commits the position after that job.
     Result(u64),
+}
+
+/// The setting that removes records of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Limit {
+    None,
+    AgeSeconds(u64),
+    Bytes(u64),
+    IdleSeconds(u64),
+}
+
+impl Limit {
+    fn settings(self) -> StreamSettings {
+        let settings = StreamSettings::default();
+        match self {
+            Limit::None => settings,
+            Limit::AgeSeconds(seconds) => settings.retain_seconds(seconds),
+            Limit::Bytes(bytes) => settings.retain_bytes(bytes),
+            Limit::IdleSeconds(seconds) => settings.expire_idle_seconds(seconds),
+        }
+    }
 }
 
 /// Identifies the lane in which a producer has sent a request.
@@ -84,7 +108,14 @@ impl Change {
                 let index = SCRATCH_STREAMS.iter().position(|name| *name == stream);
                 Condition::InStream(index.expect("clients pick one of these streams"))
             }
-            Change::Log { .. } | Change::DeleteStream(_) | Change::Erase(_) => Condition::None,
+            Change::LimitedStream(stream, _) => {
+                let index = LIMITED_STREAMS.iter().position(|name| *name == stream);
+                Condition::InLimitedStream(index.expect("clients pick one of these streams"))
+            }
+            Change::Log { .. }
+            | Change::SetLimit(..)
+            | Change::DeleteStream(_)
+            | Change::Erase(_) => Condition::None,
         }
     }
 }
@@ -121,6 +152,12 @@ impl Request {
                 vec![with_records(STREAM_WITH_BATCHES).with_batch(batch)]
             }
             Change::Stream(stream) => vec![with_records(stream)],
+            Change::LimitedStream(stream, limit) => {
+                vec![StreamAppend::to(stream).creating(limit.settings()).records(&self.records)]
+            }
+            Change::SetLimit(stream, limit) => {
+                vec![StreamAppend::to(stream).setting(limit.settings())]
+            }
             Change::DeleteStream(stream) => vec![StreamAppend::to(stream).deleting()],
             Change::Erase(Lsn::NONE) => vec![StreamAppend::to_log().compacting()],
             Change::Erase(end_lsn) => vec![StreamAppend::to_log().erasing(end_lsn)],

@@ -289,8 +289,14 @@ fn first_record_lsn(request: &Request, acknowledgement: &Acknowledgement) -> Res
         {
             Ok(lsns.start)
         }
-        (Change::DeleteStream(_) | Change::Erase(_), Some(_)) => Ok(lsns.start),
-        (Change::Stream(_), Some(part)) if lsns.contains(&part.last_lsn) => Ok(part.last_lsn),
+        (Change::DeleteStream(_) | Change::SetLimit(..) | Change::Erase(_), Some(_)) => {
+            Ok(lsns.start)
+        }
+        (Change::Stream(_) | Change::LimitedStream(..), Some(part))
+            if lsns.contains(&part.last_lsn) =>
+        {
+            Ok(part.last_lsn)
+        }
         (Change::Job(job) | Change::Result(job), Some(part))
             if part.sequences == (job..job + 1) && lsns.contains(&part.last_lsn) =>
         {

@@ -15,6 +15,7 @@ use super::World;
 use super::request::{JOBS, KEY, RESULTS, STREAMS_WITH_ENVELOPES};
 use crate::protocol::node_id::NodeId;
 use crate::sim::Broken;
+use crate::sim::record::LIMITED_STREAMS;
 
 /// What all nodes must agree on about a stream.
 #[derive(Debug, PartialEq, Eq)]
@@ -70,6 +71,7 @@ impl World {
             check_all_records(&reread).map_err(|text| Broken(format!("node {id}, {text}")))?;
         }
         self.check_table_of_streams(&reread).map_err(|text| Broken(format!("node {id} {text}")))?;
+        self.check_limited_streams(&reread).map_err(|text| Broken(format!("node {id} {text}")))?;
         Ok(states)
     }
 }
@@ -95,9 +97,12 @@ fn states_of(streams: &ReplicaStreams) -> Result<Vec<StreamState>, StreamError> 
 
 fn check_records(streams: &ReplicaStreams, state: &StreamState) -> Result<(), String> {
     let mut count = 0;
+    if LIMITED_STREAMS.contains(&&*state.name) {
+        count = streams.info(&state.name).0.map_err(|error| error.to_string())?.sequences.start;
+    }
     let mut stream_time_ms = 0;
     let key = STREAMS_WITH_ENVELOPES.contains(&&*state.name).then_some(KEY);
-    for next in streams.read(&state.name, 0).map_err(|error| error.to_string())? {
+    for next in streams.read(&state.name, count).map_err(|error| error.to_string())? {
         let StreamRecord { sequence, record, .. } = next.map_err(|error| error.to_string())?;
         if record.envelope().key() != key {
             return Err(format!("record {sequence} has the envelope {:?}", record.envelope()));
