@@ -315,7 +315,7 @@ fn a_disk_without_room_is_named() {
 
 #[test]
 fn a_buffer_of_the_release_is_sent() {
-    let Some(released) = crate::versions::released() else { return };
+    let Some(released) = crate::versions::release_of_format_4() else { return };
     for place in PLACES {
         let target = Target::start(place);
         let buffer = target.path("buffer");

@@ -1,8 +1,8 @@
 //! Nodes of the last release and of this version in one cluster, as during an upgrade (row K10).
 //!
 //! `.ci/released FILE` builds the released program, and the variable `RELEASED_CAIRNLOG` names it.
-//! `FORMAT_3_CAIRNLOG` names the release before it, which `.ci/deep upgrade` builds. A test whose
-//! program is missing is skipped, and says so.
+//! `FORMAT_4_CAIRNLOG` and `FORMAT_3_CAIRNLOG` name earlier releases, which `.ci/deep upgrade`
+//! builds too. A test whose program is missing is skipped, and says so.
 
 mod basins;
 mod compaction;
@@ -106,6 +106,11 @@ pub(crate) fn released() -> Option<PathBuf> {
     program_in("RELEASED_CAIRNLOG")
 }
 
+/// The program of release 0.1.0, which has neither keys and headers nor compaction.
+pub(crate) fn release_of_format_4() -> Option<PathBuf> {
+    program_in("FORMAT_4_CAIRNLOG")
+}
+
 /// The program of the release that has streams, but only one log.
 fn release_of_format_3() -> Option<PathBuf> {
     program_in("FORMAT_3_CAIRNLOG")
@@ -180,8 +185,8 @@ fn lines_for_two_segments(letter: &str) -> String {
 
 /// The release gives 64 MiB to each segment, and this version less to the first ones.
 #[test]
-fn the_last_release_continues_a_log_that_started_small() {
-    let Some(released) = released() else { return };
+fn an_old_release_continues_a_log_that_started_small() {
+    let Some(released) = release_of_format_4() else { return };
     let scratch = Scratch::new();
     let new = |command: &str| cairnlog(command, &scratch.log());
     let old = |command: &str| of_program(&released, &new(command));
@@ -198,8 +203,8 @@ fn the_last_release_continues_a_log_that_started_small() {
 }
 
 #[test]
-fn the_last_release_follows_and_leads_a_log_that_started_small() {
-    let Some(released) = released() else { return };
+fn an_old_release_follows_and_leads_a_log_that_started_small() {
+    let Some(released) = release_of_format_4() else { return };
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, released);
     cluster.start_all();
@@ -320,10 +325,20 @@ fn an_old_node_refuses_further_logs() {
     cluster.nodes.values().for_each(Node::wait_until_ready);
 }
 
-/// Each node in turn is the old one. The leader is killed each time, whatever its version.
 #[test]
 fn k10_nodes_of_two_versions_lose_nothing() {
     let Some(released) = released() else { return };
+    upgrade_under_load(released);
+}
+
+#[test]
+fn an_upgrade_may_skip_a_release() {
+    let Some(released) = release_of_format_4() else { return };
+    upgrade_under_load(released);
+}
+
+/// Each node in turn is the old one. The leader is killed each time, whatever its version.
+fn upgrade_under_load(released: PathBuf) {
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
     cluster.programs = (1..=NODES).map(|number| (number, released.clone())).collect();
     cluster.start_all();

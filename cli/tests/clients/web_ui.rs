@@ -254,11 +254,11 @@ fn consumers_whose_records_are_all_removed_rank_last() {
     node.stop();
 }
 
-/// With `RELEASED_CAIRNLOG`, the nodes that store the log run the last release.
+/// With `FORMAT_4_CAIRNLOG`, the nodes that store the log run release 0.1.0.
 #[test]
 fn a_witness_lists_the_tree_and_refers_to_other_nodes_for_consumers() {
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
-    if let Some(released) = std::env::var_os("RELEASED_CAIRNLOG").map(PathBuf::from) {
+    if let Some(released) = std::env::var_os("FORMAT_4_CAIRNLOG").map(PathBuf::from) {
         cluster.programs = [(1, released.clone()), (2, released)].into();
     }
     cluster.start_all();

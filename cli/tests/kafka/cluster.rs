@@ -1,4 +1,4 @@
-//! What Kafka's clients see of a cluster that lacks nodes, or has a node of the last release.
+//! What Kafka's clients see of a cluster that lacks nodes, or has a node of release 0.1.0.
 
 use kafka_protocol::error::ResponseError as Error;
 
@@ -6,7 +6,7 @@ use super::KAFKA;
 use super::client::{Connection, batch_of, numbered, produce_request, record};
 use crate::common::serving::{Node, eventually};
 use crate::replicas::{Cluster, Loopback};
-use crate::versions::released;
+use crate::versions::release_of_format_4;
 
 #[test]
 fn acks_1_waits_for_a_majority() {
@@ -64,7 +64,7 @@ fn a_node_without_a_leader_sends_clients_to_the_others() {
 
 #[test]
 fn batches_wait_until_the_last_old_node_is_upgraded() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_4() else { return };
     let mut cluster = Cluster::prepared(Loopback, &["--coordination", "manual"]);
     cluster.programs.insert(3, released);
     cluster.start_with(1, &KAFKA);

@@ -306,7 +306,7 @@ fn a_witness_answers_for_several_logs() {
 
 #[test]
 fn a_witness_answers_with_released_leaders() {
-    let Some(released) = crate::versions::released() else { return };
+    let Some(released) = crate::versions::release_of_format_4() else { return };
     let mut cluster = Cluster::prepared(Loopback, &["--witness", "3"]);
     cluster.programs = [(1, released.clone()), (2, released)].into();
     a_witness_answers(&mut cluster);

@@ -1,8 +1,8 @@
-//! Basins beside a node of the last release, which has none.
+//! Basins beside a node of release 0.1.0, which has none.
 
 use std::process::Command;
 
-use super::{lead, released};
+use super::{lead, release_of_format_4};
 use crate::common::answer;
 use crate::common::serving::{Node, eventually};
 use crate::replicas::{Cluster, Loopback};
@@ -17,7 +17,7 @@ fn request(node: &Node, method: &str, path: &str, body: &str) -> String {
 
 #[test]
 fn a_basin_works_without_creation_beside_an_old_node() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_4() else { return };
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, released);
     cluster.start_all();

@@ -1,6 +1,6 @@
-//! The last release beside compaction (format level 6).
+//! Release 0.1.0 beside compaction (format level 6).
 
-use super::{lead, released};
+use super::{lead, release_of_format_4};
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{Scratch, assert_code, bare, cairnlog, complaint, contents, feed, of_program};
 use crate::gaps::{KEPT_RECORDS, compact, gaps_in, lsns_of, serve, write_streams};
@@ -8,7 +8,7 @@ use crate::replicas::{Cluster, Loopback};
 
 #[test]
 fn old_clients_use_the_streams_of_a_compacted_log_and_stop_at_gaps() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_4() else { return };
     let scratch = Scratch::new();
     write_streams(&scratch.log());
     compact(&scratch.log());
@@ -48,7 +48,7 @@ fn old_clients_use_the_streams_of_a_compacted_log_and_stop_at_gaps() {
 
 #[test]
 fn the_last_release_refuses_a_compacted_directory() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_4() else { return };
     let scratch = Scratch::new();
     write_streams(&scratch.log());
     compact(&scratch.log());
@@ -64,7 +64,7 @@ fn the_last_release_refuses_a_compacted_directory() {
 
 #[test]
 fn an_old_node_prevents_compaction_until_it_is_upgraded() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_4() else { return };
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, released.clone());
     cluster.start_with(1, &["--compact", "on"]);

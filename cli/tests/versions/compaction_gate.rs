@@ -1,13 +1,13 @@
-//! A node of the last release keeps a log from compaction (format level 6).
+//! A node of release 0.1.0 keeps a log from compaction (format level 6).
 
-use super::{lead, released};
+use super::{lead, release_of_format_4};
 use crate::common::serving::{Node, eventually};
 use crate::common::{Scratch, assert_code, complaint, feed, of_program};
 use crate::replicas::{Cluster, Loopback};
 
 #[test]
 fn compaction_waits_until_the_last_old_node_is_upgraded() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_4() else { return };
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(3, released.clone());
     cluster.start_with(1, &["--compact", "on"]);
@@ -54,7 +54,7 @@ fn compaction_waits_until_the_last_old_node_is_upgraded() {
 
 #[test]
 fn a_log_with_compaction_refuses_an_old_node() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_4() else { return };
     let mut cluster = Cluster::new(Loopback, &[]);
     eventually("an erasure", || {
         feed(&mut cluster.client("append --stream orders --create", &[1]), b"one\n");

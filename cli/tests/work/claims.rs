@@ -9,7 +9,7 @@ use super::{Worker, ask, bodies, get, order, post, serve};
 use crate::common::serving::{Node, eventually};
 use crate::common::{Scratch, answer, bare, of_program};
 use crate::replicas::{Cluster, Loopback, NODES};
-use crate::versions::released;
+use crate::versions::release_of_format_4;
 
 /// Retries a request until a leader responds.
 fn post_to_leader(node: &Node, path: &str, body: &Value) -> (u16, Value) {
@@ -209,7 +209,7 @@ fn work_with(cluster: &Cluster<Loopback>, program: Option<&Path>, stream: &str) 
 
 #[test]
 fn workers_and_nodes_of_two_versions_work_together() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_4() else { return };
     let mut cluster = Cluster::prepared(Loopback, &[]);
     cluster.programs.insert(1, released.clone());
     cluster.start_all();
