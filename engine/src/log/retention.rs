@@ -50,7 +50,7 @@ use crate::sync::{Arc, Mutex};
 use crate::{ChangeError, Config, IoFailure, Lsn};
 
 /// [`Config::retain_bytes`] and [`Config::retain_seconds`], which can change while the log is open.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RetentionLimits {
     pub(super) retain_bytes: Option<u64>,
     pub(super) retain_seconds: Option<u64>,
@@ -91,7 +91,8 @@ impl RetentionState {
 impl LogShared {
     /// Drops the oldest segments while the log exceeds its size or age limit.
     pub(super) fn apply_retention(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
-        let RetentionLimits { retain_bytes, retain_seconds } = self.retention_state.limits();
+        let limits = self.retention_state.limits();
+        let RetentionLimits { retain_bytes, retain_seconds } = limits;
         self.store_horizon_if_due(maintenance)?;
         if retain_bytes.is_none() && retain_seconds.is_none() {
             return Ok(());
@@ -113,6 +114,10 @@ impl LogShared {
         let mut due_bytes = excess_bytes.max(expired_bytes);
 
         while let Some(segment) = self.segments.first() {
+            if self.retention_state.limits() != limits {
+                // Each drop waits for the disk. The next round decides by the new limits.
+                break;
+            }
             let is_needed = segment.extent().end_lsn > self.trim_limit(maintenance);
             let is_retained = self.retention.keeps(segment.number(), due_bytes);
             if due_bytes == 0 || is_retained || !segment.is_sealed() {
