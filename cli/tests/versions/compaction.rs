@@ -47,7 +47,7 @@ fn old_clients_use_the_streams_of_a_compacted_log_and_stop_at_gaps() {
 }
 
 #[test]
-fn the_last_release_refuses_a_compacted_directory() {
+fn an_old_release_refuses_a_compacted_directory() {
     let Some(released) = release_of_format_4() else { return };
     let scratch = Scratch::new();
     write_streams(&scratch.log());

@@ -84,7 +84,7 @@ fn a_promoted_follower_refuses_an_old_node() {
 }
 
 #[test]
-fn the_last_release_refuses_a_log_and_a_backup_with_envelopes() {
+fn an_old_release_refuses_a_log_and_a_backup_with_envelopes() {
     let Some(released) = release_of_format_4() else { return };
     let scratch = Scratch::new();
     let log = scratch.log();
