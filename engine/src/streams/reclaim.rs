@@ -42,6 +42,7 @@ use crate::error::{IoFailure, ReadError};
 use crate::format::batch::{BatchHeader, RecordPlace, record_places};
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::jobs::Job;
 use crate::log::DropReason;
 use crate::log::shared::LogShared;
 use crate::read::LogItem;
@@ -121,13 +122,16 @@ struct Pass {
 }
 
 /// Ends a scan early.
-struct ScanStopped;
+enum ScanStopped {
+    /// The scan has found a plain record, or has read enough for one pass.
+    Done,
+    /// The batch keeps its segment: it may have plain records, and may still be repaired.
+    Unreadable(ReadError),
+}
 
-/// A batch that cannot be read ends the scan, and keeps its segment. Another replica may still be
-/// able to repair it.
 impl From<ReadError> for ScanStopped {
-    fn from(_: ReadError) -> ScanStopped {
-        ScanStopped
+    fn from(error: ReadError) -> ScanStopped {
+        ScanStopped::Unreadable(error)
     }
 }
 
@@ -164,8 +168,8 @@ impl ReplicaStreams {
         let pause_ms = fixed_pause_ms.max(PAUSE_FACTOR * state.last_pass.duration_ms);
         if now_ms >= state.last_pass.ended_ms + pause_ms {
             let scanned_lsn = state.scanned_lsn;
-            // Ignore the error: the log reports disk errors itself, and the next pass retries.
-            let _ = self.run_pass(&mut state, &Pass { undo_ms, now_ms, is_disk_full });
+            let result = self.run_pass(&mut state, &Pass { undo_ms, now_ms, is_disk_full });
+            shared.jobs.record_round(Job::Reclaim, &result);
             let ended_ms = shared.disk.elapsed_ms();
             state.last_pass = LastPass {
                 ended_ms,
@@ -298,13 +302,12 @@ impl ReplicaStreams {
         let view = self.streams.view();
         let from_lsn = state.scanned_lsn.max(view.first_lsn());
         let mut scanned_bytes = 0;
-        // The error only means that the scan stopped early. `state` records how far it got.
-        let _ = view.each_batch(from_lsn..end_lsn, |item| {
+        let scanned = view.each_batch(from_lsn..end_lsn, |item| {
             match item {
                 LogItem::Batch { header, bytes } => {
                     if has_plain_record(header, bytes) {
                         state.plain_record_lsn = Some(header.base_lsn);
-                        return Err(ScanStopped);
+                        return Err(ScanStopped::Done);
                     }
                     scanned_bytes += u64::from(header.length);
                     state.scanned_lsn = header.end_lsn();
@@ -313,8 +316,11 @@ impl ReplicaStreams {
                 // records, and no segment would be dead.
                 LogItem::Lost(lost) => state.scanned_lsn = lost.end,
             }
-            if scanned_bytes < SCAN_BYTES_MAX { Ok(()) } else { Err(ScanStopped) }
+            if scanned_bytes < SCAN_BYTES_MAX { Ok(()) } else { Err(ScanStopped::Done) }
         });
+        if let Err(ScanStopped::Unreadable(error)) = scanned {
+            self.log.shared().jobs.record_error(Job::Reclaim, error);
+        }
     }
 }
 

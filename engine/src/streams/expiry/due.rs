@@ -10,6 +10,7 @@ use super::ExpiryState;
 use super::ages::Ages;
 use crate::Lsn;
 use crate::epoch::Epoch;
+use crate::jobs::Job;
 use crate::streams::append::admit_operation;
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
@@ -137,7 +138,12 @@ impl ReplicaStreams {
         let operation = due.confirm(&live, &self.expiry.lock());
         let Some(operation) = operation else { return Ok(true) };
         match admit_operation(&mut live, self.log.shared(), &operation) {
-            // The stream is left to its branches, or an operator has to accept a loss first.
+            // An operator has to accept the loss first.
+            Err(error @ StreamError::Lost(_)) => {
+                self.log.shared().jobs.record_error(Job::StreamRetention, error);
+                Ok(true)
+            }
+            // A client has deleted the stream, which stays in the table only for its branches.
             Err(error) if error.is_refusal() => Ok(true),
             result => result,
         }

@@ -14,6 +14,7 @@ use super::ages::Ages;
 use super::due::{Basis, Decision, DueOperation, Limit};
 use super::timeline_of;
 use crate::Lsn;
+use crate::jobs::Job;
 use crate::streams::error::StreamError;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::table::{Expiry, Stream};
@@ -53,7 +54,8 @@ impl ReplicaStreams {
     /// [`ReplicaStreams::submit_due`]. Call it often: it returns nothing unless a scan is due.
     ///
     /// # Errors
-    /// None. A stream that cannot be read is left out.
+    /// None. A stream that cannot be read is left out, and reported in
+    /// [`Log::jobs`](crate::Log::jobs).
     pub fn due(&self) -> Result<Vec<DueOperation>, StreamError> {
         let epoch = self.led();
         let reading = self.read_clocks();
@@ -71,8 +73,15 @@ impl ReplicaStreams {
         self.scan(&mut round);
         let operations = round.take_operations();
 
-        let ended_ms = self.log.shared().disk.elapsed_ms();
-        if round.next_id.is_some() {
+        let shared = self.log.shared();
+        if let Some(error) = round.error.take() {
+            shared.jobs.record_error(Job::StreamRetention, error);
+        }
+        if round.next_id.is_none() {
+            shared.jobs.finish_round(Job::StreamRetention);
+        } else {
+            shared.jobs.record_progress(Job::StreamRetention);
+            let ended_ms = shared.disk.elapsed_ms();
             let pause_ms = PAUSE_FACTOR * (ended_ms - reading.elapsed_ms);
             let mut state = self.expiry.lock();
             state.next_scan_ms = ended_ms + pause_ms.min(ROUND_INTERVAL_MS);
