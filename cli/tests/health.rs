@@ -4,6 +4,7 @@
 #[allow(dead_code, reason = "only cargo calls its `main`")]
 mod build_script;
 mod commit;
+mod jobs;
 
 use std::fs;
 use std::process::{Command, Output};

@@ -18,6 +18,7 @@ mod golden;
 mod growth;
 mod horizon;
 mod io_faults;
+mod jobs;
 mod lies;
 mod model;
 mod packing;
