@@ -36,6 +36,7 @@ mod packing;
 mod replacing;
 mod round;
 mod segment;
+mod segment_tables;
 mod thread;
 
 use std::collections::BTreeSet;
@@ -200,7 +201,7 @@ impl LogShared {
         self.record_segment_damage(segment, segment.damage(0, Fault::Missing));
     }
 
-    /// Records a reader's error as damage of the sealed segment in which it occurred, unless that
+    /// Records a reader's error as damage of the segment in which it occurred, unless that
     /// segment is already known to be damaged. `lsn` is the record that the reader wanted.
     pub(crate) fn record_read_error(&self, lsn: Lsn, error: &ReadError) {
         let segment = match error {
@@ -211,7 +212,17 @@ impl LogShared {
             }
             _ => None,
         };
-        let Some(segment) = segment.filter(|segment| segment.is_sealed()) else { return };
+        let Some(segment) = segment else { return };
+        if !segment.is_sealed() {
+            let is_committed =
+                matches!(error, ReadError::Corrupt(damage) if damage.lsn < self.commit_lsn());
+            // Other records of the active segment may be truncated or rolled back during a read.
+            if !(self.config.is_replica && is_committed) {
+                return;
+            }
+            // Only a sealed segment can be repaired, so a leader seals it with its next batch.
+            self.lock_state().writer.end_segment(segment.number());
+        }
         if self.scrub.fault_of(segment.number()).is_some() {
             return;
         }

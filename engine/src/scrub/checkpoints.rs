@@ -45,6 +45,9 @@ impl LogShared {
 
     /// Reads all checkpoints, the newest first.
     pub(super) fn scrub_checkpoints(&self) {
+        if self.scrub_segment_tables().is_err() {
+            self.counters.lock().scrub_failures += 1;
+        }
         self.checkpoints.is_scrub_due.store(false, Ordering::Release);
         if !self.guards_checkpoints() {
             return;
