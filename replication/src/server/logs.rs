@@ -260,7 +260,7 @@ async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: 
         }
         let copy_bytes = local_copy_bytes(slot.node.site.config.directory.clone()).await;
         slot.node.set_closed_bytes(copy_bytes);
-        slot.node.close(error.to_string());
+        slot.node.close(error.with_next_step(&slot.node.site.config));
         if was_open {
             return;
         }
