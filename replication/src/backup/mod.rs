@@ -12,6 +12,7 @@
 //!
 //! All calls block: in an async program, run them on a dedicated thread.
 
+mod address_repair;
 mod addresses;
 mod compact;
 mod copy;
@@ -32,6 +33,7 @@ mod verify;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::version::Fault;
 
+pub(crate) use address_repair::repair_known_backups;
 pub use addresses::BackupPlace;
 pub use copy::{Copied, Copier, Progress};
 pub(crate) use erase::erase_copied;

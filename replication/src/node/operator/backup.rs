@@ -34,7 +34,8 @@ use self::erasing::Erasure;
 use self::pruning::Pruner;
 use crate::backup::{
     BackupError, BackupPlace, BackupUrl, CachedRawReader, Copied, Copier, LogStore, Source,
-    SourceCheckpoint, SourceError, SourceState, has_log, open_store, server_source_state,
+    SourceCheckpoint, SourceError, SourceState, has_log, open_store, repair_known_backups,
+    server_source_state,
 };
 use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind, now_ms};
@@ -249,6 +250,9 @@ impl Log {
         // If the directory was emptied or its disk unmounted, do not create a file in it.
         if has_log(directory) {
             // After an error, the next step tries again.
+            if let Ok(Some(warning)) = repair_known_backups(directory) {
+                self.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
+            }
             let _ = address.note_in(directory);
         }
     }
