@@ -14,6 +14,7 @@ mod connecting;
 mod contract;
 mod damage;
 mod demo;
+mod each_file;
 mod erasure;
 #[path = "../../replication/tests/common/etcd.rs"]
 mod etcd;
