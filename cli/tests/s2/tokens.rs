@@ -482,6 +482,32 @@ fn a_revocation_ends_events_and_sessions() {
 }
 
 #[test]
+fn an_open_read_follows_the_entry_of_its_issuer() {
+    let scratch = Scratch::new();
+    let (node, secret) = serve_with_issuer(&scratch);
+    let root = Client::new(&node, &secret);
+    root.fill("shop%2Feu%2F1");
+    let user = Client::new(&node, &root.issue(&request("a", &["read"])));
+    let headers = format!("{}{EVENTS}", user.headers);
+    let mut events = open(&node, "GET", "streams/shop%2Feu%2F1/records?seq_num=0", &headers, "");
+    read_until(&mut events, "first");
+
+    let file = token_file(&scratch);
+    for (old, new, expected) in
+        [("root", "renamed", "\"more\""), ("issue = true", "", "event: error")]
+    {
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
+        let probe = Client::new(&node, &add_token(&file, &format!("probe-{new}"), &["--read", ""]));
+        eventually("the reload", || match probe.read("shop%2Feu%2F1") {
+            200 => Ok(()),
+            status => Err(status.to_string()),
+        });
+        assert_eq!(root.append("shop%2Feu%2F1", "more"), 200);
+        read_until(&mut events, expected);
+    }
+}
+
+#[test]
 fn a_slow_body_does_not_outlast_a_revocation() {
     let scratch = Scratch::new();
     let (node, secret) = serve_with_issuer(&scratch);

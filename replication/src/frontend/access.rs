@@ -14,7 +14,6 @@
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use thiserror::Error;
@@ -22,7 +21,7 @@ use thiserror::Error;
 use super::issued::token::IssuedToken;
 use super::network::TrustedNetwork;
 use super::permissions::Permissions;
-use super::tokens::{Token, TokenFile, TokenFileError};
+use super::tokens::{TokenFile, TokenFileError, TokenHandle};
 
 /// How a client is connected.
 #[derive(Clone, Copy, Debug)]
@@ -133,7 +132,7 @@ impl AccessPolicy {
 
     /// Reads the token file again, if there is one. This blocks on the disk.
     ///
-    /// The [`Permissions`] of tokens that were removed or changed are revoked immediately.
+    /// All [`Permissions`] from this policy follow the new file immediately.
     ///
     /// # Errors
     /// The file cannot be read, or is not valid. The previous tokens stay in use.
@@ -171,13 +170,13 @@ impl AccessPolicy {
         if token.has_expired() {
             return Err(AccessError::TokenExpired);
         }
-        Ok(Permissions::of_token(&token))
+        Ok(Permissions::of_token(tokens.handle(&token.sha256)))
     }
 
     /// The token of the file with this hash, if it may issue tokens at present.
-    pub(super) fn issuer(&self, sha256: &str) -> Option<Arc<Token>> {
-        let token = self.tokens.as_ref()?.find_by_hash(sha256)?;
-        (token.issue && !token.has_expired()).then_some(token)
+    pub(super) fn issuer(&self, sha256: &str) -> Option<TokenHandle> {
+        let handle = self.tokens.as_ref()?.handle(sha256);
+        handle.current().is_some_and(|token| token.issue).then_some(handle)
     }
 }
 
@@ -219,7 +218,7 @@ pub enum AccessError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frontend::{Permission, Tokens};
+    use crate::frontend::{Permission, Token, Tokens};
 
     fn address(text: &str) -> IpAddr {
         text.parse().unwrap()

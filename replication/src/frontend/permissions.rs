@@ -1,20 +1,20 @@
 //! What a client may do to which streams.
 //!
 //! Invariants
-//!  PERMISSIONS-1. Permissions are revoked as soon as their token expires, changes or is removed
-//!      from the token file, even during a request. Test: `permissions_end_with_their_token`.
+//!  PERMISSIONS-1. Permissions are those that the token file gives to their secret at present, even
+//!      during a request. Test: `permissions_follow_their_secret`.
 //!  PERMISSIONS-2. An issued token passes only checks of an [`Operation`], and only if both its
 //!      scope and the present permissions of its issuer allow that. Test:
 //!      `a_token_has_no_more_than_its_issuer` in cli/tests/s2/tokens.rs.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use thiserror::Error;
 
 use super::issued::token::IssuedToken;
 use super::scope::{NameSet, Operation};
-use super::tokens::Token;
+use super::tokens::{Token, TokenHandle};
 
 /// A kind of operation on a stream. No permission implies another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,12 +80,8 @@ pub struct Permissions(Grant);
 #[derive(Clone, Debug)]
 enum Grant {
     Everything,
-    /// Weak, so that the permissions are revoked when the token file drops the token.
-    Token(Weak<Token>),
-    Issued {
-        token: Arc<IssuedToken>,
-        issuer: Weak<Token>,
-    },
+    Token(TokenHandle),
+    Issued { token: Arc<IssuedToken>, issuer: TokenHandle },
 }
 
 impl Permissions {
@@ -98,15 +94,15 @@ impl Permissions {
     /// No permission for any stream: for a client that is served although it is not authorized.
     #[must_use]
     pub fn none() -> Permissions {
-        Permissions(Grant::Token(Weak::new()))
+        Permissions(Grant::Token(TokenHandle::default()))
     }
 
-    pub(super) fn of_token(token: &Arc<Token>) -> Permissions {
-        Permissions(Grant::Token(Arc::downgrade(token)))
+    pub(super) fn of_token(token: TokenHandle) -> Permissions {
+        Permissions(Grant::Token(token))
     }
 
-    pub(super) fn of_issued(token: Arc<IssuedToken>, issuer: &Arc<Token>) -> Permissions {
-        Permissions(Grant::Issued { token, issuer: Arc::downgrade(issuer) })
+    pub(super) fn of_issued(token: Arc<IssuedToken>, issuer: TokenHandle) -> Permissions {
+        Permissions(Grant::Issued { token, issuer })
     }
 
     /// The client's token, if it is an issued one.
@@ -116,6 +112,13 @@ impl Permissions {
             Grant::Issued { token, .. } => Some(token),
             _ => None,
         }
+    }
+
+    /// Whether the client's token, or its issuer, has expired or is missing from the token file.
+    /// The permissions return if the entry does.
+    #[must_use]
+    pub fn is_revoked(&self) -> bool {
+        !self.is_unrestricted() && self.token_or_issuer().is_none()
     }
 
     pub(super) fn is_unrestricted(&self) -> bool {
@@ -131,9 +134,8 @@ impl Permissions {
     fn token_or_issuer(&self) -> Option<Arc<Token>> {
         match &self.0 {
             Grant::Everything => None,
-            Grant::Token(token) | Grant::Issued { issuer: token, .. } => {
-                token.upgrade().filter(|token| !token.has_expired())
-            }
+            Grant::Token(token) => token.current(),
+            Grant::Issued { issuer, .. } => issuer.current().filter(|issuer| issuer.issue),
         }
     }
 
@@ -328,17 +330,42 @@ impl fmt::Display for PermissionDenied {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use tempfile::NamedTempFile;
 
-    fn reader_of(prefixes: &[&str]) -> Arc<Token> {
-        let read = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
-        Arc::new(Token { read, ..Token::default() })
+    use super::*;
+    use crate::frontend::tokens::TokenFile;
+
+    /// A token file with at most one entry, and the permissions of that entry's secret.
+    struct OneToken {
+        path: NamedTempFile,
+        file: TokenFile,
+        permissions: Permissions,
+    }
+
+    impl OneToken {
+        fn with(fields: &str) -> OneToken {
+            let path = NamedTempFile::new().unwrap();
+            let file = TokenFile::open(path.path()).unwrap();
+            let permissions = Permissions::of_token(file.handle(&"0".repeat(64)));
+            let token = OneToken { path, file, permissions };
+            assert!(token.reloads(&entry("first", fields)));
+            token
+        }
+
+        fn reloads(&self, text: &str) -> bool {
+            std::fs::write(self.path.path(), text).unwrap();
+            self.file.reload().is_ok()
+        }
+    }
+
+    fn entry(name: &str, fields: &str) -> String {
+        format!("[[token]]\nname = '{name}'\nsha256 = '{}'\n{fields}", "0".repeat(64))
     }
 
     #[test]
     fn a_permission_covers_a_prefix() {
-        let token = reader_of(&["orders/"]);
-        let permissions = Permissions::of_token(&token);
+        let token = OneToken::with("read = 'orders/'");
+        let permissions = &token.permissions;
         assert!(permissions.allows(Permission::Read, "orders/eu"));
         assert!(!permissions.allows(Permission::Read, "order"));
         assert!(!permissions.allows(Permission::Read, ""));
@@ -352,25 +379,27 @@ mod tests {
 
     /// PERMISSIONS-1.
     #[test]
-    fn permissions_end_with_their_token() {
-        let token = reader_of(&[""]);
-        let permissions = Permissions::of_token(&token);
-        assert!(permissions.allows(Permission::Read, "a"));
+    fn permissions_follow_their_secret() {
+        let token = OneToken::with("read = 'a'");
+        assert!(!token.reloads("[["));
+        assert_eq!(token.permissions.readable_prefixes(), ["a"]);
 
-        let expires = Some("2020-01-01".to_owned());
-        let expired = Arc::new(Token { expires, ..Token::clone(&token) });
-        assert!(!Permissions::of_token(&expired).allows(Permission::Read, "a"));
-        assert!(Permissions::of_token(&expired).readable_prefixes().is_empty());
-
-        drop(token);
-        assert!(!permissions.allows(Permission::Read, "a"));
-        assert!(permissions.readable_prefixes().is_empty());
+        for (text, readable) in [
+            (entry("renamed", "read = ['a', 'b']"), &["a", "b"][..]),
+            (String::new(), &[]),
+            (entry("back", "read = 'b'"), &["b"]),
+            (entry("expired", "read = 'b'\nexpires = 2020-01-01"), &[]),
+        ] {
+            assert!(token.reloads(&text));
+            assert_eq!(token.permissions.readable_prefixes(), readable, "{text}");
+            assert_eq!(token.permissions.is_revoked(), readable.is_empty(), "{text}");
+        }
     }
 
     #[test]
     fn readable_prefixes_do_not_overlap() {
-        let token = reader_of(&["b/", "a/x", "a/", "a/"]);
-        assert_eq!(Permissions::of_token(&token).readable_prefixes(), ["a/", "b/"]);
+        let token = OneToken::with("read = ['b/', 'a/x', 'a/', 'a/']");
+        assert_eq!(token.permissions.readable_prefixes(), ["a/", "b/"]);
         assert_eq!(Permissions::all().readable_prefixes(), [""]);
     }
 }

@@ -60,7 +60,7 @@ pub(super) const TOKENS: &[Mutation] = &[
     },
     Mutation {
         what: "tokens: a token outlives the right of its issuer to issue",
-        edits: &[(ACCESS, "token.issue && !token.has_expired()", "!token.has_expired()")],
+        edits: &[(ACCESS, ".is_some_and(|token| token.issue)", ".is_some()")],
         test: "all::a_token_has_no_more_than_its_issuer",
     },
     Mutation {

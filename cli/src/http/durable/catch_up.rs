@@ -13,7 +13,8 @@ use axum::http::{HeaderMap, Response, StatusCode};
 use bytes::Bytes;
 use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{
-    ChunkReader, ChunkRequest, Encoder, MemoryBudget, NodeStreams, ReadCursor, RecordView,
+    ChunkReader, ChunkRequest, Encoder, MemoryBudget, NodeStreams, Permission, Permissions,
+    ReadCursor, RecordView,
 };
 use futures_util::{Stream, StreamExt, stream};
 
@@ -182,7 +183,8 @@ impl CatchUp {
         // The first chunk is read before the headers are sent, so that an error can still set the
         // status code.
         let records = context.reader(&self.info, start, format).splitting_long_records();
-        let mut reader = BodyReader { records, end, has_begun: false };
+        let permissions = context.permissions.clone();
+        let mut reader = BodyReader { records, permissions, end, has_begun: false };
         let first_chunk = reader.read_chunk().await?;
         if reader.is_finished() {
             return Ok(ResponseBody { body: Body::from(first_chunk), length: None });
@@ -252,6 +254,7 @@ struct ResponseBody {
 /// Reads the chunks of one body.
 struct BodyReader {
     records: ChunkReader<BodyFormat>,
+    permissions: Permissions,
     /// The sequence number at which the body ends (exclusive).
     end: u64,
     /// Whether the first chunk, which has the opening bracket, was read.
@@ -293,6 +296,8 @@ impl BodyReader {
                 return Err(HttpError::node_is_behind());
             }
         };
+        // The token may have been revoked while the client received the earlier chunks.
+        self.permissions.check(Permission::Read, &self.records.info().name)?;
         if chunk.records == 0 && self.has_begun {
             // Only skipped records were left, so no message follows the delimiter.
             chunk.bytes.clear();

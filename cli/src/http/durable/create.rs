@@ -41,6 +41,11 @@ pub(super) async fn put(context: &Context<'_>, name: &str, request: Request<Body
     let configuration = Configuration::from_request(context, &head.headers, settings).await?;
 
     let body = body::receive(context.resources.request_memory(), &head.headers, body).await?;
+    // The token may have lost permissions while the body arrived.
+    context.permissions.check(Permission::Manage, name)?;
+    if let Some(fork) = &configuration.fork {
+        context.permissions.check(Permission::Read, fork.source_name())?;
+    }
     if configuration.is_closed || !body.bytes().is_empty() {
         context.permissions.check(Permission::Append, name)?;
     }

@@ -65,7 +65,7 @@ impl NodeStreams {
         let _turn = self.token_cache().wait_for_turn(&id, secret).await?;
         let token = self.find_token(&id, |token| token.has_secret(secret)).await?;
         let issuer = policy.issuer(&token.issuer_sha256).ok_or(AccessError::IssuedTokenUnknown)?;
-        Ok(Permissions::of_issued(token, &issuer))
+        Ok(Permissions::of_issued(token, issuer))
     }
 
     /// Checks that the issued token of `permissions`, if they have one, has not been revoked and

@@ -2,63 +2,68 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 
 use super::{Token, TokenFileError, Tokens, hash_of, hashes_are_equal};
+
+/// The tokens by the hashes of their secrets.
+type TokenTable = RwLock<HashMap<String, Arc<Token>>>;
 
 /// A token file, loaded into memory.
 #[derive(Debug)]
 pub(crate) struct TokenFile {
     path: PathBuf,
-    /// Holds the only long-lived strong reference to each token, so dropping a token here revokes
-    /// it. A reload replaces the list as a whole, so a lookup holds the lock only to clone the
-    /// `Arc`.
-    tokens: Mutex<Arc<Vec<Arc<Token>>>>,
+    tokens: Arc<TokenTable>,
+}
+
+/// Refers to whichever entry of a token file has a certain secret. The default refers to none.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TokenHandle {
+    tokens: Weak<TokenTable>,
+    sha256: Arc<str>,
+}
+
+impl TokenHandle {
+    /// The entry as of the last reload. `None` if it is missing or has expired.
+    pub(crate) fn current(&self) -> Option<Arc<Token>> {
+        let token = self.tokens.upgrade()?.read().get(&*self.sha256).cloned();
+        token.filter(|token| !token.has_expired())
+    }
 }
 
 impl TokenFile {
     pub(crate) fn open(path: &Path) -> Result<TokenFile, TokenFileError> {
-        let file = TokenFile { path: path.to_owned(), tokens: Mutex::default() };
+        let file = TokenFile { path: path.to_owned(), tokens: Arc::default() };
         file.reload()?;
         Ok(file)
     }
 
-    /// Reads the file again. An unchanged token keeps its `Arc`, so that requests in flight keep
-    /// their permissions.
+    /// Reads the file again. Of several entries with the same secret, the last one counts.
     pub(crate) fn reload(&self) -> Result<(), TokenFileError> {
-        let in_file = Tokens::read(&self.path)?.tokens;
-        let previous = Arc::clone(&self.tokens.lock());
-        let previous_by_hash: HashMap<&str, &Arc<Token>> =
-            previous.iter().map(|token| (token.sha256.as_str(), token)).collect();
-
-        let mut tokens = Vec::with_capacity(in_file.len());
-        for token in in_file {
-            match previous_by_hash.get(token.sha256.as_str()) {
-                Some(&previous) if **previous == token => tokens.push(Arc::clone(previous)),
-                _ => tokens.push(Arc::new(token)),
-            }
-        }
-        *self.tokens.lock() = Arc::new(tokens);
+        let in_file = Tokens::read(&self.path)?.tokens.into_iter();
+        let tokens = in_file.map(|token| (token.sha256.clone(), Arc::new(token))).collect();
+        *self.tokens.write() = tokens;
         Ok(())
     }
 
     /// The token with this secret, even if it has expired.
     pub(crate) fn find(&self, secret: &str) -> Option<Arc<Token>> {
-        self.find_by_hash(&hash_of(secret))
-    }
-
-    pub(crate) fn find_by_hash(&self, hash: &str) -> Option<Arc<Token>> {
-        let tokens = Arc::clone(&self.tokens.lock());
+        let hash = hash_of(secret);
 
         // No early return: the duration must not reveal which token matches (TOKENS-1).
         let mut found = None;
-        for token in tokens.iter() {
-            if hashes_are_equal(&token.sha256, hash) {
+        for token in self.tokens.read().values() {
+            if hashes_are_equal(&token.sha256, &hash) {
                 found = Some(Arc::clone(token));
             }
         }
         found
+    }
+
+    /// A handle for a hash that is already verified. Its lookups do not take constant time.
+    pub(crate) fn handle(&self, sha256: &str) -> TokenHandle {
+        TokenHandle { tokens: Arc::downgrade(&self.tokens), sha256: sha256.into() }
     }
 }

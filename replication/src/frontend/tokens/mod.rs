@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //!  TOKENS-1. The duration of a lookup does not depend on how much of a secret is correct.
-//!      See `hashes_are_equal` and `TokenFile::find_by_hash`.
+//!      See `hashes_are_equal` and `TokenFile::find`.
 //!  TOKENS-2. A changed file takes effect at the next reload. While the file cannot be read, the
 //!      previous tokens stay in use. Test: `a_changed_file_is_used` in cli/tests/http.rs.
 //!  TOKENS-3. A waiting reader gets no more records once its token is revoked.
@@ -25,7 +25,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use thiserror::Error;
 use toml::value::Datetime;
 
-pub(super) use self::file::TokenFile;
+pub(super) use self::file::{TokenFile, TokenHandle};
 pub use self::list::{InvalidTokens, TokenFileError, Tokens};
 use crate::events::now_ms;
 

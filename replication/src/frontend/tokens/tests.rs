@@ -21,36 +21,13 @@ fn a_file_has_hashes_only() {
     let file = TokenFile::open(&path).unwrap();
 
     let found = file.find(&secret).unwrap();
-    let permissions = Permissions::of_token(&found);
+    let permissions = Permissions::of_token(file.handle(&found.sha256));
     assert!(!found.has_expired());
     assert!(permissions.allows(Permission::Read, "orders/eu"));
     assert!(!permissions.allows(Permission::Read, "order"));
     assert!(!permissions.allows(Permission::Append, "orders/eu"));
     assert!(file.find(&secret[1..]).is_none());
     assert!(file.find("").is_none());
-}
-
-#[test]
-fn a_reload_revokes_only_changed_tokens() {
-    let mut token = Token { read: vec![String::new()], ..Token::named("shop") };
-    let secret = token.generate_secret().unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("tokens.toml");
-    let text = Tokens::from(vec![token]).to_toml();
-    std::fs::write(&path, &text).unwrap();
-    let file = TokenFile::open(&path).unwrap();
-    let permissions = Permissions::of_token(&file.find(&secret).unwrap());
-
-    file.reload().unwrap();
-    assert!(permissions.allows(Permission::Read, "a"));
-
-    std::fs::write(&path, "[[").unwrap();
-    file.reload().unwrap_err();
-    assert!(permissions.allows(Permission::Read, "a"));
-
-    std::fs::write(&path, text + "append = \"a\"").unwrap();
-    file.reload().unwrap();
-    assert!(!permissions.allows(Permission::Read, "a"));
 }
 
 #[test]
