@@ -71,11 +71,10 @@ impl Configs {
         configs
     }
 
-    /// Whether the topic is compacted, and no retention applies to it.
+    /// Whether the topic has a policy without `delete`, so that no retention applies to it.
     pub(super) fn keeps_everything(&self) -> bool {
         let policy = self.0.get(CLEANUP_POLICY).map_or("delete", String::as_str);
-        let has = |wanted: &str| policy.split(',').any(|part| part.trim() == wanted);
-        has("compact") && !has("delete")
+        !policy.split(',').any(|part| part.trim() == "delete")
     }
 
     pub(super) fn has_age_limit(&self) -> bool {

@@ -228,7 +228,7 @@ async fn watch_peers(broker: &Broker) {
     }
 }
 
-/// Warns of compacted topics whose log has got a retention limit since their creation.
+/// Warns of topics that must keep their records, but whose log has got a retention limit.
 async fn watch_retention(broker: &Broker) {
     loop {
         let status = broker.cluster.status();
@@ -240,8 +240,9 @@ async fn watch_retention(broker: &Broker) {
             for (stream, log) in compacted.await.into_iter().flatten().flatten() {
                 if has_retention(broker, log) {
                     broker.warn(format!(
-                        "the stream {stream:?} is a compacted Kafka topic, which must keep its \
-                         records, but `retain_bytes` or `retain_seconds` of log {log} deletes them"
+                        "the stream {stream:?} is a Kafka topic without `delete` in its \
+                         cleanup.policy, which must keep its records, but `retain_bytes` or \
+                         `retain_seconds` of log {log} deletes them"
                     ));
                 }
             }

@@ -245,14 +245,14 @@ fn check_count(count: i32) -> Result<(), Refusal> {
     Err(Refusal::new(ErrorCode::INVALID_PARTITIONS, text))
 }
 
-/// Refuses a compacted topic in a log whose own retention would delete its records.
+/// Refuses a topic without the policy `delete` in a log whose own retention would delete records.
 fn check_policy(broker: &Broker, configs: &Configs, log: u32) -> Result<(), Refusal> {
     if !configs.keeps_everything() || !has_retention(broker, log) {
         return Ok(());
     }
     let text = format!(
-        "a compacted topic must keep its records, but log {} has `retain_bytes` or \
-         `retain_seconds`, which would delete them",
+        "a topic without `delete` in its cleanup.policy must keep its records, but log {} has \
+         `retain_bytes` or `retain_seconds`, which would delete them",
         log.max(1)
     );
     Err(Refusal::new(ErrorCode::POLICY_VIOLATION, text))
