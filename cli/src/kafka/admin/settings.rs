@@ -30,6 +30,11 @@ const OPERATION_DELETE: i8 = 1;
 const OPERATION_APPEND: i8 = 2;
 const OPERATION_SUBTRACT: i8 = 3;
 
+/// The limit for the changes of one topic in a request. More settings than this cannot be stored.
+const CHANGES_MAX: usize = 1000;
+/// All settings of a topic have at most this size, so a longer list cannot be stored.
+const LIST_BYTES_MAX: usize = 4096;
+
 /// The name, the value and the source of a setting.
 type Entry = (String, String, i8);
 
@@ -122,9 +127,7 @@ pub(in crate::kafka) async fn incremental_alter_configs(
 ) -> IncrementalAlterConfigsResponse {
     let mut responses = Vec::new();
     for resource in request.resources {
-        let edit = |configs: &mut Configs| {
-            resource.configs.into_iter().try_for_each(|change| apply(configs, change))
-        };
+        let edit = |configs: &mut Configs| apply_all(configs, resource.configs);
         let kind = resource.resource_type;
         let name = resource.resource_name;
         responses.push(alter(client, kind, name, edit, request.validate_only).await);
@@ -157,6 +160,21 @@ async fn alter(
     AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
 }
 
+fn apply_all(
+    configs: &mut Configs,
+    changes: Vec<IncrementalAlterableConfig>,
+) -> Result<(), Refusal> {
+    let count = changes.len();
+    if count > CHANGES_MAX {
+        let text = format!(
+            "the request has {count} changes for the topic, and exceeds the limit of \
+             {CHANGES_MAX}: send one change for each setting"
+        );
+        return Err(Refusal::new(ErrorCode::INVALID_CONFIG, text));
+    }
+    changes.into_iter().try_for_each(|change| apply(configs, change))
+}
+
 fn apply(configs: &mut Configs, change: IncrementalAlterableConfig) -> Result<(), Refusal> {
     let operand = match (change.config_operation, change.value) {
         (OPERATION_DELETE, _) => {
@@ -174,14 +192,24 @@ fn apply(configs: &mut Configs, change: IncrementalAlterableConfig) -> Result<()
         }
     };
 
-    let current = entries_of(configs).find(|(name, ..)| *name == change.name);
-    let current = current.map(|(_, value, _)| value).unwrap_or_default();
+    let default = DEFAULTS.iter().find(|(name, _)| *name == change.name).map(|(_, value)| *value);
+    let current = configs.0.get(&change.name).map(String::as_str).or(default).unwrap_or_default();
+    let list_bytes = current.len().max(operand.len());
+    if list_bytes > LIST_BYTES_MAX {
+        let text = format!(
+            "a list has {list_bytes} bytes, and exceeds the limit of {LIST_BYTES_MAX} bytes for \
+             the settings of a topic"
+        );
+        return Err(Refusal::new(ErrorCode::INVALID_CONFIG, text));
+    }
+
     let operands: BTreeSet<&str> = items_of(&operand).collect();
-    let mut items: Vec<&str> = items_of(&current).filter(|item| !operands.contains(item)).collect();
+    let mut items: Vec<&str> = items_of(current).filter(|item| !operands.contains(item)).collect();
     if change.config_operation == OPERATION_APPEND {
         items.extend(operands);
     }
-    configs.0.insert(change.name, items.join(","));
+    let list = items.join(",");
+    configs.0.insert(change.name, list);
     Ok(())
 }
 

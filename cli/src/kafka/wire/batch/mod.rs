@@ -27,6 +27,8 @@ use super::ErrorCode;
 /// The most bytes to which one batch may unpack.
 pub(crate) const UNPACKED_BYTES_MAX: usize = 16 << 20;
 const RECORDS_MAX: u32 = 65_536;
+/// The limit for the headers of one record, which is the same over HTTP.
+const HEADERS_MAX: usize = 349_525;
 
 const MAGIC: u8 = 2;
 const LENGTH_END: usize = 12;
@@ -51,6 +53,7 @@ pub(crate) enum BatchError {
     /// The count is below 1, or does not fit the last offset delta.
     Count,
     TooManyRecords,
+    TooManyHeaders(usize),
     UnknownCodec(i16),
     Compression,
     TooLarge {
@@ -64,7 +67,9 @@ impl BatchError {
     pub(crate) fn code(&self) -> ErrorCode {
         match self {
             Self::Checksum => ErrorCode::CORRUPT_MESSAGE,
-            Self::TooLarge { .. } | Self::TooManyRecords => ErrorCode::MESSAGE_TOO_LARGE,
+            Self::TooLarge { .. } | Self::TooManyRecords | Self::TooManyHeaders(_) => {
+                ErrorCode::MESSAGE_TOO_LARGE
+            }
             Self::UnknownCodec(_) => ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
             Self::Length
             | Self::Magic(_)
@@ -92,6 +97,9 @@ impl fmt::Display for BatchError {
             }
             Self::Count => write!(f, "the batch is empty, or its count does not fit its offsets"),
             Self::TooManyRecords => write!(f, "the batch has more than {RECORDS_MAX} records"),
+            Self::TooManyHeaders(count) => {
+                write!(f, "a record has {count} headers, and exceeds the limit of {HEADERS_MAX}")
+            }
             Self::UnknownCodec(codec) => {
                 write!(f, "compression {codec} is unknown: use gzip, snappy, lz4 or zstd")
             }
@@ -191,7 +199,7 @@ impl<'a> Batch<'a> {
         let mut rest = unpacked;
         let mut records = Vec::new();
         for _ in 0..self.record_count {
-            records.push(Record::read(&mut rest, self.base_timestamp).ok_or(BatchError::Records)?);
+            records.push(Record::read(&mut rest, self.base_timestamp)?);
         }
         if rest.is_empty() { Ok(records) } else { Err(BatchError::Records) }
     }

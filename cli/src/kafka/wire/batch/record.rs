@@ -1,5 +1,7 @@
 //! Reads the records of an unpacked batch. All their numbers are zigzag varints.
 
+use super::{BatchError, HEADERS_MAX};
+
 /// A producer's record.
 #[derive(Clone, Debug)]
 pub(crate) struct Record<'b> {
@@ -11,8 +13,22 @@ pub(crate) struct Record<'b> {
 }
 
 impl<'b> Record<'b> {
-    /// Takes one record from the front, or returns `None` if it is malformed.
-    pub(super) fn read(rest: &mut &'b [u8], base_timestamp: i64) -> Option<Self> {
+    /// Takes one record from the front.
+    pub(super) fn read(rest: &mut &'b [u8], base_timestamp: i64) -> Result<Self, BatchError> {
+        let record = Self::read_fields(rest, base_timestamp).ok_or(BatchError::Records)?;
+        let Headers { rest: mut headers, count } = record.headers;
+        // A count above the number of bytes is malformed, which the loop reports.
+        if count > HEADERS_MAX && count <= headers.len() {
+            return Err(BatchError::TooManyHeaders(count));
+        }
+        for _ in 0..count {
+            take_header(&mut headers).ok_or(BatchError::Records)?;
+        }
+        if headers.is_empty() { Ok(record) } else { Err(BatchError::Records) }
+    }
+
+    /// Takes a record without checking its headers, or returns `None` if it is malformed.
+    fn read_fields(rest: &mut &'b [u8], base_timestamp: i64) -> Option<Self> {
         let mut body = take_bytes(rest)??;
         let _attributes = body.split_off_first()?;
         // Java's producer subtracts with wrapping.
@@ -23,10 +39,7 @@ impl<'b> Record<'b> {
         let value = take_bytes(&mut body)?;
         let count = usize::try_from(take_varint(&mut body)?).ok()?;
         let headers = Headers { rest: body, count };
-        for _ in 0..count {
-            take_header(&mut body)?;
-        }
-        body.is_empty().then_some(Self { timestamp, key, value, headers })
+        Some(Self { timestamp, key, value, headers })
     }
 }
 
