@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cairnlog_replication::frontend::{Permissions, now_ms};
+use cairnlog_replication::EventKind;
+use cairnlog_replication::frontend::{Permission, Permissions, now_ms};
 use serde_json::{Value, json};
 
 use crate::health::{ClusterHealth, replicas_of};
@@ -61,8 +62,21 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
         "logs": logs,
         "replicas": describe_replicas(&health, &unreachable),
         "samples": monitor.history_json(),
-        "events": monitor.recent_events(),
+        "events": describe_events(monitor, permissions),
     })
+}
+
+/// The newest events. Their fields can name any stream, consumer or group, so a client that may not
+/// read all streams gets only the fixed text of each kind.
+fn describe_events(monitor: &Monitor, permissions: &Permissions) -> Vec<Value> {
+    let mut events = monitor.recent_events();
+    if !permissions.allows(Permission::Read, "") {
+        for event in &mut events {
+            let kind = EventKind::all().find(|kind| event["event"] == kind.name());
+            event["text"] = kind.map_or("", EventKind::text).into();
+        }
+    }
+    events
 }
 
 /// Returns one sentence for each problem, for display to the operator.
