@@ -1,8 +1,10 @@
 //! Streams over HTTP: tokens, certificates, limits, and readers that wait.
 
+mod access;
 mod any_request;
 mod many_connections;
 mod many_readers;
+mod memory;
 mod whole_records;
 
 use std::fmt::Write as _;

@@ -1,8 +1,10 @@
 //! Kafka's protocol, request by request. `clients/kafka.rs` has the tests with real clients.
 
+mod access;
 mod client;
 mod cluster;
 mod groups;
+mod limits;
 
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;

@@ -11,12 +11,14 @@ use cairnlog_replication::transport::{
 use cairnlog_replication::wire::request::{Ack, Request, Visibility};
 use cairnlog_replication::wire::request_codec::encode_request;
 
+/// The memory of a server with the default settings, according to INSTALLING.md.
+pub(crate) const SERVER_BYTES_MAX: u64 = 640 << 20;
 const BOUND_BYTES: u64 = 192 << 20;
 const STORM: usize = 160;
 const RECORDS: usize = 500;
 
 /// The peak memory of a process, from the kernel.
-fn peak_bytes(node: &Node) -> u64 {
+pub(crate) fn peak_bytes(node: &Node) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.id())).unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10

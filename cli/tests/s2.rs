@@ -14,7 +14,7 @@ use crate::common::{Scratch, answer, bare, cairnlog, complaint};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-fn serve(scratch: &Scratch, flags: &[&str]) -> Node {
+pub(crate) fn serve(scratch: &Scratch, flags: &[&str]) -> Node {
     let mut serve = cairnlog("serve", &scratch.log());
     let node =
         Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(flags));

@@ -65,6 +65,7 @@ fn decode(body: &[u8], piece_bytes: usize) -> (Vec<Frame>, End) {
                 Ok(Progress::NeedsMemory(bytes)) => {
                     announced_bytes += bytes;
                     assert!(bytes > 0 && announced_bytes <= 2 * arrived_bytes, "S4");
+                    assert!(announced_bytes <= decoder.payload_bytes(), "S4");
                 }
                 Ok(Progress::Complete(frame)) => {
                     assert_eq!(frame.payload.capacity(), announced_bytes, "S4");

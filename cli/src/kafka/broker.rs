@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use cairnlog_replication::ClientError;
 use cairnlog_replication::frontend::{
-    AccessPolicy, MemoryBudget, MemoryExhausted, NodeMonitor, NodeStreams, Permission, Permissions,
-    Reservation, Resources,
+    AccessPolicy, MemoryBudget, NodeMonitor, NodeStreams, Permission, Permissions, Reservation,
+    Resources,
 };
 use parking_lot::Mutex;
 use ring::rand::{SystemRandom, generate};
@@ -28,11 +28,13 @@ const WARNINGS_MAX: usize = 32;
 /// The share of the memory for requests that frames may hold. A frame needs more memory before it
 /// can release its own, so frames that held all of it would wait for each other.
 const FRAMES_BYTES_MAX: usize = 48 << 20;
+/// The share of the decoded forms of frames, which have arrived completely.
+const DECODED_BYTES_MAX: usize = 24 << 20;
 /// How many batches may be decompressed at a time, for the same reason.
 const UNPACKING_MAX: usize = 2;
 
-/// The memory of a frame: in the share of frames, and in the budget of all front ends.
-pub(super) type FrameMemory = [Reservation; 2];
+/// The memory of a request: in the two shares, and in the budget of all front ends.
+pub(super) type FrameMemory = [Reservation; 3];
 
 /// The settings of the front end.
 pub(crate) struct BrokerConfig {
@@ -56,7 +58,8 @@ pub(super) struct Broker {
     pub(super) stopping: watch::Sender<bool>,
     /// One permit for each batch that is being decompressed.
     pub(super) unpacking: Semaphore,
-    frames: MemoryBudget,
+    pub(super) frames: MemoryBudget,
+    pub(super) decoded: MemoryBudget,
     warned: Mutex<HashMap<String, Instant>>,
 }
 
@@ -69,13 +72,9 @@ impl Broker {
             stopping: watch::Sender::new(false),
             unpacking: Semaphore::new(UNPACKING_MAX),
             frames: MemoryBudget::new(FRAMES_BYTES_MAX),
+            decoded: MemoryBudget::new(DECODED_BYTES_MAX),
             warned: Mutex::default(),
         }
-    }
-
-    pub(super) async fn reserve_frame(&self, bytes: usize) -> Result<FrameMemory, MemoryExhausted> {
-        let share = self.frames.reserve(bytes).await?;
-        Ok([share, self.config.resources.request_memory().reserve(bytes).await?])
     }
 
     /// Logs a warning, unless it was logged recently.
@@ -128,6 +127,11 @@ impl Client {
 
     pub(super) async fn view_with_leader(&self) -> View {
         self.broker.cluster.view_with_leader(self.listener, &self.own_address).await
+    }
+
+    /// Whether the client has logged in with a token that is no longer valid.
+    pub(super) fn is_revoked(&self) -> bool {
+        self.permissions.as_ref().is_ok_and(Permissions::is_revoked)
     }
 
     pub(super) fn may(&self, permission: Permission, stream: &str) -> bool {

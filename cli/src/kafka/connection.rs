@@ -4,20 +4,26 @@
 //!  KAFKACONN-1. Of a frame over its limit, at most [`FRAME_START_BYTES`] are kept in memory.
 //!      Tests: `bad_frames_close_only_their_connection` and `a_final_refusal_stops_only_its_batch`
 //!      in tests/kafka.
+//!  KAFKACONN-2. A request that arrives with a revoked token closes its connection. Clients then
+//!      keep their records and log in again, whereas an authorization error would be final. Test:
+//!      `a_connection_has_the_present_permissions_of_its_token` in tests/kafka/access.rs.
 //!
 //! Bounds: [`FRAME_BYTES_MAX`] for a frame. [`REQUESTS_AHEAD_MAX`] requests without an answer, with
 //! [`WINDOW_BYTES`] together.
 
+use std::fmt::Display;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use cairnlog_replication::frontend::Caller;
+use cairnlog_replication::frontend::{
+    AccessPolicy, Caller, IncomingRequest, MemoryBudget, Reservation,
+};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::broker::{Broker, Client, FrameMemory};
 use super::groups::Groups;
@@ -30,6 +36,8 @@ const DISCARDED_FRAME_BYTES_MAX: usize = 100 << 20;
 const FRAME_START_BYTES: usize = 4096;
 /// The limit for a client that has no access, or not yet.
 const LOGIN_FRAME_BYTES_MAX: usize = 64 << 10;
+/// The first reservation for a long frame. It doubles as the frame arrives.
+const FIRST_RESERVATION_BYTES: usize = 64 << 10;
 const REQUESTS_AHEAD_MAX: usize = 64;
 const WINDOW_BYTES: u32 = 8 << 20;
 /// Decoded, a request takes about this multiple of its frame, up to [`DECODED_BYTES_MAX`].
@@ -44,6 +52,11 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a closing connection discards input. Unread input would make the kernel discard the
 /// last answers.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// An idle connection is closed if its token is invalid after this many reloads in a row. So it
+/// survives a reload that finds the file half written.
+const REVOKED_RELOADS_MAX: u32 = 3;
+const REVOKED: &str = "its token was revoked or has expired";
+const STALLED: &str = "it stalled inside a request, and held memory that other clients needed";
 
 /// A request in the queue of a connection, with its share of the window.
 type Queued = (PendingReply, OwnedSemaphorePermit);
@@ -100,13 +113,35 @@ async fn read_requests(
             _ = closing.wait_for(|must_close| *must_close) => return Ok(()),
             () = broker.stopped() => return Ok(()),
             frame = read_frame(&session.client, input, &window) => frame?,
+            () = stays_revoked(&session.client) => return Err(disconnect(&session.client, REVOKED)),
         };
         let slot = queue.reserve().await.map_err(io::Error::other)?;
+        check_token(&session.client)?;
         let reply = match frame {
             Frame::Whole(frame, memory) => session.begin(frame, memory).await,
             Frame::TooLong(start) => session.refuse_too_long(start, FRAME_BYTES_MAX),
         };
         slot.send((reply, share));
+    }
+}
+
+/// Logs why a connection ends, because the client cannot be told.
+fn disconnect(client: &Client, reason: impl Display) -> io::Error {
+    client.broker.warn(format!("disconnected the Kafka client at {}: {reason}", client.peer));
+    io::ErrorKind::ConnectionAborted.into()
+}
+
+/// KAFKACONN-2.
+fn check_token(client: &Client) -> io::Result<()> {
+    if client.is_revoked() { Err(disconnect(client, REVOKED)) } else { Ok(()) }
+}
+
+/// Completes when the client's token has been invalid for [`REVOKED_RELOADS_MAX`] reloads.
+async fn stays_revoked(client: &Client) {
+    let mut reloads = 0;
+    while reloads < REVOKED_RELOADS_MAX {
+        sleep(AccessPolicy::RELOAD_INTERVAL).await;
+        reloads = if client.is_revoked() { reloads + 1 } else { 0 };
     }
 }
 
@@ -123,15 +158,14 @@ async fn read_frame(
         (TRANSFER_TIMEOUT, LOGIN_FRAME_BYTES_MAX)
     };
     let announced = timeout(wait, input.read_u32()).await??;
+    check_token(client)?;
     let length = announced as usize;
     if length > bytes_max && (!has_access || length > DISCARDED_FRAME_BYTES_MAX) {
-        client.broker.warn(format!(
-            "disconnected the Kafka client at {}: a request exceeds the limit of {bytes_max} \
-             bytes{}, or is not in Kafka's protocol",
-            client.peer,
+        let reason = format!(
+            "a request exceeds the limit of {bytes_max} bytes{}, or is not in Kafka's protocol",
             if has_access { "" } else { " for a client without access" }
-        ));
-        return Err(io::ErrorKind::InvalidData.into());
+        );
+        return Err(disconnect(client, reason));
     }
 
     // A client without access has one small request at a time, so the limit on connections bounds
@@ -142,24 +176,52 @@ async fn read_frame(
         let start = timeout(TRANSFER_TIMEOUT, read_start(input, length)).await??;
         return Ok((Frame::TooLong(start), share));
     }
-    let mut memory = FrameMemory::default();
-    if has_access {
-        let bytes = length + (length * DECODED_FACTOR).min(DECODED_BYTES_MAX);
-        memory = client.broker.reserve_frame(bytes).await.map_err(io::Error::other)?;
+    if !has_access {
+        let mut frame = vec![0; length];
+        timeout(TRANSFER_TIMEOUT, input.read_exact(&mut frame)).await??;
+        return Ok((Frame::Whole(frame.into(), FrameMemory::default()), share));
+    }
+    let frame = timeout(TRANSFER_TIMEOUT, read_within_budget(client, input, length)).await??;
+    Ok((frame, share))
+}
+
+/// Reads a frame of this length, and reserves its memory as it arrives.
+async fn read_within_budget(
+    client: &Client,
+    input: &mut (impl AsyncRead + Unpin),
+    length: usize,
+) -> io::Result<Frame> {
+    let broker = &client.broker;
+    let budget = broker.config.resources.request_memory();
+    let exhausted = |error| disconnect(client, error);
+    let mut incoming = IncomingRequest::new(&broker.frames);
+    let mut reserved = Reservation::default();
+
+    let mut capacity = length.min(MemoryBudget::UNCOUNTED_BYTES_MAX);
+    let mut frame = Vec::with_capacity(capacity);
+    while frame.len() < length {
+        let received_bytes = frame.len();
+        if received_bytes == capacity {
+            capacity = (2 * capacity).max(FIRST_RESERVATION_BYTES).min(length);
+            incoming.grow_to(capacity, length).await.map_err(exhausted)?;
+            let added = budget.reserve_counted(capacity - reserved.bytes()).await;
+            reserved.merge(added.map_err(exhausted)?);
+            frame.reserve_exact(capacity - received_bytes);
+        }
+        let mut free_space = (&mut frame).limit(capacity - received_bytes);
+        let Some(read) = incoming.receive(received_bytes, input.read_buf(&mut free_space)).await
+        else {
+            return Err(disconnect(client, STALLED));
+        };
+        if read? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
     }
 
-    let mut frame = Vec::with_capacity(length);
-    let read = async {
-        while frame.len() < length {
-            let missing = length - frame.len();
-            if input.read_buf(&mut (&mut frame).limit(missing)).await? == 0 {
-                return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
-            }
-        }
-        Ok(())
-    };
-    timeout(TRANSFER_TIMEOUT, read).await??;
-    Ok((Frame::Whole(frame.into(), memory), share))
+    let decoded_bytes = (length * DECODED_FACTOR).min(DECODED_BYTES_MAX);
+    let decoded = broker.decoded.reserve(decoded_bytes).await.map_err(exhausted)?;
+    reserved.merge(budget.reserve(decoded_bytes).await.map_err(exhausted)?);
+    Ok(Frame::Whole(frame.into(), [incoming.into_reservation(), decoded, reserved]))
 }
 
 /// Reads a long frame, and keeps only its start.

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use cairnlog_replication::frontend::{
-    MergeStep, MergedVisitor, Permission, RecordView, Reservation, StreamUse, StreamWatch,
+    MemoryBudget, MergeStep, MergedVisitor, Permission, RecordView, Reservation, StreamUse,
+    StreamWatch,
 };
 use cairnlog_replication::{Lsn, StreamInfo, TimestampMode};
 use futures_util::future::select_all;
@@ -32,6 +33,10 @@ const SCARCE_BYTES_MAX: usize = 1 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// The most that the encoding adds to the key, value and headers of a record that begins a batch.
 const RECORD_OVERHEAD_BYTES: usize = 96;
+/// A record is in memory twice, because the batches are copied into the frame.
+const COPIES: usize = 2;
+/// An invalid byte in the name of a header becomes U+FFFD, which has this length.
+const REPLACEMENT_BYTES: usize = 3;
 
 /// A partition of the request, with its current description.
 struct Wanted {
@@ -79,7 +84,14 @@ pub(super) async fn fetch(
         return (FetchResponse { error_code, ..Default::default() }, Reservation::default());
     }
     let mut wanted = wait_for_records(client, &request, watches).await;
-    // The token may have been revoked during the wait.
+    let (records, reservation) = match read(client, &wanted, request.max_bytes).await {
+        Ok(read) => read,
+        // All partitions get this code, so it must be one that resets no consumer's offset.
+        Err(_) => {
+            (vec![Err(ErrorCode::NOT_LEADER_OR_FOLLOWER); wanted.len()], Reservation::default())
+        }
+    };
+    // The token may have been revoked during the wait for records or for memory.
     for partition in &mut wanted {
         if let Ok(info) = &partition.info
             && let Err(refusal) = client.check(Permission::Read, &info.name)
@@ -88,13 +100,6 @@ pub(super) async fn fetch(
         }
     }
 
-    let (records, reservation) = match read(client, &wanted, request.max_bytes).await {
-        Ok(read) => read,
-        // All partitions get this code, so it must be one that resets no consumer's offset.
-        Err(_) => {
-            (vec![Err(ErrorCode::NOT_LEADER_OR_FOLLOWER); wanted.len()], Reservation::default())
-        }
-    };
     let mut results = wanted.iter().zip(records);
     let mut responses = Vec::new();
     for topic in request.topics {
@@ -231,11 +236,20 @@ async fn read(
     let memory = client.broker.config.resources.response_memory();
     let limit = if memory.is_scarce() { SCARCE_BYTES_MAX } else { ANSWER_BYTES_MAX };
     let bytes_max = usize::try_from(bytes_max).unwrap_or(0).min(limit);
-    // The batches are copied into the frame.
-    let reservation = memory.reserve(2 * bytes_max).await?;
-
-    let answer = Answer { partitions, bytes: 0, bytes_max };
-    let (answer, errors) = client.streams().read_many(&reads, answer).await?;
+    let mut answer = Answer {
+        partitions,
+        bytes: 0,
+        bytes_max,
+        memory: memory.clone(),
+        reservation: memory.reserve(COPIES * bytes_max).await?,
+        lacking_bytes: None,
+    };
+    let errors = loop {
+        let errors;
+        (answer, errors) = client.streams().read_many(&reads, answer).await?;
+        let Some(bytes) = answer.lacking_bytes.take() else { break errors };
+        answer.reservation = memory.reserve_anew(answer.reservation, bytes).await?;
+    };
     for (index, partition) in indices.iter().zip(answer.partitions) {
         if !partition.batches.is_empty() {
             results[*index] = Ok(partition.batches.finish());
@@ -248,7 +262,7 @@ async fn read(
             *result = Err(Refusal::from(error).code);
         }
     }
-    Ok((results, reservation))
+    Ok((results, answer.reservation))
 }
 
 /// Encodes records until a limit is reached.
@@ -256,6 +270,10 @@ struct Answer {
     partitions: Vec<PartitionAnswer>,
     bytes: usize,
     bytes_max: usize,
+    memory: MemoryBudget,
+    reservation: Reservation,
+    /// The memory for the first record, if it was not free. The answer is still empty then.
+    lacking_bytes: Option<usize>,
 }
 
 struct PartitionAnswer {
@@ -276,6 +294,14 @@ impl MergedVisitor for Answer {
         let bytes_before = batches.len();
         if self.bytes > 0 && bytes_before + record_bytes > *bytes_max {
             return MergeStep::EndStream;
+        }
+        let encoded_bytes_max = RECORD_OVERHEAD_BYTES
+            + REPLACEMENT_BYTES * envelope.encoded().len()
+            + record.bytes.len();
+        let needed_bytes = COPIES * (self.bytes + encoded_bytes_max);
+        if !self.memory.try_grow(&mut self.reservation, needed_bytes) {
+            self.lacking_bytes = (self.bytes == 0).then_some(needed_bytes);
+            return MergeStep::EndAll;
         }
 
         let timestamp = envelope.timestamp().unwrap_or_else(|| record.stream_time_ms());

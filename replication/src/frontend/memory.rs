@@ -15,6 +15,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 const DEFAULT_CAPACITY_BYTES: usize = 128 << 20;
+/// The most that requests hold which need more memory before they are complete.
+const PARTIAL_BYTES_MAX: usize = 24 << 20;
 /// How long a reservation waits for free memory.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -26,6 +28,8 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 pub struct MemoryBudget {
     /// Holds one permit for each free byte.
     free: Arc<Semaphore>,
+    /// The free bytes in the share of requests that have only a part of their memory (INCOMING-1).
+    partial_share: Arc<Semaphore>,
     capacity_bytes: usize,
 }
 
@@ -40,7 +44,11 @@ impl MemoryBudget {
     #[must_use]
     pub fn new(capacity_bytes: usize) -> MemoryBudget {
         let capacity_bytes = capacity_bytes.min(Semaphore::MAX_PERMITS);
-        MemoryBudget { free: Arc::new(Semaphore::new(capacity_bytes)), capacity_bytes }
+        MemoryBudget {
+            free: Arc::new(Semaphore::new(capacity_bytes)),
+            partial_share: Arc::new(Semaphore::new(PARTIAL_BYTES_MAX.min(capacity_bytes / 2))),
+            capacity_bytes,
+        }
     }
 
     /// Reserves `bytes`. If they are not free, waits in a first-in, first-out queue.
@@ -66,6 +74,54 @@ impl MemoryBudget {
             // The wait timed out. Acquiring cannot fail, because the semaphore is never closed.
             _ => Err(MemoryExhausted { capacity_bytes: self.capacity_bytes }),
         }
+    }
+
+    /// Raises `reservation` to `bytes`, or to the whole budget if that is less. Returns false if the
+    /// memory is not free at once.
+    ///
+    /// This is for a response whose size is known only when its records have been read. After a
+    /// failure, drop the records, call [`reserve_anew`](Self::reserve_anew), and read them again.
+    ///
+    /// # Panics
+    /// If the reservation is from another budget.
+    #[must_use]
+    pub fn try_grow(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        let bytes = bytes.min(self.capacity_bytes);
+        if bytes <= reservation.bytes().max(Self::UNCOUNTED_BYTES_MAX) {
+            return true;
+        }
+        let permits = u32::try_from(bytes - reservation.bytes()).unwrap_or(u32::MAX);
+        let Ok(permit) = Arc::clone(&self.free).try_acquire_many_owned(permits) else {
+            return false;
+        };
+        reservation.merge(Reservation(Some(permit)));
+        true
+    }
+
+    /// Releases `previous`, and then waits for `bytes`, or for the whole budget if that is less.
+    /// Clients that kept their memory while they waited for more could deadlock.
+    ///
+    /// # Errors
+    /// The memory did not become free within 10 s.
+    pub async fn reserve_anew(
+        &self,
+        previous: Reservation,
+        bytes: usize,
+    ) -> Result<Reservation, MemoryExhausted> {
+        drop(previous);
+        self.reserve(bytes.min(self.capacity_bytes)).await
+    }
+
+    /// Waits for `bytes` of the share of requests that have only a part of their memory.
+    pub(super) async fn take_partial_share(&self, bytes: usize) -> Reservation {
+        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
+        Reservation(Arc::clone(&self.partial_share).acquire_many_owned(permits).await.ok())
+    }
+
+    /// Whether no byte is free. That holds whenever a client waits, because the semaphore sets all
+    /// free permits aside for its first waiter.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.free.available_permits() == 0
     }
 
     /// Counts a finished buffer against the budget until the returned bytes are dropped.

@@ -53,7 +53,7 @@
 //! | --- | --- |
 //! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`Tokens`], [`TrustedNetwork`] |
 //! | let clients issue tokens | [`NodeStreams::issue_token`], [`Scope`], [`Operation`] |
-//! | limit the memory of all connections | [`Resources`], [`MemoryBudget`] |
+//! | limit the memory of all connections | [`Resources`], [`MemoryBudget`], [`IncomingRequest`] |
 //! | read within that limit, once for many live readers | [`ChunkReader`], [`Encoder`] |
 //! | store pipelined appends in order | [`OrderedWriter`], [`Piece`] |
 //! | serve a long poll | [`ChunkReader::long_poll`], [`PollOutcome`] |
@@ -122,6 +122,7 @@ mod claims;
 mod consumers;
 mod describe;
 mod horizon;
+mod incoming;
 mod issued;
 mod live;
 mod log_handle;
@@ -161,6 +162,7 @@ pub use chunks::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,
 };
 pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
+pub use incoming::IncomingRequest;
 pub use issued::TokenError;
 pub use issued::token::{IssuedToken, TokenRequest};
 pub use live::PollOutcome;

@@ -54,6 +54,9 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 const GAP_MAX_RECORDS: u64 = 64;
 /// The maximum number of reads on other nodes for one scan.
 const REMOTE_READS_MAX: usize = 32;
+/// A scan counts as this many reads of its log. Besides the batch that it reads, it holds copies of
+/// the records, for which the caller can reserve memory only when it has got them.
+const READ_PERMITS_PER_SCAN: u32 = 4;
 
 /// The position of a reader of a prefix in each log. The default is before the oldest records.
 ///
@@ -286,13 +289,14 @@ impl PrefixReader {
         let need = Need::RecordsBefore(self.horizon.lsn_of(number));
         let scanned = async {
             if let Some(copy) = local_log(&node, need) {
-                let permit = Arc::clone(&log.read_permits).acquire_owned().await;
+                let permit =
+                    Arc::clone(&log.read_permits).acquire_many_owned(READ_PERMITS_PER_SCAN).await;
                 if let Some(scanned) = copy.scan(scan.clone(), log.lineage_digest(), permit).await?
                 {
                     return Ok(scanned);
                 }
             }
-            let _permit = log.read_permits.acquire().await;
+            let _permit = log.read_permits.acquire_many(READ_PERMITS_PER_SCAN).await;
             scan_remotely(node.client(), number, scan).await
         };
         with_time_limit(scanned).await

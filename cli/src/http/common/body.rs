@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
-use bytes::{Bytes, BytesMut};
-use cairnlog_replication::frontend::{MemoryBudget, Reservation};
+use bytes::Bytes;
+use cairnlog_replication::frontend::{IncomingRequest, MemoryBudget, Reservation};
 use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
@@ -22,8 +22,7 @@ use crate::http::wire::codec::Codec;
 pub(in crate::http) const RECORDS_MAX: usize = 65_536;
 const BODY_BYTES_MAX: usize = 16 << 20;
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
-/// The smallest reservation for a body of unknown length. The reservation doubles as the body
-/// grows.
+/// The smallest reservation for a long body. The reservation doubles as the body grows.
 const FIRST_RESERVATION_BYTES: usize = 64 << 10;
 
 /// A complete, decompressed body. It holds its part of the request budget until it is dropped.
@@ -66,13 +65,16 @@ pub(in crate::http) async fn receive(
 
 async fn collect(memory: &MemoryBudget, mut body: Body) -> Result<ReceivedBody, HttpError> {
     let known_length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
+    let bytes_max = known_length.unwrap_or(BODY_BYTES_MAX);
 
     let mut buffer = Buffer::Empty;
-    let mut reservation = Reservation::default();
-    let mut reserved_bytes = 0;
+    let mut incoming = IncomingRequest::new(memory);
+    // Short bodies are exempt from the budget.
+    let mut capacity = bytes_max.min(MemoryBudget::UNCOUNTED_BYTES_MAX);
     let mut deadline = None;
     while !body.is_end_stream() {
-        let Some(frame) = next_frame(&mut body, &mut deadline).await? else { break };
+        let received = incoming.receive(buffer.len(), next_frame(&mut body, &mut deadline)).await;
+        let Some(frame) = received.ok_or_else(stalled_error)?? else { break };
         // A frame without data contains trailers, which are ignored.
         let Ok(data) = frame.into_data() else { continue };
 
@@ -80,17 +82,15 @@ async fn collect(memory: &MemoryBudget, mut body: Body) -> Result<ReceivedBody, 
         if length > BODY_BYTES_MAX {
             return Err(too_long_error());
         }
-        // Short bodies are exempt from the budget.
-        if length > reserved_bytes.max(MemoryBudget::UNCOUNTED_BYTES_MAX) {
-            // If the length is known, all of it is reserved in one step. Otherwise several bodies
-            // could each hold part of the memory that they need, and wait for each other.
-            let next_step = (2 * length).clamp(FIRST_RESERVATION_BYTES, BODY_BYTES_MAX);
-            let needed_bytes = known_length.unwrap_or(next_step);
-            reservation.merge(memory.reserve(needed_bytes - reserved_bytes).await?);
-            reserved_bytes = needed_bytes;
+        if length > capacity {
+            capacity = (2 * length).max(FIRST_RESERVATION_BYTES).min(bytes_max);
+            // Boxed, so that the future of a short append stays small.
+            Box::pin(incoming.grow_to(capacity, bytes_max)).await?;
         }
-        buffer.push(data, known_length);
+        buffer.push(data, capacity);
     }
+    let mut reservation = incoming.into_reservation();
+    reservation.shrink_to(capacity);
     Ok(ReceivedBody { bytes: buffer.into_bytes(), _reservation: reservation })
 }
 
@@ -116,7 +116,7 @@ async fn next_frame(
 enum Buffer {
     Empty,
     Single(Bytes),
-    Joined(BytesMut),
+    Joined(Vec<u8>),
 }
 
 impl Buffer {
@@ -128,16 +128,19 @@ impl Buffer {
         }
     }
 
-    fn push(&mut self, data: Bytes, known_length: Option<usize>) {
+    fn push(&mut self, data: Bytes, capacity: usize) {
         match self {
             Buffer::Empty => *self = Buffer::Single(data),
             Buffer::Single(first) => {
-                let mut joined = BytesMut::with_capacity(known_length.unwrap_or(0));
+                let mut joined = Vec::with_capacity(capacity);
                 joined.extend_from_slice(first);
                 joined.extend_from_slice(&data);
                 *self = Buffer::Joined(joined);
             }
-            Buffer::Joined(joined) => joined.extend_from_slice(&data),
+            Buffer::Joined(joined) => {
+                joined.reserve_exact(capacity.saturating_sub(joined.len()));
+                joined.extend_from_slice(&data);
+            }
         }
     }
 
@@ -145,7 +148,7 @@ impl Buffer {
         match self {
             Buffer::Empty => Bytes::new(),
             Buffer::Single(bytes) => bytes,
-            Buffer::Joined(bytes) => bytes.freeze(),
+            Buffer::Joined(bytes) => bytes.into(),
         }
     }
 }
@@ -156,6 +159,12 @@ fn too_long_error() -> HttpError {
          requests"
     );
     HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message)
+}
+
+/// The error for a sender that [`IncomingRequest::receive`] has given up on.
+pub(in crate::http) fn stalled_error() -> HttpError {
+    let message = "the request body stalled while it held memory that other clients needed: retry";
+    HttpError::new(StatusCode::REQUEST_TIMEOUT, message)
 }
 
 fn too_slow_error() -> HttpError {

@@ -2,20 +2,23 @@
 //! consumer has not processed yet. A worker uses this route to obtain, renew or release a claim. It
 //! completes the claim with an append that commits the consumer's position.
 
-use std::ops::RangeInclusive;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
-use cairnlog_replication::frontend::ClaimedRecords;
+use bytes::Bytes;
+use cairnlog_replication::frontend::{
+    MemoryBudget, ReadCursor, RecordView, Reservation, StreamUse,
+};
 use cairnlog_replication::{Claim, ClaimOptions};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::WAIT_SECONDS_MAX;
 use super::json_object::Object;
-use super::log_records::{LogRecord, begin_response};
-use super::records::Format;
+use super::log_records::LogRecord;
+use super::records::{Format, RECORDS_OPENING};
 use super::request::{JsonBody, check_log_route, json_body};
 use crate::http::common::{Context, HttpError, Reply, response};
 
@@ -73,10 +76,15 @@ pub(super) async fn post(context: &Context<'_>, request: Request<Body>) -> Reply
     };
     let options = request.apply_limits(options)?;
 
-    match context.streams.claim_with_records(&options).await? {
-        Some(claimed) => respond_with_claim(context, claimed, format).await,
-        None => Ok(response::json(StatusCode::OK, NO_RECORDS)),
+    let Some(claim) = context.streams.claim(&options).await? else {
+        return Ok(response::json(StatusCode::OK, NO_RECORDS));
+    };
+    let json = read_as_json(context, &claim, format).await;
+    if json.is_err() {
+        // Another worker gets the records immediately. If the release fails, the claim expires.
+        let _ = context.streams.keep_claim(&claim, RELEASE_SECONDS).await;
     }
+    Ok(response::json(StatusCode::OK, json?))
 }
 
 impl ClaimRequest {
@@ -119,34 +127,81 @@ async fn renew(context: &Context<'_>, claim: &Claim, seconds: Option<u64>) -> Re
     Err(HttpError::new(StatusCode::PRECONDITION_FAILED, message).with_json(json))
 }
 
-/// Responds with the claimed records. If no memory is available for the response, releases the
-/// claim, so that another worker can claim the records immediately.
-async fn respond_with_claim(
+/// The response with the records of a claim. If their memory is not free at once, the first read
+/// only measures them.
+async fn read_as_json(
     context: &Context<'_>,
-    claimed: ClaimedRecords,
+    claim: &Claim,
     format: Format,
-) -> Reply {
-    let ClaimedRecords { claim, records, .. } = claimed;
-    let mut json = begin_response(
-        format,
-        records.iter().map(|record| LogRecord {
+) -> Result<Bytes, HttpError> {
+    let info = context.streams.look(&claim.stream, StreamUse::Read).await?;
+    let memory = context.resources.response_memory();
+    let closing = json_after_records(claim);
+    let mut reservation = Reservation::default();
+    loop {
+        let writer = RecordsWriter {
+            format,
+            end_sequence: claim.to,
+            json: Some(RECORDS_OPENING.to_vec()),
+            needed_bytes: RECORDS_OPENING.len() + closing.len(),
+            memory: memory.clone(),
+            reservation,
+        };
+        let mut cursor = ReadCursor::at(claim.first);
+        let (mut writer, progress) =
+            context.streams.read_records(&info, &mut cursor, writer, RecordsWriter::add).await?;
+        cursor.close();
+        // The token may have been revoked during the wait for records or for memory.
+        context.permissions.check_claim(&claim.stream)?;
+        if progress.next_sequence < claim.to {
+            return Err(HttpError::node_is_behind());
+        }
+
+        if let Some(mut json) = writer.json {
+            json.extend_from_slice(closing.as_bytes());
+            writer.reservation.shrink_to(json.len());
+            return Ok(writer.reservation.attach_to(json));
+        }
+        reservation = memory.reserve_anew(writer.reservation, writer.needed_bytes).await?;
+    }
+}
+
+/// Encodes the records of a claim, each after it has reserved the memory.
+struct RecordsWriter {
+    format: Format,
+    end_sequence: u64,
+    /// `None` once the memory for a record was not free.
+    json: Option<Vec<u8>>,
+    needed_bytes: usize,
+    memory: MemoryBudget,
+    reservation: Reservation,
+}
+
+impl RecordsWriter {
+    fn add(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
+        let record = LogRecord {
             stream: None,
             sequence: record.sequence,
             arrival_ms: record.time_ms,
-            envelope: record.envelope(),
-            body: &record.bytes,
-        }),
-    );
-    json.extend_from_slice(json_after_records(&claim).as_bytes());
-    // Free the records before waiting for the memory budget, which accounts only for the JSON.
-    drop(records);
+            envelope: record.envelope,
+            body: record.bytes,
+        };
+        self.needed_bytes += record.json_bytes_max(self.format);
+        if let Some(json) = &mut self.json
+            && self.memory.try_grow(&mut self.reservation, self.needed_bytes)
+        {
+            if json.len() > RECORDS_OPENING.len() {
+                json.push(b',');
+            }
+            record.write(self.format, json);
+        } else {
+            self.json = None;
+        }
 
-    match context.resources.response_memory().charge(json).await {
-        Ok(json) => Ok(response::json(StatusCode::OK, json)),
-        Err(error) => {
-            // If the release fails, the claim still expires by itself.
-            let _ = context.streams.keep_claim(&claim, RELEASE_SECONDS).await;
-            Err(error.into())
+        if record.sequence + 1 < self.end_sequence {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
         }
     }
 }

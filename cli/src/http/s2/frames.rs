@@ -12,11 +12,12 @@ use std::time::Duration;
 use axum::body::{Body, BodyDataStream};
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use bytes::Bytes;
-use cairnlog_replication::frontend::{MemoryBudget, Reservation};
+use cairnlog_replication::frontend::{IncomingRequest, MemoryBudget};
 use futures_util::{Stream, StreamExt};
 use tokio::time::timeout;
 
 use super::errors::{error_json, error_status};
+use crate::http::common::body::stalled_error;
 use crate::http::common::{HttpError, codec, response};
 use crate::http::wire::codec::Codec;
 use crate::http::wire::frame::{
@@ -103,22 +104,29 @@ impl FrameReader {
 
     async fn read_frame(&mut self) -> Result<(Option<Codec>, Bytes), HttpError> {
         let mut decoder = FrameDecoder::default();
-        let mut reservation = Reservation::default();
+        let memory = self.memory.clone();
+        let mut incoming = IncomingRequest::new(&memory);
+        let mut received_bytes = 0;
+        let mut capacity = 0;
         loop {
             let mut rest = &self.unread[..];
             let progress = decoder.decode(&mut rest).map_err(head_error)?;
+            received_bytes += self.unread.len() - rest.len();
             // An empty rest does not keep the buffer of the connection.
             self.unread = self.unread.slice_ref(rest);
             match progress {
                 Progress::NeedsInput => {
-                    if !self.wait_for_bytes().await? {
+                    let has_more = incoming.receive(received_bytes, self.wait_for_bytes()).await;
+                    if !has_more.ok_or_else(stalled_error)?? {
                         return Err(bad_frame("the request body ends inside a frame"));
                     }
                 }
                 Progress::NeedsMemory(bytes) => {
-                    reservation.merge(self.memory.reserve_counted(bytes).await?);
+                    capacity += bytes;
+                    incoming.grow_to(capacity, decoder.payload_bytes()).await?;
                 }
                 Progress::Complete(Frame { codec, payload }) => {
+                    let reservation = incoming.into_reservation();
                     return Ok((codec, reservation.attach_to(payload)));
                 }
             }

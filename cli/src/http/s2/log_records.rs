@@ -8,6 +8,11 @@ use serde_json::Value;
 
 use super::records::{Format, RECORDS_OPENING};
 
+/// An upper bound for the field names, numbers and punctuation of a record.
+const FIELDS_BYTES_MAX: usize = 192;
+/// The most that surrounds the name and the value of a header: `,["",null]`.
+const HEADER_OVERHEAD_BYTES: usize = 10;
+
 /// A record in a response. It is never a command, because claims and prefix reads skip those.
 pub(super) struct LogRecord<'a> {
     /// The stream's name. Set only in a response that covers several streams.
@@ -20,6 +25,18 @@ pub(super) struct LogRecord<'a> {
 }
 
 impl LogRecord<'_> {
+    /// An upper bound for what [`Self::write`] appends, with a separator.
+    pub(super) fn json_bytes_max(&self, format: Format) -> usize {
+        let mut bytes = FIELDS_BYTES_MAX + format.string_bytes_max(self.body);
+        bytes += Format::Text.string_bytes_max(self.stream.unwrap_or_default().as_bytes());
+        bytes += format.string_bytes_max(self.envelope.key().unwrap_or_default());
+        for header in self.envelope.headers() {
+            bytes += HEADER_OVERHEAD_BYTES + format.string_bytes_max(header.name);
+            bytes += format.string_bytes_max(header.value.unwrap_or_default());
+        }
+        bytes
+    }
+
     /// Appends the record to `json`, as an object. Parts that the record lacks get no field.
     pub(super) fn write(&self, format: Format, json: &mut Vec<u8>) {
         let LogRecord { stream, sequence, arrival_ms, envelope, body } = *self;

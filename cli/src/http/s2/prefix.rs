@@ -14,8 +14,8 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use cairnlog_replication::frontend::{
-    MemoryBudget, Permission, Permissions, PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord,
-    now_ms,
+    MemoryBudget, NodeStreams, Permission, Permissions, PrefixBatch, PrefixPosition, PrefixReader,
+    PrefixRecord, Reservation, now_ms,
 };
 use futures_util::stream;
 use serde_json::json;
@@ -52,13 +52,9 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
     };
     let format = Format::of(headers)?;
 
-    let Some(reader) = context.streams.open_prefix(&prefix, position).await? else {
-        let message = "records after this cursor were deleted by retention, a rollback or a \
-            restore: omit `after` to read from the oldest record";
-        return Err(HttpError::new(StatusCode::GONE, message));
-    };
     let read = PrefixRead {
-        reader,
+        reader: open(context.streams, &prefix, position).await?,
+        streams: context.streams.clone(),
         permissions: context.permissions.clone(),
         memory: context.resources.response_memory().clone(),
         prefix,
@@ -70,9 +66,22 @@ pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply 
     read.respond_once(Duration::from_secs(wait_seconds.min(WAIT_SECONDS_MAX))).await
 }
 
+async fn open(
+    streams: &NodeStreams,
+    prefix: &str,
+    position: PrefixPosition,
+) -> Result<PrefixReader, HttpError> {
+    streams.open_prefix(prefix, position).await?.ok_or_else(|| {
+        let message = "records after this cursor were deleted by retention, a rollback or a \
+            restore: omit `after` to read from the oldest record";
+        HttpError::new(StatusCode::GONE, message)
+    })
+}
+
 /// The state of one client's read.
 struct PrefixRead {
     reader: PrefixReader,
+    streams: NodeStreams,
     permissions: Permissions,
     memory: MemoryBudget,
     prefix: String,
@@ -81,13 +90,14 @@ struct PrefixRead {
 
 impl PrefixRead {
     async fn respond_once(mut self, wait: Duration) -> Reply {
-        let batch = self.next_batch(wait).await?;
+        let (batch, mut reservation) = self.next_batch(wait).await?;
         let after = encode_position(self.reader.position());
         let closing = format!("],\"after\":\"{after}\",\"has_more\":{}}}", batch.may_have_more);
 
         let mut json = begin_response(self.format, batch.records.iter().map(to_log_record));
         json.extend_from_slice(closing.as_bytes());
-        Ok(response::json(StatusCode::OK, self.memory.charge(json).await?))
+        reservation.shrink_to(json.len());
+        Ok(response::json(StatusCode::OK, reservation.attach_to(json)))
     }
 
     /// Sends events until the client disconnects. An error is sent as a final event.
@@ -105,7 +115,7 @@ impl PrefixRead {
     /// Returns one event for each record in the next batch, or a ping if no record arrives within
     /// [`PING_INTERVAL`].
     async fn next_events(&mut self) -> Result<Bytes, HttpError> {
-        let records = self.next_batch(PING_INTERVAL).await?.records;
+        let (PrefixBatch { records, .. }, mut reservation) = self.next_batch(PING_INTERVAL).await?;
         if records.is_empty() {
             let id = encode_position(self.reader.position());
             let ping = format!("id: {id}\nevent: ping\ndata: {{\"timestamp\":{}}}\n\n", now_ms());
@@ -119,16 +129,48 @@ impl PrefixRead {
             to_log_record(&record).write(self.format, &mut events);
             events.extend_from_slice(b"\n\n");
         }
-        Ok(self.memory.charge(events).await?)
+        reservation.shrink_to(events.len());
+        Ok(reservation.attach_to(events))
     }
 
-    /// Reads the next batch, waiting up to `wait` if no records are available.
-    async fn next_batch(&mut self, wait: Duration) -> Result<PrefixBatch, HttpError> {
-        let deadline = Instant::now() + wait;
-        let batch = self.reader.next_batch(BATCH_RECORDS_MAX, BATCH_BYTES_MAX, deadline).await?;
-        // The token may have been revoked during the wait.
-        self.permissions.check(Permission::Read, &self.prefix)?;
-        Ok(batch)
+    /// Reads the next batch, waiting up to `wait` if no records are available. Also returns the
+    /// memory for the batch and its JSON. A read that has to wait for that memory drops its records
+    /// meanwhile, and reads them again.
+    async fn next_batch(
+        &mut self,
+        wait: Duration,
+    ) -> Result<(PrefixBatch, Reservation), HttpError> {
+        let start = self.reader.position().clone();
+        let mut deadline = Instant::now() + wait;
+        let mut records_max = BATCH_RECORDS_MAX;
+        let mut reservation = Reservation::default();
+        loop {
+            let batch = self.reader.next_batch(records_max, BATCH_BYTES_MAX, deadline).await?;
+            // The token may have been revoked during the wait.
+            self.permissions.check(Permission::Read, &self.prefix)?;
+            let bytes = self.memory_bytes(&batch);
+            if self.memory.try_grow(&mut reservation, bytes) {
+                return Ok((batch, reservation));
+            }
+
+            // The next attempt neither takes newer records nor waits for any.
+            records_max = batch.records.len();
+            deadline = Instant::now();
+            drop(batch);
+            reservation = self.memory.reserve_anew(reservation, bytes).await?;
+            self.reader = open(&self.streams, &self.prefix, start.clone()).await?;
+        }
+    }
+
+    /// The memory for the batch that was just read, and for its JSON with an id for each record.
+    fn memory_bytes(&self, batch: &PrefixBatch) -> usize {
+        let id_bytes = encode_position(self.reader.position()).len();
+        let mut bytes = 0;
+        for record in batch.records.iter().map(to_log_record) {
+            bytes += record.envelope.encoded().len() + record.body.len();
+            bytes += id_bytes + record.json_bytes_max(self.format);
+        }
+        bytes
     }
 }
 

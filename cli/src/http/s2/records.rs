@@ -1,14 +1,14 @@
 //! Encodes and decodes records and positions in the JSON format of the S2 API.
 
-use std::borrow::Cow;
 use std::fmt;
 use std::io::Write;
 
 use axum::http::HeaderMap;
 use base64::Engine;
+use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use cairnlog_replication::frontend::{Encoder, RecordView};
-use serde::Serialize;
+use serde::{Serialize, Serializer as _};
 use serde_json::json;
 
 use super::whole::{self, OutputRecord};
@@ -17,6 +17,10 @@ use crate::http::common::request::header;
 
 /// The beginning of every response that contains records. The records follow, separated by commas.
 pub(super) const RECORDS_OPENING: &[u8] = b"{\"records\":[";
+/// The most that one byte takes in a JSON string: a control character becomes `\u0000`.
+const ESCAPE_BYTES_MAX: usize = 6;
+/// Stands for bytes that are not UTF-8.
+const REPLACEMENT: &str = "\u{fffd}";
 
 /// A position in a stream. For the tail (the end of a stream), `seq_num` is the sequence number of
 /// the next record, and `timestamp` is the stream time of the last record.
@@ -64,14 +68,47 @@ impl Format {
         })
     }
 
-    /// Appends `bytes` to `json`, as a string.
+    /// Appends `bytes` to `json`, as a string. Makes no other copy of them.
     pub(super) fn write_string(self, bytes: &[u8], json: &mut Vec<u8>) {
-        let text = match self {
-            Format::Text => String::from_utf8_lossy(bytes),
-            Format::Base64 => Cow::Owned(BASE64_STANDARD.encode(bytes)),
-        };
+        let serializer = &mut serde_json::Serializer::new(json);
         // Writing to a vector cannot fail.
-        let _ = serde_json::to_writer(json, &text);
+        let _ = match self {
+            Format::Text => serializer.collect_str(&LossyText(bytes)),
+            Format::Base64 => serializer.collect_str(&Base64Display::new(bytes, &BASE64_STANDARD)),
+        };
+    }
+
+    /// An upper bound for what [`Self::write_string`] appends between the quotes.
+    pub(super) fn string_bytes_max(self, bytes: &[u8]) -> usize {
+        if self == Format::Base64 {
+            return bytes.len().div_ceil(3) * 4;
+        }
+        let non_ascii_bytes = if str::from_utf8(bytes).is_ok() { 1 } else { REPLACEMENT.len() };
+        let mut length = 0;
+        for byte in bytes {
+            length += match byte {
+                b'"' | b'\\' | b'\n' => 2,
+                ..0x20 => ESCAPE_BYTES_MAX,
+                0x80.. => non_ascii_bytes,
+                _ => 1,
+            };
+        }
+        length
+    }
+}
+
+/// Displays bytes as [`String::from_utf8_lossy`] converts them.
+struct LossyText<'a>(&'a [u8]);
+
+impl fmt::Display for LossyText<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for chunk in self.0.utf8_chunks() {
+            f.write_str(chunk.valid())?;
+            if !chunk.invalid().is_empty() {
+                f.write_str(REPLACEMENT)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -120,5 +157,10 @@ impl Encoder for Format {
 
     fn envelope_bytes(&self, record: RecordView<'_>) -> usize {
         whole::envelope_bytes(record)
+    }
+
+    /// These routes send at most 1 MiB of a record, so a closer bound is not worth a scan.
+    fn encoded_bytes_max(&self, record: RecordView<'_>) -> Option<usize> {
+        Some(ESCAPE_BYTES_MAX * OutputRecord::of(record).metered_bytes())
     }
 }

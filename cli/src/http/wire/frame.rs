@@ -91,6 +91,12 @@ pub(crate) struct FrameDecoder {
 }
 
 impl FrameDecoder {
+    /// The declared length of the payload. Call this only when the head has been accepted.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        let [high, middle, low, _flags] = self.head;
+        payload_length([high, middle, low]).unwrap_or(0)
+    }
+
     /// Consumes bytes from the start of `input`, at most to the end of the frame. After a complete
     /// frame, the decoder holds no buffer, and is ready for the next one.
     pub(crate) fn decode(&mut self, input: &mut &[u8]) -> Result<Progress, FrameError> {

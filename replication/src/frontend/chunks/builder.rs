@@ -38,6 +38,8 @@ pub(super) enum StopReason {
     Split { delivered_bytes: usize },
     /// The record was left out, because its remaining `bytes` exceed the capacity.
     LeftOut { bytes: usize },
+    /// The record was left out, because the chunk would need `bytes` with it, which are not free.
+    LacksMemory { bytes: usize },
 }
 
 /// A chunk while records are added to it.
@@ -45,6 +47,7 @@ pub(super) enum StopReason {
 pub(super) struct ChunkBuilder<E> {
     encoder: E,
     plan: ChunkPlan,
+    memory: MemoryBudget,
     chunk: Chunk,
     stop_reason: StopReason,
     /// The stored size of the records that the encoder has skipped.
@@ -52,7 +55,12 @@ pub(super) struct ChunkBuilder<E> {
 }
 
 impl<E: Encoder> ChunkBuilder<E> {
-    pub(super) fn new(encoder: E, plan: ChunkPlan, reservation: Reservation) -> ChunkBuilder<E> {
+    pub(super) fn new(
+        encoder: E,
+        plan: ChunkPlan,
+        memory: MemoryBudget,
+        reservation: Reservation,
+    ) -> ChunkBuilder<E> {
         let chunk = Chunk {
             bytes: plan.request.header.to_vec(),
             records: 0,
@@ -64,20 +72,28 @@ impl<E: Encoder> ChunkBuilder<E> {
             cutoff: None,
             reservation,
         };
-        ChunkBuilder { encoder, plan, chunk, stop_reason: StopReason::Complete, skipped_bytes: 0 }
+        ChunkBuilder {
+            encoder,
+            plan,
+            memory,
+            chunk,
+            stop_reason: StopReason::Complete,
+            skipped_bytes: 0,
+        }
     }
 
     /// Offers the next record of the stream. Returns `Break` when the chunk accepts no more
     /// records.
     pub(super) fn add(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
-        if self.encoder.skips(record) {
+        let limits = self.plan.limits;
+        let stream_time_ms = record.stream_time_ms();
+        let is_too_old = limits.from_stream_time_ms.is_some_and(|from_ms| stream_time_ms < from_ms);
+        if is_too_old || self.encoder.skips(record) {
             self.skipped_bytes += record.envelope.encoded().len() + record.bytes.len();
             return self.move_past(record);
         }
 
         let metered_bytes = self.chunk.metered_bytes + self.encoder.metered_bytes(record);
-        let limits = self.plan.limits;
-        let stream_time_ms = record.stream_time_ms();
         if limits.until_ms.is_some_and(|until_ms| record.time_ms >= until_ms)
             || limits.until_stream_time_ms.is_some_and(|until_ms| stream_time_ms >= until_ms)
             || limits.metered_bytes.is_some_and(|limit| metered_bytes > limit)
@@ -102,6 +118,15 @@ impl<E: Encoder> ChunkBuilder<E> {
                 self.stop_reason = StopReason::LeftOut { bytes };
             }
             return ControlFlow::Break(());
+        }
+        if bytes > MemoryBudget::UNCOUNTED_BYTES_MAX
+            && let Some(encoded_bytes) = self.encoder.encoded_bytes_max(record)
+        {
+            let bytes = self.chunk.bytes.len() + encoded_bytes;
+            if !self.memory.try_grow(&mut self.chunk.reservation, bytes) {
+                self.stop_reason = StopReason::LacksMemory { bytes };
+                return ControlFlow::Break(());
+            }
         }
 
         self.write(RecordView { bytes: content, ..record });
@@ -192,7 +217,8 @@ mod tests {
 
     /// Offers records whose times are their numbers.
     fn build(plan: ChunkPlan, records: &[&[u8]]) -> (Chunk, StopReason) {
-        let mut builder = ChunkBuilder::new(Commas, plan, Reservation::default());
+        let mut builder =
+            ChunkBuilder::new(Commas, plan, MemoryBudget::default(), Reservation::default());
         for (sequence, &bytes) in (0..).zip(records) {
             let lsn = Lsn::new(sequence + 1);
             if builder

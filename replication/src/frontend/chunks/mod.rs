@@ -73,6 +73,13 @@ pub trait Encoder: Clone + Eq + Hash + Send + Sync + 'static {
         0
     }
 
+    /// An upper bound for the memory of a record during [`encode`](Self::encode) and
+    /// [`finish`](Self::finish), for a format that makes records longer. The reader reserves it
+    /// before it encodes a record of more than 8 KiB. By default the stored length is enough.
+    fn encoded_bytes_max(&self, _record: RecordView<'_>) -> Option<usize> {
+        None
+    }
+
     /// Completes a chunk after its last record, for example with a frame around it. This is also
     /// called for a chunk without records. By default it does nothing.
     fn finish(&self, _chunk: &mut Chunk) {}
@@ -82,6 +89,8 @@ pub trait Encoder: Clone + Eq + Hash + Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct ReadLimits {
+    /// Skip the records whose [stream time](RecordView::stream_time_ms) is before this time.
+    pub from_stream_time_ms: Option<u64>,
     /// Stop at the first record from this time or later, in milliseconds since 1970.
     pub until_ms: Option<u64>,
     /// Like `until_ms`, but compares the [stream time](RecordView::stream_time_ms) of records.

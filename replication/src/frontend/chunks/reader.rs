@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::builder::{ChunkBuilder, ChunkPlan, StopReason};
 use super::shared::{ReadKey, SharedRead, SharedReads};
 use super::{Chunk, ChunkError, ChunkRequest, Cutoff, Encoder, ReadLimits};
-use crate::frontend::memory::{MemoryBudget, MemoryExhausted};
+use crate::frontend::memory::{MemoryBudget, MemoryExhausted, Reservation};
 use crate::frontend::{NodeStreams, ReadCursor, Resources, StreamWatch};
 
 /// The length of one part of a split record. Each part costs another read of the whole record, but
@@ -186,7 +186,7 @@ impl<E: Encoder> ChunkReader<E> {
     /// The stream or the next record is gone, the log cannot be read, or no memory became free.
     pub async fn read(&mut self, request: ChunkRequest) -> Result<Chunk, ChunkError> {
         let mut chunk = self.read_unfinished(request).await?;
-        self.encoder.finish(&mut chunk);
+        self.finish(&mut chunk);
         Ok(chunk)
     }
 
@@ -246,10 +246,24 @@ impl<E: Encoder> ChunkReader<E> {
         }
     }
 
+    /// Completes a chunk, and releases the memory that only its encoding has needed.
+    fn finish(&self, chunk: &mut Chunk) {
+        self.encoder.finish(chunk);
+        chunk.reservation.shrink_to(chunk.bytes.capacity());
+    }
+
     /// Reads a chunk on which [`Encoder::finish`] has not been called yet.
     async fn read_unfinished(&mut self, request: ChunkRequest) -> Result<Chunk, ChunkError> {
+        let mut reserved = None;
         loop {
-            let (mut chunk, stop_reason) = self.fill_chunk(request).await?;
+            let (mut chunk, stop_reason) = self.fill_chunk(request, reserved.take()).await?;
+            if let StopReason::LacksMemory { bytes } = stop_reason
+                && chunk.last_record.is_none()
+            {
+                let bytes = bytes.max(chunk.reservation.bytes());
+                reserved = Some(self.memory.reserve_anew(chunk.reservation, bytes).await?);
+                continue;
+            }
             if let StopReason::LeftOut { bytes } = stop_reason {
                 let limit = self.limits.record_bytes.unwrap_or(usize::MAX);
                 self.longest_record_bytes = self.longest_record_bytes.max(bytes).min(limit);
@@ -270,16 +284,21 @@ impl<E: Encoder> ChunkReader<E> {
         }
     }
 
-    /// Reserves memory, reads the log once, and moves the reader to the end of the chunk.
+    /// Reserves memory unless it is already `reserved`, reads the log once, and moves the reader to
+    /// the end of the chunk.
     async fn fill_chunk(
         &mut self,
         request: ChunkRequest,
+        reserved: Option<Reservation>,
     ) -> Result<(Chunk, StopReason), ChunkError> {
         let is_splitting = self.splits_long_records && self.memory.is_scarce();
         let record_bytes_max = if is_splitting { PART_BYTES } else { usize::MAX };
         let record_bytes = self.longest_record_bytes.min(record_bytes_max);
         let capacity_bytes = request.target_bytes.max(record_bytes);
-        let reservation = self.memory.reserve(capacity_bytes).await?;
+        let reservation = match reserved {
+            Some(reservation) => reservation,
+            None => self.memory.reserve(capacity_bytes).await?,
+        };
 
         let plan = ChunkPlan {
             request,
@@ -292,7 +311,8 @@ impl<E: Encoder> ChunkReader<E> {
             // fit is retried with a larger reservation.
             may_split: capacity_bytes >= record_bytes_max,
         };
-        let builder = ChunkBuilder::new(self.encoder.clone(), plan, reservation);
+        let builder =
+            ChunkBuilder::new(self.encoder.clone(), plan, self.memory.clone(), reservation);
         let (builder, progress) = self
             .streams
             .read_records(&self.info, &mut self.cursor, builder, ChunkBuilder::add)
@@ -308,6 +328,9 @@ impl<E: Encoder> ChunkReader<E> {
         if stop_reason != StopReason::Complete {
             // The cursor has passed a record that the next chunk has to read again.
             self.cursor = ReadCursor::at(chunk.next_sequence);
+        } else if self.longest_record_bytes > PART_BYTES {
+            // The open segment would keep the batch of a long record, which no budget counts.
+            self.cursor.close();
         }
         Ok((chunk, stop_reason))
     }
@@ -360,7 +383,7 @@ impl<E: Encoder> ChunkReader<E> {
             let changed = watch.changed();
             let mut chunk = self.read_unfinished(request).await.ok()?;
             if chunk.last_record.is_some() {
-                self.encoder.finish(&mut chunk);
+                self.finish(&mut chunk);
                 return Some(Arc::new(chunk));
             }
             if !chunk.is_at_end || chunk.is_closed {

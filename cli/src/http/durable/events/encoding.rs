@@ -61,14 +61,21 @@ impl Encoding {
     /// Appends the `event` and `data` fields to `event`. Each line of the records gets its own
     /// `data` field, so that an empty line in a record cannot terminate the event.
     fn write_data(self, records: &[u8], event: &mut String) {
-        let data = match self {
-            Encoding::Json => format!("[{}]", String::from_utf8_lossy(records)),
-            Encoding::Text | Encoding::LenientText => String::from_utf8_lossy(records).into_owned(),
-            Encoding::Base64 => BASE64_STANDARD.encode(records),
-        };
-
         event.push_str("event: data\n");
-        for line in data.replace("\r\n", "\n").split(['\n', '\r']) {
+        let mut data = match self {
+            Encoding::Json => format!("[{}]", String::from_utf8_lossy(records)).into(),
+            Encoding::Text | Encoding::LenientText => String::from_utf8_lossy(records),
+            Encoding::Base64 => {
+                event.push_str("data:");
+                BASE64_STANDARD.encode_string(records, event);
+                event.push_str("\n\n");
+                return;
+            }
+        };
+        if data.contains('\r') {
+            data = data.replace("\r\n", "\n").into();
+        }
+        for line in data.split(['\n', '\r']) {
             // Clients strip one leading space from a field, so a leading space must be doubled.
             let padding = if line.starts_with(' ') { " " } else { "" };
             // Writing to a string cannot fail.
@@ -89,6 +96,15 @@ impl Encoder for Encoding {
 
     fn separator(&self) -> &[u8] {
         if *self == Encoding::Json { b"," } else { b"" }
+    }
+
+    /// [`Self::finish`] holds the record, the event, and at most one more copy.
+    fn encoded_bytes_max(&self, record: RecordView<'_>) -> Option<usize> {
+        let line_ends = match self {
+            Encoding::Base64 => 0,
+            _ => record.bytes.iter().filter(|byte| matches!(byte, b'\n' | b'\r')).count(),
+        };
+        Some(3 * record.bytes.len() + line_ends * "data: ".len())
     }
 
     /// Replaces the chunk's bytes, which are the joined records, with the data event that carries

@@ -150,6 +150,10 @@ impl Encoder for BatchEncoder {
         self.0.metered_bytes(record)
     }
 
+    fn encoded_bytes_max(&self, record: RecordView<'_>) -> Option<usize> {
+        self.0.encoded_bytes_max(record)
+    }
+
     fn envelope_bytes(&self, record: RecordView<'_>) -> usize {
         self.0.envelope_bytes(record)
     }

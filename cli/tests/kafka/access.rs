@@ -1,0 +1,53 @@
+//! Connections whose token changes.
+
+use std::fs;
+use std::io::Read;
+
+use bytes::Bytes;
+use kafka_protocol::error::ResponseError as Error;
+use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
+
+use super::client::{Connection, batch_of, produce_request, record, text};
+use super::start;
+use crate::common::serving::{Node, eventually};
+use crate::common::{Scratch, answer, bare};
+
+fn log_in(node: &Node, secret: &str) -> Result<Connection, String> {
+    let mut kafka = Connection::to(node);
+    kafka.call(1, SaslHandshakeRequest::default().with_mechanism(text("PLAIN")));
+    let credentials = Bytes::from(format!("\0user\0{}", secret.trim()));
+    let response = kafka.call(2, SaslAuthenticateRequest::default().with_auth_bytes(credentials));
+    if response.error_code == 0 { Ok(kafka) } else { Err(format!("{response:?}")) }
+}
+
+/// KAFKACONN-2.
+#[test]
+fn a_connection_has_the_present_permissions_of_its_token() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("tokens.toml");
+    let add_token = |name: &str| {
+        let arguments = [name, "--manage", "", "--read", "", "--append", "north", "--file"];
+        String::from_utf8(answer(bare("token").args(arguments).arg(&file))).unwrap()
+    };
+    let kept = add_token("mill");
+    let edited =
+        fs::read_to_string(&file).unwrap().replace("mill", "bakery").replace("north", "south");
+    let removed = add_token("visitor");
+    let node = start(&scratch, &["--token-file", file.to_str().unwrap()]);
+    let [mut kafka, mut busy, mut idle] =
+        [&kept, &removed, &removed].map(|secret| log_in(&node, secret).unwrap());
+    assert_eq!(["north", "south"].map(|name| kafka.create(name, 1, &[])), [0, 0]);
+
+    fs::write(&file, edited).unwrap();
+    eventually("the new permission", || match kafka.produce("south", 0, &record("rye")) {
+        (0, _) => Ok(()),
+        (code, _) => Err(code.to_string()),
+    });
+    assert_eq!(kafka.produce("north", 0, &record("rye")).0, Error::TopicAuthorizationFailed.code());
+
+    busy.send(9, &[produce_request("north", 0, batch_of(&record("oats")))]);
+    assert_eq!(busy.produced(), None);
+    assert_eq!(idle.socket.read(&mut [0]).unwrap(), 0);
+    assert_eq!(kafka.offset_at("north", -1).0, 0);
+    node.wait_for_log(&["disconnected the Kafka client", "its token was revoked"]);
+}
