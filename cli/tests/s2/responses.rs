@@ -159,6 +159,26 @@ fn a_read_from_the_future_finds_nothing() {
 }
 
 #[test]
+fn a_read_from_a_time_skips_older_records_that_arrive_later() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    ask(&node, "PUT", "streams/tea", Value::Null);
+    let path = "streams/tea/records?timestamp=500&wait=50";
+    std::thread::scope(|scope| {
+        let poll = scope.spawn(|| get(&node, path));
+        let mut events = follow(&node, path, "");
+        for (timestamp, body) in [(120, "stale"), (499, "stale"), (500, "fresh")] {
+            let batch = json!({"records": [{"timestamp": timestamp, "body": body}]});
+            assert_eq!(ask(&node, "POST", "streams/tea/records", batch).0, 200);
+        }
+        let mut events = std::iter::repeat_with(|| event(&mut events));
+        let batch = events.find(|event| field(event, "event") != "ping").unwrap();
+        assert_eq!(bodies_of(&batch), ["fresh"]);
+        assert_eq!(poll.join().unwrap().1["records"][0]["body"], "fresh");
+    });
+}
+
+#[test]
 fn a_reader_that_waits_keeps_its_stream() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);

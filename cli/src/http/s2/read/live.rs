@@ -46,6 +46,10 @@ impl<E: Encoder> LiveRead<E> {
     ) -> Result<LiveRead<E>, HttpError> {
         let from = query.first_sequence(context.streams, info).await?;
         let mut reader = context.reader(info, from, encoder);
+        // Only at the tail, because readers with different limits share no reads.
+        if from == info.sequences.end {
+            reader.limits_mut().from_stream_time_ms = query.earliest_time_ms();
+        }
         reader.limits_mut().until_stream_time_ms = query.until_ms;
         reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
 
@@ -60,12 +64,19 @@ impl<E: Encoder> LiveRead<E> {
     /// Waits for the next step. The bytes of a batch begin with `opening`.
     pub(super) async fn next_step(&mut self, opening: &'static [u8]) -> Result<Step, HttpError> {
         let request = self.batch_request().with_header(opening);
+        let from = self.session.reader().next_sequence();
         match self.session.next_step(request, PING_INTERVAL).await? {
             SessionStep::Records(chunk) => {
                 self.last_time_ms = chunk.last_record.map(|last| last.stream_time_ms);
                 Ok(Step::Batch(chunk))
             }
-            SessionStep::Heartbeat(info) => Ok(Step::Tail(self.tail(&info).await?)),
+            SessionStep::Heartbeat(info) => {
+                if self.session.reader().next_sequence() > from {
+                    // The reader has skipped records.
+                    self.last_time_ms = None;
+                }
+                Ok(Step::Tail(self.tail(&info).await?))
+            }
             SessionStep::RecordTooLong { sequence, bytes } => {
                 Err(record_too_long(&self.session.reader().info().name, sequence, bytes))
             }

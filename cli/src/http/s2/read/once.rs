@@ -68,11 +68,18 @@ pub(super) async fn respond<F: BatchFormat>(
     codec: Option<Codec>,
 ) -> Reply {
     let streams = context.streams;
-    let from = query.first_sequence(streams, &info).await?;
+    let mut from = query.first_sequence(streams, &info).await?;
     query.check_has_records(streams, &info, from).await?;
     let wait = Duration::from_secs(query.wait_seconds.unwrap_or(0).min(WAIT_SECONDS_MAX));
-    if from == info.sequences.end && query.records_max != Some(0) && !wait.is_zero() {
-        info = streams.wait_for_records(&info, from, Instant::now() + wait).await?;
+    let deadline = Instant::now() + wait;
+    while from == info.sequences.end && query.records_max != Some(0) && Instant::now() < deadline {
+        info = streams.wait_for_records(&info, from, deadline).await?;
+        if let Some(time_ms) = query.earliest_time_ms() {
+            from = streams.sequence_at_timestamp(&info, time_ms).await?;
+        }
+        if info.is_closed {
+            break;
+        }
     }
 
     let read = BatchRead { context, query, format, from };

@@ -84,6 +84,15 @@ impl Query {
         self.clamp_to_tail || matches!(self.start, Start::TailOffset(_))
     }
 
+    /// The stream time before which the client wants no records. Older ones can arrive while a read
+    /// waits at the tail, because a writer can set its own timestamps.
+    pub(super) fn earliest_time_ms(&self) -> Option<u64> {
+        match self.start {
+            Start::Time(time_ms) if !self.clamp_to_tail => Some(time_ms),
+            _ => None,
+        }
+    }
+
     /// Refuses a read that starts at the tail and does not wait. `from` is its first sequence.
     pub(super) async fn check_has_records(
         &self,
@@ -117,8 +126,7 @@ impl Query {
             Start::Sequence(sequence) => Ok(sequence.clamp(retained.start, retained.end)),
             Start::Time(time_ms) => {
                 let sequence = streams.sequence_at_timestamp(info, time_ms).await?;
-                // The requested time is in the future. Waiting at the tail would return records
-                // that are older than requested.
+                // A time in the future is past the tail.
                 if sequence == retained.end && time_ms > now_ms() && !self.clamp_to_tail {
                     return Err(tail::out_of_range_error(streams, info).await);
                 }
