@@ -76,8 +76,8 @@ impl MemoryBudget {
         }
     }
 
-    /// Raises `reservation` to `bytes`, or to the whole budget if that is less. Returns false if the
-    /// memory is not free at once.
+    /// Raises `reservation` to `bytes`, or to the whole budget if that is less. Returns false if
+    /// the memory is not free at once.
     ///
     /// This is for a response whose size is known only when its records have been read. After a
     /// failure, drop the records, call [`reserve_anew`](Self::reserve_anew), and read them again.
