@@ -6,8 +6,10 @@
 //! - `tail`: waits for new records. `task_reader` keeps disk I/O out of async tasks.
 //! - `log_reader`: a log that another process may be writing.
 //! - `truncation_plan`: what a truncation of such a log would do.
+//! - `damage`: finds where damage in a segment ends.
 //! - `fork_replay`: undoes a truncation, by appending the removed records again.
 
+mod damage;
 mod fork_replay;
 mod log_methods;
 mod log_reader;

@@ -40,6 +40,14 @@ pub(crate) enum LogItem<'a> {
     Lost(LsnRange),
 }
 
+/// The result of a search by time.
+struct TimeMatch {
+    /// All records before this LSN are older than the time.
+    lsn: Lsn,
+    /// Set if the records at `lsn` cannot be read, so that they may be older too.
+    damage: Option<ReadError>,
+}
+
 impl View {
     pub(crate) fn segments(&self) -> &Segments {
         match self {
@@ -247,19 +255,34 @@ impl View {
         index.map_err(|error| segment_open_error(segment, error))
     }
 
-    /// Finds the first record whose batch was closed at or after `time_ms`.
+    /// Finds the first record whose batch was closed at or after `time_ms`. Damage is an error only
+    /// if that record may be among the damaged ones.
     pub(crate) fn lsn_at_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
         let (result, _) = self.retry_if_truncated(|| self.search_segments_by_time(time_ms));
-        result
+        let found = result?;
+        found.damage.map_or(Ok(found.lsn), Err)
     }
 
-    fn search_segments_by_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
+    /// Like [`View::lsn_at_time`], but returns the start of the damage instead of an error. All
+    /// records before the result are older than `time_ms`.
+    pub(crate) fn lsn_at_time_or_damage(&self, time_ms: u64) -> Result<Lsn, ReadError> {
+        let (result, _) = self.retry_if_truncated(|| self.search_segments_by_time(time_ms));
+        Ok(result?.lsn)
+    }
+
+    fn search_segments_by_time(&self, time_ms: u64) -> Result<TimeMatch, ReadError> {
         loop {
             let segments = self.segments().all();
             let older_count =
                 segments.partition_point(|segment| segment.extent().last_time_ms < time_ms);
-            let Some(segment) = segments.get(older_count) else { return Ok(self.end_lsn()) };
-            match self.first_lsn_at_time_in(segment, time_ms) {
+            let Some(segment) = segments.get(older_count) else {
+                return Ok(TimeMatch { lsn: self.end_lsn(), damage: None });
+            };
+            let result = match self.first_lsn_at_time_in(segment, time_ms) {
+                Err(error) if error.is_segment_damage() => self.search_damaged(segment, time_ms),
+                result => result.map(|lsn| TimeMatch { lsn, damage: None }),
+            };
+            match result {
                 // The segment was dropped meanwhile, so the search is repeated without it.
                 Err(_) if !self.segments().has(segment) => {}
                 result => return result,
@@ -277,16 +300,59 @@ impl View {
         let extent = segment.extent();
         while cursor.chain.offset < extent.end_offset {
             let (header, _) = cursor.next(self.disk())?;
-            if header.time_ms >= time_ms && header.record_count > 0 {
-                return Ok(header.base_lsn.min(self.end_lsn()));
-            }
-            // All records in a gap count as being as young as its last batch. Otherwise a removed
-            // renewal would look too old, and a stream that is in use would expire.
-            let gap_lsn = header.base_lsn.plus(header.record_count.into());
-            if header.is_compacted() && header.last_time_ms() >= time_ms {
-                return Ok(gap_lsn.min(self.end_lsn()));
+            if let Some(lsn) = first_lsn_at_time_of(&header, time_ms) {
+                return Ok(lsn.min(self.end_lsn()));
             }
         }
         Ok(extent.end_lsn.min(self.end_lsn()))
     }
+
+    /// Searches a damaged segment by time. Damage before an older batch does not matter.
+    fn search_damaged(&self, segment: &Segment, time_ms: u64) -> Result<TimeMatch, ReadError> {
+        let extent = segment.extent();
+        let mut found = TimeMatch { lsn: segment.header.base_lsn, damage: None };
+        if extent.first_time_ms >= time_ms {
+            return Ok(found);
+        }
+        if let Ok(Some(index)) = self.index(segment)
+            && let Some(entry) = index.find_before_time(time_ms)
+        {
+            found.lsn = entry.lsn;
+        }
+
+        let mut records = Records::new(self.clone(), found.lsn..extent.end_lsn)?;
+        loop {
+            let next_lsn = match records.next_batch() {
+                Ok(None) => return Ok(found),
+                Ok(Some((header, _))) => {
+                    match first_lsn_at_time_of(&header, time_ms) {
+                        Some(lsn) if lsn == header.base_lsn => return Ok(found),
+                        Some(lsn) => return Ok(TimeMatch { lsn, damage: None }),
+                        None => found = TimeMatch { lsn: header.end_lsn(), damage: None },
+                    }
+                    continue;
+                }
+                Err(ReadError::Lost { range }) => range.end,
+                Err(error) => {
+                    let Some(end_lsn) = records.end_of_damage(&error) else { return Err(error) };
+                    found.damage.get_or_insert(error);
+                    end_lsn
+                }
+            };
+            records = Records::new(self.clone(), next_lsn..extent.end_lsn)?;
+        }
+    }
+}
+
+/// The first record of a batch, or of its gap, that is not older than `time_ms`.
+fn first_lsn_at_time_of(header: &BatchHeader, time_ms: u64) -> Option<Lsn> {
+    if header.time_ms >= time_ms && header.record_count > 0 {
+        return Some(header.base_lsn);
+    }
+    // All records in a gap count as being as young as its last batch. Otherwise a removed renewal
+    // would look too old, and a stream that is in use would expire.
+    if header.is_compacted() && header.last_time_ms() >= time_ms {
+        return Some(header.base_lsn.plus(header.record_count.into()));
+    }
+    None
 }

@@ -58,6 +58,11 @@ impl Index {
         Some(self.entries[after.checked_sub(1)?])
     }
 
+    /// The first entry whose batch begins after `lsn`, if any.
+    pub(crate) fn find_after(&self, lsn: Lsn) -> Option<IndexEntry> {
+        self.entries.get(self.entries.partition_point(|entry| entry.lsn <= lsn)).copied()
+    }
+
     /// The last entry before an offset, if any.
     pub(crate) fn find_before_offset(&self, offset: u64) -> Option<IndexEntry> {
         let after = self.entries.partition_point(|entry| entry.offset < offset);

@@ -1,12 +1,12 @@
 //! The index of streams: which batches hold the records of a stream.
 //!
 //! The index is derived from the batches, and is only a hint: a reader looks for the stream in the
-//! batch that an entry points to. Background work writes the index files into the log's directory,
-//! and never syncs it. If files are missing or damaged, the index is rebuilt.
+//! batch that an entry points to. Background work writes the index files into the log's directory.
+//! A missing or damaged file leaves a *hole*, which is rebuilt from its range of the log.
 //!
 //! As in an LSM tree, new entries are kept in memory in the order of the log, and are written to a
 //! file sorted by stream, [`ENTRIES_IN_MEMORY`] at a time. [`FILES_MERGED`] files of one level are
-//! merged into one, so a reader searches few files however long the log is.
+//! merged into one, up to [`LEVEL_MAX`], so a reader searches few files.
 //!
 //! Terms:
 //! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
@@ -15,37 +15,47 @@
 //!
 //! Invariants
 //!  INDEX-1. Every living record of a stream below [`Index::end_lsn`] has an entry that points to
-//!     its batch. Test: `every_record_is_found`.
-//!  INDEX-2. The files and the entries in memory cover consecutive parts of the log.
-//!     Checked in [`Index::add_file`].
+//!     its batch, or lies in a hole. Test: `every_record_is_found`.
+//!  INDEX-2. The files, the holes and the entries in memory cover the log without a gap.
+//!     Test: `a_bad_index_file_costs_only_its_range`.
 //!
-//! Bounds: the entries in memory, and one block of each file that is merged. The number of open
-//! files grows with the logarithm of the length of the log.
+//! Bounds: the entries in memory, and one block of each file that is merged. Each file is open.
 
 mod file;
+mod holes;
 mod purge;
 mod search;
+mod warnings;
 
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 
-pub(super) use self::file::merge;
-use self::file::{Coverage, IndexFile};
+use self::file::{BLOCK_ENTRIES, Coverage};
+pub(super) use self::file::{IndexFile, merge};
+pub(super) use self::holes::{Hole, HoleCause};
 pub(super) use self::purge::Purge;
 pub(super) use self::search::{BatchAddress, Batches, WantedStream};
+use self::warnings::Warnings;
 use crate::directory::file_names::{Name, classify};
 use crate::disk::Disk;
 use crate::format::batch::{BatchHeader, ProducerRun, RECORD_PREFIX_BYTES};
 use crate::format::bytes::to_u64;
 use crate::format::stream_runs::StreamRun;
+use crate::sync::plain::Mutex;
 use crate::wal::scan::LogPosition;
 use crate::{Lsn, LsnRange, layout};
 
 /// The entries in memory are written to a file when there are this many.
-pub(super) const ENTRIES_IN_MEMORY: usize = 1 << 16;
+const ENTRIES_IN_MEMORY: usize = 1 << 16;
+/// The entries in memory are also written to a file after this many bytes of batches.
+const FILE_BATCH_BYTES: u64 = 16 << 20;
 /// This many files of one level are merged into one file of the next level.
 const FILES_MERGED: usize = 8;
+/// A file of this level covers about 8 GiB of batches. Such files are merged only if they are
+/// nearly empty, as after compaction. This limits the cost of a merge, and of a rebuild.
+const LEVEL_MAX: u32 = 3;
 /// The byte count in an index file overstates the size of the stream records, because it includes
 /// runs and a share of the operation records. This is roughly the largest excess per record.
 const OVERHEAD_BYTES_MAX: u64 = 128;
@@ -84,12 +94,19 @@ pub(super) enum Key {
 
 impl Key {
     /// Whether the record comes before the batch of this entry.
-    fn is_before(self, entry: &Entry) -> bool {
+    pub(super) fn is_before(self, entry: &Entry) -> bool {
         match self {
             Key::Sequence(sequence) => sequence < entry.sequence,
             Key::Lsn(lsn) => lsn.get() < entry.lsn,
         }
     }
+}
+
+/// A file that a search could not read.
+#[derive(Debug)]
+pub(super) struct BadFile {
+    pub(super) file: Arc<IndexFile>,
+    pub(super) error: io::Error,
 }
 
 /// The total size of the stream records in one range of the log.
@@ -141,6 +158,8 @@ pub(super) fn prorate_from(first_lsn: Lsn, lsns: &LsnRange, bytes: u64) -> u64 {
 pub(super) struct Index {
     /// Oldest first.
     files: Vec<Arc<IndexFile>>,
+    /// Oldest first, without overlaps.
+    holes: Vec<Hole>,
     /// The entries after the files, in the order of the log. A stream may have several for a batch.
     recent: Vec<Entry>,
     /// The start of the part of the log that `recent` covers.
@@ -148,6 +167,8 @@ pub(super) struct Index {
     /// The estimated size of the stream records that `recent` covers, including length prefixes and
     /// runs.
     recent_bytes: u64,
+    /// The length of the batches that `recent` covers.
+    recent_batch_bytes: u64,
     /// The byte counts for all batches that the index covers, oldest first. The log drops whole
     /// segments, so each segment has its own tally.
     tallies: VecDeque<Tally>,
@@ -157,10 +178,13 @@ pub(super) struct Index {
     obsolete_files: Vec<String>,
     /// The number of files when a merge failed. The merge is retried when that number changes.
     file_count_at_failed_merge: usize,
+    /// Held during each step of a rebuild, while the index itself is unlocked.
+    pub(super) rebuild_turn: Arc<Mutex<()>>,
+    pub(super) warnings: Warnings,
 }
 
 impl Index {
-    /// Opens the index files that cover the log without a gap from `first_lsn` on. All other index
+    /// Opens the index files that cover parts of the log from `first_lsn` on. All other index
     /// files become obsolete. `log_contains` returns whether the log contains a position, which
     /// detects files that are stale after a truncation.
     pub(super) fn open(
@@ -178,23 +202,45 @@ impl Index {
             match IndexFile::open(disk, &name, log_id) {
                 Ok(Some(file)) if file.end.lsn > first_lsn && log_contains(file.end) => {
                     candidates.push(file);
+                    continue;
                 }
-                _ => index.obsolete_files.push(name),
+                Ok(Some(_)) => {}
+                Ok(None) => {
+                    index.warn_of_damaged_file(disk, &name, &"its header or length is invalid")
+                }
+                // The process that writes the log has merged the file meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => index.warn_of_damaged_file(disk, &name, &error),
             }
+            index.obsolete_files.push(name);
         }
 
         index.restart(first_lsn);
-        while let Some(file) = take_longest_covering(&mut candidates, index.end.lsn) {
-            index.end = file.end;
-            index.recent_lsn = file.end.lsn;
-            index.tallies.push_back(Tally::of_file(&file));
-            index.files.push(Arc::new(file));
+        loop {
+            while let Some(file) = take_longest_covering(&mut candidates, index.end.lsn) {
+                index.end = file.end;
+                index.recent_lsn = file.end.lsn;
+                index.tallies.push_back(Tally::of_file(&file));
+                index.files.push(Arc::new(file));
+            }
+            let starts = candidates.iter().map(|file| file.start_lsn);
+            match starts.filter(|lsn| *lsn > index.end.lsn).min() {
+                Some(next_lsn) => index.skip_to(next_lsn, HoleCause::NoFile),
+                None => break,
+            }
         }
         index.obsolete_files.extend(candidates.into_iter().map(|file| file.name));
         Ok(index)
     }
 
-    /// Records below this LSN are covered.
+    fn warn_of_damaged_file(&mut self, disk: &dyn Disk, name: &str, cause: &dyn Display) {
+        let warning = format!(
+            "cannot read the stream index file {name}: {cause}. Rebuilding its range from the log"
+        );
+        self.warnings.add(disk, warning);
+    }
+
+    /// Records below this LSN are covered, or lie in a hole.
     pub(super) fn end_lsn(&self) -> Lsn {
         self.end.lsn
     }
@@ -203,7 +249,9 @@ impl Index {
     pub(super) fn restart(&mut self, lsn: Lsn) {
         self.recent.clear();
         self.tallies.clear();
+        self.holes.clear();
         self.recent_bytes = 0;
+        self.recent_batch_bytes = 0;
         self.end = LogPosition { lsn, ..LogPosition::START };
         self.recent_lsn = lsn;
         self.obsolete_files.extend(self.files.drain(..).map(|file| file.name.clone()));
@@ -234,10 +282,11 @@ impl Index {
         // avoids a division by zero for a batch without records.
         let payload_bytes = u64::from(header.payload_bytes) * records;
         self.recent_bytes += payload_bytes / u64::from(header.record_count.max(1));
+        self.recent_batch_bytes += u64::from(header.length);
 
         let segment = Some(header.segment);
         match self.tallies.back_mut() {
-            Some(tally) if tally.segment == segment => {
+            Some(tally) if tally.segment == segment && tally.lsns.end >= header.base_lsn => {
                 tally.lsns.end = header.end_lsn();
                 tally.bytes += bytes;
             }
@@ -270,22 +319,18 @@ impl Index {
         records.saturating_mul(OVERHEAD_BYTES_MAX)
     }
 
-    /// Drops the files and tallies that lie entirely below `first_lsn`.
+    /// Drops the files, tallies and holes that lie entirely below `first_lsn`.
     pub(super) fn drop_before(&mut self, first_lsn: Lsn) {
         let dropped = self.files.partition_point(|file| file.end.lsn <= first_lsn);
         self.obsolete_files.extend(self.files.drain(..dropped).map(|file| file.name.clone()));
         let dropped = self.tallies.partition_point(|tally| tally.lsns.end <= first_lsn);
         self.tallies.drain(..dropped);
-    }
-
-    /// Advances the index to `lsn`, across a gap where a repair has discarded damaged records.
-    pub(super) fn skip_to(&mut self, lsn: Lsn) {
-        self.end = LogPosition { lsn, ..LogPosition::START };
+        self.remove_holes_in(&(Lsn::NONE..first_lsn));
     }
 
     /// Returns the entry of the batch that may contain the queried record, and the following
-    /// entries of the stream, in order.
-    pub(super) fn find(&self, query: &Query) -> io::Result<Vec<Entry>> {
+    /// entries of the stream, in order. The caller checks for holes between them.
+    pub(super) fn find(&self, query: &Query) -> Result<Vec<Entry>, BadFile> {
         let stream_id = query.stream_id.get();
         let entries_max = query.entries_max;
         let mut matches = Vec::new();
@@ -295,7 +340,9 @@ impl Index {
             if file.start_lsn >= query.lsns.end {
                 break;
             }
-            let entries = file.find(stream_id, query.key, entries_max)?;
+            let entries = file
+                .find(stream_id, query.key, entries_max)
+                .map_err(|error| BadFile { file: Arc::clone(file), error })?;
             let Some(first) = entries.first() else {
                 continue;
             };
@@ -338,13 +385,21 @@ impl Index {
         self.recent.get(start..end).unwrap_or_default()
     }
 
-    /// A sorted copy of the entries in memory, if there are at least `entries_min`. They stay in
-    /// memory until [`Index::add_file`].
-    pub(super) fn pending_file(&self, entries_min: usize) -> Option<PendingFile> {
-        if self.recent.is_empty() || self.recent.len() < entries_min {
-            return None;
+    pub(super) fn has_recent_entries(&self) -> bool {
+        !self.recent.is_empty()
+    }
+
+    /// Whether the batches after the last file are enough for another file.
+    pub(super) fn is_file_due(&self) -> bool {
+        self.recent.len() >= ENTRIES_IN_MEMORY || self.recent_batch_bytes >= FILE_BATCH_BYTES
+    }
+
+    /// Turns the newest entries into a file, which stays in memory until it is written.
+    pub(super) fn seal(&mut self) {
+        if self.recent_lsn >= self.end.lsn {
+            return;
         }
-        let mut entries = self.recent.clone();
+        let mut entries = std::mem::take(&mut self.recent);
         entries.sort_unstable();
         entries.dedup_by_key(|entry| (entry.stream_id, entry.lsn));
 
@@ -354,22 +409,39 @@ impl Index {
             level: 0,
             bytes: self.recent_bytes,
         };
-        Some(PendingFile { entries, recent_count: self.recent.len(), coverage })
+        self.files.push(Arc::new(IndexFile::in_memory(coverage, entries)));
+        self.recent_lsn = self.end.lsn;
+        self.recent_bytes = 0;
+        self.recent_batch_bytes = 0;
     }
 
-    /// Adds `file`, which was written from `pending`, and removes its entries from memory. Also
-    /// drops the files that lie entirely below `first_lsn`.
-    pub(super) fn add_file(&mut self, pending: &PendingFile, file: IndexFile, first_lsn: Lsn) {
-        if self.recent_lsn != file.start_lsn || self.recent.len() < pending.recent_count {
-            // The index was restarted while the file was written.
-            self.obsolete_files.push(file.name);
-            return;
+    /// The files from `from_lsn` on that should be written. Tiny files between holes stay in
+    /// memory, so that scattered damage does not use up the file descriptors.
+    pub(super) fn unwritten_files(&self, from_lsn: Lsn) -> Vec<Arc<IndexFile>> {
+        self.files
+            .iter()
+            .filter(|file| file.is_in_memory() && file.start_lsn >= from_lsn)
+            .filter(|file| file.entries > to_u64(BLOCK_ENTRIES) || !self.is_between_holes(file))
+            .cloned()
+            .collect()
+    }
+
+    /// The start of the part of the log after all files and holes.
+    pub(super) fn recent_lsn(&self) -> Lsn {
+        self.recent_lsn
+    }
+
+    /// Uses `written` instead of `source`, whose name it has taken.
+    pub(super) fn replace_written(&mut self, source: &Arc<IndexFile>, written: IndexFile) {
+        match self.position_of(source) {
+            Some(position) => self.files[position] = Arc::new(written),
+            // The source was dropped meanwhile.
+            None => self.obsolete_files.push(written.name),
         }
-        self.recent.drain(..pending.recent_count);
-        self.recent_bytes = self.recent_bytes.saturating_sub(pending.coverage.bytes);
-        self.recent_lsn = file.end.lsn;
-        self.files.push(Arc::new(file));
-        self.drop_before(first_lsn);
+    }
+
+    fn position_of(&self, file: &Arc<IndexFile>) -> Option<usize> {
+        self.files.iter().position(|other| Arc::ptr_eq(other, file))
     }
 
     /// The names of the files that the caller should remove.
@@ -382,21 +454,21 @@ impl Index {
         self.file_count_at_failed_merge = self.files.len();
     }
 
-    /// The first [`FILES_MERGED`] adjacent files that have the same level.
+    /// The first [`FILES_MERGED`] files that can be merged.
     pub(super) fn merge_candidates(&self) -> Option<Vec<Arc<IndexFile>>> {
         if self.files.len() == self.file_count_at_failed_merge {
             return None;
         }
-        self.files
-            .windows(FILES_MERGED)
-            .find(|files| files.iter().all(|file| file.level == files[0].level))
-            .map(<[_]>::to_vec)
+        self.files.windows(FILES_MERGED).find(|files| can_merge(files)).map(<[_]>::to_vec)
     }
 
     /// Replaces the source files of a merge with the merged file.
     pub(super) fn replace(&mut self, sources: &[Arc<IndexFile>], merged: IndexFile) {
-        let Some(start) = self.files.iter().position(|file| Arc::ptr_eq(file, &sources[0])) else {
-            // The sources were dropped during the merge.
+        let is_unchanged = |files: &[Arc<IndexFile>]| {
+            files.iter().zip(sources).all(|(file, source)| Arc::ptr_eq(file, source))
+        };
+        let Some(start) = self.files.windows(sources.len()).position(is_unchanged) else {
+            // A source was dropped during the merge.
             self.obsolete_files.push(merged.name);
             return;
         };
@@ -405,19 +477,13 @@ impl Index {
     }
 }
 
-/// Sorted entries that are about to be written to a file.
-pub(super) struct PendingFile {
-    entries: Vec<Entry>,
-    /// The number of entries in memory that the file replaces.
-    recent_count: usize,
-    coverage: Coverage,
-}
-
-impl PendingFile {
-    pub(super) fn write(&self, disk: &dyn Disk, log_id: u128) -> io::Result<IndexFile> {
-        let entries = self.entries.iter().map(|entry| Ok(*entry));
-        IndexFile::write(disk, log_id, self.coverage, entries)
-    }
+/// Whether files have the same level, no hole between them, and are not too large.
+fn can_merge(files: &[Arc<IndexFile>]) -> bool {
+    let level = files[0].level;
+    let entries: u64 = files.iter().map(|file| file.entries).sum();
+    files.iter().all(|file| file.level == level)
+        && files.windows(2).all(|pair| pair[0].end.lsn >= pair[1].start_lsn)
+        && (level < LEVEL_MAX || entries <= to_u64(ENTRIES_IN_MEMORY))
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Keeps the index of streams up to date: adds new batches, and writes, merges and purges files.
+//! Keeps the index of streams up to date: adds new batches, rebuilds holes, and writes, merges and
+//! purges files.
 //!
 //! Terms:
 //! - The *index* maps the records of each stream to the batches that contain them.
@@ -6,25 +7,34 @@
 //! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
 //!   as operations on streams, as one atomic append, or as the work of one producer.
 //!
-//! Threads: any thread extends the index, under its lock. Only the background work calls
-//! [`Streams::write_index`], which writes and merges files without that lock.
+//! Threads: any thread extends the index, under its lock, and rebuilds holes, without it. Only the
+//! background work calls [`Streams::write_index`], which also works without that lock.
 
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
 
 use super::batch::stream_bytes;
-use super::index::{ENTRIES_IN_MEMORY, Index, Purge, merge};
+use super::error::StreamError;
+use super::index::{Hole, HoleCause, Index, IndexFile, Purge, merge};
 use super::shared::Streams;
 use crate::Lsn;
 use crate::directory::files::remove_if_exists;
 use crate::disk::Disk;
-use crate::error::ReadError;
+use crate::error::{IoFailure, ReadError, is_file_content_error};
 use crate::format::living::LivingRecords;
 use crate::format::stream_runs::stream_runs;
-use crate::read::{LogItem, View};
+use crate::read::{Records, View};
+use crate::sync::plain::{Mutex, MutexGuard};
 
-/// While the index is rebuilt, as after a restore, a file is written after this many entries.
-/// Otherwise the entries of a long log would not fit into memory.
-const REBUILD_ENTRIES_MAX: usize = 4 * ENTRIES_IN_MEMORY;
+/// How long a client of a replica waits for the index, and how long the background work rebuilds
+/// holes before it does its other work.
+pub(super) const INDEX_WAIT_MS: u64 = 1000;
+/// If whole segments of this total size are not indexed, as after a restore, they become a hole.
+/// Reads of newer records then need not wait for them.
+const BACKLOG_BYTES_MAX: u64 = 32 << 20;
+/// An extension that fills this many files writes them itself, to limit its memory.
+const UNWRITTEN_FILES_MAX: usize = 4;
 
 impl Streams {
     /// Adds the newly committed batches to the index. This is cheap while they are still in memory.
@@ -47,59 +57,128 @@ impl Streams {
             index.restart(view.first_lsn());
         }
 
-        // Only the process that writes the log may write index files.
-        let mut can_write = matches!(view, View::Live(_));
-        view.each_batch(index.end_lsn()..end_lsn, |item| {
-            match item {
-                LogItem::Batch { header, bytes } => {
-                    let runs = stream_runs(header, bytes);
-                    index.add(header, &runs, stream_bytes(header, bytes, &runs));
-                }
-                LogItem::Lost(lost) => index.skip_to(lost.end),
-            }
+        if let Some(lsn) = end_of_backlog(view, index.end_lsn(), end_lsn) {
+            index.defer_to(lsn);
+        }
 
-            if can_write && let Some(pending) = index.pending_file(REBUILD_ENTRIES_MAX) {
-                remove_files(view.disk(), index.take_obsolete_files());
-                match pending.write(view.disk(), self.log_id) {
-                    Ok(file) => index.add_file(&pending, file, view.first_lsn()),
-                    // The entries stay in memory. The background work tries to write them later.
-                    Err(_) => can_write = false,
-                }
+        let from_lsn = index.recent_lsn();
+        let mut sealed_count = 0;
+        while index.end_lsn() < end_lsn && scan(index, view, Lsn::MAX, end_lsn)? == ScanEnd::FileDue
+        {
+            index.seal();
+            sealed_count += 1;
+            if sealed_count >= UNWRITTEN_FILES_MAX {
+                self.try_write_files(index, view, from_lsn);
             }
-            Ok(())
-        })
+        }
+        Ok(())
     }
 
-    /// Writes the entries in memory to a file if there are at least `entries_min`, and merges
-    /// files. Returns whether the entries were written.
-    pub(super) fn write_index(&self, entries_min: usize) -> io::Result<bool> {
+    /// Tries to write the files in memory from `from_lsn` on.
+    fn try_write_files(&self, index: &mut Index, view: &View, from_lsn: Lsn) {
+        // Only the process that writes the log may write index files.
+        if matches!(view, View::Live(_)) {
+            remove_files(view.disk(), index.take_obsolete_files());
+            for file in index.unwritten_files(from_lsn) {
+                // After an error, the background work writes the file or reports why it cannot.
+                let Ok(written) = file.save(view.disk(), self.log_id) else { return };
+                index.replace_written(&file, written);
+            }
+        }
+    }
+
+    /// Rebuilds the holes whose batches are readable, for about [`INDEX_WAIT_MS`].
+    pub(super) fn rebuild_holes(&self) -> Result<(), StreamError> {
         let view = self.view();
-        let first_lsn = view.first_lsn();
+        let mut from_lsn = Lsn::NONE;
+        let mut deadline_ms = None;
+        loop {
+            let index = self.index.lock();
+            let holes = index.holes_in(&(from_lsn..Lsn::MAX));
+            let Some(hole) = holes.iter().find(|hole| can_rebuild(&view, hole)) else {
+                return Ok(());
+            };
+            let start_lsn = hole.lsns.start.max(from_lsn);
+            drop(index);
+
+            let now_ms = view.disk().elapsed_ms();
+            if now_ms > *deadline_ms.get_or_insert(now_ms + INDEX_WAIT_MS) {
+                return Ok(());
+            }
+            from_lsn = self.rebuild_step(&view, start_lsn)?;
+        }
+    }
+
+    /// Rebuilds about one file of the hole that begins at `start_lsn`. Returns the LSN at which the
+    /// next step continues. Batches that cannot be read remain holes.
+    pub(super) fn rebuild_step(&self, view: &View, start_lsn: Lsn) -> Result<Lsn, StreamError> {
+        let turn = Arc::clone(&lock_for_read(view, &self.index)?.rebuild_turn);
+        let _turn = lock_for_read(view, &turn)?;
+        let hole = self.index.lock().holes_in(&(start_lsn..start_lsn.next())).first().cloned();
+        // Another thread may have done this step meanwhile.
+        let Some(hole) = hole else { return Ok(start_lsn) };
+
+        let mut rebuilt = Index::default();
+        rebuilt.restart(start_lsn);
+        match scan(&mut rebuilt, view, hole.lsns.end, view.end_lsn()) {
+            Err(_) if start_lsn < view.first_lsn() => return Ok(view.first_lsn()),
+            Err(error) => return Err(error.into()),
+            Ok(_) if rebuilt.end_lsn() == start_lsn => {
+                return Err(ReadError::OutOfRange { lsn: start_lsn, range: view.range() }.into());
+            }
+            Ok(_) => {}
+        }
+
+        if matches!(view, View::Live(_)) {
+            // The new file may reuse the name of the damaged one.
+            self.remove_obsolete_files(view.disk());
+        }
+        rebuilt.seal();
+        self.try_write_files(&mut rebuilt, view, start_lsn);
+        let end_lsn = rebuilt.end_lsn();
+        self.index.lock().fill_hole(view.disk(), start_lsn, rebuilt);
+        Ok(end_lsn)
+    }
+
+    /// Writes the sealed files that are in memory, and merges files.
+    pub(super) fn write_index(&self) -> io::Result<()> {
+        let view = self.view();
         let disk = view.disk();
-        // Remove obsolete files first, because the new file may reuse the name of one of them.
+        // Remove obsolete files first, because a new file may reuse the name of one of them.
         self.remove_obsolete_files(disk);
 
-        let pending = self.index.lock().pending_file(entries_min);
-        if let Some(pending) = &pending {
-            let file = pending.write(disk, self.log_id)?;
-            self.index.lock().add_file(pending, file, first_lsn);
+        let unwritten = self.index.lock().unwritten_files(Lsn::NONE);
+        for file in unwritten {
+            let written = file.save(disk, self.log_id)?;
+            self.index.lock().replace_written(&file, written);
         }
 
         // At most one merge, because the calling thread has other work.
         let sources = self.index.lock().merge_candidates();
         if let Some(sources) = sources {
-            let result = merge(disk, self.log_id, &sources, first_lsn);
-            let mut index = self.index.lock();
-            match result {
-                Ok(merged) => index.replace(&sources, merged),
-                // A file is damaged, so the index is rebuilt from the log.
-                Err(error) if error.kind() == ErrorKind::InvalidData => index.restart(first_lsn),
-                Err(_) => index.postpone_merge(),
+            match merge(disk, self.log_id, &sources, view.first_lsn()) {
+                Ok(merged) => self.index.lock().replace(&sources, merged),
+                Err(_) if self.discard_damaged(disk, &sources) => {}
+                Err(_) => self.index.lock().postpone_merge(),
             }
         }
 
         self.remove_obsolete_files(disk);
-        Ok(pending.is_some())
+        Ok(())
+    }
+
+    /// Reads `files`, and discards the damaged ones. Returns whether there was one.
+    fn discard_damaged(&self, disk: &dyn Disk, files: &[Arc<IndexFile>]) -> bool {
+        let mut has_discarded = false;
+        for file in files {
+            if let Err(error) = file.verify()
+                && is_file_content_error(&error)
+            {
+                self.index.lock().discard(disk, file, &error);
+                has_discarded = true;
+            }
+        }
+        has_discarded
     }
 
     /// Starts removing the entries of dead records. The checkpoint of `living` must be the horizon
@@ -121,13 +200,12 @@ impl Streams {
         };
         let view = self.view();
         match purge.rewrite(view.disk(), self.log_id, &file) {
-            Ok(Some(purged)) => self.index.lock().replace_purged(&file, purged),
-            // The file is damaged, so the index is rebuilt from the log.
-            Err(error) if error.kind() == ErrorKind::InvalidData => {
-                self.index.lock().restart(view.first_lsn());
-            }
+            Ok(Some(purged)) => self.index.lock().replace_written(&file, purged),
+            Ok(None) => {}
             // The next round of compaction tries again.
-            Ok(None) | Err(_) => {}
+            Err(_) => {
+                self.discard_damaged(view.disk(), &[file]);
+            }
         }
         true
     }
@@ -137,6 +215,94 @@ impl Streams {
         let names = self.index.lock().take_obsolete_files();
         remove_files(disk, names);
     }
+}
+
+/// Why [`scan`] has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ScanEnd {
+    Complete,
+    /// The newest entries fill a file, and more batches follow.
+    FileDue,
+}
+
+/// Adds the next batches that begin before `stop_lsn`, and do not reach past `readable_lsn`.
+/// Damaged and lost records become holes.
+fn scan(
+    index: &mut Index,
+    view: &View,
+    stop_lsn: Lsn,
+    readable_lsn: Lsn,
+) -> Result<ScanEnd, ReadError> {
+    let mut records = Records::new(view.clone(), index.end_lsn()..readable_lsn)?;
+    while index.end_lsn() < stop_lsn.min(readable_lsn) {
+        if index.is_file_due() {
+            return Ok(ScanEnd::FileDue);
+        }
+        match records.next_batch() {
+            Ok(Some((header, bytes))) => {
+                let runs = stream_runs(&header, &bytes);
+                index.add(&header, &runs, stream_bytes(&header, &bytes, &runs));
+                continue;
+            }
+            Ok(None) => break,
+            Err(ReadError::Lost { range }) => {
+                index.skip_to(range.end.min(stop_lsn), HoleCause::Lost)
+            }
+            Err(error) => match records.end_of_damage(&error).map(|lsn| lsn.min(stop_lsn)) {
+                Some(lsn) if lsn <= readable_lsn => index.skip_to(lsn, HoleCause::Damaged(error)),
+                _ => return Err(error),
+            },
+        }
+        // An error ends a reader, so a new one continues after the hole.
+        records = Records::new(view.clone(), index.end_lsn()..readable_lsn)?;
+    }
+    Ok(ScanEnd::Complete)
+}
+
+/// The start of the segment with `end_lsn`, if more than [`BACKLOG_BYTES_MAX`] lie between that
+/// segment and the one with `indexed_lsn`.
+fn end_of_backlog(view: &View, indexed_lsn: Lsn, end_lsn: Lsn) -> Option<Lsn> {
+    let segments = view.segments();
+    let first = segments.find(indexed_lsn)?;
+    let last = segments.find(end_lsn)?;
+    let between = (first.number() + 1..last.number()).filter_map(|number| segments.get(number));
+    let bytes: u64 = between.map(|segment| segment.extent().end_offset).sum();
+    (bytes > BACKLOG_BYTES_MAX).then_some(last.header.base_lsn)
+}
+
+/// Whether the batches of a hole are expected to be readable.
+pub(super) fn can_rebuild(view: &View, hole: &Hole) -> bool {
+    match hole.cause {
+        HoleCause::NoFile | HoleCause::Pending => true,
+        HoleCause::Damaged(_) => view.is_believed_intact(hole.lsns.start),
+        HoleCause::Lost => false,
+    }
+}
+
+/// Whether reads time out instead of blocking. The client of a server retries, and meanwhile its
+/// memory budget is free for other clients.
+pub(super) fn has_impatient_readers(view: &View) -> bool {
+    matches!(view, View::Live(shared) if shared.config.is_replica)
+}
+
+/// Takes a lock that is held while batches are indexed.
+pub(super) fn lock_for_read<'a, T>(
+    view: &View,
+    mutex: &'a Mutex<T>,
+) -> Result<MutexGuard<'a, T>, StreamError> {
+    if !has_impatient_readers(view) {
+        return Ok(mutex.lock());
+    }
+    mutex.try_lock_for(Duration::from_millis(INDEX_WAIT_MS)).ok_or_else(rebuilding_error)
+}
+
+pub(super) fn rebuilding_error() -> StreamError {
+    let reason = "the index is being rebuilt from the log: try again";
+    index_error(io::Error::new(ErrorKind::TimedOut, reason))
+}
+
+pub(super) fn index_error(error: io::Error) -> StreamError {
+    IoFailure::new("read", "the stream index", error).into()
 }
 
 fn remove_files(disk: &dyn Disk, names: Vec<String>) {

@@ -38,7 +38,7 @@
 //!
 //! Internally, an operation on a stream, such as its creation, is a record of the log
 //! (`operation`). The state of all streams is a function of the log up to an LSN (`table`). An
-//! index finds the records of one stream (`index`). It is derived from the log, and never synced.
+//! index finds the records of one stream (`index`). It is derived from the log.
 
 mod append;
 mod async_api;

@@ -136,7 +136,7 @@ impl ReplicaStreams {
 
         let (records_max, bytes_max) = limits;
         let page = Page::new(from_lsn, records_max, bytes_max);
-        Ok(PrefixRead::new(&self.streams, prefix, page, end_lsn).finish()?)
+        PrefixRead::new(&self.streams, prefix, page, end_lsn).finish()
     }
 }
 

@@ -9,6 +9,10 @@
 //!   branch itself or to one of its ancestors.
 //! - A stream is *left to its branches* if it was deleted but its branches still need its records.
 //!
+//! Invariants
+//!  STREAMRECORDS-1. A reader returns no record after its deletion or trim was acknowledged, even
+//!     if the record is in memory. Test: `an_open_read_stops_at_a_removal`.
+//!
 //! Bounds: memory for [`ENTRIES_PER_SEARCH`] index entries, and one batch.
 
 mod merged;
@@ -25,6 +29,8 @@ use super::missed::MissedRecord;
 use super::shared::Streams;
 use super::table::Extent;
 use crate::Lsn;
+use crate::log::shared::LogShared;
+use crate::read::View;
 use crate::record::Record;
 
 pub use merged::{MergeStep, read_merged};
@@ -68,6 +74,8 @@ impl<R: AsRef<[u8]>> AsRef<[u8]> for StreamRecord<R> {
 #[derive(Debug)]
 pub struct StreamRecords {
     streams: Arc<Streams>,
+    /// The log, if this process writes it. Its commit LSN can be read without a lock.
+    live_log: Option<Arc<LogShared>>,
     name: String,
     stream_id: Lsn,
     /// A branch has several extents. Any other stream has one.
@@ -83,11 +91,22 @@ pub struct StreamRecords {
     last_batch_end: Lsn,
     /// The committed end of the log when an async reader last found no next record.
     searched_lsn: Lsn,
+    /// No operation before this LSN has removed the next record.
+    checked_lsn: Lsn,
     /// The index entries of the next batches to read.
     entries: VecDeque<Entry>,
     /// Records that were read but not returned. The first ones may precede `next_sequence`.
     buffer: VecDeque<StreamRecord>,
     has_failed: bool,
+}
+
+/// The end of a stream that has unread records.
+#[derive(Clone, Copy)]
+struct StreamEnd {
+    /// The LSN after the newest record.
+    lsn: Lsn,
+    /// The sequence number after the newest record.
+    sequence: u64,
 }
 
 impl StreamRecords {
@@ -103,6 +122,10 @@ impl StreamRecords {
         }
         Ok(StreamRecords {
             streams: Arc::clone(streams),
+            live_log: match streams.view() {
+                View::Live(shared) => Some(shared),
+                View::Snapshot(_) => None,
+            },
             name: name.to_owned(),
             stream_id: stream.id,
             extents: stream.extents().collect(),
@@ -112,6 +135,7 @@ impl StreamRecords {
             missed_sequence: None,
             last_batch_end: Lsn::NONE,
             searched_lsn: Lsn::NONE,
+            checked_lsn: Lsn::NONE,
             entries: VecDeque::new(),
             buffer: VecDeque::new(),
             has_failed: false,
@@ -143,6 +167,7 @@ impl StreamRecords {
     }
 
     fn read_next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
+        self.check_not_removed()?;
         if !self.load_next()? {
             return Ok(None);
         }
@@ -150,6 +175,24 @@ impl StreamRecords {
         self.next_lsn_min = record.record.lsn.next();
         self.advance_position();
         Ok(Some(record))
+    }
+
+    /// Fails if a deletion, a trim or retention has removed the next record since it was located.
+    /// Locks the table only if the log has grown since the last check.
+    fn check_not_removed(&mut self) -> Result<(), StreamError> {
+        let committed_lsn = match &self.live_log {
+            Some(shared) => shared.commit_lsn(),
+            None => self.streams.committed_lsn(),
+        };
+        if committed_lsn <= self.checked_lsn {
+            return Ok(());
+        }
+        self.unread_end()?;
+        let first_lsn = self.streams.view().first_lsn();
+        if self.seek_in_buffer() && self.buffer[0].record.lsn < first_lsn {
+            return Err(self.gap_error(self.next_sequence));
+        }
+        Ok(())
     }
 
     /// Discards buffered records before `next_sequence`, and returns whether the next record is
@@ -226,7 +269,18 @@ impl StreamRecords {
     fn gap_error(&self, first_available: u64) -> StreamError {
         let stream = self.streams.stream(&self.name);
         let range = match stream.and_then(|stream| self.streams.retained(&stream)) {
-            Ok(stream) => first_available.max(stream.first_sequence)..stream.next_sequence,
+            Ok(stream) => {
+                let is_retained = stream.first_sequence <= self.next_sequence;
+                if is_retained && self.next_sequence < first_available {
+                    self.streams.warn(format!(
+                        "a reader of stream {:?} has reached the offsets {}..{first_available}, \
+                         which a repair has marked as lost: move the reader to offset \
+                         {first_available}",
+                        self.name, self.next_sequence
+                    ));
+                }
+                first_available.max(stream.first_sequence)..stream.next_sequence
+            }
             Err(_) => first_available..first_available,
         };
         StreamError::out_of_range(&self.name, self.next_sequence, range)
@@ -236,16 +290,20 @@ impl StreamRecords {
     fn read_next_batch(&mut self) -> Result<bool, StreamError> {
         let committed_lsn = self.streams.committed_lsn();
         if self.entries.is_empty() {
-            let Some(records_end) = self.unread_records_end()? else {
+            let Some(end) = self.unread_end()? else {
                 return Ok(false);
             };
-            if records_end <= self.streams.view().first_lsn() {
+            if end.lsn <= self.streams.view().first_lsn() {
                 // Retention has dropped all records, and the index may have forgotten them.
                 return Err(self.gap_error(self.next_sequence));
             }
-            self.search_entries(committed_lsn.min(records_end))?;
-            if self.entries.is_empty() && records_end <= committed_lsn {
-                return self.search_without_index(records_end);
+            let is_complete = self.search_entries(committed_lsn.min(end.lsn))?;
+            if self.entries.is_empty() && end.lsn <= committed_lsn && is_complete {
+                if self.search_without_index(end.lsn)? {
+                    return Ok(true);
+                }
+                // The last records are lost. That must not look like the end of the stream.
+                return Err(self.gap_error(end.sequence.min(self.current_extent().end_sequence)));
             }
         }
 
@@ -264,18 +322,27 @@ impl StreamRecords {
         Ok(true)
     }
 
-    /// Looks up the next batches of the current extent below `end_lsn`.
-    fn search_entries(&mut self, end_lsn: Lsn) -> Result<(), StreamError> {
-        let entries = self.streams.search_index(&Query {
+    /// Looks up the next batches of the current extent below `end_lsn`. Returns whether the index
+    /// has reached that LSN.
+    fn search_entries(&mut self, end_lsn: Lsn) -> Result<bool, StreamError> {
+        let found = self.streams.search_index(&Query {
             stream_id: self.current_extent().stream_id,
             key: Key::Sequence(self.next_sequence),
             lsns: self.from_lsn..end_lsn,
             entries_max: ENTRIES_PER_SEARCH,
         })?;
-        self.entries = entries.into();
+        if let Some(damage) = found.damage {
+            // A record that is not committed is absent from the index for another reason.
+            let committed = self.streams.committed_stream(&self.name);
+            if committed.is_some_and(|stream| stream.next_sequence <= self.next_sequence) {
+                return Ok(false);
+            }
+            return Err(damage.into());
+        }
+        self.entries = found.entries.into();
         // The search may return the batch that was just read. Skip that entry.
         self.entries.retain(|entry| entry.lsn >= self.last_batch_end.get());
-        Ok(())
+        Ok(found.is_complete)
     }
 
     /// Removes and returns the next index entry, if its batch begins before `end_lsn`.
@@ -286,8 +353,9 @@ impl StreamRecords {
         self.entries.pop_front()
     }
 
-    /// The LSN after the newest record of the stream. `None` if all records were read.
-    fn unread_records_end(&self) -> Result<Option<Lsn>, StreamError> {
+    /// The end of the stream. `None` if all records were read.
+    fn unread_end(&mut self) -> Result<Option<StreamEnd>, StreamError> {
+        let committed_lsn = self.streams.committed_lsn();
         let live = self.streams.lock();
         let stream = match live.table.find_by_id(self.stream_id) {
             Some(stream) if !stream.is_left_to_branches() => stream,
@@ -297,7 +365,13 @@ impl StreamRecords {
         if self.next_sequence < range.start {
             return Err(StreamError::out_of_range(&self.name, self.next_sequence, range));
         }
-        Ok((self.next_sequence < range.end).then(|| stream.records_end()))
+        self.checked_lsn = committed_lsn.min(live.table.end_lsn());
+        if self.next_sequence >= range.end {
+            // The next record comes later, so earlier damage does not concern this reader.
+            self.from_lsn = self.from_lsn.max(self.checked_lsn);
+            return Ok(None);
+        }
+        Ok(Some(StreamEnd { lsn: stream.records_end(), sequence: range.end }))
     }
 
     /// If the stream is closed and all its records were read, returns an LSN. The end of the stream

@@ -34,7 +34,6 @@ use std::sync::atomic::{AtomicBool, Ordering, Ordering::Relaxed};
 use super::compaction::Compactor;
 use super::error::StreamError;
 use super::expiry::{ExpiryState, timeline_of};
-use super::index::ENTRIES_IN_MEMORY;
 use super::logs::LogList;
 use super::reading::StreamRecords;
 use super::reclaim::ReclaimState;
@@ -53,9 +52,6 @@ use crate::replica::Replica;
 use crate::sync::plain::{Mutex, MutexGuard};
 use crate::{Log, Lsn};
 
-/// A new index file is due after this many bytes of batches.
-const INDEX_BYTES: u64 = 16 << 20;
-
 /// The streams of a replica, as a server uses them.
 ///
 /// A follower calls [`follow`](Self::follow) to apply committed records. A leader calls
@@ -73,8 +69,8 @@ pub struct ReplicaStreams {
     pub(super) stored_bytes: Mutex<StoredBytes>,
     pub(super) reclaim: Mutex<ReclaimState>,
     pub(super) compactor: Arc<Compactor>,
-    /// The log's counter of written bytes at the last index flush.
-    indexed_bytes: Mutex<u64>,
+    /// Held while index files are written, merged or purged. Locked before the index.
+    index_turn: Mutex<()>,
     /// Set by [`ReplicaStreams::expect_logs`].
     expects_logs: AtomicBool,
 }
@@ -82,7 +78,7 @@ pub struct ReplicaStreams {
 /// When the index entries in memory are written to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IndexFlush {
-    /// After [`ENTRIES_IN_MEMORY`] entries or [`INDEX_BYTES`] of batches.
+    /// When they fill a file.
     WhenDue,
     /// If there is any entry.
     Now,
@@ -109,7 +105,7 @@ impl ReplicaStreams {
             summary: Mutex::default(),
             stored_bytes: Mutex::default(),
             reclaim: Mutex::default(),
-            indexed_bytes: Mutex::default(),
+            index_turn: Mutex::default(),
             expects_logs: AtomicBool::new(false),
             compactor: Compactor::new(log.shared()),
         };
@@ -366,14 +362,18 @@ impl ReplicaStreams {
     }
 
     /// The LSN of the record that precedes `sequence`. It is [`Lsn::NONE`] for sequence number 0,
-    /// and `None` if the log does not have that record.
+    /// and `None` if the log does not have that record, or if it is damaged.
     ///
     /// # Errors
     /// As for [`ReplicaStreams::info`], or the record cannot be read.
     pub fn lsn_before(&self, stream: &str, sequence: u64) -> Result<Option<Lsn>, StreamError> {
         let stream = self.streams.stream(stream)?;
         match sequence.checked_sub(1) {
-            Some(previous) => self.streams.lsn_of_record(&stream, previous),
+            Some(previous) => match self.streams.lsn_of_record(&stream, previous) {
+                // The reader of the next record does not need this one.
+                Err(StreamError::Read(error)) if error.is_segment_damage() => Ok(None),
+                found => found,
+            },
             None => Ok(Some(Lsn::NONE)),
         }
     }
@@ -443,27 +443,35 @@ impl ReplicaStreams {
         result
     }
 
+    /// Writes all of the index to files, so that the next open need not read the log for it. Call
+    /// it before the log is closed.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::keep_index`].
+    pub fn save_index(&self) -> Result<(), StreamError> {
+        self.update_index(IndexFlush::Now)
+    }
+
     /// Adds the newest batches to the index, and writes its entries to a file as `flush` requests.
     pub(super) fn update_index(&self, flush: IndexFlush) -> Result<(), StreamError> {
         self.streams.index_new_batches()?;
 
-        let batch_bytes = self.shared().counters.lock().batch_bytes;
-        let mut indexed_bytes = self.indexed_bytes.lock();
-        let is_due = flush == IndexFlush::Now || batch_bytes >= *indexed_bytes + INDEX_BYTES;
-        let entries_min = if is_due { 1 } else { ENTRIES_IN_MEMORY };
-        let has_written = self
-            .streams
-            .write_index(entries_min)
-            .map_err(|error| IoFailure::new("write", "the stream index", error))?;
-        if has_written {
-            *indexed_bytes = batch_bytes;
+        let _turn = self.index_turn.lock();
+        let rebuilt = self.streams.rebuild_holes();
+        let mut index = self.streams.index.lock();
+        if index.is_file_due() || (flush == IndexFlush::Now && index.has_recent_entries()) {
+            index.seal();
         }
+        drop(index);
+        self.streams
+            .write_index()
+            .map_err(|error| IoFailure::new("write", "the stream index", error))?;
 
         if let Some(living) = self.compactor.take_living_records() {
             self.streams.begin_index_purge(living);
         }
         // Usually one file at a time, because the calling thread has other work.
         while self.streams.purge_index_file() && flush == IndexFlush::Now {}
-        Ok(())
+        rebuilt
     }
 }

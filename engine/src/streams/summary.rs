@@ -351,8 +351,8 @@ impl ReplicaStreams {
     /// Warnings for operators since the last call.
     #[must_use]
     pub fn take_warnings(&self) -> Vec<String> {
+        let mut warnings = self.streams.index.lock().warnings.take();
         let mut state = self.summary.lock();
-        let mut warnings = Vec::new();
         if state.is_unreported {
             state.is_unreported = false;
             state.warn_about_missed_records(&mut warnings);

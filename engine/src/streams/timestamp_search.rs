@@ -3,8 +3,9 @@
 //! The *stream time* of a record is derived from its client's timestamp, and never decreases within
 //! a stream. The timestamps themselves may, so they cannot be bisected.
 //!
-//! Bounds: reads at most one batch for each halving of the stream.
+//! Bounds: reads at most one batch for each halving of the stream, unless it meets damage.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::error::StreamError;
@@ -12,7 +13,8 @@ use super::reading::{StreamRecord, StreamRecords};
 use super::shared::Streams;
 
 /// The sequence number of the first record whose stream time is at least `timestamp`. If there is
-/// none, the number after the last committed record.
+/// none, the number after the last committed record. If that record may be damaged, the first
+/// such record.
 pub(super) fn sequence_at_timestamp(
     streams: &Arc<Streams>,
     name: &str,
@@ -22,17 +24,39 @@ pub(super) fn sequence_at_timestamp(
     let mut found = unsearched.end;
     while !unsearched.is_empty() {
         let middle = unsearched.start + (unsearched.end - unsearched.start) / 2;
-        match first_record_from(streams, name, middle)? {
+        let (probed, next) = probe(streams, name, middle..unsearched.end)?;
+        match next {
             Some(next) if next.record.stream_time_ms() < timestamp => {
                 unsearched.start = next.sequence + 1;
             }
             next => {
-                found = next.map_or(middle, |next| next.sequence);
-                unsearched.end = middle;
+                found = next.map_or(probed, |next| next.sequence);
+                unsearched.end = probed;
             }
         }
     }
     Ok(found)
+}
+
+/// Runs [`first_record_from`] at the start of `sequences`, and after damage at growing distances.
+/// Also returns the number at which it has succeeded, or else the start.
+fn probe(
+    streams: &Arc<Streams>,
+    name: &str,
+    sequences: Range<u64>,
+) -> Result<(u64, Option<StreamRecord>), StreamError> {
+    let last = sequences.end - 1;
+    let mut sequence = sequences.start;
+    loop {
+        match first_record_from(streams, name, sequence) {
+            Err(StreamError::Read(error)) if error.is_segment_damage() => {}
+            result => return Ok((sequence, result?)),
+        }
+        if sequence == last {
+            return Ok((sequences.start, None));
+        }
+        sequence = last.min(sequence.saturating_add(sequence - sequences.start + 1));
+    }
 }
 
 /// The first committed record at or after `sequence`. Steps over records that were removed.

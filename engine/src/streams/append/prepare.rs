@@ -10,6 +10,8 @@
 //! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
 //!   logs.
 
+use std::ops::ControlFlow;
+
 use super::{BranchPoint, Change, PreparedLsn, StreamAppend};
 use crate::Lsn;
 use crate::epoch::Epoch;
@@ -112,6 +114,16 @@ impl ReplicaStreams {
         }
     }
 
+    /// Whether this is the last record of a stream whose stream time may be in the future.
+    fn ends_uncapped_stream(&self, lsn: Lsn) -> bool {
+        let mut is_uncapped = false;
+        self.streams.scan(|stream| {
+            is_uncapped |= stream.last_lsn == lsn && stream.was_uncapped();
+            ControlFlow::Continue(())
+        });
+        is_uncapped
+    }
+
     /// Reads the stream time of a record into the leader's cache.
     fn load_last_time(&self, lsn: Lsn) -> Result<(), StreamError> {
         // The append is planned again afterwards, and then notices if the record was rolled back.
@@ -127,6 +139,10 @@ impl ReplicaStreams {
             Err(ReadError::Removed { .. }) => 0,
             // A repair has discarded the record. No earlier record arrived after the newest batch.
             Err(ReadError::Lost { .. }) => self.log.newest_time_ms(),
+            // The same holds for a damaged record, which a repair may bring back with its time.
+            Err(error) if error.is_segment_damage() && !self.ends_uncapped_stream(lsn) => {
+                self.log.newest_time_ms()
+            }
             Err(error) => return Err(error.into()),
         };
 

@@ -50,11 +50,19 @@ pub(super) struct Coverage {
     pub(super) bytes: u64,
 }
 
+/// Where the entries of an index file are.
+#[derive(Debug)]
+enum Content {
+    OnDisk(Arc<dyn DiskFile>),
+    /// The file is not written yet, or this process only reads the log.
+    InMemory(Vec<Entry>),
+}
+
 /// An open index file. It is immutable.
 #[derive(Debug)]
 pub(in crate::streams) struct IndexFile {
     pub(in crate::streams) name: String,
-    file: Arc<dyn DiskFile>,
+    content: Content,
     /// The file covers the log from `start_lsn` up to `end`.
     pub(super) start_lsn: Lsn,
     pub(super) end: LogPosition,
@@ -87,11 +95,51 @@ impl IndexFile {
         if !is_valid {
             return Ok(None);
         }
-        Ok(Some(IndexFile { name: name.to_owned(), file, start_lsn, end, level, bytes, entries }))
+        let content = Content::OnDisk(file);
+        Ok(Some(IndexFile {
+            name: name.to_owned(),
+            content,
+            start_lsn,
+            end,
+            level,
+            bytes,
+            entries,
+        }))
     }
 
-    /// Writes sorted entries. The file is renamed into place at the end. It is not synced, because
-    /// the index can be rebuilt.
+    /// A file with these sorted entries, which is not written yet.
+    pub(super) fn in_memory(coverage: Coverage, sorted: Vec<Entry>) -> IndexFile {
+        let Coverage { start_lsn, end, level, bytes } = coverage;
+        let name = stream_index_name(start_lsn, end.lsn);
+        let entries = to_u64(sorted.len());
+        IndexFile {
+            name,
+            content: Content::InMemory(sorted),
+            start_lsn,
+            end,
+            level,
+            bytes,
+            entries,
+        }
+    }
+
+    pub(super) fn is_in_memory(&self) -> bool {
+        matches!(self.content, Content::InMemory(_))
+    }
+
+    /// Writes a file that is in memory, and returns the written one.
+    pub(in crate::streams) fn save(&self, disk: &dyn Disk, log_id: u128) -> io::Result<IndexFile> {
+        let IndexFile { start_lsn, end, level, bytes, .. } = *self;
+        IndexFile::write(disk, log_id, Coverage { start_lsn, end, level, bytes }, self.iter())
+    }
+
+    /// Reads all blocks, and fails if one of them is damaged.
+    pub(in crate::streams) fn verify(&self) -> io::Result<()> {
+        (0..self.block_count()).try_for_each(|number| self.block(number).map(drop))
+    }
+
+    /// Writes sorted entries. The file is renamed into place at the end. Only a merged file is
+    /// synced: it replaces other files, and its rebuild would read much of the log.
     pub(super) fn write(
         disk: &dyn Disk,
         log_id: u128,
@@ -107,8 +155,16 @@ impl IndexFile {
         let header = FileHeader { unused: 0, log_id, start_lsn, end, level, entries, bytes };
         put_block(MAGIC_INDEX, VERSION, &header, &mut block, CHECKSUM_OFFSET);
         file.write_at(&block, 0)?;
-        let file = file.rename()?;
-        Ok(IndexFile { name, file, start_lsn, end, level, bytes, entries })
+        let file = if level > 0 { file.publish()? } else { file.rename()? };
+        Ok(IndexFile {
+            name,
+            content: Content::OnDisk(file),
+            start_lsn,
+            end,
+            level,
+            bytes,
+            entries,
+        })
     }
 
     /// The number of blocks with entries.
@@ -126,18 +182,25 @@ impl IndexFile {
 
     /// Reads the entries of a block. Block 0 is the one after the header.
     fn block(&self, number: u64) -> io::Result<Vec<Entry>> {
+        let earlier_entries = number * to_u64(BLOCK_ENTRIES);
+        let count = to_usize((self.entries - earlier_entries).min(to_u64(BLOCK_ENTRIES)));
+        let file = match &self.content {
+            Content::OnDisk(file) => file,
+            Content::InMemory(entries) => {
+                return Ok(entries[to_usize(earlier_entries)..][..count].to_vec());
+            }
+        };
+
         let mut block = Aligned::zeroed(BLOCK_BYTES);
-        let bytes_read = self.file.read_at(&mut block, (number + 1) * to_u64(BLOCK_BYTES))?;
+        let bytes_read = file.read_at(&mut block, (number + 1) * to_u64(BLOCK_BYTES))?;
         let is_intact = bytes_read == BLOCK_BYTES
             && block_is_valid(&block, CHECKSUM_OFFSET)
             && Decoder::new(&block[NUMBER_OFFSET..]).take() == Ok(number);
         if !is_intact {
-            let text = format!("{}: block {number} is corrupt", self.name);
+            let text = format!("block {number} is corrupt");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
 
-        let earlier_entries = number * to_u64(BLOCK_ENTRIES);
-        let count = to_usize((self.entries - earlier_entries).min(to_u64(BLOCK_ENTRIES)));
         let mut decoder = Decoder::new(&block);
         Ok((0..count).map_while(|_| decoder.take().ok()).collect())
     }

@@ -90,18 +90,3 @@ impl Purge {
         entry.lsn < self.end_lsn.get() && !self.living.has_any(Lsn::new(entry.stream_id), sequences)
     }
 }
-
-impl Index {
-    /// Uses `purged` instead of `source`, whose name it has taken.
-    pub(in crate::streams) fn replace_purged(
-        &mut self,
-        source: &Arc<IndexFile>,
-        purged: IndexFile,
-    ) {
-        match self.files.iter_mut().find(|file| Arc::ptr_eq(file, source)) {
-            Some(file) => *file = Arc::new(purged),
-            // The source was dropped meanwhile.
-            None => self.obsolete_files.push(purged.name),
-        }
-    }
-}

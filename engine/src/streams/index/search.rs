@@ -88,18 +88,17 @@ impl Index {
         let end = lsns.end.min(file.end.lsn);
         Some(Part { source: Source::File(Arc::clone(file)), lsns: start..end })
     }
-
-    /// Restarts the index at `first_lsn`, unless it has already dropped the damaged part.
-    pub(in crate::streams) fn discard_damaged(&mut self, part: &Part, first_lsn: Lsn) {
-        if let Source::File(damaged) = &part.source
-            && self.files.iter().any(|file| Arc::ptr_eq(file, damaged))
-        {
-            self.restart(first_lsn);
-        }
-    }
 }
 
 impl Part {
+    /// The file that is searched. `None` for the newest entries.
+    pub(in crate::streams) fn file(&self) -> Option<&Arc<IndexFile>> {
+        match &self.source {
+            Source::File(file) => Some(file),
+            Source::Recent(_) => None,
+        }
+    }
+
     /// The streams that may have records in this part.
     pub(in crate::streams) fn overlapping<'a>(
         &self,

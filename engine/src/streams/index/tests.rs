@@ -40,9 +40,13 @@ fn query(stream_id: u64, sequence: u64, entries_max: usize) -> Query {
 
 /// Writes and merges files as the background work does.
 fn write(index: &mut Index, disk: &SimDisk, due: usize) {
-    let Some(unwritten) = index.pending_file(due) else { return };
-    let file = unwritten.write(disk, 7).unwrap();
-    index.add_file(&unwritten, file, Lsn::FIRST);
+    if index.recent.len() < due {
+        return;
+    }
+    index.seal();
+    for file in index.unwritten_files(Lsn::NONE) {
+        index.replace_written(&file, file.save(disk, 7).unwrap());
+    }
     while let Some(files) = index.merge_candidates() {
         let merged = merge(disk, 7, &files, Lsn::FIRST).unwrap();
         index.replace(&files, merged);
@@ -107,10 +111,11 @@ fn every_record_is_found() {
     assert_eq!((reopened.end, &reopened.obsolete_files), (index.end, &vec![]));
     check(&reopened);
     assert_eq!(disk.files().len(), reopened.files.len());
-    // A file that leads to records of another log is of no use, and so are those behind it.
+    // A file that leads to records of another log is of no use, and leaves a hole.
     let second = reopened.files[1].end;
     let cut = Index::open(&disk, 7, Lsn::FIRST, |end| end != second).unwrap();
-    assert_eq!((cut.files.len(), cut.obsolete_files.len()), (1, reopened.files.len() - 1));
+    assert_eq!((cut.files.len(), cut.obsolete_files.len()), (reopened.files.len() - 1, 1));
+    assert_eq!(cut.holes[0].lsns, reopened.files[1].start_lsn..second.lsn);
 }
 
 #[test]
@@ -131,4 +136,37 @@ fn a_damaged_file_is_noticed() {
     disk.flip_bit(&name, 8 * 9);
     let opened = Index::open(&disk, 7, Lsn::FIRST, |_| true).unwrap();
     assert_eq!((opened.files.len(), opened.obsolete_files), (0, vec![name]));
+}
+
+#[test]
+fn a_merged_file_survives_a_power_cut() {
+    let disk = SimDisk::new(1);
+    let mut index = Index::default();
+    index.restart(Lsn::FIRST);
+    for lsn in 1..=8 {
+        let run = StreamRun::Records { stream_id: Lsn::new(1), first_sequence: lsn }.over(0, 1);
+        index.add(&header(lsn, 1), &[run], 0);
+        write(&mut index, &disk, 1);
+    }
+    disk.restart_losing_all();
+    let opened = Index::open(&disk, 7, Lsn::FIRST, |_| true).unwrap();
+    assert_eq!(opened.find(&query(1, 1, 10)).unwrap().len(), 8);
+}
+
+#[test]
+fn large_files_and_files_around_a_hole_are_not_merged() {
+    let files = |level: u32, entry_count: usize, lsn_count: u64| -> Vec<Arc<IndexFile>> {
+        let entry = Entry { stream_id: 1, sequence: 0, lsn: 1, offset: 0 };
+        let file = |number: u64| {
+            let start_lsn = Lsn::new(10 * number);
+            let end = LogPosition { lsn: start_lsn.plus(lsn_count), ..LogPosition::START };
+            let coverage = Coverage { start_lsn, end, level, bytes: 0 };
+            Arc::new(IndexFile::in_memory(coverage, vec![entry; entry_count]))
+        };
+        (1..=8).map(file).collect()
+    };
+    assert!(can_merge(&files(LEVEL_MAX - 1, 9000, 10)));
+    assert!(!can_merge(&files(LEVEL_MAX, 9000, 10)));
+    assert!(can_merge(&files(LEVEL_MAX, 5, 10)));
+    assert!(!can_merge(&files(0, 5, 9)));
 }

@@ -7,7 +7,7 @@
 //! prefix with few streams uses the index at once, and a prefix that fills the log is scanned.
 //!
 //! A read also scans the batches that are cached or not indexed yet, and whenever the index is
-//! locked or damaged.
+//! locked or damaged. It skips damaged batches that have no record of the prefix.
 //!
 //! Terms:
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
@@ -28,16 +28,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::FolderRecord;
-use crate::Lsn;
 use crate::error::ReadError;
 use crate::format::batch::BatchHeader;
 use crate::format::bytes::{to_u64, to_usize};
 use crate::read::{Records, View};
 use crate::record::BatchBytes;
 use crate::streams::batch::for_each_record;
+use crate::streams::error::StreamError;
 use crate::streams::index::{BatchAddress, Batches, WantedStream};
 use crate::streams::reading::StreamRecord;
 use crate::streams::shared::Streams;
+use crate::streams::table::Stream;
+use crate::{Lsn, LsnRange};
 
 /// One read stops after this many bytes of batches and index files.
 const READ_BYTES_MAX: u64 = 64 << 20;
@@ -56,7 +58,7 @@ const STREAMS_MAX: usize = 32_768;
 const STREAMS_PER_LOCK: usize = 1024;
 /// One search of the index returns at most this many batches.
 const BATCHES_PER_SEARCH: usize = 1024;
-/// How long a read waits for the index, which stays locked while it is rebuilt from the whole log.
+/// How long a read waits for the index, which stays locked while it is extended.
 const INDEX_WAIT: Duration = Duration::from_millis(2);
 
 /// The state of one read.
@@ -99,9 +101,14 @@ impl<'a> PrefixRead<'a> {
     }
 
     /// Returns the records, and the LSN at which the next read continues.
-    pub(super) fn finish(mut self) -> Result<(Vec<FolderRecord>, Lsn), ReadError> {
+    pub(super) fn finish(mut self) -> Result<(Vec<FolderRecord>, Lsn), StreamError> {
         while !self.is_done() {
-            self.step()?;
+            match self.step() {
+                Ok(()) => {}
+                Err(error) if self.page.records.is_empty() => return Err(error),
+                // The caller gets the records before the error, and the next read returns it.
+                Err(_) => break,
+            }
         }
         Ok((self.page.records, self.page.full_at.unwrap_or(self.next_lsn)))
     }
@@ -113,7 +120,7 @@ impl<'a> PrefixRead<'a> {
     }
 
     /// Reads the batches of one search of the index, or else scans one batch.
-    pub(super) fn step(&mut self) -> Result<(), ReadError> {
+    pub(super) fn step(&mut self) -> Result<(), StreamError> {
         if self.budget_bytes >= self.retry_budget_bytes && !self.is_next_batch_cached() {
             if let Some(batches) = self.search_index()
                 && self.read_batches(&batches)?
@@ -150,11 +157,12 @@ impl<'a> PrefixRead<'a> {
         let batches_max = self.page.records_max.saturating_add(1).min(BATCHES_PER_SEARCH);
         let result = part.search(&wanted, batches_max);
         let first_lsn = self.view.first_lsn();
-        if result.is_err()
+        if let Err(error) = &result
+            && let Some(file) = part.file()
             && let Some(mut index) = self.streams.index.try_lock_for(INDEX_WAIT)
         {
-            // The background work then rebuilds the index.
-            index.discard_damaged(&part, first_lsn);
+            // The background work then rebuilds the file.
+            index.discard(self.view.disk(), file, error);
         }
         // If retention has removed the next record, the index may have forgotten it. The scan
         // reports that.
@@ -244,7 +252,7 @@ impl<'a> PrefixRead<'a> {
     }
 
     /// Reads the next batch of the log.
-    fn scan_batch(&mut self) -> Result<(), ReadError> {
+    fn scan_batch(&mut self) -> Result<(), StreamError> {
         let scanner = match &mut self.scanner {
             Some(scanner) if scanner.next_lsn() == self.next_lsn => scanner,
             outdated => {
@@ -261,11 +269,50 @@ impl<'a> PrefixRead<'a> {
             }
             // The next batch is committed only in part.
             Ok(None) => self.end_lsn = self.next_lsn,
-            // Skip the records that a repair has discarded.
-            Err(ReadError::Lost { range }) => self.next_lsn = range.end.min(self.end_lsn),
-            Err(error) => return Err(error),
+            // An operator has accepted this loss, and a cursor cannot be moved past it by hand.
+            Err(ReadError::Lost { range }) => {
+                self.streams.warn(format!(
+                    "a reader of a prefix has skipped the LSNs {}..{}, which a repair has marked \
+                     as lost",
+                    range.start, range.end
+                ));
+                self.next_lsn = range.end.min(self.end_lsn);
+            }
+            Err(error) => match scanner.end_of_damage(&error) {
+                Some(end_lsn) if self.has_no_record_in(&(self.next_lsn..end_lsn))? => {
+                    self.next_lsn = end_lsn.min(self.end_lsn);
+                }
+                _ => return Err(error.into()),
+            },
         }
         Ok(())
+    }
+
+    /// Whether it is known that no stream of the prefix has a record in these damaged batches.
+    fn has_no_record_in(&self, lsns: &LsnRange) -> Result<bool, StreamError> {
+        let mut after: Option<Arc<str>> = None;
+        loop {
+            let live = self.streams.lock();
+            let mut spanning: Vec<Stream> = Vec::new();
+            let mut last_name = None;
+            for stream in live.table.list(self.prefix, after.as_deref(), STREAMS_PER_LOCK) {
+                if stream.first_lsn.max(stream.id) < lsns.end && stream.last_lsn >= lsns.start {
+                    spanning.push(stream.clone());
+                }
+                last_name = Some(Arc::clone(&stream.name));
+            }
+            drop(live);
+
+            for stream in &spanning {
+                if !self.streams.has_no_record_in(stream, lsns)? {
+                    return Ok(false);
+                }
+            }
+            if last_name.is_none() {
+                return Ok(true);
+            }
+            after = last_name;
+        }
     }
 
     /// Offers the records of the prefix in a batch to the page, and moves past the batch.
@@ -273,7 +320,6 @@ impl<'a> PrefixRead<'a> {
         self.read_bytes += to_u64(batch.len());
         // A batch comes again if compaction has meanwhile made it cover the next one.
         let from_lsn = self.next_lsn;
-        self.next_lsn = self.next_lsn.max(header.end_lsn());
 
         let select = |stream_id| {
             let live = self.streams.lock();
@@ -288,7 +334,9 @@ impl<'a> PrefixRead<'a> {
             if record.sequence >= first_sequence && record.record.lsn >= from_lsn {
                 self.page.push(name, record);
             }
-        })
+        })?;
+        self.next_lsn = self.next_lsn.max(header.end_lsn());
+        Ok(())
     }
 }
 

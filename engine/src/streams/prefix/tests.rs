@@ -317,8 +317,12 @@ fn a_damaged_index_is_scanned_past_and_rebuilt() {
     let read_orders = || {
         assert_eq!(read(log.replica_streams(), "orders/", Lsn::NONE, HTTP_LIMITS).len(), 20);
     };
-    assert!(bytes_read_by(&disk, read_orders) > 7 << 20);
-    write_index(&log);
+    assert!(bytes_read_by(&disk, read_orders) > 4 << 20);
+    // A read that scans does not notice each damaged file.
+    for _ in 0..4 {
+        write_index(&log);
+        read_orders();
+    }
     assert!(bytes_read_by(&disk, read_orders) < 256 << 10);
 }
 

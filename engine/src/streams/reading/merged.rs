@@ -68,9 +68,9 @@ impl StreamRecords {
     /// and the next read finds out why.
     fn next_batch_lsn(&mut self) -> u64 {
         if self.entries.is_empty()
-            && let Ok(Some(records_end)) = self.unread_records_end()
+            && let Ok(Some(end)) = self.unread_end()
         {
-            let _ = self.search_entries(self.streams.committed_lsn().min(records_end));
+            let _ = self.search_entries(self.streams.committed_lsn().min(end.lsn));
         }
         self.entries.front().map_or(0, |entry| entry.lsn)
     }

@@ -67,9 +67,9 @@ impl Reader for StreamRecords {
             return Ok(NextRecord::InMemory);
         }
         if self.buffer.is_empty() && self.entries.is_empty() {
-            let records_end = self.unread_records_end();
-            self.has_failed = records_end.is_err();
-            if records_end?.is_none() {
+            let end = self.unread_end();
+            self.has_failed = end.is_err();
+            if end?.is_none() {
                 return Ok(NextRecord::Absent);
             }
         }
