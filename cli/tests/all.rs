@@ -39,6 +39,7 @@ mod mounted;
 #[cfg(target_os = "linux")]
 mod netns;
 mod predecessor;
+mod reading_elsewhere;
 #[path = "common/replicas.rs"]
 mod replicas;
 mod rollback;

@@ -5,6 +5,7 @@ mod client;
 mod cluster;
 mod groups;
 mod limits;
+mod lost;
 
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;

@@ -6,7 +6,7 @@ use std::future::ready;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cairnlog_engine::Config;
 use cairnlog_replication::{
@@ -25,6 +25,8 @@ use crate::exit::{Exit, Failure};
 pub(super) const PAGE_STREAMS: usize = 1000;
 /// Time between two [`ReadEvent::Idle`] events.
 const IDLE_INTERVAL: Duration = Duration::from_millis(20);
+/// A long read of a directory looks for deletions and trims this often.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The streams at a location.
 pub(super) enum Streams<'a> {
@@ -194,7 +196,16 @@ fn read_directory(
 
     // The records end when their stream is deleted, even if a new stream gets the same name.
     let mut records = reader.read(stream, first)?;
-    while range.end.is_none_or(|end| records.next_sequence() < end) {
+    let mut end = range.end.unwrap_or(u64::MAX);
+    if !range.follows {
+        end = end.min(reader.info(stream)?.sequences.end);
+    }
+    let mut refreshed_at = Instant::now();
+    while records.next_sequence() < end {
+        if refreshed_at.elapsed() >= REFRESH_INTERVAL {
+            reader.refresh()?;
+            refreshed_at = Instant::now();
+        }
         if let Some(record) = records.next_record()? {
             if handle(ReadEvent::Record(&OutputRecord::from(&record)))?.is_break() {
                 break;

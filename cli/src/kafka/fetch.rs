@@ -15,7 +15,7 @@ use cairnlog_replication::frontend::{
     MemoryBudget, MergeStep, MergedVisitor, Permission, RecordView, Reservation, StreamUse,
     StreamWatch,
 };
-use cairnlog_replication::{Lsn, StreamInfo, TimestampMode};
+use cairnlog_replication::{ClientError, Lsn, StreamError, StreamInfo, TimestampMode};
 use futures_util::future::select_all;
 use tokio::time::{Instant, sleep_until};
 
@@ -259,7 +259,11 @@ async fn read(
         // The records before an error are sent first. The next request begins at the error.
         let result = &mut results[indices[read]];
         if result.as_ref().is_ok_and(Vec::is_empty) {
-            *result = Err(Refusal::from(error).code);
+            *result = Err(match error {
+                // The record is lost. `OFFSET_OUT_OF_RANGE` would reset the consumer's offset.
+                ClientError::Stream(StreamError::OutOfRange { .. }) => ErrorCode::CORRUPT_MESSAGE,
+                error => Refusal::from(error).code,
+            });
         }
     }
     Ok((results, answer.reservation))

@@ -20,8 +20,9 @@ use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUs
 
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
+use super::read::read_remotely;
 use super::route::{Need, local_log, with_time_limit};
-use super::{NodeStreams, ReadCursor, RecordView};
+use super::{NodeStreams, RecordView};
 use crate::client::error::ClientError;
 use crate::client::logs::log_numbers_for_prefix;
 
@@ -165,7 +166,8 @@ impl NodeStreams {
     /// of one log are read together, oldest records first, so that each batch is read once.
     ///
     /// Returns the visitor, and the streams whose read has failed, by their index. The visitor may
-    /// have got earlier records of these.
+    /// have got earlier records of these. [`StreamError::OutOfRange`] means that a repair has
+    /// marked the next record as lost. A trim or deletion during the read is a retryable error.
     ///
     /// # Errors
     /// A log cannot be read at all.
@@ -196,29 +198,45 @@ impl NodeStreams {
                 merge = log.read_merged(reads, &local, merge, &mut errors).await?;
             }
             for index in remote {
-                if !merge.has_ended {
-                    merge = Box::pin(self.read_one(index, reads[index], merge)).await?;
+                if merge.has_ended {
+                    break;
                 }
+                let _permit = request_permit(&node)?;
+                let (info, from) = reads[index];
+                let read = read_remotely(node.client(), info, from, |record| {
+                    match merge.visit(index, info.sequences.end, record) {
+                        MergeStep::Continue => ControlFlow::Continue(()),
+                        MergeStep::EndStream | MergeStep::EndAll => ControlFlow::Break(()),
+                    }
+                });
+                match Box::pin(read).await {
+                    Ok(_) => {}
+                    Err(error @ ClientError::Stream(_)) => errors.push((index, error)),
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+
+        for (index, error) in &mut errors {
+            if let ClientError::Stream(refusal) = &*error
+                && !self.is_lost_record(reads[*index].0, refusal).await
+            {
+                // The trim or deletion may not be committed.
+                let text = format!("the stream has changed during the read: {refusal}");
+                *error = ClientError::retryable(text);
             }
         }
         Ok((merge.visitor, errors))
     }
 
-    async fn read_one<V: MergedVisitor>(
-        &self,
-        index: usize,
-        (info, from): (&StreamInfo, u64),
-        merge: Merge<V>,
-    ) -> Result<Merge<V>, ClientError> {
-        let end = info.sequences.end;
-        let mut cursor = ReadCursor::at(from);
-        let read = self.read_records(info, &mut cursor, merge, move |merge, record| {
-            match merge.visit(index, end, record) {
-                MergeStep::Continue => ControlFlow::Continue(()),
-                MergeStep::EndStream | MergeStep::EndAll => ControlFlow::Break(()),
-            }
-        });
-        Ok(read.await?.0)
+    /// Whether a read was refused at a record that the stream should still have.
+    async fn is_lost_record(&self, info: &StreamInfo, refusal: &StreamError) -> bool {
+        let StreamError::OutOfRange { sequence, range, .. } = refusal else { return false };
+        if *sequence >= range.start {
+            return false;
+        }
+        let current = self.look_again(info, StreamUse::Look).await;
+        current.is_ok_and(|current| current.sequences.contains(sequence))
     }
 
     /// Returns what `summarize` makes of each stream that has the note [`TOPIC_NOTE`], ordered by
@@ -297,8 +315,7 @@ impl LogHandle {
         let (merge, failed) = read.await?;
         for (index, error) in failed {
             let error = if error.is_refusal() {
-                // The trim or deletion may not be committed.
-                ClientError::retryable(format!("the stream has changed during the read: {error}"))
+                ClientError::Stream(error)
             } else {
                 copy.stream_failure(&error).into()
             };

@@ -291,9 +291,11 @@ impl PrefixReader {
             if let Some(copy) = local_log(&node, need) {
                 let permit =
                     Arc::clone(&log.read_permits).acquire_many_owned(READ_PERMITS_PER_SCAN).await;
-                if let Some(scanned) = copy.scan(scan.clone(), log.lineage_digest(), permit).await?
-                {
-                    return Ok(scanned);
+                match copy.scan(scan.clone(), log.lineage_digest(), permit).await {
+                    Ok(Some(scanned)) => return Ok(scanned),
+                    Ok(None) => {}
+                    Err(error) if !copy.leads() && copy.may_read_elsewhere(&error) => {}
+                    Err(error) => return Err(error.into()),
                 }
             }
             let _permit = log.read_permits.acquire_many(READ_PERMITS_PER_SCAN).await;

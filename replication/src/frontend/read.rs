@@ -24,7 +24,7 @@ use crate::client::handle::Client;
 use crate::client::streams::StreamReadOptions;
 use crate::node::Log;
 use crate::node::error::RequestError;
-use crate::node::read::cursor::{ReadEnd, RecordCursor, Visit, check_id};
+use crate::node::read::cursor::{ReadAttempt, ReadEnd, RecordCursor, Visit, check_id};
 use crate::wire::request::Visibility;
 
 /// A record of a stream, as a read passes it to its visitor.
@@ -114,6 +114,20 @@ impl ReadProgress {
     }
 }
 
+/// The callback of a read with its state, and how far the read has progressed.
+struct Visitor<T, F> {
+    state: T,
+    visit: F,
+    progress: ReadProgress,
+}
+
+impl<T, F: FnMut(&mut T, RecordView<'_>) -> ControlFlow<()>> Visitor<T, F> {
+    fn pass(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
+        self.progress.advance_past(&record);
+        (self.visit)(&mut self.state, record)
+    }
+}
+
 impl NodeStreams {
     /// Reads the committed records of a stream from the cursor on, and advances the cursor.
     ///
@@ -131,23 +145,33 @@ impl NodeStreams {
         &self,
         info: &StreamInfo,
         cursor: &mut ReadCursor,
-        mut state: T,
-        mut visit: impl FnMut(&mut T, RecordView<'_>) -> ControlFlow<()> + Send + 'static,
+        state: T,
+        visit: impl FnMut(&mut T, RecordView<'_>) -> ControlFlow<()> + Send + 'static,
     ) -> Result<(T, ReadProgress), ClientError> {
         let log = self.log(info.log)?;
         let node = log.node()?;
         let _permit = request_permit(&node)?;
-        match route(&node, Need::Stream(info)) {
-            Route::Local(copy) => log.read_copy(copy, info, cursor, state, visit).await,
-            Route::Remote(client) => {
-                cursor.close();
-                let from = cursor.next_sequence;
-                let read = read_remotely(client, info, from, |record| visit(&mut state, record));
-                let progress = Box::pin(read).await.map_err(missing_as_deleted)?;
-                cursor.next_sequence = progress.next_sequence;
-                Ok((state, progress))
+        let from = cursor.next_sequence;
+        let mut visitor = Visitor { state, visit, progress: ReadProgress::before(from) };
+        let mut local_error = None;
+        if let Some(copy) = local_log(&node, Need::Stream(info)) {
+            (visitor, local_error) = log.read_copy(copy, info, cursor, visitor).await?;
+            if local_error.is_none() {
+                return Ok((visitor.state, visitor.progress));
             }
         }
+
+        cursor.close();
+        let read = read_remotely(node.client(), info, from, |record| visitor.pass(record));
+        let progress = match Box::pin(read).await {
+            Ok(progress) => progress,
+            // The visitor keeps its records, and the next read returns the error.
+            Err(_) if visitor.progress.last_lsn.is_some() => visitor.progress,
+            Err(error @ ClientError::Stream(_)) => return Err(missing_as_deleted(error)),
+            Err(error) => return Err(local_error.unwrap_or(error)),
+        };
+        cursor.next_sequence = progress.next_sequence;
+        Ok((visitor.state, progress))
     }
 
     /// The LSN of the record before a sequence number. [`Lsn::NONE`] before the first record.
@@ -224,41 +248,49 @@ impl NodeStreams {
 }
 
 impl LogHandle {
-    /// Reads a stream from the copy of this node.
-    async fn read_copy<T: Send + 'static>(
+    /// Reads a stream from the copy of this node. Returns the visitor, and with it the error of a
+    /// read that should be repeated at another node.
+    async fn read_copy<T, F>(
         &self,
         copy: &Arc<Log>,
         info: &StreamInfo,
         cursor: &mut ReadCursor,
-        state: T,
-        mut visit: impl FnMut(&mut T, RecordView<'_>) -> ControlFlow<()> + Send + 'static,
-    ) -> Result<(T, ReadProgress), ClientError> {
+        visitor: Visitor<T, F>,
+    ) -> Result<(Visitor<T, F>, Option<ClientError>), ClientError>
+    where
+        T: Send + 'static,
+        F: FnMut(&mut T, RecordView<'_>) -> ControlFlow<()> + Send + 'static,
+    {
         let from = cursor.next_sequence;
         let open = cursor
             .open
             .take()
             .unwrap_or_else(|| RecordCursor::of_stream(&info.name, info.id, from));
-        let visit = move |read_state: &mut (T, ReadProgress), sequence, record: RecordRef<'_>| {
-            let (state, progress) = read_state;
-            let record = RecordView::of(sequence, record);
-            progress.advance_past(&record);
-            match visit(state, record) {
-                ControlFlow::Continue(()) => Visit::Continue,
-                ControlFlow::Break(()) => Visit::Stop,
-            }
+        let visit = |visitor: &mut Visitor<T, F>, sequence, record: RecordRef<'_>| match visitor
+            .pass(RecordView::of(sequence, record))
+        {
+            ControlFlow::Continue(()) => Visit::Continue,
+            ControlFlow::Break(()) => Visit::Stop,
         };
 
         let read_permit = self.read_permits.acquire().await;
         let read = async {
-            let read = copy.read(open, (state, ReadProgress::before(from)), visit).await;
+            let attempt = copy.try_read(open, visitor, visit).await?;
             // Release the permit now: if the read was refused, `with_committed_refusal` may wait
             // for a commit, and that wait must not block other reads.
             drop(read_permit);
-            read
+            match attempt {
+                ReadAttempt::Failed { error, .. } if !copy.may_read_elsewhere(&error) => Err(error),
+                attempt => Ok(attempt),
+            }
         };
-        let read = with_committed_refusal(copy, read).await?;
+        let read = match with_committed_refusal(copy, read).await? {
+            ReadAttempt::Read(read) => read,
+            ReadAttempt::Failed { state, error } => return Ok((state, Some(error.into()))),
+        };
 
-        let (state, mut progress) = read.state;
+        let mut visitor = read.state;
+        let progress = &mut visitor.progress;
         if let ReadEnd::Exhausted { closed_at } = read.end {
             progress.is_at_end = true;
             if let Some(lsn) = closed_at {
@@ -267,12 +299,12 @@ impl LogHandle {
             }
         }
         *cursor = ReadCursor { next_sequence: progress.next_sequence, open: Some(read.cursor) };
-        Ok((state, progress))
+        Ok((visitor, None))
     }
 }
 
 /// Reads a stream through other nodes, up to its current end.
-async fn read_remotely(
+pub(super) async fn read_remotely(
     client: &Client,
     info: &StreamInfo,
     from: u64,

@@ -36,7 +36,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The first pause of [`LocalRetry::with_backoff`]. The network client starts with the same pause.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 
-/// The condition under which an operation can run on this node.
+/// The condition under which an operation can run on this node. A copy that
+/// [cannot follow](Log::cannot_follow) its leader meets no need of a read of streams.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Need<'a> {
     /// This node leads the log.
@@ -82,14 +83,14 @@ impl Need<'_> {
         match self {
             Need::Leadership => log.leads(),
             Need::Copy => true,
-            Need::Streams => log.has_streams(),
-            Need::RecordsBefore(lsn) => log.committed_lsn() >= lsn,
+            Need::Streams => log.has_streams() && !log.cannot_follow(),
+            Need::RecordsBefore(lsn) => log.committed_lsn() >= lsn && !log.cannot_follow(),
             Need::Record(lsn) => log.leads() || log.committed_lsn() > lsn,
             Need::Stream(info) => {
                 // The id is the LSN at which the stream was created. It covers the case of a stream
                 // without records, which has no last LSN.
                 let newest_lsn = info.last_lsn.max(info.id);
-                log.has_streams() && log.committed_lsn() > newest_lsn
+                log.has_streams() && log.committed_lsn() > newest_lsn && !log.cannot_follow()
             }
         }
     }

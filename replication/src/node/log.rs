@@ -41,6 +41,7 @@ use tokio::task::JoinHandle;
 
 use super::append::Appends;
 use super::operator::backup::BackupState;
+use super::read::following::Following;
 use super::site::NO_LEADER;
 use super::work::LeaderClaims;
 use super::work::turns::Turns;
@@ -66,6 +67,8 @@ pub(crate) struct Log {
     pub(super) streams: OnceLock<ReplicaStreams>,
     /// Notified when the log gets its first stream.
     pub(super) streams_enabled: Notify,
+    /// Whether this replica keeps up with its leader.
+    pub(super) following: Mutex<Following>,
     /// The claims of workers. A thread may block on the disk while it holds this lock.
     pub(super) claims: Mutex<LeaderClaims>,
     pub(super) worker_turns: Turns,
@@ -93,6 +96,7 @@ impl Log {
             appends,
             streams: OnceLock::new(),
             streams_enabled: Notify::new(),
+            following: Mutex::default(),
             claims: Mutex::default(),
             worker_turns: Turns::default(),
             backup: Mutex::default(),
@@ -163,6 +167,7 @@ impl Log {
 
     /// Notifies a follower that the leader of `epoch` has committed the records before `lsn`.
     pub(crate) fn report_leader_commit(&self, leader: NodeId, epoch: Epoch, lsn: Lsn) {
+        self.following.lock().reported_lsn = lsn;
         self.handle.send(Event::LeaderCommitted { leader, epoch, commit_lsn: lsn });
     }
 

@@ -48,6 +48,16 @@ pub(crate) struct ReadStep<T> {
     pub(crate) end: ReadEnd,
 }
 
+/// The result of [`Log::try_read`].
+pub(crate) enum ReadAttempt<T> {
+    Read(ReadStep<T>),
+    /// The visitor has got no record, so its state can be used for another read.
+    Failed {
+        state: T,
+        error: RequestError,
+    },
+}
+
 /// The position of a reader. Its segment stays open until an error, or until the visitor declines a
 /// record.
 #[derive(Debug)]
@@ -234,22 +244,53 @@ impl Log {
     /// each record and its sequence number.
     pub(crate) async fn read<T: Send + 'static>(
         self: &Arc<Self>,
+        cursor: RecordCursor,
+        state: T,
+        visit: impl FnMut(&mut T, u64, RecordRef<'_>) -> Visit + Send + 'static,
+    ) -> Result<ReadStep<T>, RequestError> {
+        match self.try_read(cursor, state, visit).await? {
+            ReadAttempt::Read(step) => Ok(step),
+            ReadAttempt::Failed { error, .. } => Err(error),
+        }
+    }
+
+    /// Like [`Log::read`], but returns `state` after an error too, unless the thread has panicked.
+    pub(crate) async fn try_read<T: Send + 'static>(
+        self: &Arc<Self>,
         mut cursor: RecordCursor,
         mut state: T,
         mut visit: impl FnMut(&mut T, u64, RecordRef<'_>) -> Visit + Send + 'static,
-    ) -> Result<ReadStep<T>, RequestError> {
+    ) -> Result<ReadAttempt<T>, Failure> {
         let is_of_stream = cursor.is_of_stream();
-        if is_of_stream {
-            self.wait_for_stream_table().await?;
+        if is_of_stream && let Err(failure) = self.wait_until_streams_are_readable().await {
+            return Ok(ReadAttempt::Failed { state, error: failure.into() });
         }
         let read = self.run_blocking(move |log| {
-            let end = cursor.read(log, |sequence, record| visit(&mut state, sequence, record))?;
-            Ok(ReadStep { cursor, state, end })
+            let error = match cursor
+                .read(log, |sequence, record| visit(&mut state, sequence, record))
+            {
+                Ok(end) => return ReadAttempt::Read(ReadStep { cursor, state, end }),
+                Err(StreamError::Read(error)) if !is_of_stream => log.read_failure(&error).into(),
+                Err(error) => log.request_error(error),
+            };
+            ReadAttempt::Failed { state, error }
         });
-        read.await?.map_err(|error| match error {
-            StreamError::Read(error) if !is_of_stream => self.read_failure(&error).into(),
-            error => self.request_error(error),
-        })
+        read.await
+    }
+
+    async fn wait_until_streams_are_readable(&self) -> Result<(), Failure> {
+        // A node without a leader serves the records that it has.
+        if self.cannot_follow() && self.site.has_recent_heartbeat(&self.protocol_status()) {
+            return Err(self.not_leading());
+        }
+        self.wait_for_stream_table().await.map(drop)
+    }
+
+    /// Whether another node may succeed where a read of this replica has failed, for example
+    /// because of a damaged segment.
+    pub(crate) fn may_read_elsewhere(&self, error: &RequestError) -> bool {
+        matches!(error, RequestError::Failed(failure) if failure.outcome == Outcome::Retryable)
+            && !self.is_only_replica()
     }
 
     /// Extends a range of removed records to the next record that the log has. The engine reports

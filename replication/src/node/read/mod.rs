@@ -4,12 +4,14 @@
 //! | --- | --- |
 //! | `cursor` | reads the records of the log or of one stream |
 //! | `visibility` | decides which records a reader may see, and how long it may wait here |
+//! | `following` | detects that this replica no longer follows its leader |
 //! | `view` | describes streams, from committed records only |
 //! | `listing` | lists streams in responses of limited size |
 //! | `prefix` | searches the log for the records of all streams of a prefix |
 //! | `watch` | wakes the readers of a stream |
 
 pub(crate) mod cursor;
+pub(super) mod following;
 mod listing;
 mod prefix;
 mod view;

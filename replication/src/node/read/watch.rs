@@ -16,7 +16,9 @@ use cairnlog_engine::streams::{ReplicaStreams, StreamChange, StreamInfo};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::following::STUCK_AFTER;
 use crate::node::{LocalNode, Log};
+use crate::ticks;
 
 /// While this node cannot find the changes in its own copy, it wakes all readers this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -86,9 +88,9 @@ impl Drop for StreamWatch {
 
 /// How one round of the task has ended.
 enum WakeRound {
-    /// The readers of all changed streams were woken, or the first reader has arrived.
+    /// The readers of all changed streams were woken, if there were any.
     Done,
-    /// This node has no copy with streams, or cannot read it.
+    /// This node has no copy with streams, cannot read it, or cannot keep it up to date.
     Unavailable,
     NodeEnded,
 }
@@ -153,10 +155,15 @@ impl StreamWatches {
             };
         };
 
+        if log.cannot_follow() {
+            return WakeRound::Unavailable;
+        }
         let mut progress = log.ack_progress();
         let has_grown = tokio::select! {
             grown = progress.wait_for(|_| log.committed_lsn() > next_lsn) => grown.is_ok(),
             _ = ending.wait_for(|ending| *ending) => false,
+            // The next round checks whether the log is idle, or this copy is stuck.
+            () = tokio::time::sleep_until(ticks::next(STUCK_AFTER)) => return WakeRound::Done,
         };
         if !has_grown {
             return WakeRound::NodeEnded;

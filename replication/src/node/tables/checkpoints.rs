@@ -115,6 +115,10 @@ impl Tables {
             save(log, None, self.producers_at_segment.as_ref());
         }
         self.checkpoint_both_tables(log);
+        if let Some(streams) = log.streams.get() {
+            // After an error, the next start indexes these batches again.
+            let _ = streams.save_index();
+        }
     }
 
     fn take_checkpoint(&mut self, log: &Log) -> Attempt {

@@ -419,9 +419,10 @@ fn next_records(
         let next = match reader.next_record() {
             Ok(Some(next)) => next,
             Ok(None) => break,
-            // A repair of corruption has discarded the next records. A claim ends before such a
-            // gap, or begins after it.
-            Err(StreamError::OutOfRange { .. }) if has_records => break,
+            // A claim ends before damaged or lost records.
+            Err(StreamError::OutOfRange { .. } | StreamError::Read(_)) if has_records => break,
+            // A repair has discarded the next records, so the claim begins after them. The reader
+            // has warned of that.
             Err(StreamError::OutOfRange { range, .. }) if range.start > claim.to => {
                 claim.first = range.start;
                 claim.to = range.start;

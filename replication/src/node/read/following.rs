@@ -1,0 +1,77 @@
+//! Detects that the replica of this node no longer follows its leader, although the node runs: its
+//! disk is full or hangs, or its tables cannot be loaded.
+//!
+//! Invariants
+//!  FOLLOWING-1. Such a replica serves no reads of streams, because it learns neither of new
+//!      records nor of deletions. Test: `live_readers_leave_a_full_follower` in cli/tests.
+
+use std::time::Duration;
+
+use cairnlog_engine::Lsn;
+use tokio::time::Instant;
+
+use crate::node::Log;
+
+/// A replica that lacks committed records is stuck if it gets none of them for this long.
+pub(super) const STUCK_AFTER: Duration = Duration::from_secs(1);
+
+/// How the replica keeps up with the commits of its leader.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Following {
+    /// The last commit LSN that a leader has reported to the readers of this node. The protocol
+    /// ignores a new leader if the disk cannot store the promise to follow it.
+    pub(in crate::node) reported_lsn: Lsn,
+    lag: Option<Lag>,
+}
+
+/// A commit LSN of the replica that is behind the leader's.
+#[derive(Clone, Copy, Debug)]
+struct Lag {
+    committed_lsn: Lsn,
+    since: Instant,
+}
+
+impl Following {
+    fn is_stuck(&mut self, committed_lsn: Lsn, leader_lsn: Lsn, now: Instant) -> bool {
+        if committed_lsn >= leader_lsn.max(self.reported_lsn) {
+            self.lag = None;
+            return false;
+        }
+        self.lag.take_if(|lag| lag.committed_lsn != committed_lsn);
+        let lag = self.lag.get_or_insert(Lag { committed_lsn, since: now });
+        now.duration_since(lag.since) >= STUCK_AFTER
+    }
+}
+
+impl Log {
+    /// Whether readers should use another node, because this follower makes no progress.
+    pub(crate) fn cannot_follow(&self) -> bool {
+        if self.leads() {
+            return false;
+        }
+        let leader_lsn = self.ack_progress().borrow().leader_commit_lsn.unwrap_or(Lsn::NONE);
+        let committed_lsn = self.committed_lsn();
+        let is_stuck = self.following.lock().is_stuck(committed_lsn, leader_lsn, Instant::now());
+        is_stuck || (self.appends.table_error().is_some() && !self.is_only_replica())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lag_without_progress_is_stuck() {
+        let start = Instant::now();
+        let mut following = Following::default();
+        let mut is_stuck = |committed, leader, seconds| {
+            let now = start + Duration::from_secs(seconds);
+            following.is_stuck(Lsn::new(committed), Lsn::new(leader), now)
+        };
+        assert!(!is_stuck(5, 5, 0));
+        assert!(!is_stuck(5, 9, 60), "the log was idle");
+        assert!(!is_stuck(6, 9, 62), "the replica is slow");
+        assert!(is_stuck(6, 9, 64));
+        assert!(!is_stuck(7, 9, 65));
+    }
+}
