@@ -41,7 +41,7 @@ fn only_the_leader_reports_the_retention_of_streams() {
 fn a_scrub_that_fails_at_one_segment_is_a_problem_and_checks_the_others() {
     let flags = ["--segment-bytes", "1MiB", "--scrub-interval-seconds", "1", "--pack", "off"];
     // With compaction on, the scrub has the normal priority, which a loaded machine needs.
-    let mut cluster = Cluster::automatic(Loopback, &[&flags[..], &["--compact", "on"]].concat());
+    let cluster = Cluster::automatic(Loopback, &[&flags[..], &["--compact", "on"]].concat());
     cluster.add_log(2, "scans/");
     let lines = format!("{}\n", "s".repeat(999)).repeat(3000);
     let mut append = cluster.client("append", &[1, 2, 3]);
