@@ -35,7 +35,7 @@ pub(super) struct Note {
     pub(super) text: String,
     pub(super) created_ms: u64,
     /// The id of the stream, which tells this note from a later one with the same name.
-    stream_id: Lsn,
+    pub(super) stream_id: Lsn,
     /// How often the text was replaced.
     version: u64,
 }

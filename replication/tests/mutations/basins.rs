@@ -61,10 +61,10 @@ pub(super) const BASINS: &[Mutation] = &[
         what: "basins: the streams of a basin that was not created are deleted",
         edits: &[(
             "frontend/basins/deletion.rs",
-            "self.end_creation_on_demand(name).await?;",
+            "let note = self.basin_note(name).await?;",
             "let all = self.list_summaries(&prefix_of(name), None, 10, Listed::of).await?;
              self.delete_streams(&all).await?;
-             self.end_creation_on_demand(name).await?;",
+             let note = self.basin_note(name).await?;",
         )],
         test: "all::only_a_created_basin_is_deleted",
     },
@@ -81,8 +81,8 @@ pub(super) const BASINS: &[Mutation] = &[
         what: "basins: a deletion skips streams with different shard keys",
         edits: &[(
             "frontend/basins/deletion.rs",
-            "self.delete_separately(deletions).await?",
-            "self.delete_separately(&deletions[..1]).await?",
+            "log.delete_separately(deletions).await?",
+            "log.delete_separately(&deletions[..1]).await?",
         )],
         test: "all::a_deletion_reaches_all_logs_and_branches",
     },

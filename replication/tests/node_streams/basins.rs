@@ -25,6 +25,7 @@ clocked_tests!(
     only_a_created_basin_is_deleted,
     a_deletion_reaches_all_logs_and_branches,
     an_interrupted_deletion_can_be_retried,
+    a_slow_deletion_spares_the_next_basin,
 );
 
 const BASIN: &str = "web-shop";
@@ -230,4 +231,29 @@ async fn an_interrupted_deletion_can_be_retried() {
     streams.delete_basin(&all, BASIN).await.unwrap();
     assert!(names(&streams).await.is_empty());
     assert_eq!(streams.basin_of_stream("web-shop/0").await.unwrap(), None);
+}
+
+async fn a_slow_deletion_spares_the_next_basin() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = single(folder.path()).await;
+    let streams = server.streams();
+    let all = Permissions::all();
+    let mut config = BasinConfig::default();
+    config.create_stream_on_append = true;
+    streams.create_basin(&all, BASIN, config).await.unwrap();
+    create_many(&streams, "web-shop/", 3).await;
+
+    // The deletion advances only while it is polled, and stalls after its first change.
+    let mut slow = pin!(streams.delete_basin(&all, BASIN));
+    while streams.basin_config(&all, BASIN).await.unwrap() == config {
+        assert!(slow.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        tokio::task::yield_now().await;
+    }
+    streams.delete_basin(&all, BASIN).await.unwrap();
+    streams.create_basin(&all, BASIN, config).await.unwrap();
+    create_many(&streams, "web-shop/", 2).await;
+
+    slow.await.unwrap();
+    assert_eq!(names(&streams).await, ["web-shop/0", "web-shop/1"]);
+    assert_eq!(streams.basin_config(&all, BASIN).await.unwrap(), config);
 }

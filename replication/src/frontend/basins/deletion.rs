@@ -10,6 +10,8 @@
 //!      `an_interrupted_deletion_can_be_retried`, in the same file.
 //!  BASINDELETE-3. Creation on demand ends first, or busy clients would recreate their streams.
 //!      Test: `busy_clients_leave_no_stream_in_a_deleted_basin` in cli/tests/s2/basins.rs.
+//!  BASINDELETE-4. A deletion reaches no later basin or stream with the same name. Test:
+//!      `a_slow_deletion_spares_the_next_basin` in tests/node_streams/basins.rs.
 //!
 //! Bounds: [`PAGE_STREAMS`] names in memory, and [`SINGLE_DELETIONS_MAX`] appends in flight.
 
@@ -22,6 +24,8 @@ use futures_util::future::join_all;
 use super::{BasinConfig, BasinError, FOLDER, prefix_of};
 use crate::client::error::ClientError;
 use crate::client::options::Ack;
+use crate::frontend::log_handle::LogHandle;
+use crate::frontend::notes::Note;
 use crate::frontend::{NodeStreams, Operation, Permissions};
 
 const PAGE_STREAMS: usize = 1000;
@@ -54,8 +58,8 @@ impl NodeStreams {
         name: &str,
     ) -> Result<(), BasinError> {
         permissions.check_basin(Operation::DeleteBasin, name)?;
-        self.end_creation_on_demand(name).await?;
         let note = self.basin_note(name).await?;
+        self.end_creation_on_demand(&note).await?;
 
         let prefix = prefix_of(name);
         let mut after = None;
@@ -66,8 +70,7 @@ impl NodeStreams {
             after = Some(last.name.clone());
 
             // If another request has completed the deletion, these streams are not the basin's.
-            let current = self.find_basin_note(name).await?;
-            if current.is_none_or(|current| current.created_ms != note.created_ms) {
+            if self.reread_basin_note(&note).await?.is_none() {
                 return Ok(());
             }
             self.delete_streams(&page).await?;
@@ -76,13 +79,13 @@ impl NodeStreams {
         Ok(())
     }
 
-    async fn end_creation_on_demand(&self, name: &str) -> Result<(), BasinError> {
+    async fn end_creation_on_demand(&self, note: &Note) -> Result<(), BasinError> {
         let turn_off = |config| BasinConfig {
             create_stream_on_append: false,
             create_stream_on_read: false,
             ..config
         };
-        match self.change_basin(name, turn_off).await {
+        match self.change_basin(note.clone(), turn_off).await {
             // A basin whose configuration is unreadable creates no streams, and can be deleted.
             Ok(_) | Err(BasinError::Unreadable(_)) => Ok(()),
             Err(error) => Err(error),
@@ -97,17 +100,21 @@ impl NodeStreams {
             deletions_by_log.entry(stream.log).or_default().push(deletion);
         }
 
-        for deletions in deletions_by_log.values() {
-            match self.append(deletions, Ack::Quorum).await {
+        for (number, deletions) in &deletions_by_log {
+            // A deletion must not follow a name to another log, where the id means another stream.
+            let log = self.log(*number)?;
+            match log.append(deletions, Ack::Quorum).await {
                 Ok(_) => {}
                 // One of the streams is gone, or they have different shard keys.
-                Err(ClientError::Stream(_)) => self.delete_separately(deletions).await?,
+                Err(ClientError::Stream(_)) => log.delete_separately(deletions).await?,
                 Err(error) => return Err(error),
             }
         }
         Ok(())
     }
+}
 
+impl LogHandle {
     /// Sends each deletion as an append of its own. Concurrent appends share their fsync.
     async fn delete_separately(&self, deletions: &[StreamAppend<'_>]) -> Result<(), ClientError> {
         for group in deletions.chunks(SINGLE_DELETIONS_MAX) {
@@ -119,6 +126,7 @@ impl NodeStreams {
                         StreamError::Unknown(_)
                         | StreamError::Deleted(_)
                         | StreamError::Expired(_)
+                        | StreamError::InLog { .. }
                         | StreamError::LeftToBranches(_),
                     )) => {}
                     Err(error) => return Err(error),

@@ -196,16 +196,17 @@ impl NodeStreams {
         change: impl Fn(BasinConfig) -> BasinConfig,
     ) -> Result<ReconfiguredBasin, BasinError> {
         permissions.check_basin(Operation::ReconfigureBasin, name)?;
-        self.change_basin(name, change).await
+        self.change_basin(self.basin_note(name).await?, change).await
     }
 
+    /// Changes the basin of this note, but no later basin with the same name.
     async fn change_basin(
         &self,
-        name: &str,
+        mut note: Note,
         change: impl Fn(BasinConfig) -> BasinConfig,
     ) -> Result<ReconfiguredBasin, BasinError> {
+        let name = note.name.clone();
         for _ in 0..ATTEMPTS_MAX {
-            let note = self.basin_note(name).await?;
             let current = parse(&note)?;
             let config = change(current.config);
             let has_changed = config != current.config;
@@ -213,6 +214,8 @@ impl NodeStreams {
                 let basin = BasinInfo { config, ..current };
                 return Ok(ReconfiguredBasin { basin, has_changed });
             }
+            let newer = self.reread_basin_note(&note).await?;
+            note = newer.ok_or_else(|| BasinError::Unknown(name.clone()))?;
         }
         Err(BasinError::Cluster(ClientError::retryable(format!(
             "other requests have changed the basin {name:?} {ATTEMPTS_MAX} times during this one, \
@@ -226,6 +229,12 @@ impl NodeStreams {
             return Err(BasinError::Root);
         }
         self.find_basin_note(name).await?.ok_or_else(|| BasinError::Unknown(name.to_owned()))
+    }
+
+    /// The present state of a note. `None` if its basin is deleted, even if the name is reused.
+    async fn reread_basin_note(&self, note: &Note) -> Result<Option<Note>, ClientError> {
+        let current = self.find_basin_note(&note.name).await?;
+        Ok(current.filter(|current| current.stream_id == note.stream_id))
     }
 
     /// A name that no created basin can have needs no leader of log 1.
