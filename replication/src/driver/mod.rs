@@ -16,6 +16,7 @@
 pub(crate) mod ack_progress;
 pub(crate) mod anti_entropy;
 pub(crate) mod catch_up;
+pub(crate) mod checked_file;
 pub(crate) mod clock;
 pub(crate) mod cluster_state;
 mod degradation;

@@ -1,0 +1,49 @@
+//! Small files that a server keeps next to its log, and whose content its peers know too.
+//!
+//! Format: magic (4 bytes), the content in its wire encoding, and a CRC-32 of the preceding bytes.
+//!
+//! Crash: leaves the old file or the new one.
+
+use std::fs::File;
+use std::io;
+use std::io::Write;
+use std::path::Path;
+
+use cairnlog_engine::internals::sync_directory;
+
+use crate::layout::{Decoder, Layout, put};
+
+/// One kind of file.
+pub(crate) struct CheckedFile {
+    pub(crate) name: &'static str,
+    pub(crate) magic: [u8; 4],
+}
+
+impl CheckedFile {
+    /// Reads the file in a log's directory. `None` if it is missing, unreadable or damaged.
+    pub(crate) fn load<T: Layout>(&self, directory: &Path) -> Option<T> {
+        let bytes = std::fs::read(directory.join(self.name)).ok()?;
+        let (checked, checksum) = bytes.split_last_chunk::<4>()?;
+        if crc32fast::hash(checked) != u32::from_le_bytes(*checksum) {
+            return None;
+        }
+        Decoder::new(checked.strip_prefix(&self.magic)?).take().ok()
+    }
+
+    /// Replaces the file, and makes it durable.
+    ///
+    /// # Errors
+    /// The file system has failed. The directory then contains either the old file or the new one.
+    pub(crate) fn save<T: Layout>(&self, directory: &Path, content: &T) -> io::Result<()> {
+        let mut bytes = self.magic.to_vec();
+        put(content, &mut bytes);
+        bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
+        let temporary = directory.join(format!("{}.tmp", self.name));
+        let mut file = File::create(&temporary)?;
+        file.write_all(&bytes)?;
+        file.sync_all()?;
+        std::fs::rename(temporary, directory.join(self.name))?;
+        // Fsync the directory to make the rename durable.
+        sync_directory(directory)
+    }
+}
