@@ -2,6 +2,8 @@
 //! follower (row K2), of a leader (K1, K7), and of all nodes at once (K4). The sealed segments of
 //! all nodes are identical.
 
+mod absent;
+
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;

@@ -178,8 +178,11 @@ async fn the_level_waits_for_every_node() {
 
     let follower = (some_leader(&servers).await + 1) % 3;
     servers.remove(follower).shutdown().await.unwrap();
-    // A restart makes the others forget which version the missing node has.
     stop_all(servers).await;
+    // As after an upgrade, the others do not know which versions the missing node has run.
+    for config in &configs {
+        std::fs::remove_file(config.directory.join("roster")).unwrap();
+    }
     let mut others = configs.clone();
     others.remove(follower);
     let mut servers = start_all(&others).await;

@@ -53,6 +53,8 @@ pub(crate) const RESERVE_FILE_NAME: &str = "fork.reserve";
 const FINDER_FILE_NAME: &str = ".DS_Store";
 /// The file in which a server records the log's lineages (a forced promotion starts a new one).
 const LINEAGES_FILE_NAME: &str = "lineages";
+/// The file in which a server records the former members and the versions of its cluster.
+const ROSTER_FILE_NAME: &str = "roster";
 /// The file in which a server records the addresses of its backups.
 const BACKUPS_FILE_NAME: &str = "backups.json";
 const TRANSFER_SUFFIX: &str = ".transfer";
@@ -116,9 +118,9 @@ pub(crate) fn classify(name: &str) -> Name {
 /// Whether a file belongs neither to the log nor to its server, and should be reported. A server's
 /// own files are classified as [`Name::Foreign`] too, but are expected.
 pub(crate) fn is_unknown(name: &str) -> bool {
-    let is_lineages = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name) == LINEAGES_FILE_NAME;
+    let finished_name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
     classify(name) == Name::Foreign
-        && !is_lineages
+        && ![LINEAGES_FILE_NAME, ROSTER_FILE_NAME].contains(&finished_name)
         && !is_backup_list(name)
         && name != FINDER_FILE_NAME
 }

@@ -10,14 +10,13 @@
 //! - *Copy*: the replica of a log that is stored on this node.
 //!
 //! Invariants
-//!  NODESTREAMS-1. The log gets its first stream only when every other node has reported a version
-//!      that supports streams. See `Log::enable_streams`.
+//!  NODESTREAMS-1. The log gets its first stream only when every other node is known to have a
+//!      version that supports streams. See `Log::enable_streams`.
 //!  NODESTREAMS-2. A log creates a stream, or reports it as missing, only if no older log has it.
 //!      See `Log::redirect_to_other_log`.
 //!  NODESTREAMS-3. The log reaches the format level of envelopes, or a later one, only when every
-//!      other node has reported a version that supports it. See `Log::fulfill`.
+//!      other node is known to have a version that supports it. See `Log::fulfill`.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairnlog_engine::Epoch;
@@ -29,8 +28,6 @@ use super::error::RequestError;
 use super::other_nodes::RemoteError;
 use super::{CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
-use crate::driver::node_status::list_of;
-use crate::protocol::node_id::NodeId;
 use crate::transport::{BATCHES_VERSION, COMPACTION_VERSION, STREAMS_VERSION};
 use crate::wire::envelopes::ENVELOPES_VERSION;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, Response, Visibility};
@@ -182,31 +179,6 @@ impl Log {
             .map_err(|error| failure(Outcome::Retryable, Reason::Storage, error.to_string()))?;
         self.streams_enabled.notify_one();
         Ok(())
-    }
-
-    /// Checks that all other nodes besides `except` have reported at least this protocol version,
-    /// which is the first that supports `feature`.
-    pub(crate) fn require_version(
-        &self,
-        version: u8,
-        except: Option<NodeId>,
-        feature: &str,
-    ) -> Result<(), Failure> {
-        let config = &self.site.config;
-        let mut others: BTreeSet<NodeId> = self.protocol_status().members.into_iter().collect();
-        others.extend(config.peers.keys());
-        others.retain(|node| *node != config.node && Some(*node) != except);
-
-        let lacking = self.site.peers.nodes_lacking_version(version, others);
-        if lacking.is_empty() {
-            return Ok(());
-        }
-        let text = format!(
-            "cannot use {feature} yet: some nodes are not connected, or run a version without \
-             that feature. Start or upgrade {}, then try again",
-            list_of(&lacking)
-        );
-        Err(failure(Outcome::Final, Reason::Busy, text))
     }
 }
 

@@ -285,8 +285,7 @@ impl Process {
 
         let config = &self.node.site.config;
         let members = log.protocol_status().members;
-        let peers = config.replicas().collect::<Vec<_>>();
-        if members.len() >= 2 && members != peers {
+        if members.len() >= 2 && !log.can_found_log_with(&members) {
             return Err(refused(format!(
                 "cannot add a log: the setting `peer` does not match the current members of the \
                  cluster ({}). List exactly these members in `peer` on all nodes, and restart the \
@@ -334,7 +333,8 @@ impl Process {
                  log. Restart all nodes with `coordination = \"quorum\"`",
             ));
         }
-        log.require_version(LOGS_VERSION, None, "several logs")
+        // All members create a log together.
+        log.require_reported_version(LOGS_VERSION, "several logs")
     }
 
     /// Waits until all members of log 1 have opened these logs.

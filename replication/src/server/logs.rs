@@ -36,6 +36,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::node_client::NodeClient;
 use super::{Process, ServerError};
+use crate::backup::has_log;
 use crate::events::queue::EventSink;
 use crate::node::config::Coordination;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_or_create_if_alone};
@@ -383,6 +384,11 @@ impl Process {
     fn replace_node(&self, slots: &mut Slots, number: u32, log_id: Option<u128>) -> NodeSlot {
         let mut config = self.node.site.config.clone();
         config.directory = config.directory.join(LOGS_DIRECTORY).join(number.to_string());
+        if let Some(first_log) = self.node.log()
+            && !has_log(&config.directory)
+        {
+            config.peers = first_log.current_peers();
+        }
         config.engine.log_id = log_id;
         // The retention limits come from the list of logs, not from the configuration.
         config.engine.retain_bytes = None;

@@ -26,8 +26,8 @@ use crate::driver::storage::Storage;
 use crate::lineage::random;
 use crate::node::config::{Coordination, ServerConfig, in_ms};
 use crate::node::operator::{backup, enable_compaction, job_warnings};
-use crate::node::peers::LogIdentity;
 use crate::node::peers::handler::PeerHandler;
+use crate::node::peers::{LogIdentity, roster};
 use crate::node::{Log, ServerError, tables, work};
 use crate::protocol::alone::OtherReplica;
 use crate::protocol::node::Settings;
@@ -76,6 +76,7 @@ impl Opening {
 
         let (log, responder_task) = Log::start(site, storage, handle);
         tokio::spawn(tables::run(Arc::clone(&log)));
+        roster::storing::spawn(&log);
         backup::spawn(&log)?;
         enable_compaction::spawn(&log);
         job_warnings::spawn(&log);

@@ -89,6 +89,7 @@ impl Log {
         deadline: Instant,
     ) -> Result<Option<Response>, Failure> {
         let status = self.protocol_status();
+        self.site.peers.change_roster(|roster| roster.note_members(&status.members));
         match status.role {
             Role::Leader => {}
             // The leader campaigns for a new epoch with the new members.

@@ -6,6 +6,8 @@
 //! | `session` | admits or refuses a connection, and passes its messages on |
 //! | `handler` | the receiver of these messages |
 //! | `facts` | what nodes report about themselves when they connect |
+//! | `roster` | what the cluster remembers about its nodes across restarts |
+//! | `required` | which nodes a new feature, a new log or an erasure waits for |
 //! | `clocks` | compares the clocks of the nodes |
 //!
 //! Terms
@@ -20,6 +22,8 @@ pub(super) mod clocks;
 pub(crate) mod dial;
 mod facts;
 pub(super) mod handler;
+mod required;
+pub(super) mod roster;
 mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +38,7 @@ use cairnlog_engine::format::version::{
 use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::config::ServerConfig;
 use crate::events::queue::EventSink;
@@ -47,6 +52,7 @@ use crate::wire::envelopes::ENVELOPES_VERSION;
 use clocks::Clocks;
 use facts::{BACKUP, BACKUPS_MAX, Difference, Facts, ServerIdentity};
 use handler::PeerHandler;
+use roster::Roster;
 
 /// The other nodes of one log.
 pub(crate) struct Peers {
@@ -64,6 +70,8 @@ pub(crate) struct Peers {
     pub(crate) clocks: Arc<Clocks>,
     event_sink: Arc<EventSink>,
     state: Mutex<PeersState>,
+    /// May be locked while `state` is locked, but not the other way round.
+    roster: watch::Sender<Roster>,
 }
 
 /// Identifies the log of this node.
@@ -88,6 +96,8 @@ struct PeersState {
     addresses: BTreeMap<NodeId, String>,
     /// The protocol version that each node had when it connected last.
     versions: BTreeMap<NodeId, u8>,
+    /// The peers whose last facts included a roster.
+    with_roster: BTreeSet<NodeId>,
     /// The lowest protocol version that can open the log. Peers with an older version are refused.
     version_min: u8,
     /// The digests of the backups that any node knows. See [`BACKUP`].
@@ -133,6 +143,7 @@ impl Peers {
             clocks: Clocks::new(),
             event_sink: Arc::clone(event_sink),
             state: Mutex::new(PeersState { identity, ..PeersState::default() }),
+            roster: watch::Sender::new(Roster::default()),
         })
     }
 
@@ -194,12 +205,44 @@ impl Peers {
 
     /// Reports a backup to all nodes, once. Each of them may have to continue the backup.
     pub(super) fn announce_backup(&self, digest: &str) {
-        let mut state = self.state.lock();
-        if state.backups.insert(digest.to_owned()) {
-            let facts = self.own_facts(&state);
-            drop(state);
-            self.broadcast(&Message::About(facts));
+        let is_new = self.state.lock().backups.insert(digest.to_owned());
+        if is_new {
+            self.broadcast_facts();
         }
+    }
+
+    fn broadcast_facts(&self) {
+        let facts = self.own_facts(&self.state.lock());
+        self.broadcast(&Message::About(facts));
+    }
+
+    /// Remembers the roster and the backups among the facts of a peer.
+    fn remember_facts(&self, state: &mut PeersState, peer: NodeId, facts: Facts) {
+        let reported = Roster::of(&facts);
+        if reported == Roster::default() {
+            state.with_roster.remove(&peer);
+        } else {
+            state.with_roster.insert(peer);
+        }
+        self.change_roster(|roster| roster.merge(reported));
+        state.remember_backups(facts);
+    }
+
+    fn keeps_roster(&self, peer: NodeId) -> bool {
+        self.state.lock().with_roster.contains(&peer)
+    }
+
+    fn roster(&self) -> Roster {
+        self.roster.borrow().clone()
+    }
+
+    /// Changes the roster. A task then stores it, and reports it to the other nodes.
+    pub(super) fn change_roster(&self, change: impl FnOnce(&mut Roster)) {
+        self.roster.send_if_modified(|roster| {
+            let before = roster.clone();
+            change(roster);
+            *roster != before
+        });
     }
 
     /// Returns the `nodes` whose protocol version is unknown or older than `version`.
@@ -257,6 +300,7 @@ impl Peers {
     fn own_facts(&self, state: &PeersState) -> Facts {
         let mut facts = self.settings.clone();
         facts.extend(state.identity.facts());
+        facts.extend(self.roster.borrow().facts());
         for digest in state.backups.iter().take(BACKUPS_MAX) {
             facts.push((BACKUP.to_owned(), digest.clone()));
         }

@@ -105,7 +105,7 @@ impl Peers {
             }
             match message {
                 Message::Clock { time_ms } => self.clocks.set_peer_clock(peer, time_ms),
-                Message::About(facts) => self.state.lock().remember_backups(facts),
+                Message::About(facts) => self.remember_facts(&mut self.state.lock(), peer, facts),
                 message => session.handler.handle_message(peer, session.number, message),
             }
         }
@@ -129,6 +129,7 @@ impl Peers {
     /// is refused.
     async fn admit(&self, connection: &PeerConnection) -> Option<Session> {
         let peer = connection.peer();
+        let roster_changes = self.roster.subscribe();
         self.introduce(connection);
         let time_limit = INTRODUCTION_TIMEOUT.max(3 * self.round_trip);
         // Refuse the peer if it times out, or disconnects before it has introduced itself.
@@ -156,9 +157,17 @@ impl Peers {
         }
 
         self.report_setting_differences(&mut state, peer, &introduction.facts);
-        state.remember_backups(introduction.facts);
+        self.remember_facts(&mut state, peer, introduction.facts);
+        if introduction.log_id == NO_LOG_ID {
+            self.change_roster(|roster| roster.note_empty_node(peer));
+        }
         if !introduction.address.is_empty() {
             state.addresses.insert(peer, introduction.address);
+        }
+
+        if roster_changes.has_changed().unwrap_or(false) {
+            // No broadcast has reached this connection since the introduction.
+            connection.send(Message::About(self.own_facts(&state)));
         }
 
         // Both nodes may have dialed at once. The handler is called under the lock, so that it sees
@@ -203,6 +212,7 @@ impl Peers {
     fn check_version(&self, state: &mut PeersState, connection: &PeerConnection) -> bool {
         let peer = connection.peer();
         state.versions.insert(peer, connection.version());
+        self.change_roster(|roster| roster.note_version(peer, connection.version()));
         if connection.version() >= state.version_min {
             state.too_old.remove(&peer);
             return true;

@@ -1,0 +1,132 @@
+//! What waits for a node that is down: a member, a standby, or a node that was removed.
+
+use std::process::Output;
+
+use crate::common::serving::{Node, eventually, text};
+use crate::common::{SEGMENT, answer, assert_code, bare, complaint, feed};
+use crate::replicas::{Cluster, Loopback};
+
+/// Repeats a command until it succeeds.
+fn succeed(cluster: &Cluster<Loopback>, command: &str) {
+    eventually(command, || {
+        let output = cluster.client(command, &[1, 3]).output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
+}
+
+fn new_cluster() -> Cluster<Loopback> {
+    let cluster = Cluster::automatic(Loopback, &SEGMENT);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    succeed(&cluster, "stream create invoices");
+    cluster
+}
+
+fn stop_all(cluster: &mut Cluster<Loopback>) {
+    for node in std::mem::take(&mut cluster.nodes).into_values() {
+        node.stop();
+    }
+}
+
+/// Starts these nodes, and lets node 1 lead.
+fn start(cluster: &mut Cluster<Loopback>, numbers: &[usize], flags: &[&str]) {
+    for number in numbers {
+        cluster.start_with(*number, flags);
+    }
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    cluster.lead(1, 1);
+}
+
+/// Starts node 4 as a standby. The nodes that start later have it in `peer`.
+fn start_fourth(cluster: &mut Cluster<Loopback>) {
+    answer(bare("cert").args(["dev", "--nodes", "4", "--out"]).arg(cluster.certificates("")));
+    cluster.addresses.push(cluster.addresses[0].replace(".1:", ".4:"));
+    cluster.start(4);
+    cluster.nodes[&4].wait_until_ready();
+}
+
+/// Appends a record that needs format level 5.
+fn append_with_key(cluster: &Cluster<Loopback>) -> Output {
+    let mut append = cluster.client("append --stream invoices --input-format json", &[1, 3]);
+    feed(&mut append, br#"{"key": "k", "data": "paid"}"#)
+}
+
+fn unfinished_erasure(cluster: &Cluster<Loopback>) -> String {
+    let output = cluster.client("stream erase --confirm --timeout 1", &[1, 3]).output().unwrap();
+    assert_code(&output, 1);
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn a_member_that_is_down_blocks_only_an_erasure() {
+    let mut cluster = new_cluster();
+    stop_all(&mut cluster);
+    start(&mut cluster, &[1, 3], &["--level-max", "4"]);
+    assert!(complaint(&append_with_key(&cluster)).contains("`level_max` is 4"));
+
+    // Node 3 replaces what node 1 has lost.
+    stop_all(&mut cluster);
+    std::fs::write(cluster.directory(1).join("roster"), "damaged").unwrap();
+    start(&mut cluster, &[1, 3], &[]);
+    assert_eq!(cluster.status(1)["format_level"], 3);
+    text(append_with_key(&cluster));
+    let lines = unfinished_erasure(&cluster);
+    assert!(lines.contains("node 2   waiting: not connected\n"), "{lines}");
+
+    cluster.start(2);
+    succeed(&cluster, "stream erase --confirm");
+}
+
+#[test]
+fn an_outdated_roster_vouches_for_nobody() {
+    let mut cluster = new_cluster();
+    stop_all(&mut cluster);
+    // An older version leaves the files as they are.
+    let paths = [1, 3].map(|number| cluster.directory(number).join("roster"));
+    let contents = paths.each_ref().map(|path| std::fs::read(path).unwrap());
+    start(&mut cluster, &[1, 3], &[]);
+    stop_all(&mut cluster);
+    for (path, content) in paths.iter().zip(contents) {
+        std::fs::write(path, content).unwrap();
+    }
+
+    start(&mut cluster, &[1, 3], &[]);
+    let refused = append_with_key(&cluster);
+    assert!(complaint(&refused).contains("Start or upgrade node 2"), "{refused:?}");
+}
+
+#[test]
+fn a_removed_node_blocks_nothing() {
+    let mut cluster = new_cluster();
+    cluster.kill(2);
+    start_fourth(&mut cluster);
+    succeed(&cluster, "member add 4");
+    succeed(&cluster, "member remove 2");
+    stop_all(&mut cluster);
+    cluster.start(4);
+    // The first nodes keep their original `peer`.
+    cluster.addresses.pop();
+    start(&mut cluster, &[1, 3], &[]);
+
+    text(append_with_key(&cluster));
+    cluster.add_log(2, "archive/");
+    text(feed(&mut cluster.client("append --stream archive/a --create", &[1]), b"one\n"));
+    let all_erased = "node 1   erased\nnode 3   erased\nnode 4   erased\n";
+    let mut erase = cluster.client("stream erase --confirm", &[1, 3]);
+    assert_eq!(text(erase.output().unwrap()), all_erased);
+
+    // Log 2 now starts with the original `peer` too, and never had node 2 as a member.
+    cluster.kill(1);
+    start(&mut cluster, &[1], &[]);
+    cluster.lead(2, 1);
+    assert_eq!(text(erase.output().unwrap()), all_erased);
+}
+
+#[test]
+fn an_erasure_waits_for_a_configured_standby() {
+    let mut cluster = new_cluster();
+    start_fourth(&mut cluster);
+    stop_all(&mut cluster);
+    start(&mut cluster, &[1, 2, 3], &[]);
+    let lines = unfinished_erasure(&cluster);
+    assert!(lines.contains("node 4   waiting: not connected, and not a member"), "{lines}");
+}
