@@ -35,15 +35,16 @@ pub(crate) struct CompactArgs {
 /// loses all earlier restore points. The command turns compaction on, and there is no way back:
 /// older versions can no longer open or back up the log. Without --confirm, it changes nothing.
 ///
-/// It prints one line for each node and backup. The exit code is 0 only if the backup and every
-/// member, configured node and connected standby have erased, and no branch keeps STREAM or,
-/// without a name, any deleted stream. Otherwise the last line is the command to run next. A node
-/// that is down erases by itself when it returns. With --dir, the log must not be in use, and a
-/// server must be the only member of its cluster.
+/// It prints one line for each node and backup. The exit code is 0 only if every member, every
+/// configured or connected standby, and every backup that a node remembers have erased, if no
+/// other partition of STREAM's Kafka topic remains, and if no branch keeps STREAM or, without a
+/// name, any deleted stream. Otherwise the last line is the command to run next. A node that is
+/// down erases by itself when it returns. With --dir, the log must not be in use, and a server must
+/// be the only member of its cluster.
 ///
 /// The command cannot reach:
 ///   - deleted blocks of the device, and snapshots of the file system
-///   - other backups, and old objects in a bucket with versions or locks
+///   - backups that no node remembers, and old objects in a bucket with versions or locks
 ///   - digest files
 ///   - removed members, and a standby that is not configured, until it connects
 ///   - directories that `serve --adopt` has renamed
@@ -63,9 +64,19 @@ pub(crate) struct EraseArgs {
     #[arg(long, value_name = "SECONDS", value_parser = seconds(1..=u64::MAX / 1000),
           conflicts_with = "stream")]
     pub(crate) dead_for: Option<u64>,
-    /// Erase in this backup too. The backup of `serve --backup-to` always counts.
+    /// Erase in this backup too. Can be repeated. A running server erases the backup of its
+    /// `serve --backup-to` by itself.
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
-    pub(crate) backup: Option<BackupUrl>,
+    pub(crate) backup: Vec<BackupUrl>,
+    /// Do not fail because of this backup, which a node remembers, but which is deleted or has to
+    /// keep its records. Can be repeated.
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
+    pub(crate) skip_backup: Vec<BackupUrl>,
+    /// Fail while a partition of this Kafka topic exists. An earlier run prints the value. The flag
+    /// deletes nothing.
+    #[arg(long, value_name = "STREAM=COUNT", value_parser = partitioned_topic,
+          conflicts_with = "stream")]
+    pub(crate) check_partitions: Option<(String, u16)>,
     /// Delete the forks and `.replaced` files that may have erased records. A fork may be the only
     /// copy of records that were acknowledged at `local`.
     #[arg(long)]
@@ -110,5 +121,12 @@ fn started_erasure(text: &str) -> Result<(u32, Lsn), &'static str> {
     match numbers {
         Some((Ok(log @ 1..), Ok(lsn @ 1..))) => Ok((log, Lsn::new(lsn))),
         _ => Err("expected the number of a log and an LSN, for example 1=81234"),
+    }
+}
+
+fn partitioned_topic(text: &str) -> Result<(String, u16), &'static str> {
+    match text.rsplit_once('=').map(|(stream, count)| (stream, count.parse())) {
+        Some((stream, Ok(count @ 1..))) => Ok((stream.to_owned(), count)),
+        _ => Err("expected a stream and a number of partitions, for example orders=3"),
     }
 }

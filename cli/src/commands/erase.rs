@@ -5,7 +5,8 @@
 //! | --- | --- |
 //! | `servers` | erases on running servers, and waits for them |
 //! | `directory` | erases in the directory of a program, or of a stopped server |
-//! | `backup` | erases in the backup of `--backup` |
+//! | `backup` | erases in the backups of `--backup`, and reports the other ones |
+//! | `partitions` | finds the other partitions of a Kafka topic |
 //! | `report` | collects the results, and prints them |
 //!
 //! Invariants, with tests in tests/erasure.rs
@@ -13,12 +14,13 @@
 //!  ERASE-COMMAND-2. Nothing is erased unless the named stream was deleted by this run, in a log
 //!      that the erasure covers. Test: `a_mistyped_name_erases_nothing`.
 //!  ERASE-COMMAND-3. The next command resumes the erasure of a log only if this run has started or
-//!      resumed it, and no branch is in the way: the records of a branch die after that erasure.
+//!      resumed it, and no branch or partition is in the way: their records die after that erasure.
 //!      Tests: `the_next_command_confirms_an_erasure_in_a_busy_log`,
 //!      `the_next_command_fails_while_a_branch_keeps_records`.
 
 mod backup;
 mod directory;
+mod partitions;
 mod report;
 mod servers;
 
@@ -76,8 +78,8 @@ fn explanation(args: &EraseArgs) -> String {
     format!("With --confirm, this command:\n- {}\n", effects.join("\n- "))
 }
 
-/// The command that continues an unfinished erasure. It has no name, because a new stream may have
-/// taken that name.
+/// The command that continues an unfinished erasure. It deletes no stream, because a new one may
+/// have taken the name.
 fn next_command(args: &EraseArgs, report: &Report) -> String {
     let mut flags: Vec<(&str, String)> = Vec::new();
     match &args.target.location {
@@ -93,6 +95,8 @@ fn next_command(args: &EraseArgs, report: &Report) -> String {
     flags.extend(args.target.log.number.map(|log| ("log", log.to_string())));
     flags.extend(args.dead_for.map(|seconds| ("dead-for", seconds.to_string())));
     flags.extend(args.backup.iter().map(|url| ("backup", url.to_string())));
+    flags.extend(args.skip_backup.iter().map(|url| ("skip-backup", url.to_string())));
+    flags.extend(report.partitions_value().map(|value| ("check-partitions", value)));
     flags.extend(report.resume_value().map(|value| ("resume", value)));
 
     let mut command = "cairnlog stream erase --confirm".to_owned();

@@ -59,6 +59,15 @@ impl BackupPlace {
         Ok(known.iter().filter_map(|entry| entry.strip_prefix(&prefix)).map(Into::into).collect())
     }
 
+    /// The URLs to which a server has copied the log in this directory, in any lineage.
+    pub(crate) fn all_urls_in(directory: &Path) -> Result<BTreeSet<String>, StoreError> {
+        let known = load_known_backups(directory)?;
+        let places = known.iter().filter_map(|entry| entry.split_once(' '));
+        // The backup from which the log was restored belongs to the original.
+        let own = places.filter(|(lineage, _)| *lineage != hex(0));
+        Ok(own.map(|(_, url)| url.to_owned()).collect())
+    }
+
     /// Records in the log's directory that this backup exists.
     ///
     /// # Errors

@@ -123,6 +123,10 @@ pub struct NodeErasure {
     pub node_id: u64,
     /// Its progress.
     pub progress: ErasureProgress,
+    /// The URLs of the backups to which the log has been copied, as far as this node remembers. The
+    /// servers erase only in [`LogErasure::backup`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<String>,
 }
 
 /// How far the backup of a log has come with an erasure.
@@ -141,7 +145,7 @@ pub struct BackupErasure {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LogErasure {
-    /// Every member, configured node and connected standby, but no witness.
+    /// Every member, and every standby that is configured or connected, but no witness.
     pub nodes: Vec<NodeErasure>,
     /// The backup to which the leader copies the log, if it has one.
     pub backup: Option<BackupErasure>,
@@ -170,7 +174,7 @@ mod tests {
             progress: ErasureProgress::new(ErasureState::Erased),
             restorable_from_lsn: Some(end_lsn),
         };
-        let nodes = vec![NodeErasure { node_id: 2, progress }];
+        let nodes = vec![NodeErasure { node_id: 2, progress, backups: Vec::new() }];
         let response = serde_json::to_vec(&LogErasure { nodes, backup: Some(backup) }).unwrap();
         assert_kept("erasure", requests.into_iter().chain([("Response".to_owned(), response)]));
     }

@@ -1,15 +1,51 @@
-//! Erases in the backup of `--backup`.
+//! Erases in the backups of `--backup`, and reports the other backups that the nodes remember.
 
+use std::fs::canonicalize;
 use std::sync::Arc;
 
 use cairnlog_engine::Lsn;
-use cairnlog_replication::backup::{self, BackupErasure, BackupUrl, LogStore, Source};
+use cairnlog_replication::backup::{
+    self, BackupErasure, BackupError, BackupUrl, LogStore, Source, Store,
+};
 use cairnlog_replication::{ErasureProgress, ErasureState};
 
+use super::quoted;
 use super::report::Report;
+use crate::args::EraseArgs;
 use crate::commands::backup::{backup_failure, open};
 use crate::exit::Failure;
 use crate::progress::Progress;
+
+/// The backups in which the command erases.
+pub(super) fn chosen(args: &EraseArgs) -> impl Iterator<Item = &BackupUrl> {
+    args.backup.iter().filter(|url| !is_skipped(args, &url.to_string()))
+}
+
+/// Reports the remembered backups for which neither the leader nor the command has a result. They
+/// stay as they are, because an erasure costs a backup its restore points.
+pub(super) fn report_remembered(args: &EraseArgs, report: &mut Report) {
+    for (log, url) in report.take_remembered_backups() {
+        if is_skipped(args, &url) || report.backups_of(log).any(|known| is_same(known, &url)) {
+            continue;
+        }
+        let word = quoted(&url);
+        let reason = format!(
+            "a server has copied the log there: add --backup {word} to erase it, or --skip-backup \
+             {word} if it is deleted or has to stay"
+        );
+        report.set_backup(url, log, ErasureProgress::because(ErasureState::Blocked, reason), None);
+    }
+}
+
+fn is_skipped(args: &EraseArgs, url: &str) -> bool {
+    args.skip_backup.iter().any(|skipped| is_same(&skipped.to_string(), url))
+}
+
+/// Whether two URLs are equal, or are paths of the same directory on this machine.
+fn is_same(url: &str, other: &str) -> bool {
+    url.trim_end_matches('/') == other.trim_end_matches('/')
+        || canonicalize(url).is_ok_and(|path| canonicalize(other).ok() == Some(path))
+}
 
 /// Erases what was dead at `end_lsn` in the backup of one log, and reports the result.
 pub(super) fn erase(
@@ -24,7 +60,8 @@ pub(super) fn erase(
         return;
     }
     let (progress, restorable_from_lsn) = match erase_log(url, log, source, end_lsn) {
-        Ok(erasure) => (erasure.into(), erasure.restorable_from_lsn()),
+        Ok(Some(erasure)) => (erasure.into(), erasure.restorable_from_lsn()),
+        Ok(None) => (ErasureProgress::because(ErasureState::Erased, "never copied there"), None),
         Err(failure) => {
             let reason = failure.message.unwrap_or_default();
             (ErasureProgress::because(ErasureState::Blocked, reason), None)
@@ -33,16 +70,34 @@ pub(super) fn erase(
     report.set_backup(url.to_string(), log, progress, restorable_from_lsn);
 }
 
+/// `None` if the backup has ended before the log was added.
 fn erase_log(
     url: &BackupUrl,
     log: u32,
     source: &mut dyn Source,
     end_lsn: Lsn,
-) -> Result<BackupErasure, Failure> {
-    let store = Arc::new(LogStore::new(open(url)?, log));
+) -> Result<Option<BackupErasure>, Failure> {
+    let whole = open(url)?;
+    let store = Arc::new(LogStore::new(Arc::clone(&whole), log));
     let mut progress = Progress::of_job("read in the backup");
     let result =
         backup::erase(store, source, end_lsn, &mut |p| progress.show(p.done_bytes, p.total_bytes));
     progress.clear();
-    result.map_err(|error| backup_failure(url, &error))
+    match result {
+        Ok(erasure) => Ok(Some(erasure)),
+        Err(BackupError::Missing) if lacks_log(&*whole, log) => Ok(None),
+        Err(BackupError::AnotherLineage) => Err(Failure::no(format!(
+            "it was made before the log was restored, rolled back or recovered, and cannot be \
+             erased: delete it, and add --skip-backup {}",
+            quoted(&url.to_string())
+        ))),
+        Err(error) => Err(backup_failure(url, &error)),
+    }
+}
+
+/// Whether there is a backup, and it has no object of this log.
+fn lacks_log(whole: &dyn Store, log: u32) -> bool {
+    let store = LogStore::new(whole, log);
+    let is_empty = |folder| store.list(folder).is_ok_and(|names| names.is_empty());
+    backup::read_manifest(whole).is_ok() && is_empty("segments") && is_empty("checkpoints")
 }

@@ -9,16 +9,15 @@ use std::path::Path;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{StreamError, StreamLog};
-use cairnlog_replication::backup::{BackupPlace, DirectorySource, Source, directories};
+use cairnlog_replication::backup::{DirectorySource, directories};
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::lineage::only_member_of;
 use cairnlog_replication::{
-    ErasureProgress, ErasureState, NodeId, Server, ServerConfig, ServerError,
-    make_development_certificates,
+    ClientError, NodeId, Server, ServerConfig, ServerError, make_development_certificates,
 };
 
 use super::report::{Report, Subject};
-use super::{backup, not_deleted, servers};
+use super::{backup, not_deleted, partitions, servers};
 use crate::args::{Cluster, EraseArgs};
 use crate::commands::compact::with_progress;
 use crate::commands::ownership::switch_to_owner_of;
@@ -48,11 +47,7 @@ pub(super) fn erase(args: &EraseArgs, path: &Path) -> Result<Report, Failure> {
     {
         return erase_stream_log(args, root, log);
     }
-    let mut report = erase_stopped_server(args, root)?;
-    if args.backup.is_none() {
-        report_known_backups(args, root, &mut report)?;
-    }
-    Ok(report)
+    erase_stopped_server(args, root)
 }
 
 fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Result<Report, Failure> {
@@ -60,16 +55,19 @@ fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Resul
     let end_lsn = prepare(args, &log, &mut report)
         .and_then(|()| Ok(erase_dead_records(args, &log, &mut report)?));
     log.close()?;
-    if let (Some(end_lsn), Some(url)) = (end_lsn?, &args.backup) {
+    let Some(end_lsn) = end_lsn? else { return Ok(report) };
+    for url in backup::chosen(args) {
         let mut source = DirectorySource::open(directory).context(directory.display())?;
         backup::erase(url, 1, &mut source, end_lsn, &mut report);
     }
     Ok(report)
 }
 
-/// Deletes the stream and looks for branches, or checks the erasure that is resumed.
+/// Looks for partitions. Then deletes the stream, or checks the erasure that is resumed.
 fn prepare(args: &EraseArgs, log: &StreamLog, report: &mut Report) -> Result<(), Failure> {
     args.check_resumed_logs(&[1])?;
+    let describe = |stream: &str| log.info(stream).map_err(ClientError::Stream);
+    report.set_partitions(partitions::find(args, describe)?);
     if let Some(end_lsn) = args.resumed_lsn(1) {
         if log.compaction().erase_lsn < end_lsn {
             let text = format!("the log has no erasure up to LSN {end_lsn}: omit --resume");
@@ -78,15 +76,18 @@ fn prepare(args: &EraseArgs, log: &StreamLog, report: &mut Report) -> Result<(),
         report.set_resumed(1, end_lsn);
         return Ok(());
     }
-    let branches = match &args.stream {
-        Some(stream) => {
-            log.delete(stream).map_err(not_deleted)?;
-            log.branches_keeping(stream, BRANCHES_MAX)?
-        }
-        None => log.branches_keeping_any(BRANCHES_MAX)?,
-    };
-    report.set_branches(1, branches);
+    if let Some(stream) = &args.stream {
+        log.delete(stream).map_err(not_deleted)?;
+    }
+    report.add_branches(1, branches(args, log)?);
     Ok(())
+}
+
+fn branches(args: &EraseArgs, log: &StreamLog) -> Result<Vec<String>, StreamError> {
+    match &args.stream {
+        Some(stream) => log.branches_keeping(stream, BRANCHES_MAX),
+        None => log.branches_keeping_any(BRANCHES_MAX),
+    }
 }
 
 /// Returns the `end_lsn` of the erasure, or `None` if there is nothing to erase.
@@ -97,7 +98,12 @@ fn erase_dead_records(
 ) -> Result<Option<Lsn>, StreamError> {
     let mut erasure = match (args.resumed_lsn(1), args.dead_for) {
         (Some(end_lsn), _) => with_progress(log, || log.erase_before(end_lsn))?,
-        (None, None) => with_progress(log, || log.erase())?,
+        (None, None) => {
+            let erasure = with_progress(log, || log.erase())?;
+            // The erasure has deleted the expired streams, which may have branches too.
+            report.add_branches(1, branches(args, log)?);
+            erasure
+        }
         (None, Some(seconds)) => {
             // The trusted time of a log stands still while the log is closed.
             let since_ms = now_ms().saturating_sub(seconds.saturating_mul(1000));
@@ -164,16 +170,4 @@ fn sole_node(root: &Path) -> Result<NodeId, Failure> {
              cluster, and use --server. A node that is down erases when it returns",
         )),
     }
-}
-
-/// Reports the backups of `--backup-to`, which a stopped server cannot erase.
-fn report_known_backups(args: &EraseArgs, root: &Path, report: &mut Report) -> Result<(), Failure> {
-    let state = DirectorySource::open(root).and_then(|mut source| source.state());
-    let lineage_id = state.context(root.display())?.lineage_id;
-    for url in BackupPlace::urls_in(root, lineage_id).context(root.display())? {
-        let reason = format!("the server has copied the log there: add --backup {url}");
-        let progress = ErasureProgress::because(ErasureState::Blocked, reason);
-        report.set(Subject::Backup(url), args.target.log.number.unwrap_or(1), progress);
-    }
-    Ok(())
 }

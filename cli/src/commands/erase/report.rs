@@ -7,6 +7,7 @@ use cairnlog_replication::{ErasureProgress, ErasureState};
 use indicatif::BinaryBytes;
 use serde_json::{Value, json};
 
+use super::partitions::Partitions;
 use crate::args::EraseArgs;
 
 /// What a line is about. The lines are printed in this order.
@@ -39,9 +40,13 @@ pub(super) struct Report {
     entries: BTreeMap<Subject, BTreeMap<u32, Entry>>,
     stream: Option<String>,
     /// For each log, the branches that keep `stream`, or else any deleted stream.
-    branches: BTreeMap<u32, Vec<String>>,
+    branches: BTreeMap<u32, BTreeSet<String>>,
     /// Whether the operator accepts these branches.
     keeps_branches: bool,
+    /// The partitions of a topic that keep their records.
+    partitions: Option<Partitions>,
+    /// Each log with each URL to which it has been copied, according to any node.
+    remembered_backups: BTreeSet<(u32, String)>,
     /// For each log, the `end_lsn` of its erasure.
     end_lsns: BTreeMap<u32, Lsn>,
     /// The logs whose erasure an earlier run has started.
@@ -55,13 +60,44 @@ impl Report {
             stream: args.stream.clone(),
             branches: BTreeMap::new(),
             keeps_branches: args.keep_branches,
+            partitions: None,
+            remembered_backups: BTreeSet::new(),
             end_lsns: BTreeMap::new(),
             resumed_logs: BTreeSet::new(),
         }
     }
 
-    pub(super) fn set_branches(&mut self, log: u32, branches: Vec<String>) {
-        self.branches.insert(log, branches);
+    pub(super) fn add_branches(&mut self, log: u32, branches: Vec<String>) {
+        self.branches.entry(log).or_default().extend(branches);
+    }
+
+    pub(super) fn set_partitions(&mut self, partitions: Option<Partitions>) {
+        self.partitions = partitions;
+    }
+
+    /// The value of `--check-partitions` for the next run, if a partition remains.
+    pub(super) fn partitions_value(&self) -> Option<String> {
+        self.partitions.as_ref().map(|topic| format!("{}={}", topic.first, topic.count))
+    }
+
+    fn remaining_partitions(&self) -> &[String] {
+        self.partitions.as_ref().map_or(&[], |topic| &topic.remaining)
+    }
+
+    pub(super) fn add_remembered_backups(&mut self, log: u32, urls: Vec<String>) {
+        self.remembered_backups.extend(urls.into_iter().map(|url| (log, url)));
+    }
+
+    pub(super) fn take_remembered_backups(&mut self) -> BTreeSet<(u32, String)> {
+        std::mem::take(&mut self.remembered_backups)
+    }
+
+    /// The URLs of the backups that have a result in this log.
+    pub(super) fn backups_of(&self, log: u32) -> impl Iterator<Item = &str> {
+        self.entries.iter().filter_map(move |(subject, logs)| match subject {
+            Subject::Backup(url) if logs.contains_key(&log) => Some(url.as_str()),
+            _ => None,
+        })
     }
 
     /// Notes that an erasure is in the log.
@@ -79,7 +115,7 @@ impl Report {
     pub(super) fn resume_value(&self) -> Option<String> {
         let resumable = self.end_lsns.iter().filter(|(log, _)| !self.is_held_by_branch(**log));
         let value = join(resumable.map(|(log, lsn)| format!("{log}={lsn}")), ",");
-        (!value.is_empty()).then_some(value)
+        (!value.is_empty() && self.partitions.is_none()).then_some(value)
     }
 
     fn is_held_by_branch(&self, log: u32) -> bool {
@@ -164,6 +200,7 @@ impl Report {
     pub(super) fn is_erased(&self) -> bool {
         let mut entries = self.entries.values().flat_map(BTreeMap::values);
         !self.entries.is_empty()
+            && self.partitions.is_none()
             && !self.branches.keys().any(|log| self.is_held_by_branch(*log))
             && entries.all(|entry| entry.is(ErasureState::Erased))
     }
@@ -197,6 +234,10 @@ impl Report {
         for branch in self.branches.values().flatten() {
             let text = format!("{branch} keeps the name and records of {kept}");
             lines.push(("branch".to_owned(), text));
+        }
+        for partition in self.remaining_partitions() {
+            let text = format!("the partition {partition} keeps its records: delete that stream");
+            lines.push(("topic".to_owned(), text));
         }
         if !self.resumed_logs.is_empty() {
             let end = |log| format!("LSN {} in log {log}", self.end_lsns[log]);
@@ -233,6 +274,7 @@ impl Report {
             "erased": self.is_erased(),
             "results": results,
             "branches": self.branches.values().flatten().collect::<Vec<_>>(),
+            "partitions": self.remaining_partitions(),
             "resumed_logs": self.resumed_logs,
             "next": next,
         })

@@ -7,10 +7,12 @@ use cairnlog_engine::Lsn;
 use cairnlog_replication::{
     Ack, AppendOptions, Client, ClientError, Copies, ErasureProgress, ErasureState, StreamAppend,
 };
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use super::report::{Report, Subject};
-use super::{backup, not_deleted, not_in_log};
+use super::{backup, not_deleted, not_in_log, partitions};
 use crate::args::{Cluster, EraseArgs};
 use crate::commands::connecting;
 use crate::exit::Failure;
@@ -37,11 +39,13 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
         None => client.logs().await?,
     };
     args.check_resumed_logs(&numbers)?;
+    let mut report = Report::new(args);
+    let describe = |stream: &str| Handle::current().block_on(client.stream_info(stream));
+    report.set_partitions(block_in_place(|| partitions::find(args, describe))?);
     if let Some(stream) = &args.stream {
         delete(&client, stream, args.target.log.number).await?;
     }
 
-    let mut report = Report::new(args);
     let mut logs = Vec::new();
     for number in numbers {
         let cluster = Cluster { log: Some(number), ..cluster.clone() };
@@ -53,7 +57,7 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
     }
     wait(args, &logs, &mut report).await;
 
-    if let Some(url) = &args.backup {
+    for url in backup::chosen(args) {
         for log in &logs {
             // A mistyped LSN must not cost the backup its restore points.
             if report.is_unconfirmed(log.number) {
@@ -63,11 +67,12 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
                 continue;
             }
             let mut source = log.client.log_source();
-            tokio::task::block_in_place(|| {
+            block_in_place(|| {
                 backup::erase(url, log.number, &mut *source, log.end_lsn, &mut report);
             });
         }
     }
+    backup::report_remembered(args, &mut report);
     for log in logs {
         log.client.close().await;
     }
@@ -106,15 +111,20 @@ async fn start(
         return Ok(Some(StartedLog { number, client, end_lsn }));
     }
     // This comes first: a branch that is deleted after the start still keeps its records.
-    let branches = match &args.stream {
-        Some(stream) => client.branches_keeping(stream).await?,
-        None => client.branches_keeping_any().await?,
-    };
-    report.set_branches(number, branches);
+    report.add_branches(number, branches(args, &client).await?);
     let dead_for = Duration::from_secs(args.dead_for.unwrap_or(0));
     let Some(end_lsn) = client.start_erasure(dead_for).await? else { return Ok(None) };
+    // The leader has deleted the expired streams, which may have branches too.
+    report.add_branches(number, branches(args, &client).await?);
     report.set_started(number, end_lsn);
     Ok(Some(StartedLog { number, client, end_lsn }))
+}
+
+async fn branches(args: &EraseArgs, client: &Client) -> Result<Vec<String>, ClientError> {
+    match &args.stream {
+        Some(stream) => client.branches_keeping(stream).await,
+        None => client.branches_keeping_any().await,
+    }
 }
 
 /// Asks the leaders until no further progress can be expected.
@@ -172,6 +182,7 @@ async fn update(log: &StartedLog, copies: Copies, report: &mut Report) -> Result
     report.forget_progress(log.number);
     for node in erasure.nodes {
         report.set(Subject::Node(node.node_id), log.number, node.progress);
+        report.add_remembered_backups(log.number, node.backups);
     }
     if let Some(backup) = erasure.backup {
         report.set_backup(backup.url, log.number, backup.progress, backup.restorable_from_lsn);

@@ -5,7 +5,7 @@
 //! later. A *copy* is a fork or a replaced file, which the log no longer uses.
 //!
 //! Invariants
-//!  ERASURE-1. The leader reports on every member, configured node and connected standby, and only
+//!  ERASURE-1. The leader reports on every member and configured or connected standby, and only
 //!      that node's own response counts as "erased". Test: `a_node_that_is_down_erases_later` in
 //!      cli/tests/erasure.rs.
 //!  ERASURE-2. A node deletes copies only for an erasure that it knows to be committed. Test:
@@ -22,11 +22,12 @@ use cairnlog_engine::streams::{StreamAppend, StreamError};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::backup::{BackupPlace, StoreError};
 use crate::node::error::RequestError;
 use crate::node::requests::json;
 use crate::node::{LocalNode, Log, failure};
 use crate::protocol::node_id::NodeId;
-use crate::wire::erasure::ErasureState::Waiting;
+use crate::wire::erasure::ErasureState::{Blocked, Waiting};
 use crate::wire::erasure::{
     BackupErasure, Copies, ErasureProgress, ErasureRequest, LogErasure, NAMES_MAX, NodeErasure,
 };
@@ -54,8 +55,7 @@ impl Log {
                     let text = format!("node {own_id} has the address of node {other_id}");
                     return Err(failure(Outcome::Final, Reason::Invalid, text).into());
                 }
-                let progress = self.own_erasure(end_lsn, copies).await?;
-                json(&NodeErasure { node_id: own_id, progress })
+                json(&self.own_erasure(end_lsn, copies).await?)
             }
             ErasureRequest::BranchesKeeping { stream } => {
                 let names = self.leader_view(move |streams| match &stream {
@@ -110,10 +110,12 @@ impl Log {
             let log = Arc::clone(self);
             let node = Arc::clone(node);
             responses.spawn(async move {
-                let progress = log.erasure_of(&node, node_id, end_lsn, copies).await;
-                let progress =
-                    progress.unwrap_or_else(|why| ErasureProgress::because(Waiting, why));
-                NodeErasure { node_id: node_id.get(), progress }
+                let erasure = log.erasure_of(&node, node_id, end_lsn, copies).await;
+                erasure.unwrap_or_else(|why| NodeErasure {
+                    node_id: node_id.get(),
+                    progress: ErasureProgress::because(Waiting, why),
+                    backups: Vec::new(),
+                })
             });
         }
         let mut nodes = responses.join_all().await;
@@ -131,13 +133,13 @@ impl Log {
         Ok(LogErasure { nodes, backup })
     }
 
-    /// This node, the members, the configured nodes and the connected standbys (ERASURE-1).
+    /// This node, the members, and the configured or connected standbys (ERASURE-1).
     fn nodes_with_records(&self) -> BTreeSet<NodeId> {
         let config = &self.site.config;
         let status = self.protocol_status();
         let mut nodes = BTreeSet::from([config.node]);
         nodes.extend(status.members);
-        nodes.extend(config.peers.keys());
+        nodes.extend(self.current_peers().into_keys());
         nodes.extend(status.connected);
         nodes.retain(|node| Some(*node) != config.witness);
         nodes
@@ -150,7 +152,7 @@ impl Log {
         node: NodeId,
         end_lsn: Lsn,
         copies: Copies,
-    ) -> Result<ErasureProgress, String> {
+    ) -> Result<NodeErasure, String> {
         if node == self.site.config.node {
             return self.own_erasure(end_lsn, copies).await.map_err(|failure| failure.text);
         }
@@ -159,20 +161,55 @@ impl Log {
             return Err("it has another log, or another history of this log".to_owned());
         }
         if !self.site.is_connected(node) {
-            return Err("not connected".to_owned());
+            let reason = if self.protocol_status().members.contains(&node) {
+                "not connected"
+            } else {
+                "not connected, and not a member: start it, or take it out of the setting `peer`"
+            };
+            return Err(reason.to_owned());
         }
         let address = self.site.address_of(node).ok_or("its address is unknown")?;
         let request = ErasureRequest::NodeErasure { node_id: Some(node.get()), end_lsn, copies };
         let response = own.other_nodes().erasure_of(own, &address, request);
         match timeout(RESPONSE_TIMEOUT + 10 * self.site.config.round_trip, response).await {
-            Ok(Ok(response)) => Ok(response.progress),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_elapsed) => Err(format!("no response from {address}")),
         }
     }
 
-    /// The progress of this node. Each call looks for copies again.
+    /// The response of this node.
     async fn own_erasure(
+        self: &Arc<Self>,
+        end_lsn: Lsn,
+        copies: Copies,
+    ) -> Result<NodeErasure, Failure> {
+        let node_id = self.site.config.node.get();
+        let progress = self.own_progress(end_lsn, copies).await?;
+        match self.run_blocking(Log::remembered_backups).await? {
+            Ok(backups) => Ok(NodeErasure { node_id, progress, backups }),
+            Err(error) => {
+                let reason = format!(
+                    "its backups are unknown: {error}. Delete that file, and erase in each backup \
+                     explicitly"
+                );
+                let progress = ErasureProgress::because(Blocked, reason);
+                Ok(NodeErasure { node_id, progress, backups: Vec::new() })
+            }
+        }
+    }
+
+    /// The backups that may have this log. Those of log 1 count too, because all logs share a URL.
+    fn remembered_backups(&self) -> Result<Vec<String>, StoreError> {
+        let mut urls = BackupPlace::all_urls_in(&self.site.config.directory)?;
+        if let Some(first) = self.site.sibling(1) {
+            urls.extend(BackupPlace::all_urls_in(&first.site.config.directory)?);
+        }
+        Ok(urls.into_iter().collect())
+    }
+
+    /// The progress of this node. Each call looks for copies again.
+    async fn own_progress(
         self: &Arc<Self>,
         end_lsn: Lsn,
         copies: Copies,

@@ -1,0 +1,153 @@
+//! Records that an erasure could overlook: in other partitions and backups, or not yet trimmed.
+
+use std::path::Path;
+
+use cairnlog_engine::Config;
+use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamLog, StreamSettings};
+use cairnlog_replication::frontend::TOPIC_NOTE;
+use serde_json::{Value, json};
+
+use super::repeating::next_command;
+use super::search::search;
+use super::{
+    ALL, CUSTOMER, MARKER, PATIENT, append_to, assert_erased, client, printed, read, start_server,
+};
+use crate::common::serving::eventually;
+use crate::common::{Scratch, answer, cairnlog};
+use crate::replicas::{Cluster, Loopback};
+
+/// Writes the topic `visits` with four partitions, and two streams that only look like partitions.
+fn write_topic(directory: &Path) {
+    let log = StreamLog::open(directory, Config::with_segment_bytes(64 << 10)).unwrap();
+    let create = |name| StreamAppend::to(name).creating(StreamSettings::default());
+    log.append_all(&[
+        create("visits").record(MARKER).configuring(OptionsChange::default().note(TOPIC_NOTE, "4")),
+        create("visits~1").record(MARKER),
+        create("visits~2").record(MARKER),
+        create("visits~3").record(MARKER),
+        create("visits~4").record("stays"),
+        create("visits~old").record("goes"),
+    ])
+    .unwrap();
+    log.close().unwrap();
+}
+
+#[test]
+fn other_partitions_are_listed_until_they_are_deleted() {
+    for has_server in [false, true] {
+        let scratch = Scratch::new();
+        write_topic(&scratch.log());
+        let node = has_server.then(|| start_server(&scratch.log(), &[]));
+        let command = |name| match &node {
+            Some(node) => client(name, node),
+            None => cairnlog(name, &scratch.log()),
+        };
+        printed(command("stream erase visits~old").args(PATIENT), 0);
+        let report = printed(command("stream erase visits~2 --format json").args(PATIENT), 1);
+        let report: Value = serde_json::from_str(&report).unwrap();
+        assert_eq!(report["partitions"], json!(["visits", "visits~1", "visits~3"]));
+
+        let mut lines = printed(command("stream erase visits").args(PATIENT), 1);
+        for partition in ["visits~3", "visits~1"] {
+            lines = printed(&mut next_command(&lines), 1);
+            assert!(lines.contains(&format!("the partition {partition} keeps")), "{lines}");
+            assert_eq!(read(command("read"), partition).trim_end(), MARKER);
+            answer(command("stream delete").arg(partition));
+        }
+        printed(&mut next_command(&lines), 0);
+        assert_erased(&scratch.log());
+        assert_eq!(read(command("read"), "visits~4"), "stays\n");
+    }
+}
+
+/// Waits until the backup has the marker, and the directory remembers the backup.
+fn wait_for_backup(directory: &Path, backup: &str) {
+    eventually("a remembered backup", || {
+        let known = std::fs::read_to_string(directory.join("backups.json")).unwrap_or_default();
+        let is_copied = known.contains(backup) && !search(Path::new(backup), MARKER).is_empty();
+        if is_copied { Ok(()) } else { Err(known) }
+    });
+}
+
+/// Runs a server until it has copied a record of the customer to a backup. Returns its URL.
+fn serve_with_backup(scratch: &Scratch, name: &str) -> String {
+    let backup = scratch.path().join(name).display().to_string();
+    let flags = ["--backup-to", &backup, "--backup-interval-seconds", "1"];
+    let node = start_server(&scratch.log(), &flags);
+    append_to(client("append", &node), CUSTOMER, MARKER);
+    wait_for_backup(&scratch.log(), &backup);
+    node.stop();
+    backup
+}
+
+#[test]
+fn remembered_backups_are_listed_until_they_are_named() {
+    for is_running in [false, true] {
+        let scratch = Scratch::new();
+        let [spring, summer] = ["spring", "summer"].map(|name| serve_with_backup(&scratch, name));
+        let node = start_server(&scratch.log(), &[]);
+        answer(client("log add", &node).args(["--prefix", "eu/", "--confirm", "2"]));
+        let mut erase = client("stream erase", &node);
+        if !is_running {
+            node.stop();
+            erase = cairnlog("stream erase", &scratch.log());
+        }
+
+        let other_spelling = format!("{spring}/../summer/");
+        let lines = printed(erase.args([CUSTOMER, "--backup", &other_spelling]).args(PATIENT), 1);
+        assert!(lines.contains(&format!("add --backup {spring} ")), "{lines}");
+        assert_erased(Path::new(&summer));
+        printed(&mut next_command(&lines), 1);
+        printed(next_command(&lines).args(["--skip-backup", &spring]), 0);
+        assert_ne!(search(Path::new(&spring), MARKER), []);
+
+        printed(next_command(&lines).args(["--backup", &spring]), 0);
+        assert_erased(scratch.path());
+    }
+}
+
+#[test]
+fn a_backup_from_before_a_rollback_is_listed() {
+    let scratch = Scratch::new();
+    let backup = serve_with_backup(&scratch, "earlier");
+    answer(cairnlog("rollback", &scratch.log()).args(["--to-lsn", "1"]));
+    let lines = printed(cairnlog("stream erase --delete-copies", &scratch.log()).args(PATIENT), 1);
+    assert!(lines.contains(&format!("add --backup {backup} ")), "{lines}");
+    let lines = printed(next_command(&lines).args(["--backup", &backup]), 1);
+    assert!(lines.contains("delete it, and add --skip-backup"), "{lines}");
+    printed(next_command(&lines).args(["--skip-backup", &backup]), 0);
+}
+
+#[test]
+fn a_backup_that_only_a_follower_remembers_is_listed() {
+    let scratch = Scratch::new();
+    let backup = scratch.path().join("backup").display().to_string();
+    let mut cluster = Cluster::prepared(Loopback, &[]);
+    cluster.start(1);
+    cluster.start_with(2, &["--backup-to", &backup, "--backup-interval-seconds", "1"]);
+    cluster.start(3);
+    cluster.lead(1, 2);
+    append_to(cluster.client("append", &ALL), CUSTOMER, MARKER);
+    wait_for_backup(&cluster.directory(2), &backup);
+    cluster.kill(2);
+    cluster.start(2);
+    cluster.lead(1, 3);
+
+    let lines = printed(cluster.client("stream erase", &ALL).arg(CUSTOMER).args(PATIENT), 1);
+    assert!(lines.contains(&format!("add --backup {backup} ")), "{lines}");
+}
+
+/// The routine scan runs once a second, so it seldom falls between the expiry and the erasure.
+#[test]
+fn a_server_trims_before_it_erases() {
+    let scratch = Scratch::new();
+    let node = start_server(&scratch.log(), &[]);
+    answer(&mut client("stream create clicks --keep-for 1s", &node));
+    for _ in 0..3 {
+        append_to(client("append", &node), "clicks", MARKER);
+        // The record expires by time alone.
+        std::thread::sleep(std::time::Duration::from_millis(1010));
+        answer(client("stream erase", &node).args(PATIENT));
+        assert_erased(&scratch.log());
+    }
+}
