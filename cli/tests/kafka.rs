@@ -300,6 +300,25 @@ fn topics_are_administered() {
 }
 
 #[test]
+fn a_deletion_includes_partitions_that_are_being_added() {
+    let scratch = Scratch::new();
+    let node = start(&scratch, &[]);
+    let mut growing = Connection::to(&node);
+    let mut deleting = Connection::to(&node);
+    for round in 0..30 {
+        let name = format!("t{round}");
+        assert_eq!(growing.create(&name, 2, &[]), 0);
+        let grow = CreatePartitionsTopic::default().with_name(topic(&name)).with_count(5);
+        growing.send(3, &[CreatePartitionsRequest::default().with_topics(vec![grow])]);
+        let delete = DeleteTopicsRequest::default().with_topic_names(vec![topic(&name)]);
+        assert_eq!(deleting.call(5, delete).responses[0].error_code, 0);
+        growing.receive::<CreatePartitionsRequest>().unwrap();
+    }
+    let left = run(&node, "stream list", &[]);
+    assert!(!left.contains('~'), "{left}");
+}
+
+#[test]
 fn a_topic_without_its_first_partition_is_not_replaced() {
     let scratch = Scratch::new();
     let node = start(&scratch, &[]);

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairnlog_replication::ClientError;
@@ -12,7 +12,7 @@ use cairnlog_replication::frontend::{
 };
 use parking_lot::Mutex;
 use ring::rand::{SystemRandom, generate};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore, watch};
 use tokio::time::Instant;
 
 use super::cluster::{Address, Cluster, View};
@@ -61,6 +61,8 @@ pub(super) struct Broker {
     pub(super) frames: MemoryBudget,
     pub(super) decoded: MemoryBudget,
     warned: Mutex<HashMap<String, Instant>>,
+    /// A lock for each topic that a request is changing.
+    topic_locks: Mutex<HashMap<String, Weak<AsyncMutex<()>>>>,
 }
 
 impl Broker {
@@ -74,7 +76,20 @@ impl Broker {
             frames: MemoryBudget::new(FRAMES_BYTES_MAX),
             decoded: MemoryBudget::new(DECODED_BYTES_MAX),
             warned: Mutex::default(),
+            topic_locks: Mutex::default(),
         }
+    }
+
+    /// Waits until no other request to this node changes the topic.
+    pub(super) async fn lock_topic(&self, topic: &str) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.topic_locks.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(topic).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(topic.to_owned(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
     }
 
     /// Logs a warning, unless it was logged recently.

@@ -3,12 +3,16 @@
 //! Invariants
 //!  TOPICS-1. One atomic append creates, grows, configures or deletes all partitions, and their
 //!      number is stored with partition 0. Test: `topics_are_administered` in tests/kafka.
+//!  TOPICS-2. A node changes a topic one request at a time. Otherwise a deletion or a new retention
+//!      would miss the partitions that are added meanwhile. Test:
+//!      `a_deletion_includes_partitions_that_are_being_added` in tests/kafka.
 
 use cairnlog_replication::frontend::{Permission, StreamUse, TOPIC_NOTE};
 use cairnlog_replication::{
     Ack, ClientError, OptionsChange, StreamAppend, StreamError, StreamInfo, StreamSettings,
     TimestampMode,
 };
+use tokio::sync::OwnedMutexGuard;
 
 use super::broker::{Broker, Client};
 use super::configs::Configs;
@@ -98,12 +102,15 @@ pub(super) async fn summarize_each<T: Send + 'static>(
 pub(super) struct Partitions {
     pub(super) first: StreamInfo,
     pub(super) others: Vec<Option<StreamInfo>>,
+    /// Keeps the list complete until it is used (TOPICS-2).
+    _lock: OwnedMutexGuard<()>,
 }
 
 impl Partitions {
     pub(super) async fn find(client: &Client, topic: &str) -> Result<Partitions, Refusal> {
         let stream = stream_of_topic(topic)?;
         client.check(Permission::Manage, &stream)?;
+        let lock = client.broker.lock_topic(topic).await;
         let first = client.streams().look(&stream, StreamUse::Look).await?;
         let names: Vec<_> = Topic::of(&first).later_streams().map(Ok).collect();
         let mut others = Vec::new();
@@ -114,7 +121,7 @@ impl Partitions {
                 Err(refusal) => return Err(refusal),
             });
         }
-        Ok(Partitions { first, others })
+        Ok(Partitions { first, others, _lock: lock })
     }
 
     fn existing(&self) -> impl Iterator<Item = &StreamInfo> {
