@@ -4,6 +4,7 @@ use std::path::Path;
 
 use cairnlog_engine::Config;
 use cairnlog_engine::streams::{OptionsChange, StreamAppend, StreamLog, StreamSettings};
+use cairnlog_replication::events::now_ms;
 use cairnlog_replication::frontend::TOPIC_NOTE;
 use serde_json::{Value, json};
 
@@ -150,4 +151,53 @@ fn a_server_trims_before_it_erases() {
         answer(client("stream erase", &node).args(PATIENT));
         assert_erased(&scratch.log());
     }
+}
+
+/// Writes streams whose records expired a week ago, while the log was closed. They are more than
+/// one routine scan trims.
+fn write_expired_streams(directory: &Path) {
+    const DAY_SECONDS: u64 = 24 * 3600;
+    let log = StreamLog::open(directory, Config::with_segment_bytes(1 << 20)).unwrap();
+    log.log().set_wall_clock(|| now_ms() - 8 * DAY_SECONDS * 1000);
+    let daily = StreamSettings::default().retain_seconds(DAY_SECONDS);
+    let names: Vec<String> = (0..1500).map(|number| format!("sessions/{number}")).collect();
+    for names in names.chunks(100) {
+        let create = |name| StreamAppend::to(name).creating(daily.clone()).record(MARKER);
+        log.append_all(&names.iter().map(String::as_str).map(create).collect::<Vec<_>>()).unwrap();
+    }
+    log.resume_expiry().unwrap();
+    log.create("monthly", StreamSettings::default().retain_seconds(30 * DAY_SECONDS)).unwrap();
+    log.append("monthly", &["stays"]).unwrap();
+    log.close().unwrap();
+}
+
+#[test]
+fn records_that_expired_in_a_closed_log_are_erased() {
+    for has_server in [false, true] {
+        let scratch = Scratch::new();
+        write_expired_streams(&scratch.log());
+        let node = has_server.then(|| start_server(&scratch.log(), &[]));
+        let command = |name| match &node {
+            Some(node) => client(name, node),
+            None => cairnlog(name, &scratch.log()),
+        };
+        answer(command("stream erase").args(PATIENT));
+        assert_erased(&scratch.log());
+        assert_eq!(read(command("read"), "monthly"), "stays\n");
+    }
+}
+
+#[test]
+fn an_erasure_trims_nothing_by_age_while_expiry_is_paused() {
+    let scratch = Scratch::new();
+    let [backup, restored] = ["backup", "restored"].map(|name| scratch.path().join(name));
+    write_expired_streams(&scratch.log());
+    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(&backup));
+    answer(cairnlog("restore", &restored).arg("--from").arg(&backup));
+    answer(cairnlog("stream erase", &restored).args(PATIENT));
+    assert_eq!(read(cairnlog("read", &restored), "sessions/7").trim_end(), MARKER);
+
+    answer(&mut cairnlog("stream resume-expiry", &restored));
+    answer(cairnlog("stream erase", &restored).args(PATIENT));
+    assert_erased(&restored);
 }

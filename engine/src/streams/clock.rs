@@ -13,7 +13,7 @@
 use crate::Lsn;
 
 /// The largest forward jump of the wall clock that is still trusted.
-const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
+pub(super) const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
 /// The maximum number of jumps that are remembered.
 const JUMPS_MAX: usize = 32;
 /// The margin for the error of a reading. The wall clock and the monotonic clock are read one after

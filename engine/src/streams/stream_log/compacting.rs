@@ -4,6 +4,7 @@ use super::StreamLog;
 use crate::Lsn;
 use crate::log::Placement;
 use crate::streams::append::StreamAppend;
+use crate::streams::clock::CLOCK_JUMP_MAX_MS;
 use crate::streams::compaction::{CompactionStatus, CompactionWait, Erasure};
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
@@ -63,6 +64,7 @@ impl StreamLog {
 
     /// Removes all deleted, expired and trimmed records from the files of the log, and the names of
     /// deleted streams. Returns when it is done, or cannot go on: see [`Erasure::is_complete`].
+    /// The limits of streams are enforced first, but no age limit while expiry is paused.
     ///
     /// No earlier deletion can be undone afterwards. This turns compaction on, as
     /// [`StreamLog::compact`] does. If the process ends meanwhile, the next open goes on.
@@ -81,7 +83,27 @@ impl StreamLog {
     /// As for [`StreamLog::compact`].
     pub fn erase(&self) -> Result<Erasure, StreamError> {
         self.log().sync()?;
+        self.enforce_all_limits()?;
         self.erase_before(self.log().durable_lsn())
+    }
+
+    /// Appends all trims and deletions that are due, and waits until they are durable.
+    fn enforce_all_limits(&self) -> Result<(), StreamError> {
+        let shared = self.log().shared();
+        if shared.now_ms() > self.log().newest_time_ms().saturating_add(CLOCK_JUMP_MAX_MS) {
+            // After a downtime, expiry trusts the clock only from the next record on. Without this
+            // empty erasure, records would expire just after the real one.
+            self.change(StreamAppend::to_log().erasing(Lsn::FIRST))?;
+        }
+        let refusals = shared.lock_state().refusal_count();
+        self.streams.follow()?;
+        for due in self.streams.all_due()? {
+            while !self.streams.try_submit_due(self.streams.led(), &due)? {
+                shared.sync(Some(refusals))?;
+            }
+        }
+        shared.sync(Some(refusals))?;
+        Ok(())
     }
 
     /// Like [`StreamLog::erase`], for what was dead when the log ended at `end_lsn`.

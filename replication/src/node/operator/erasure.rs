@@ -13,12 +13,13 @@
 //!
 //! Bounds: the leader waits [`RESPONSE_TIMEOUT`] and ten round trips for the other nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{StreamAppend, StreamError};
+use cairnlog_engine::internals::DueOperation;
+use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamError};
+use cairnlog_engine::{Epoch, Lsn};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -72,6 +73,9 @@ impl Log {
     /// it means the same under later leaders.
     async fn start_erasure(self: &Arc<Self>, dead_for: Duration) -> Result<Option<Lsn>, Failure> {
         let mut end_lsn = self.wait_until_all_committed().await?;
+        if dead_for.is_zero() && self.has_streams() {
+            end_lsn = self.enforce_all_limits().await?;
+        }
         if !dead_for.is_zero() {
             let search = self.run_blocking(move |log| log.engine().lsn_at_age(dead_for)).await?;
             let Some(lsn) = search.map_err(|error| self.stream_failure(&error.into()))? else {
@@ -87,6 +91,48 @@ impl Log {
         }
         self.append_operation(StreamAppend::to_log().erasing(end_lsn), Ack::Quorum).await?;
         Ok(Some(end_lsn))
+    }
+
+    /// On the leader: appends all trims and deletions that are due, and returns a commit LSN after
+    /// them.
+    async fn enforce_all_limits(self: &Arc<Self>) -> Result<Lsn, Failure> {
+        let (epoch, _) = self.wait_for_leader_streams().await?;
+        let lane = self.new_lane();
+        let mut pending = VecDeque::from(self.with_streams(ReplicaStreams::all_due).await?);
+        loop {
+            let log = Arc::clone(self);
+            let left = self.with_streams(move |streams| log.submit_some(streams, epoch, pending));
+            pending = left.await?;
+            let end_lsn = self.wait_until_all_committed().await?;
+            if self.led() != Some(epoch) {
+                // Another leader may have discarded the operations.
+                return Err(self.not_leading());
+            }
+            // A failed write discards them too.
+            lane.check_refusals().map_err(|error| self.stream_failure(&error.into()))?;
+            if pending.is_empty() {
+                return Ok(end_lsn);
+            }
+        }
+    }
+
+    /// Appends operations until the log has no capacity, and returns the rest.
+    fn submit_some(
+        &self,
+        streams: &ReplicaStreams,
+        epoch: Epoch,
+        mut pending: VecDeque<DueOperation>,
+    ) -> Result<VecDeque<DueOperation>, StreamError> {
+        while let Some(due) = pending.front() {
+            // The record must not come between the check of an expected LSN and its append.
+            let _paused = self.appends.pause();
+            if self.led() != Some(epoch) || !streams.try_submit_due(epoch, due)? {
+                break;
+            }
+            self.handle.notify_appended();
+            pending.pop_front();
+        }
+        Ok(pending)
     }
 
     /// On the leader: the progress of all nodes and of the backup.
