@@ -520,6 +520,11 @@ impl Process {
                 retain_seconds = entry.retain_seconds;
             }
         }
+        if !self.logs.list().logs.contains(entry) {
+            // The checks above were about a newer list. The next round applies its limits.
+            retain_bytes = None;
+            retain_seconds = None;
+        }
         // This cannot fail, because the list has no invalid limits.
         let _ = log.engine().set_retention(retain_bytes, retain_seconds);
     }
