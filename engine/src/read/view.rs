@@ -272,11 +272,13 @@ impl View {
 
     fn search_segments_by_time(&self, time_ms: u64) -> Result<TimeMatch, ReadError> {
         loop {
+            // A batch that arrives during the search must not count as older.
+            let end_lsn = self.end_lsn();
             let segments = self.segments().all();
             let older_count =
                 segments.partition_point(|segment| segment.extent().last_time_ms < time_ms);
             let Some(segment) = segments.get(older_count) else {
-                return Ok(TimeMatch { lsn: self.end_lsn(), damage: None });
+                return Ok(TimeMatch { lsn: end_lsn, damage: None });
             };
             let result = match self.first_lsn_at_time_in(segment, time_ms) {
                 Err(error) if error.is_segment_damage() => self.search_damaged(segment, time_ms),

@@ -218,6 +218,20 @@ impl Streams {
     /// If damage hides where the records around `lsn` are, the result is the first hidden record.
     /// So all records before the result are before `lsn`.
     pub(super) fn sequence_at(&self, stream: &Stream, lsn: Lsn) -> Result<u64, StreamError> {
+        let sequence = self.indexed_sequence_at(stream, lsn)?;
+        // The index has no records that are in flight. They follow the committed ones.
+        if sequence == stream.next_sequence
+            && stream.last_lsn >= lsn
+            && let Some(committed) = self.committed_streams(&[stream.id]).pop()
+        {
+            let committed_sequence = self.indexed_sequence_at(&committed, lsn)?;
+            return Ok(committed_sequence.min(sequence).max(stream.first_sequence));
+        }
+        Ok(sequence)
+    }
+
+    /// Like [`Streams::sequence_at`], but overlooks records that are not committed.
+    fn indexed_sequence_at(&self, stream: &Stream, lsn: Lsn) -> Result<u64, StreamError> {
         let mut extent_start = stream.first_sequence;
         for extent in stream.extents() {
             // The record is in the last batch that begins at or before the LSN, or in the next one.

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::disk::Disk as _;
 use cairnlog_engine::internals::{DueOperation, ReplicaStreams, StreamSubmission, StreamUse};
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
@@ -254,4 +255,13 @@ fn the_lookup_for_a_branch_does_not_reach_the_successor_of_its_source() {
     leader.submit_prepared(&branch);
     leader.commit();
     assert_eq!(leader.readable("b"), Some(0..2));
+}
+
+#[test]
+fn a_search_by_time_does_not_pass_a_record_in_flight() {
+    let leader = Leader::with(StreamSettings::default());
+    let time_ms = leader.node.disk.now_ms() + 5000;
+    leader.pass_seconds(10);
+    leader.submit(StreamAppend::to("a").record("new"));
+    assert_eq!(leader.streams.sequence_at_time("a", time_ms), Ok(3));
 }
