@@ -24,6 +24,7 @@ use crate::disk::Disk;
 use crate::error::{IoFailure, ReadError, is_file_content_error};
 use crate::format::living::LivingRecords;
 use crate::format::stream_runs::stream_runs;
+use crate::jobs::Job;
 use crate::read::{Records, View};
 use crate::sync::plain::{Mutex, MutexGuard};
 
@@ -159,7 +160,14 @@ impl Streams {
             match merge(disk, self.log_id, &sources, view.first_lsn()) {
                 Ok(merged) => self.index.lock().replace(&sources, merged),
                 Err(_) if self.discard_damaged(disk, &sources) => {}
-                Err(_) => self.index.lock().postpone_merge(),
+                Err(error) => {
+                    self.index.lock().postpone_merge();
+                    if let View::Live(shared) = &view {
+                        shared
+                            .jobs
+                            .record_error(Job::Index, format_args!("cannot merge files: {error}"));
+                    }
+                }
             }
         }
 
