@@ -53,13 +53,19 @@ pub(super) fn append(file: &Arc<dyn DiskFile>, header: &CheckpointHeader) -> io:
     })
 }
 
-/// Verifies the parity of a file. Incomplete parity counts as none, because a full disk leaves it.
-pub(super) fn check(file: &Arc<dyn DiskFile>, header: &CheckpointHeader) -> io::Result<Protection> {
+/// Whether a file has the length of one with parity. A full disk can leave incomplete parity, which
+/// counts as none.
+pub(super) fn is_present(file: &dyn DiskFile, header: &CheckpointHeader) -> io::Result<bool> {
     let start = header.file_bytes();
-    if start > DATA_BYTES_MAX || file.len()? < length_with_parity(start) {
+    Ok(start <= DATA_BYTES_MAX && file.len()? >= length_with_parity(start))
+}
+
+/// Verifies the parity of a file, if it has any.
+pub(super) fn check(file: &Arc<dyn DiskFile>, header: &CheckpointHeader) -> io::Result<Protection> {
+    if !is_present(&**file, header)? {
         return Ok(Protection::Checksums);
     }
-    if !Parity::load_embedded(Arc::clone(file), start)?.is_intact() {
+    if !Parity::load_embedded(Arc::clone(file), header.file_bytes())?.is_intact() {
         return Err(Fault::Checksum.into());
     }
     Ok(Protection::Parity)

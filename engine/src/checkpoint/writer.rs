@@ -162,7 +162,7 @@ impl PieceWriter {
         if protection == Protection::Parity {
             match parity::append(&self.file, header) {
                 // The checkpoint may be what frees the disk. The scrub adds the parity later.
-                Err(error) if is_full(&error) => {}
+                Err(error) if is_full(&error) && !parity::is_present(&*self.file, header)? => {}
                 appended => appended?,
             }
         }

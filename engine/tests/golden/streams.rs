@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::format::parity::Layout;
 use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::streams::{
     Command, Header, LogEntry, LogList, NewRecord, OptionsChange, StreamAppend, StreamError,
@@ -236,7 +237,11 @@ fn the_format_of_streams_is_unchanged() {
             let compared = if is_counted { 8 } else { old.len() };
             let differs = (0..compared).find(|at| old.get(*at) != new.get(*at));
             assert_eq!(differs, None, "{name} of {fixture} differs at this byte");
-            assert_eq!(old.len(), new.len(), "{name}");
+            // Parity follows the bytes of a checkpoint, and the fixtures have none.
+            let old_bytes = old.len() as u64;
+            let has_parity = name.ends_with(".checkpoint") || name.ends_with(".horizon");
+            let parity_bytes = if has_parity { Layout::of(old_bytes).file_bytes() } else { 0 };
+            assert_eq!(old_bytes + parity_bytes, new.len() as u64, "{name}");
         }
     }
 }

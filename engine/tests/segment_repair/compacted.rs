@@ -202,7 +202,8 @@ fn a_passing_read_error_does_not_disown_the_checkpoints() {
     let ([erased, _], end_lsn) = pair_with_erasure();
     erase(&erased, end_lsn);
     for name in checkpoint_files(&erased) {
-        erased.disk.make_unreadable_for(&name, 0..512, 1000);
+        let file_bytes = erased.disk.read_file(&name).len() as u64;
+        erased.disk.make_unreadable_for(&name, 0..file_bytes, 1000);
     }
     assert!(erased.log().newest_checkpoint().is_err());
     erased.disk.pass_ms(2000);
