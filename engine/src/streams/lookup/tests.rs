@@ -99,6 +99,7 @@ fn count_from(log: &StreamLog, name: &str, sequence: u64) -> Result<u64, StreamE
 
 /// A log in which at least record 25 of "busy" is damaged.
 struct Damaged {
+    harm: Harm,
     disk: SimDisk,
     log: StreamLog,
     times: Vec<u64>,
@@ -121,7 +122,7 @@ impl Damaged {
                 let intact_bytes = disk.read_file(&file_name(segment));
                 let log = open(&disk);
                 harm.apply(&disk, &file_name(segment), offset);
-                test(Damaged { disk, log, times, segment, intact_bytes });
+                test(Damaged { harm, disk, log, times, segment, intact_bytes });
             }
         }
     }
@@ -173,8 +174,14 @@ fn searches_stop_at_damaged_records() {
     Damaged::for_each(|damaged| {
         let unreadable = damaged.unreadable();
         let log = &damaged.log;
+        // After a failed read of the disk, a search continues at the next entry of the segment's
+        // own index. That is up to 64 KiB, or 7 records, later.
+        let near_end = match damaged.harm {
+            Harm::Unreadable => unreadable.start + 7,
+            _ => unreadable.end,
+        };
         for (sequence, &time_ms) in (0..).zip(&damaged.times) {
-            let is_near = (unreadable.start..=unreadable.end).contains(&sequence);
+            let is_near = (unreadable.start..=near_end).contains(&sequence);
             let allowed = if is_near { unreadable.start..=sequence } else { sequence..=sequence };
             let streams = &log.replica_streams().streams;
             let bisected = sequence_at_timestamp(streams, "busy", time_ms);
