@@ -12,7 +12,6 @@
 //!
 //! All calls block: in an async program, run them on a dedicated thread.
 
-mod address_repair;
 mod addresses;
 mod compact;
 mod copy;
@@ -33,8 +32,8 @@ mod verify;
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::version::Fault;
 
-pub(crate) use address_repair::repair_known_backups;
 pub use addresses::BackupPlace;
+pub(crate) use addresses::repair_known_backups;
 pub use copy::{Copied, Copier, Progress};
 pub(crate) use erase::erase_copied;
 pub use erase::{BackupErasure, erase};
