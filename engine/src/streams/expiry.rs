@@ -70,6 +70,8 @@ pub(super) struct ExpiryState {
     /// The round that the next scan continues, unless the last scan has finished it.
     round: Option<Round>,
     next_scan_ms: u64,
+    /// The operations of the last scan for which the log had no capacity. They go first.
+    deferred: Vec<DueOperation>,
 }
 
 /// When a stream was last used.

@@ -265,3 +265,20 @@ fn a_search_by_time_does_not_pass_a_record_in_flight() {
     leader.submit(StreamAppend::to("a").record("new"));
     assert_eq!(leader.streams.sequence_at_time("a", time_ms), Ok(3));
 }
+
+#[test]
+fn a_trim_that_finds_no_capacity_goes_first() {
+    let leader = Leader::with(keep_for(60));
+    leader.node.disk.stop_clocks();
+    leader.pass_seconds(90);
+    let operations = leader.scan();
+    for record in [&[7; 8000][..], &[7]] {
+        let load = [StreamAppend::to("load").creating(StreamSettings::default()).record(record)];
+        let submit = || leader.streams.submit(leader.streams.led(), &load, None).unwrap();
+        assert!((0..20_000).any(|_| matches!(submit(), StreamSubmission::NoRoom)));
+    }
+    leader.apply(&operations);
+    assert_eq!(leader.readable("a"), Some(0..3), "the log had no capacity");
+    leader.apply(&leader.scan());
+    assert_eq!(leader.readable("a"), Some(3..3));
+}

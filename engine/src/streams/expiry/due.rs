@@ -120,12 +120,16 @@ impl DueOperation {
 
 impl ReplicaStreams {
     /// Appends an operation from [`ReplicaStreams::due`], unless it has become obsolete. If the log
-    /// has no capacity, the next round of scans finds the operation again.
+    /// has no capacity, the next call of `due` returns the operation again.
     ///
     /// # Errors
     /// As for [`ReplicaStreams::submit`].
     pub fn submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<(), StreamError> {
-        self.try_submit_due(epoch, due).map(drop)
+        if !self.try_submit_due(epoch, due)? {
+            let due = DueOperation { basis: Arc::clone(&due.basis), decision: due.decision };
+            self.expiry.lock().deferred.push(due);
+        }
+        Ok(())
     }
 
     /// Like [`ReplicaStreams::submit_due`], but returns false if the log has no capacity.

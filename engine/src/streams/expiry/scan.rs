@@ -61,6 +61,10 @@ impl ReplicaStreams {
         let reading = self.read_clocks();
         let mut state = self.expiry.lock();
         state.clock.handle_reading(reading);
+        if !state.deferred.is_empty() {
+            // This is no progress, so the job becomes overdue if the log never has capacity.
+            return Ok(std::mem::take(&mut state.deferred));
+        }
         if reading.elapsed_ms < state.next_scan_ms {
             return Ok(Vec::new());
         }
