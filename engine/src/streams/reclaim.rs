@@ -283,7 +283,7 @@ impl ReplicaStreams {
             state.irreversible_lsn = state.irreversible_lsn.max(checkpoint_lsn);
         }
         let window_start_lsn =
-            view.lsn_at_time(shared.trusted_time_ms().saturating_sub(pass.undo_ms))?;
+            view.lsn_at_time_or_damage(shared.trusted_time_ms().saturating_sub(pass.undo_ms))?;
         let undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon_lsn());
         shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
 

@@ -49,7 +49,7 @@ impl Ages {
             // The first period includes the records that the log has dropped.
             let start_lsn =
                 if period.from_ms == 0 { Lsn::NONE } else { view.lsn_at_time(period.from_ms)? };
-            let end_lsn = view.lsn_at_time(period.now_ms.saturating_sub(limit_ms))?;
+            let end_lsn = view.lsn_at_time_or_damage(period.now_ms.saturating_sub(limit_ms))?;
             ranges.push(start_lsn..end_lsn.min(self.lsns.end));
         }
         self.old_records.insert(limit_ms, ranges);
