@@ -157,7 +157,12 @@ impl Tables {
         let snapshot = streams.begin_saving();
         let deadline = Instant::now() + COMMIT_WAIT;
         while log.committed_lsn() < snapshot.lsn() {
-            if log.led() != self.leader_epoch || Instant::now() > deadline {
+            if log.led() != self.leader_epoch {
+                return Attempt::Postponed;
+            }
+            if Instant::now() > deadline {
+                let error = "the newest records are not committed in time: check the followers";
+                log.jobs().record_error(Job::Checkpoint, error);
                 return Attempt::Postponed;
             }
             std::thread::sleep(Duration::from_millis(1));

@@ -1,7 +1,7 @@
 //! Background work on the in-memory tables that may read much of the log: checkpoints at earlier
 //! LSNs, the expiry of streams, and their index.
 //!
-//! It runs in a blocking thread, one round at a time. A job that fails reports its error, does not
+//! It runs in blocking threads, one round at a time. A job that fails reports its error, does not
 //! stop the others, and is tried again in the next round.
 //!
 //! Terms
@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use cairnlog_engine::internals::Job;
-use cairnlog_engine::streams::{CompactionWait, ReplicaStreams, StreamError};
+use cairnlog_engine::streams::{CompactionWait, StreamError};
 use cairnlog_engine::{CheckpointSchedule, Epoch, Lsn};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
@@ -30,6 +30,8 @@ const COMPACTION_WARNING_INTERVAL_MS: u64 = 3600 * 1000;
 #[derive(Default)]
 pub(super) struct Upkeep {
     round: Option<JoinHandle<()>>,
+    /// Retention has a thread of its own, because a round can take minutes.
+    retention: Option<JoinHandle<()>>,
     earlier_checkpoints: Arc<Mutex<EarlierCheckpoints>>,
     compaction_warnings: CompactionWarnings,
 }
@@ -39,6 +41,7 @@ impl Upkeep {
         // This is not part of the round, so that it also happens while a round hangs.
         if log.leads() && log.streams.get().is_some() {
             log.jobs().turn_on(Job::StreamRetention);
+            self.start_retention_unless_running(log);
         } else {
             log.jobs().turn_off(Job::StreamRetention);
         }
@@ -53,7 +56,19 @@ impl Upkeep {
             earlier_checkpoints.lock().take_if_needed(&log);
             // An idle log without streams and retention has no further round.
             log.jobs().set_pause(Job::RetentionCheckpoint, u64::MAX);
-            maintain_streams(&log);
+            maintain_index(&log);
+        }));
+    }
+
+    fn start_retention_unless_running(&mut self, log: &Arc<Log>) {
+        if self.retention.as_ref().is_some_and(|task| !task.is_finished()) {
+            return;
+        }
+        let log = Arc::clone(log);
+        self.retention = Some(tokio::task::spawn_blocking(move || {
+            if let Err(error) = enforce_stream_limits(&log) {
+                log.jobs().record_error(Job::StreamRetention, error);
+            }
         }));
     }
 }
@@ -147,15 +162,11 @@ fn take_earlier_checkpoint(log: &Log, lsn: Lsn) -> Result<bool, StreamError> {
     Ok(true)
 }
 
-/// On a leader, removes the streams and records that have expired. On every node, updates the index
-/// of streams; after a restore, that reads the whole log.
-fn maintain_streams(log: &Log) {
+/// Updates the index of streams. After a restore, that reads the whole log.
+fn maintain_index(log: &Log) {
     let Some(streams) = log.streams.get() else { return };
     let jobs = log.jobs();
     jobs.turn_on(Job::Index);
-    if let Err(error) = enforce_stream_limits(log, streams) {
-        jobs.record_error(Job::StreamRetention, error);
-    }
     jobs.record_round(Job::Index, &streams.keep_index());
     for warning in streams.take_warnings() {
         log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
@@ -163,7 +174,8 @@ fn maintain_streams(log: &Log) {
 }
 
 /// On a leader, appends the trims and deletions that are due. The scan reports its own rounds.
-fn enforce_stream_limits(log: &Log, streams: &ReplicaStreams) -> Result<(), StreamError> {
+fn enforce_stream_limits(log: &Log) -> Result<(), StreamError> {
+    let Some(streams) = log.streams.get() else { return Ok(()) };
     let epoch = streams.led();
     if epoch == Epoch::NONE {
         return Ok(());
