@@ -32,6 +32,7 @@ mod health;
 mod tests;
 mod upkeep;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,6 +46,7 @@ use self::health::{Health, report_damaged_checkpoints};
 use self::upkeep::Upkeep;
 use super::{CommittedLogs, Log};
 use crate::driver::ack_progress::AckProgress;
+use crate::driver::event::Event as LoopEvent;
 use crate::driver::storage::StorageError;
 use crate::events::{Event, EventKind};
 use crate::producers::{
@@ -57,6 +59,8 @@ use crate::ticks;
 const UPDATE_INTERVAL: Duration = Duration::from_millis(10);
 /// The pause after an error. Also the interval of updates in a quiet log with streams or retention.
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
+/// A node that has not loaded its streams after this time leaves the leadership to other nodes.
+const SLOW_LOAD: Duration = Duration::from_secs(10);
 
 /// Updates the tables until the node ends.
 pub(super) async fn run(log: Arc<Log>) {
@@ -71,8 +75,24 @@ pub(super) async fn run(log: Arc<Log>) {
             let result = tables.update(log);
             (tables, result)
         });
-        let Ok((updated_tables, result)) = update.await else { return };
+        let mut update = pin!(update);
+        let mut is_loading_slowly = false;
+        let updated = match tokio::time::timeout(SLOW_LOAD, &mut update).await {
+            Ok(updated) => updated,
+            Err(_elapsed) => {
+                // A read may hang without an error. Meanwhile, another node should lead.
+                is_loading_slowly = log.has_streams() && log.streams.get().is_none();
+                if is_loading_slowly {
+                    log.handle.send(LoopEvent::TablesFailed(true));
+                }
+                update.await
+            }
+        };
+        let Ok((updated_tables, result)) = updated else { return };
         tables = updated_tables;
+        if is_loading_slowly && tables.health != Health::Failed {
+            log.handle.send(LoopEvent::TablesFailed(false));
+        }
         upkeep.start_unless_running(&log);
 
         let led = tables.leader_epoch;
