@@ -194,7 +194,7 @@ async fn read_within_budget(
     let broker = &client.broker;
     let budget = broker.config.resources.request_memory();
     let exhausted = |error| disconnect(client, error);
-    let mut incoming = IncomingRequest::new(&broker.frames);
+    let mut incoming = IncomingRequest::new(&broker.frames).within(budget);
     let mut reserved = Reservation::default();
 
     let mut capacity = length.min(MemoryBudget::UNCOUNTED_BYTES_MAX);

@@ -29,6 +29,10 @@ const JAVA_CLIENT: &str = "apache-kafka-java";
 
 /// The limit for the arrays of a client without access, which keeps its answers small.
 const LOGIN_ELEMENTS_MAX: usize = 128;
+/// The memory for one topic or partition of a decoded Produce and its outcome, without the name.
+const PRODUCE_ENTRY_BYTES: usize = 1024;
+/// The memory for the ids of the client and of the transaction.
+const PRODUCE_IDS_BYTES: usize = 64 << 10;
 
 /// What a connection does about a request.
 pub(super) enum Reply {
@@ -75,7 +79,7 @@ impl Session {
     }
 
     /// Begins to handle a frame. `memory` is reserved for it until its content is dropped.
-    pub(super) async fn begin(&mut self, frame: Bytes, memory: FrameMemory) -> PendingReply {
+    pub(super) async fn begin(&mut self, frame: Bytes, mut memory: FrameMemory) -> PendingReply {
         if self.login.awaits_bare_credentials() {
             let response = self.login.authenticate(&mut self.client, &frame);
             let empty_frame = Reply::Frame(vec![0; 4], Reservation::default());
@@ -98,7 +102,10 @@ impl Session {
         };
 
         let immediate = match request {
-            Request::Produce(request) => return self.produce(header, request).await,
+            Request::Produce(request) => {
+                release_unused(&mut memory, &request);
+                return self.produce(header, request).await;
+            }
             Request::Fetch(request) => {
                 let client = self.client.clone();
                 let watches = Arc::clone(&self.watches);
@@ -255,4 +262,16 @@ async fn administer(
         // `Session::begin` and `handle` have answered all other requests.
         _ => Reply::Close,
     }
+}
+
+/// Releases what a decoded Produce does not need: its records stay in the frame.
+fn release_unused(memory: &mut FrameMemory, request: &ProduceRequest) {
+    let mut needed_bytes = PRODUCE_IDS_BYTES;
+    for topic in &request.topic_data {
+        needed_bytes += topic.name.len() + (1 + topic.partition_data.len()) * PRODUCE_ENTRY_BYTES;
+    }
+    let [_, decoded, total] = memory;
+    let unused_bytes = decoded.bytes().saturating_sub(needed_bytes);
+    decoded.shrink_to(needed_bytes);
+    total.shrink_to(total.bytes().saturating_sub(unused_bytes));
 }

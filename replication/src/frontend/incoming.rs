@@ -10,6 +10,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::memory::{MemoryBudget, MemoryExhausted, Reservation};
@@ -27,6 +28,11 @@ const PROGRESS_BYTES: usize = 64 << 10;
 #[derive(Debug)]
 pub struct IncomingRequest<'a> {
     budget: &'a MemoryBudget,
+    /// A larger budget, in which the caller reserves the same bytes.
+    outer_budget: Option<&'a MemoryBudget>,
+    is_length_known: bool,
+    /// Held while a request of unknown length has reserved its whole limit.
+    advance: Option<OwnedSemaphorePermit>,
     reservation: Reservation,
     /// As large as `reservation`, until the request has all the memory that it can need.
     partial_share: Reservation,
@@ -42,12 +48,29 @@ impl<'a> IncomingRequest<'a> {
     pub fn new(budget: &'a MemoryBudget) -> IncomingRequest<'a> {
         IncomingRequest {
             budget,
+            outer_budget: None,
+            is_length_known: true,
+            advance: None,
             reservation: Reservation::default(),
             partial_share: Reservation::default(),
             progress_bytes: 0,
             idle_checks: 0,
             next_check: None,
         }
+    }
+
+    /// A request that is probably far shorter than its limit. Only two of them at a time reserve
+    /// that limit in advance, so that they leave memory for other requests.
+    #[must_use]
+    pub fn of_unknown_length(budget: &'a MemoryBudget) -> IncomingRequest<'a> {
+        IncomingRequest { is_length_known: false, ..IncomingRequest::new(budget) }
+    }
+
+    /// Also gives up on a stalled sender if clients wait for `outer_budget`, in which the caller
+    /// reserves the same bytes.
+    #[must_use]
+    pub fn within(self, outer_budget: &'a MemoryBudget) -> IncomingRequest<'a> {
+        IncomingRequest { outer_budget: Some(outer_budget), ..self }
     }
 
     /// Raises the reservation to at least `bytes`. `bytes_max` is the length of the whole request,
@@ -63,6 +86,11 @@ impl<'a> IncomingRequest<'a> {
         }
         let step_bytes = bytes - reserved_bytes;
         let rest_bytes = bytes_max.max(bytes) - reserved_bytes;
+        let needs_advance = !self.is_length_known && step_bytes < rest_bytes;
+        let reserve_rest = async {
+            let advance = if needs_advance { Some(budget.take_advance().await?) } else { None };
+            budget.reserve_counted(rest_bytes).await.map(|rest| (rest, advance))
+        };
 
         tokio::select! {
             biased;
@@ -70,8 +98,10 @@ impl<'a> IncomingRequest<'a> {
                 self.partial_share.merge(share);
                 self.reservation.merge(budget.reserve_counted(step_bytes).await?);
             }
-            rest = budget.reserve_counted(rest_bytes) => {
-                self.reservation.merge(rest?);
+            reserved = reserve_rest => {
+                let (rest, advance) = reserved?;
+                self.reservation.merge(rest);
+                self.advance = advance;
                 self.partial_share = Reservation::default();
             }
         }
@@ -102,7 +132,9 @@ impl<'a> IncomingRequest<'a> {
             }
             self.next_check = None;
             self.idle_checks = self.idle_checks.saturating_add(1);
-            if self.idle_checks >= IDLE_CHECKS_MAX && self.budget.is_exhausted() {
+            let is_needed = self.budget.is_exhausted()
+                || self.outer_budget.is_some_and(MemoryBudget::is_exhausted);
+            if self.idle_checks >= IDLE_CHECKS_MAX && is_needed {
                 return None;
             }
         }

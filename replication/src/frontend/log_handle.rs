@@ -41,6 +41,8 @@ use crate::wire::streams::{Committed, StreamRequest};
 
 /// The maximum number of concurrent reads of one log.
 const READS_MAX: usize = 16;
+/// The maximum number of concurrent scans of one log on other nodes.
+const REMOTE_SCANS_MAX: usize = 4;
 /// The pause before a follower subscribes to the commits of its leader again.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_millis(200);
 
@@ -55,6 +57,8 @@ pub(super) struct LogHandle {
     pub(super) appends: AppendState,
     /// One permit for each read of the log.
     pub(super) read_permits: Arc<Semaphore>,
+    /// One permit for each scan of a prefix on another node, which must not delay local reads.
+    pub(super) remote_scan_permits: Semaphore,
     /// The only permit for a scan of all streams, which competes with appends for their table.
     pub(super) scan_permit: Arc<Semaphore>,
     pub(super) workers: WaitingWorkers,
@@ -108,6 +112,7 @@ impl LogHandle {
             client: node.client().clone(),
             appends: AppendState::new(),
             read_permits: Arc::new(Semaphore::new(READS_MAX)),
+            remote_scan_permits: Semaphore::new(REMOTE_SCANS_MAX),
             scan_permit: Arc::new(Semaphore::new(1)),
             workers: WaitingWorkers::new(),
             pending_reads: Mutex::default(),

@@ -17,6 +17,8 @@ use tokio::time::timeout;
 const DEFAULT_CAPACITY_BYTES: usize = 128 << 20;
 /// The most that requests hold which need more memory before they are complete.
 const PARTIAL_BYTES_MAX: usize = 24 << 20;
+/// How many requests of unknown length may reserve their whole limit in advance.
+const ADVANCES_MAX: usize = 2;
 /// How long a reservation waits for free memory.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -30,6 +32,8 @@ pub struct MemoryBudget {
     free: Arc<Semaphore>,
     /// The free bytes in the share of requests that have only a part of their memory (INCOMING-1).
     partial_share: Arc<Semaphore>,
+    /// One permit for each request of unknown length that reserves its whole limit in advance.
+    advances: Arc<Semaphore>,
     capacity_bytes: usize,
 }
 
@@ -47,6 +51,7 @@ impl MemoryBudget {
         MemoryBudget {
             free: Arc::new(Semaphore::new(capacity_bytes)),
             partial_share: Arc::new(Semaphore::new(PARTIAL_BYTES_MAX.min(capacity_bytes / 2))),
+            advances: Arc::new(Semaphore::new(ADVANCES_MAX)),
             capacity_bytes,
         }
     }
@@ -118,10 +123,19 @@ impl MemoryBudget {
         Reservation(Arc::clone(&self.partial_share).acquire_many_owned(permits).await.ok())
     }
 
-    /// Whether no byte is free. That holds whenever a client waits, because the semaphore sets all
-    /// free permits aside for its first waiter.
+    /// Waits until a request of unknown length may reserve its whole limit.
+    pub(super) async fn take_advance(&self) -> Result<OwnedSemaphorePermit, MemoryExhausted> {
+        match timeout(WAIT_MAX, Arc::clone(&self.advances).acquire_owned()).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(MemoryExhausted { capacity_bytes: self.capacity_bytes }),
+        }
+    }
+
+    /// Whether no byte is free, or none for a request of unknown length. That holds whenever a
+    /// client waits, because a semaphore sets all free permits aside for its first waiter.
     pub(super) fn is_exhausted(&self) -> bool {
-        self.free.available_permits() == 0
+        let is_empty = |semaphore: &Semaphore| semaphore.available_permits() == 0;
+        is_empty(&self.free) || (is_empty(&self.partial_share) && is_empty(&self.advances))
     }
 
     /// Counts a finished buffer against the budget until the returned bytes are dropped.

@@ -298,7 +298,7 @@ impl PrefixReader {
                     Err(error) => return Err(error.into()),
                 }
             }
-            let _permit = log.read_permits.acquire_many(READ_PERMITS_PER_SCAN).await;
+            let _permit = log.remote_scan_permits.acquire().await;
             scan_remotely(node.client(), number, scan).await
         };
         with_time_limit(scanned).await

@@ -68,7 +68,10 @@ async fn collect(memory: &MemoryBudget, mut body: Body) -> Result<ReceivedBody, 
     let bytes_max = known_length.unwrap_or(BODY_BYTES_MAX);
 
     let mut buffer = Buffer::Empty;
-    let mut incoming = IncomingRequest::new(memory);
+    let mut incoming = match known_length {
+        Some(_) => IncomingRequest::new(memory),
+        None => IncomingRequest::of_unknown_length(memory),
+    };
     // Short bodies are exempt from the budget.
     let mut capacity = bytes_max.min(MemoryBudget::UNCOUNTED_BYTES_MAX);
     let mut deadline = None;
