@@ -46,7 +46,8 @@ pub(crate) struct CompactArgs {
 ///   - deleted blocks of the device, and snapshots of the file system
 ///   - backups that no node remembers, and old objects in a bucket with versions or locks
 ///   - digest files
-///   - removed members, and a standby that is not configured, until it connects
+///   - removed members, even if they are still in `peer`: wipe their disks
+///   - a standby that is not configured, until it connects
 ///   - directories that `serve --adopt` has renamed
 ///   - with --dead-for, the names of deleted streams in newer checkpoints
 ///
@@ -69,7 +70,7 @@ pub(crate) struct EraseArgs {
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     pub(crate) backup: Vec<BackupUrl>,
     /// Do not fail because of this backup, which a node remembers, but which is deleted or has to
-    /// keep its records. Can be repeated.
+    /// keep its records. Can be repeated. The `serve --backup-to` of a leader is refused.
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     pub(crate) skip_backup: Vec<BackupUrl>,
     /// Fail while a partition of this Kafka topic exists. An earlier run prints the value. The flag

@@ -61,6 +61,40 @@ fn other_partitions_are_listed_until_they_are_deleted() {
     }
 }
 
+#[test]
+fn partitions_are_listed_after_the_first_is_gone() {
+    for has_server in [false, true] {
+        let scratch = Scratch::new();
+        write_topic(&scratch.log());
+        let node = has_server.then(|| start_server(&scratch.log(), &[]));
+        let command = |name| match &node {
+            Some(node) => client(name, node),
+            None => cairnlog(name, &scratch.log()),
+        };
+        answer(&mut command("stream delete visits~4"));
+        printed(command("stream erase visits").args(PATIENT), 1);
+        let report = printed(command("stream erase visits~2 --format json").args(PATIENT), 1);
+        let report: Value = serde_json::from_str(&report).unwrap();
+        assert_eq!(report["partitions"], json!(["visits~1", "visits~3"]));
+
+        let lines = printed(command("stream erase visits~1").args(PATIENT), 1);
+        printed(&mut next_command(&lines), 1);
+        printed(command("stream erase visits~3").args(PATIENT), 0);
+        assert_erased(&scratch.log());
+    }
+}
+
+#[test]
+fn the_backup_of_the_leader_cannot_be_skipped() {
+    let scratch = Scratch::new();
+    let backup = serve_with_backup(&scratch, "present");
+    let node = start_server(&scratch.log(), &["--backup-to", &backup]);
+    let mut erase = client("stream erase", &node);
+    printed(erase.args([CUSTOMER, "--skip-backup", &format!("{backup}/")]).args(PATIENT), 1);
+    assert_eq!(read(client("read", &node), CUSTOMER).trim_end(), MARKER);
+    assert_ne!(search(Path::new(&backup), MARKER), []);
+}
+
 /// Waits until the backup has the marker, and the directory remembers the backup.
 fn wait_for_backup(directory: &Path, backup: &str) {
     eventually("a remembered backup", || {

@@ -127,6 +127,9 @@ pub struct NodeErasure {
     /// servers erase only in [`LogErasure::backup`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<String>,
+    /// False if `backups` is unknown, as when the node or the leader runs a version before 0.1.3.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reports_backups: bool,
 }
 
 /// How far the backup of a log has come with an erasure.
@@ -149,6 +152,9 @@ pub struct LogErasure {
     pub nodes: Vec<NodeErasure>,
     /// The backup to which the leader copies the log, if it has one.
     pub backup: Option<BackupErasure>,
+    /// The removed nodes that are still configured, but not connected. They may have the records.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_nodes: Vec<u64>,
 }
 
 #[cfg(test)]
@@ -174,8 +180,10 @@ mod tests {
             progress: ErasureProgress::new(ErasureState::Erased),
             restorable_from_lsn: Some(end_lsn),
         };
-        let nodes = vec![NodeErasure { node_id: 2, progress, backups: Vec::new() }];
-        let response = serde_json::to_vec(&LogErasure { nodes, backup: Some(backup) }).unwrap();
+        let nodes =
+            vec![NodeErasure { node_id: 2, progress, backups: Vec::new(), reports_backups: false }];
+        let erasure = LogErasure { nodes, backup: Some(backup), removed_nodes: Vec::new() };
+        let response = serde_json::to_vec(&erasure).unwrap();
         assert_kept("erasure", requests.into_iter().chain([("Response".to_owned(), response)]));
     }
 }

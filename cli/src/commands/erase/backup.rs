@@ -37,7 +37,7 @@ pub(super) fn report_remembered(args: &EraseArgs, report: &mut Report) {
     }
 }
 
-fn is_skipped(args: &EraseArgs, url: &str) -> bool {
+pub(super) fn is_skipped(args: &EraseArgs, url: &str) -> bool {
     args.skip_backup.iter().any(|skipped| is_same(&skipped.to_string(), url))
 }
 

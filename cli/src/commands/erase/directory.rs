@@ -67,7 +67,10 @@ fn erase_stream_log(args: &EraseArgs, directory: &Path, log: StreamLog) -> Resul
 fn prepare(args: &EraseArgs, log: &StreamLog, report: &mut Report) -> Result<(), Failure> {
     args.check_resumed_logs(&[1])?;
     let describe = |stream: &str| log.info(stream).map_err(ClientError::Stream);
-    report.set_partitions(partitions::find(args, describe)?);
+    let list = |prefix: &str, after: Option<&str>, max| {
+        log.list(prefix, after, max).map_err(ClientError::Stream)
+    };
+    report.set_partitions(partitions::find(args, describe, list)?);
     if let Some(end_lsn) = args.resumed_lsn(1) {
         if log.compaction().erase_lsn < end_lsn {
             let text = format!("the log has no erasure up to LSN {end_lsn}: omit --resume");

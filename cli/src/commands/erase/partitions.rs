@@ -8,6 +8,11 @@ use cairnlog_replication::{ClientError, StreamError, StreamInfo};
 
 use crate::args::EraseArgs;
 
+/// The maximum number of partitions of a topic.
+const PARTITIONS_MAX: u16 = 1000;
+/// The number of streams that are listed at a time.
+const PAGE_STREAMS: usize = 1000;
+
 /// A topic of which some partitions outlive the erasure.
 pub(super) struct Partitions {
     /// The stream of partition 0.
@@ -22,12 +27,18 @@ pub(super) struct Partitions {
 pub(super) fn find(
     args: &EraseArgs,
     describe: impl Fn(&str) -> Result<StreamInfo, ClientError>,
+    list: impl Fn(&str, Option<&str>, usize) -> Result<Vec<StreamInfo>, ClientError>,
 ) -> Result<Option<Partitions>, ClientError> {
     let (first, count) = match (&args.stream, &args.check_partitions) {
         (Some(stream), _) => {
             let first = stream.rsplit_once('~').map_or(stream.as_str(), |(first, _)| first);
-            let Some(info) = if_existing(describe(first))? else { return Ok(None) };
-            let count = info.options.notes.get(TOPIC_NOTE).and_then(|text| text.parse().ok());
+            let count = match if_existing(describe(first))? {
+                Some(info) => info.options.notes.get(TOPIC_NOTE).and_then(|text| text.parse().ok()),
+                None if partition_number(first, stream).is_some() => {
+                    Some(count_by_names(first, list)?)
+                }
+                None => return Ok(None),
+            };
             (first, count.unwrap_or(1))
         }
         (None, Some((first, count))) => (first.as_str(), *count),
@@ -46,6 +57,28 @@ pub(super) fn find(
         }
     }
     Ok((!remaining.is_empty()).then(|| Partitions { first: first.to_owned(), count, remaining }))
+}
+
+/// The number of partitions of a topic whose partition 0 is gone, judged by the names of streams.
+fn count_by_names(
+    first: &str,
+    list: impl Fn(&str, Option<&str>, usize) -> Result<Vec<StreamInfo>, ClientError>,
+) -> Result<u16, ClientError> {
+    let prefix = format!("{first}~");
+    let mut highest = 0;
+    let mut after: Option<String> = None;
+    loop {
+        let page = list(&prefix, after.as_deref(), PAGE_STREAMS)?;
+        let Some(last) = page.last() else { return Ok(highest + 1) };
+        after = Some(last.name.clone());
+        let numbers = page.iter().filter_map(|info| partition_number(first, &info.name));
+        highest = numbers.fold(highest, u16::max);
+    }
+}
+
+fn partition_number(first: &str, stream: &str) -> Option<u16> {
+    let suffix = stream.strip_prefix(first)?.strip_prefix('~')?;
+    suffix.parse().ok().filter(|number| *number < PARTITIONS_MAX)
 }
 
 fn if_existing(found: Result<StreamInfo, ClientError>) -> Result<Option<StreamInfo>, ClientError> {

@@ -1,11 +1,13 @@
 //! Erases on running servers: starts the erasure in each log, and asks its leader until every node
 //! has erased, needs an operator, or has made no progress for `--timeout`.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
 use cairnlog_replication::{
-    Ack, AppendOptions, Client, ClientError, Copies, ErasureProgress, ErasureState, StreamAppend,
+    Ack, AppendOptions, Client, ClientError, Copies, ErasureProgress, ErasureState, LogErasure,
+    StreamAppend,
 };
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
@@ -39,9 +41,13 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
         None => client.logs().await?,
     };
     args.check_resumed_logs(&numbers)?;
+    check_skipped_backups(args, cluster, &numbers).await?;
     let mut report = Report::new(args);
     let describe = |stream: &str| Handle::current().block_on(client.stream_info(stream));
-    report.set_partitions(block_in_place(|| partitions::find(args, describe))?);
+    let list = |prefix: &str, after: Option<&str>, max| {
+        Handle::current().block_on(client.list_streams(prefix, after, max))
+    };
+    report.set_partitions(block_in_place(|| partitions::find(args, describe, list))?);
     if let Some(stream) = &args.stream {
         delete(&client, stream, args.target.log.number).await?;
     }
@@ -78,6 +84,33 @@ pub(super) async fn erase(args: &EraseArgs, cluster: &Cluster) -> Result<Report,
     }
     client.close().await;
     Ok(report)
+}
+
+/// Fails if `--skip-backup` names a backup in which a leader would erase by itself.
+async fn check_skipped_backups(
+    args: &EraseArgs,
+    cluster: &Cluster,
+    numbers: &[u32],
+) -> Result<(), Failure> {
+    if args.skip_backup.is_empty() {
+        return Ok(());
+    }
+    for &number in numbers {
+        let client = connecting::connect(&Cluster { log: Some(number), ..cluster.clone() }).await?;
+        // No erasure has this LSN, so the request changes nothing.
+        let current = client.erasure(Lsn::NONE, Copies::Keep).await?.backup;
+        client.close().await;
+        if let Some(current) = current
+            && backup::is_skipped(args, &current.url)
+        {
+            return Err(Failure::no(format!(
+                "nothing was changed: --skip-backup names {}, in which the leader of log {number} \
+                 erases by itself. Omit the flag, or first change `backup_to` on all nodes",
+                current.url
+            )));
+        }
+    }
+    Ok(())
 }
 
 async fn delete(client: &Client, stream: &str, log: Option<u32>) -> Result<(), Failure> {
@@ -135,11 +168,12 @@ async fn wait(args: &EraseArgs, logs: &[StartedLog], report: &mut Report) {
     let mut progressed_at = Instant::now();
     let mut printed_at = Instant::now();
     let mut printed = String::new();
+    let mut warned = BTreeSet::new();
     loop {
         let advance_before = report.advance();
         let mut still_open = Vec::new();
         for log in open {
-            match update(log, copies, report).await {
+            match update(log, copies, report, &mut warned).await {
                 Ok(()) if report.is_open(log.number) => still_open.push(log),
                 Ok(()) => {}
                 Err(error) => {
@@ -176,9 +210,35 @@ async fn wait(args: &EraseArgs, logs: &[StartedLog], report: &mut Report) {
     }
 }
 
+/// What the erasure may have missed, although the command does not fail because of it.
+fn warnings(erasure: &LogErasure) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut erased =
+        erasure.nodes.iter().filter(|node| node.progress.state == ErasureState::Erased);
+    if erased.any(|node| !node.reports_backups) {
+        let text = "earlier backups, and expired records that are not trimmed yet, may have been \
+                    missed: these two checks need version 0.1.3 or later on all nodes";
+        warnings.push(text.to_owned());
+    }
+    for node in &erasure.removed_nodes {
+        warnings.push(format!("node {node} was removed, and is not connected: wipe its disk"));
+    }
+    warnings
+}
+
 /// Enters the present progress of a log into the report. The client follows a change of the leader.
-async fn update(log: &StartedLog, copies: Copies, report: &mut Report) -> Result<(), ClientError> {
+async fn update(
+    log: &StartedLog,
+    copies: Copies,
+    report: &mut Report,
+    warned: &mut BTreeSet<String>,
+) -> Result<(), ClientError> {
     let erasure = log.client.erasure(log.end_lsn, copies).await?;
+    for warning in warnings(&erasure) {
+        if warned.insert(warning.clone()) {
+            print_message(format_args!("warning: {warning}"));
+        }
+    }
     report.forget_progress(log.number);
     for node in erasure.nodes {
         report.set(Subject::Node(node.node_id), log.number, node.progress);

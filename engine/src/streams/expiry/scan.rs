@@ -94,19 +94,15 @@ impl ReplicaStreams {
         Ok(operations)
     }
 
-    /// Finds all operations that the settings of streams require now.
-    ///
-    /// # Errors
-    /// The log or the index cannot be read for some stream.
-    pub fn all_due(&self) -> Result<Vec<DueOperation>, StreamError> {
+    /// Finds all operations that the settings of streams require now. A stream that cannot be read
+    /// is left out, and the last such error is returned too.
+    #[must_use]
+    pub fn all_due(&self) -> (Vec<DueOperation>, Option<StreamError>) {
         let mut round = self.begin_round();
         while round.next_id.is_some() {
             self.scan(&mut round);
         }
-        match round.error {
-            Some(error) => Err(error),
-            None => Ok(round.take_operations()),
-        }
+        (round.take_operations(), round.error)
     }
 
     /// Reads the clocks, and looks up which records are older than each limit in use.

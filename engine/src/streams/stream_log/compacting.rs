@@ -80,15 +80,18 @@ impl StreamLog {
     /// ```
     ///
     /// # Errors
-    /// As for [`StreamLog::compact`].
+    /// As for [`StreamLog::compact`]. If the expired records of a stream cannot be found, the rest
+    /// is erased before that error is returned.
     pub fn erase(&self) -> Result<Erasure, StreamError> {
         self.log().sync()?;
-        self.enforce_all_limits()?;
-        self.erase_before(self.log().durable_lsn())
+        let search_error = self.enforce_all_limits()?;
+        let erasure = self.erase_before(self.log().durable_lsn())?;
+        search_error.map_or(Ok(erasure), Err)
     }
 
-    /// Appends all trims and deletions that are due, and waits until they are durable.
-    fn enforce_all_limits(&self) -> Result<(), StreamError> {
+    /// Appends all trims and deletions that are due, and waits until they are durable. Returns the
+    /// error of a stream that was left out.
+    fn enforce_all_limits(&self) -> Result<Option<StreamError>, StreamError> {
         let shared = self.log().shared();
         if shared.now_ms() > self.log().newest_time_ms().saturating_add(CLOCK_JUMP_MAX_MS) {
             // After a downtime, expiry trusts the clock only from the next record on. Without this
@@ -97,13 +100,14 @@ impl StreamLog {
         }
         let refusals = shared.lock_state().refusal_count();
         self.streams.follow()?;
-        for due in self.streams.all_due()? {
+        let (operations, search_error) = self.streams.all_due();
+        for due in operations {
             while !self.streams.try_submit_due(self.streams.led(), &due)? {
                 shared.sync(Some(refusals))?;
             }
         }
         shared.sync(Some(refusals))?;
-        Ok(())
+        Ok(search_error)
     }
 
     /// Like [`StreamLog::erase`], for what was dead when the log ended at `end_lsn`.

@@ -73,8 +73,9 @@ impl Log {
     /// it means the same under later leaders.
     async fn start_erasure(self: &Arc<Self>, dead_for: Duration) -> Result<Option<Lsn>, Failure> {
         let mut end_lsn = self.wait_until_all_committed().await?;
+        let mut search_error = None;
         if dead_for.is_zero() && self.has_streams() {
-            end_lsn = self.enforce_all_limits().await?;
+            (end_lsn, search_error) = self.enforce_all_limits().await?;
         }
         if !dead_for.is_zero() {
             let search = self.run_blocking(move |log| log.engine().lsn_at_age(dead_for)).await?;
@@ -90,15 +91,24 @@ impl Log {
             }
         }
         self.append_operation(StreamAppend::to_log().erasing(end_lsn), Ack::Quorum).await?;
+        if let Some(error) = search_error {
+            let text = format!(
+                "the erasure has started, but misses the expired records of a stream that cannot \
+                 be searched: {error}"
+            );
+            return Err(failure(Outcome::Final, Reason::Storage, text));
+        }
         Ok(Some(end_lsn))
     }
 
     /// On the leader: appends all trims and deletions that are due, and returns a commit LSN after
-    /// them.
-    async fn enforce_all_limits(self: &Arc<Self>) -> Result<Lsn, Failure> {
+    /// them. Also returns the error of a stream that was left out.
+    async fn enforce_all_limits(self: &Arc<Self>) -> Result<(Lsn, Option<StreamError>), Failure> {
         let (epoch, _) = self.wait_for_leader_streams().await?;
         let lane = self.new_lane();
-        let mut pending = VecDeque::from(self.with_streams(ReplicaStreams::all_due).await?);
+        let search = self.with_streams(|streams| Ok::<_, StreamError>(streams.all_due()));
+        let (operations, search_error) = search.await?;
+        let mut pending = VecDeque::from(operations);
         loop {
             let log = Arc::clone(self);
             let left = self.with_streams(move |streams| log.submit_some(streams, epoch, pending));
@@ -111,7 +121,7 @@ impl Log {
             // A failed write discards them too.
             lane.check_refusals().map_err(|error| self.stream_failure(&error.into()))?;
             if pending.is_empty() {
-                return Ok(end_lsn);
+                return Ok((end_lsn, search_error));
             }
         }
     }
@@ -151,8 +161,11 @@ impl Log {
             let _ = self.append_operation(again, Ack::Local).await;
         }
 
+        let asked = self.nodes_with_records();
+        let removed = self.site.config.replicas().filter(|node| !asked.contains(node));
+        let removed_nodes = removed.map(NodeId::get).collect();
         let mut responses = JoinSet::new();
-        for node_id in self.nodes_with_records() {
+        for node_id in asked {
             let log = Arc::clone(self);
             let node = Arc::clone(node);
             responses.spawn(async move {
@@ -161,6 +174,7 @@ impl Log {
                     node_id: node_id.get(),
                     progress: ErasureProgress::because(Waiting, why),
                     backups: Vec::new(),
+                    reports_backups: false,
                 })
             });
         }
@@ -176,7 +190,7 @@ impl Log {
                 restorable_from_lsn: None,
             })
         };
-        Ok(LogErasure { nodes, backup })
+        Ok(LogErasure { nodes, backup, removed_nodes })
     }
 
     /// This node, the members, and the configured or connected standbys (ERASURE-1).
@@ -233,14 +247,14 @@ impl Log {
         let node_id = self.site.config.node.get();
         let progress = self.own_progress(end_lsn, copies).await?;
         match self.run_blocking(Log::remembered_backups).await? {
-            Ok(backups) => Ok(NodeErasure { node_id, progress, backups }),
+            Ok(backups) => Ok(NodeErasure { node_id, progress, backups, reports_backups: true }),
             Err(error) => {
                 let reason = format!(
                     "its backups are unknown: {error}. Delete that file, and erase in each backup \
                      explicitly"
                 );
                 let progress = ErasureProgress::because(Blocked, reason);
-                Ok(NodeErasure { node_id, progress, backups: Vec::new() })
+                Ok(NodeErasure { node_id, progress, backups: Vec::new(), reports_backups: false })
             }
         }
     }
