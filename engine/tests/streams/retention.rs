@@ -272,11 +272,10 @@ fn a_trim_that_finds_no_capacity_goes_first() {
     leader.node.disk.stop_clocks();
     leader.pass_seconds(90);
     let operations = leader.scan();
-    for record in [&[7; 8000][..], &[7]] {
-        let load = [StreamAppend::to("load").creating(StreamSettings::default()).record(record)];
-        let submit = || leader.streams.submit(leader.streams.led(), &load, None).unwrap();
-        assert!((0..20_000).any(|_| matches!(submit(), StreamSubmission::NoRoom)));
-    }
+    // Trims may use space that records may not, so fill the log with trims that remove nothing.
+    let load = [StreamAppend::to("a").trimming(0)];
+    let submit = || leader.streams.submit(leader.streams.led(), &load, None).unwrap();
+    assert!((0..20_000).any(|_| matches!(submit(), StreamSubmission::NoRoom)));
     leader.apply(&operations);
     assert_eq!(leader.readable("a"), Some(0..3), "the log had no capacity");
     leader.apply(&leader.scan());
