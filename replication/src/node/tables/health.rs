@@ -3,6 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use cairnlog_engine::streams::StreamError;
+
 use crate::driver::event::Event as LoopEvent;
 use crate::events::{Event, EventKind};
 use crate::node::Log;
@@ -31,7 +33,7 @@ impl Health {
         *self = Health::Working;
     }
 
-    pub(super) fn handle_error(&mut self, log: &Log, error: &dyn std::error::Error) {
+    pub(super) fn handle_error(&mut self, log: &Log, error: &(dyn std::error::Error + 'static)) {
         match *self {
             Health::Working => *self = Health::FailingSince(Instant::now()),
             Health::FailingSince(since) if since.elapsed() < TOLERANCE => {}
@@ -57,7 +59,14 @@ pub(super) fn report_damaged_checkpoints(log: &Log) {
 }
 
 /// The error with the next step, for operators and clients.
-fn explain(log: &Log, error: &dyn std::error::Error) -> String {
+fn explain(log: &Log, error: &(dyn std::error::Error + 'static)) -> String {
+    if let Some(StreamError::Newer { lsn, .. }) = error.downcast_ref::<StreamError>() {
+        // The reason may quote names from the operation, and `/readyz` needs no token.
+        return format!(
+            "this node cannot load its streams and producers: the stream operation at LSN {lsn} is \
+             not supported: open this log with a newer version"
+        );
+    }
     let next_step = if log.is_only_replica() {
         "Stop the server, and run `cairnlog repair` on the directory of this log. If that fails, \
          restore a backup"
