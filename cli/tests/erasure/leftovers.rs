@@ -1,5 +1,6 @@
 //! Records that an erasure could overlook: in other partitions and backups, or not yet trimmed.
 
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use cairnlog_engine::Config;
@@ -185,6 +186,40 @@ fn a_server_trims_before_it_erases() {
         answer(client("stream erase", &node).args(PATIENT));
         assert_erased(&scratch.log());
     }
+}
+
+/// Overwrites the first `text` in each segment, and the header of its batch.
+fn damage_batch(directory: &Path, text: &[u8]) {
+    let paths = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    for path in paths.filter(|path| path.extension() == Some("seg".as_ref())) {
+        let bytes = std::fs::read(&path).unwrap();
+        if let Some(offset) = bytes.windows(text.len()).position(|window| window == text) {
+            let file = std::fs::File::options().write(true).open(path).unwrap();
+            file.write_all_at(&[0x55; 260], offset as u64 - 256).unwrap();
+        }
+    }
+}
+
+/// The search for expired records fails if the first batch after a jump of the clock is damaged.
+#[test]
+fn an_erasure_starts_although_expired_records_cannot_be_found() {
+    let scratch = Scratch::new();
+    let mut config = Config::with_segment_bytes(64 << 10);
+    config.scrub_bytes_per_second = 0;
+    let log = StreamLog::open(scratch.log(), config).unwrap();
+    log.create("monthly", StreamSettings::default().retain_seconds(30 * 24 * 3600)).unwrap();
+    log.resume_expiry().unwrap();
+    log.erase().unwrap();
+    log.append("monthly", &["early".repeat(100)]).unwrap();
+    log.log().set_wall_clock(|| now_ms() + 48 * 3600 * 1000);
+    log.append("monthly", &["after the jump"]).unwrap();
+    damage_batch(&scratch.log(), b"after the jump");
+
+    log.create(CUSTOMER, StreamSettings::default()).unwrap();
+    log.delete(CUSTOMER).unwrap();
+    let deleted_lsn = log.log().durable_lsn();
+    let error = log.erase().unwrap_err();
+    assert!(log.compaction().erase_lsn >= deleted_lsn, "{error}");
 }
 
 /// Writes streams whose records expired a week ago, while the log was closed. They are more than
