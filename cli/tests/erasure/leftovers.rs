@@ -206,6 +206,7 @@ fn an_erasure_starts_although_expired_records_cannot_be_found() {
     let scratch = Scratch::new();
     let mut config = Config::with_segment_bytes(64 << 10);
     config.scrub_bytes_per_second = 0;
+    config.hot_bytes_max = 0;
     let log = StreamLog::open(scratch.log(), config).unwrap();
     log.create("monthly", StreamSettings::default().retain_seconds(30 * 24 * 3600)).unwrap();
     log.resume_expiry().unwrap();
