@@ -147,7 +147,7 @@ fn no_promise_is_broken() {
 }
 
 /// The number of compacting clusters in a short run.
-const SHORT_COMPACTING_SEEDS: u64 = 17;
+const SHORT_COMPACTING_SEEDS: u64 = 31;
 /// The seeds after this one are harsh runs.
 const LAST_MILD_SEED: u64 = 8;
 
