@@ -164,6 +164,10 @@ async fn every_node_must_know_streams() {
     servers.pop().unwrap().shutdown().await.unwrap();
     servers.pop().unwrap().shutdown().await.unwrap();
     servers.pop().unwrap().shutdown().await.unwrap();
+    // As after an upgrade, the others do not know which versions the missing node has run.
+    for config in &configs {
+        std::fs::remove_file(config.directory.join("roster")).unwrap();
+    }
     let mut servers = start_all(&configs[..2]).await;
     let client = client(folder.path(), &configs).await;
     client.append_record("plain").await.unwrap();
