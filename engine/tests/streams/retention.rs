@@ -281,3 +281,23 @@ fn a_trim_that_finds_no_capacity_goes_first() {
     leader.apply(&leader.scan());
     assert_eq!(leader.readable("a"), Some(3..3));
 }
+
+#[test]
+fn a_checkpoint_ahead_of_the_known_commit_costs_no_record() {
+    let mut leader = Leader::with(keep_for(60));
+    leader.pass_seconds(90);
+    leader.submit(StreamAppend::to("a").record("new"));
+    leader.node.log().sync().unwrap();
+    let saved = leader.streams.begin_saving();
+    leader.node.log().checkpoint(saved.lsn(), |out| saved.write(out)).unwrap();
+    drop(saved);
+
+    // As after a crash, which makes a replica forget the newest commits.
+    leader.streams = ReplicaStreams::open(&leader.node.replica).unwrap();
+    leader.streams.lead(Epoch::new(1)).unwrap();
+    for _ in 0..2 {
+        leader.apply(&leader.scan());
+        leader.pass_seconds(2);
+    }
+    assert_eq!(leader.readable("a"), Some(3..4));
+}

@@ -138,8 +138,8 @@ impl StreamTable {
     }
 
     /// Copies the streams with these ids, with the records and settings that they had before the
-    /// record at `lsn`, which must not be settled. Leaves out the streams that were created since,
-    /// and deleted ones. The copies are in the order of their ids.
+    /// record at `lsn`. Leaves out deleted streams, those that were created since, and those whose
+    /// later records are settled. The copies are in the order of their ids.
     pub(in crate::streams) fn streams_before(&self, ids: &[Lsn], lsn: Lsn) -> Vec<Stream> {
         let slots = ids.iter().filter(|id| **id < lsn).filter_map(|id| self.slot_of(*id));
         let mut copies: BTreeMap<u32, Stream> =
@@ -160,7 +160,8 @@ impl StreamTable {
                 _ => {}
             }
         }
-        copies.into_values().collect()
+        // After a restart, a checkpoint may be ahead of the commit LSN that the replica knows.
+        copies.into_values().filter(|copy| copy.last_lsn < lsn).collect()
     }
 
     fn revert(&mut self, undo: Undo) {
