@@ -1524,7 +1524,7 @@ components:
           has_more: false
 
     Status:
-      description: The most important fields. MONITORING.md in the manual describes all of them.
+      description: The most important fields. monitoring.md in the manual describes all of them.
       type: object
       additionalProperties: true
       required: [node_id, live, ready, not_ready_because, all_logs_ready, problems]

@@ -58,7 +58,7 @@ fn node(scratch: &Scratch, programs: &Path, script: &str) -> Command {
 
 /// A page of the manual.
 fn page(name: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap()
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name)).unwrap()
 }
 
 /// The examples in this language below a headline.
@@ -86,7 +86,7 @@ fn rust_sources_in(folder: &Path) -> String {
 /// Every error status that the server can respond with is in the table of errors.
 #[test]
 fn every_refusal_is_explained() {
-    let page = page("HTTP.md");
+    let page = page("http.md");
     let (page, _) = page.split_once("\n## Retries\n").unwrap();
     let sources = rust_sources_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/http"));
     let refusals = (400..600).filter_map(|code| {
@@ -253,7 +253,7 @@ fn a_cut_answer_never_counts_as_whole() {
     }
 }
 
-/// The Durable Streams programs of CLIENTS.md follow a stream, and append to it.
+/// The Durable Streams programs of cli/docs/clients.md follow a stream, and append to it.
 #[test]
 fn every_client_outlives_a_restart() {
     let Some(programs) = programs() else { return };
@@ -298,14 +298,14 @@ fn every_client_outlives_a_restart() {
     }
 }
 
-/// The web page in CLIENTS.md misses no record, and shows none twice.
+/// The web page in cli/docs/clients.md misses no record, and shows none twice.
 #[test]
 fn the_page_of_the_manual_continues() {
     let Some(programs) = programs() else { return };
     let mut site = Site::new();
     let scratch = Scratch::new();
     let authority = site.authority();
-    let text = page("CLIENTS.md");
+    let text = page("clients.md");
     let example = examples(&text, "Browsers", "html").concat();
     let script = example.replace("<script>", "").replace("</script>", "");
     site.ask("PUT", "chat/17", &[TEXT], "hello");

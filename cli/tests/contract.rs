@@ -1,4 +1,4 @@
-//! `MONITORING.md` lists exactly the events, status fields and metrics of a server.
+//! `cli/docs/monitoring.md` lists exactly the events, status fields and metrics of a server.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use cairnlog_replication::events::EventKind;
 use cairnlog_replication::{BackupStatus, CertificateStatus, MismatchStatus, Role, Status};
 use serde_json::Value;
 
-const PAGE: &str = include_str!("../MONITORING.md");
+const PAGE: &str = include_str!("../docs/monitoring.md");
 
 /// The table under a headline: its rows, each a list of cells. The first cell is without
 /// backquotes.
@@ -211,7 +211,7 @@ fn every_alert_has_a_summary_and_links_to_a_section() {
     }
     for link in values_in_alerts("page") {
         let (file, anchor) = link.split_once('#').unwrap();
-        let path = format!("{}/{file}", env!("CARGO_MANIFEST_DIR"));
+        let path = format!("{}/docs/{file}", env!("CARGO_MANIFEST_DIR"));
         let page = std::fs::read_to_string(path).unwrap();
         let headings = page.lines().filter_map(|line| line.strip_prefix("## "));
         let mut anchors = headings.map(|heading| heading.to_lowercase().replace(' ', "-"));

@@ -3,7 +3,7 @@
 //! Each page has a script in `tests/manual`. The script prepares what the page assumes, runs the
 //! page's examples with the functions of `tests/manual/examples.sh`, and checks their effects. A
 //! test fails if its script leaves out an example. The examples of `--help` are those of
-//! REFERENCE.md, which is generated from the same texts.
+//! cli/docs/reference.md, which is generated from the same texts.
 //!
 //! A script has its own network, mounts and processes, so examples use their real addresses and
 //! paths. Where `unshare` is not allowed, the tests are skipped, and print that.
@@ -39,20 +39,20 @@ macro_rules! pages {
 
 pages! {
     readme: "README.md",
-    streams: "cli/STREAMS.md",
-    queues: "cli/QUEUES.md",
-    http: "cli/HTTP.md",
-    clients: "cli/CLIENTS.md",
-    kafka: "cli/KAFKA.md",
-    installing: "cli/INSTALLING.md",
-    cluster: "cli/CLUSTER.md",
-    sharding: "cli/SHARDING.md",
-    compaction: "cli/COMPACTION.md",
-    security: "cli/SECURITY.md",
-    backups: "cli/BACKUPS.md",
-    monitoring: "cli/MONITORING.md",
-    troubleshooting: "cli/TROUBLESHOOTING.md",
-    reference: "cli/REFERENCE.md",
+    streams: "cli/docs/streams.md",
+    queues: "cli/docs/queues.md",
+    http: "cli/docs/http.md",
+    clients: "cli/docs/clients.md",
+    kafka: "cli/docs/kafka.md",
+    installing: "cli/docs/installing.md",
+    cluster: "cli/docs/cluster.md",
+    sharding: "cli/docs/sharding.md",
+    compaction: "cli/docs/compaction.md",
+    security: "cli/docs/security.md",
+    backups: "cli/docs/backups.md",
+    monitoring: "cli/docs/monitoring.md",
+    troubleshooting: "cli/docs/troubleshooting.md",
+    reference: "cli/docs/reference.md",
     rust_client: "replication/README.md",
     engine: "engine/README.md",
     engine_testing: "engine/TESTING.md",
@@ -180,7 +180,7 @@ fn run_examples(page: &str, script: &str) {
 #[test]
 fn every_page_with_examples_has_a_script() {
     let mut pages = vec!["README.md".to_owned()];
-    for folder in [".github", "benches", "cli", "cli/tests", "engine", "fuzz", "replication"] {
+    for folder in [".github", "benches", "cli/docs", "cli/tests", "engine", "fuzz", "replication"] {
         for entry in fs::read_dir(root().join(folder)).unwrap() {
             let name = entry.unwrap().file_name().display().to_string();
             if name.ends_with(".md") {

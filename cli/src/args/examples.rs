@@ -1,7 +1,7 @@
 //! The examples at the end of the help texts.
 //!
 //! A text is a heading, followed by indented examples with empty lines between them. An example may
-//! start with a comment line. Each one becomes a code block in REFERENCE.md, which
+//! start with a comment line. Each one becomes a code block in cli/docs/reference.md, which
 //! `tests/manual/reference.sh` runs.
 
 pub(super) const START: &str = "Get started:

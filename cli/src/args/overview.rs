@@ -54,7 +54,7 @@ mod tests {
     use super::*;
     use crate::args::Args;
 
-    /// OVERVIEW-1. Man pages and REFERENCE.md use the order of the definitions, so that is compared
+    /// OVERVIEW-1. Man pages and reference.md use the order of the definitions, so that is compared
     /// too.
     #[test]
     fn every_command_is_in_one_group() {

@@ -1,4 +1,4 @@
-//! The part of `REFERENCE.md` that lists every command and flag, rendered from the clap
+//! The part of `cli/docs/reference.md` that lists every command and flag, rendered from the clap
 //! definitions.
 //!
 //! Invariants
@@ -11,7 +11,7 @@ use clap::{Arg, Command, CommandFactory};
 
 use super::Args;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/REFERENCE.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference.md");
 /// The generated part begins here and ends with the page.
 const HEADLINE: &str = "\n## Commands\n";
 /// Set this variable to write the generated part instead of comparing it.
@@ -29,7 +29,7 @@ fn the_reference_matches_the_flags() {
     }
     assert!(
         page == expected,
-        "cli/REFERENCE.md does not match the flags. Write it again with\n\
+        "cli/docs/reference.md does not match the flags. Write it again with\n\
          {WRITE}=1 cargo test -p cairnlog --bin cairnlog the_reference"
     );
 }

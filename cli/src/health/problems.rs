@@ -355,7 +355,7 @@ mod tests {
 
     #[test]
     fn the_manual_explains_every_kind() {
-        let page = include_str!("../../MONITORING.md");
+        let page = include_str!("../../docs/monitoring.md");
         for kind in Kind::ALL {
             assert!(page.contains(&format!("\n| `{}` | ", kind.name())), "{kind:?}");
         }

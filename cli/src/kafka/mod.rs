@@ -1,4 +1,4 @@
-//! The front end for Kafka's clients. KAFKA.md describes what they see.
+//! The front end for Kafka's clients. cli/docs/kafka.md describes what they see.
 //!
 //! A *topic* is one stream for each of its *partitions*. The table lists the modules from the top
 //! layer down. They reach the node only through `cairnlog_replication::frontend` and its data.

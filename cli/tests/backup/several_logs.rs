@@ -225,7 +225,7 @@ fn a_lost_log_is_restored_alone() {
     node.stop();
 }
 
-/// The steps of SHARDING.md.
+/// The steps of cli/docs/sharding.md.
 #[test]
 fn a_cluster_gets_a_lost_log_back_from_the_backup() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);

@@ -1,4 +1,4 @@
-// Opens the page of SECURITY.md in headless Chromium, revokes its token, and checks that it continues. APP_TOKEN is the issuer.
+// Opens the page of cli/docs/security.md in headless Chromium, revokes its token, and checks that it continues. APP_TOKEN is the issuer.
 // CHROMIUM is the path of the browser, otherwise `chromium` is looked up on PATH.
 
 import assert from "node:assert/strict";

@@ -1,5 +1,5 @@
 //! Ways from a client to a server: directly, and through nginx and HAProxy. Each proxy has the
-//! plainest configuration that a person would write, and that of SECURITY.md.
+//! plainest configuration that a person would write, and that of cli/docs/security.md.
 
 use std::fs;
 use std::net::TcpStream;
@@ -143,11 +143,11 @@ impl Site {
         })
     }
 
-    /// The configuration of SECURITY.md, as a person fills it in.
+    /// The configuration of cli/docs/security.md, as a person fills it in.
     fn of_the_manual(&self, language: &str, host: u8) -> String {
         let tls = self.path("tls/node-1");
         let address = self.address(host);
-        let text = examples(&page("SECURITY.md"), "Reverse proxies", language).concat();
+        let text = examples(&page("security.md"), "Reverse proxies", language).concat();
         let one_node =
             text.lines().filter(|line| !line.contains("node-2.") && !line.contains("node-3."));
         let text = one_node.collect::<Vec<_>>().join("\n") + "\n";

@@ -1,4 +1,4 @@
-//! The clients that people use, and what they run: programs of CLIENTS.md, and a program that reads
+//! The clients that people use, and what they run: programs of clients.md, and a program that reads
 //! long answers.
 
 use std::fs;
@@ -23,7 +23,7 @@ pub(crate) enum Language {
 /// A client that people use.
 pub(crate) struct Client {
     pub(crate) name: &'static str,
-    /// The heading of its Durable Streams programs in CLIENTS.md, if it has any.
+    /// The heading of its Durable Streams programs in cli/docs/clients.md, if it has any.
     pub(crate) section: Option<&'static str>,
     pub(crate) language: Language,
     /// How it reads `url` as text, and as JSON.
@@ -107,14 +107,14 @@ pub(crate) struct Visit {
 }
 
 impl Visit {
-    /// Writes the examples of CLIENTS.md, for this server.
+    /// Writes the examples of cli/docs/clients.md, for this server.
     pub(crate) fn write_examples(&self) {
         let language = match self.client.language {
             Language::Shell => "sh",
             Language::Python => "python",
             Language::Node | Language::Browser => "js",
         };
-        for example in examples(&page("CLIENTS.md"), self.client.section.unwrap(), language) {
+        for example in examples(&page("clients.md"), self.client.section.unwrap(), language) {
             let name = example.lines().next().and_then(|line| line.split(' ').nth(1)).unwrap();
             let text = example.replace("http://127.0.0.1:7480", &self.route.url);
             fs::write(self.folder.join(name.trim_end_matches(':')), text).unwrap();

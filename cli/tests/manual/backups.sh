@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the examples of BACKUPS.md on a cluster of three nodes.
+# Runs the examples of cli/docs/backups.md on a cluster of three nodes.
 
 # shellcheck source=cli/tests/manual/package.sh
 source "$CLONE/cli/tests/manual/package.sh"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The examples of cli/CLIENTS.md.
+# The examples of cli/docs/clients.md.
 
 # bodies STREAM: prints the records of a stream in one line.
 bodies() {

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The examples of cli/CLUSTER.md. They define `configure`, `start`, `stop` and `ready`.
+# The examples of cli/docs/cluster.md. They define `configure`, `start`, `stop` and `ready`.
 
 # status_of NODE FILTER: prints a part of the node's status.
 status_of() {

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The example of cli/COMPACTION.md, on a single server from the Debian package.
+# The example of cli/docs/compaction.md, on a single server from the Debian package.
 
 # shellcheck source=cli/tests/manual/package.sh
 source "$CLONE/cli/tests/manual/package.sh"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The examples of cli/HTTP.md.
+# The examples of cli/docs/http.md.
 
 run http-api
 run create-a-stream.1

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the examples of INSTALLING.md that need no build, container or Kubernetes.
+# Runs the examples of cli/docs/installing.md that need no build, container or Kubernetes.
 
 # shellcheck source=cli/tests/manual/package.sh
 source "$CLONE/cli/tests/manual/package.sh"

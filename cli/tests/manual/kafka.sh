@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# The examples of cli/KAFKA.md.
+# The examples of cli/docs/kafka.md.
 
 if ! command -v kcat >/dev/null; then
     for name in start containers-and-clusters topics-and-streams access; do code "$name" >/dev/null; done
-    echo "skipped: the examples of KAFKA.md need kcat"
+    echo "skipped: the examples of cli/docs/kafka.md need kcat"
     exit 0
 fi
 

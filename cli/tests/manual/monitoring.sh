@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the examples of MONITORING.md. tests/contract.rs checks the metrics and links in the alerting rules.
+# Runs the examples of cli/docs/monitoring.md. tests/contract.rs checks the metrics and links in the alerting rules.
 
 code alerts >alerts.yaml
 if command -v promtool >/dev/null; then

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The examples of cli/QUEUES.md.
+# The examples of cli/docs/queues.md.
 
 run claim-process-commit
 export CAIRNLOG_SERVER=127.0.0.1:7400

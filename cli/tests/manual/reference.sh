@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The examples of cli/REFERENCE.md, which are those of `--help` (cli/src/args/examples.rs).
+# The examples of cli/docs/reference.md, which are those of `--help` (cli/src/args/examples.rs).
 
 server=(--server 127.0.0.1:7400)
 cluster=(--server 127.0.0.1:7401 --tls-dir tls/client)

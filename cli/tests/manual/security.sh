@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The examples of cli/SECURITY.md.
+# The examples of cli/docs/security.md.
 
 run access-tokens
 kill %1 && wait %1

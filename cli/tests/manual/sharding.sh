@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The examples of cli/SHARDING.md, on a single server from the Debian package.
+# The examples of cli/docs/sharding.md, on a single server from the Debian package.
 
 # shellcheck source=cli/tests/manual/package.sh
 source "$CLONE/cli/tests/manual/package.sh"

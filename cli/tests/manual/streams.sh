@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The examples of cli/STREAMS.md.
+# The examples of cli/docs/streams.md.
 
 run create-append-read
 run keys-headers-and-timestamps.1

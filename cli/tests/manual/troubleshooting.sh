@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the examples of TROUBLESHOOTING.md. The script causes each failure, and then follows the page.
+# Runs the examples of cli/docs/troubleshooting.md. The script causes each failure, and then follows the page.
 
 # shellcheck source=cli/tests/manual/package.sh
 source "$CLONE/cli/tests/manual/package.sh"
