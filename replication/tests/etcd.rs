@@ -45,7 +45,7 @@ fn register(epoch: u64) -> Register {
 /// T1.
 #[tokio::test]
 async fn a_key_in_etcd_holds_the_register() {
-    let Some(etcd) = Etcd::start() else { return };
+    let etcd = Etcd::start();
     let one = store(&[&etcd.url]);
     let other = store(&[&etcd.url]);
     assert_eq!(one.read().await.unwrap(), Versioned::default());
@@ -78,7 +78,7 @@ async fn a_key_in_etcd_holds_the_register() {
 
 /// T2, T3.
 async fn one_working_endpoint_is_enough() {
-    let Some(mut etcd) = Etcd::start() else { return };
+    let mut etcd = Etcd::start();
     // This endpoint accepts connections and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let silent = format!("http://{}", silent.local_addr().unwrap());
@@ -125,7 +125,7 @@ async fn etcd_and_nodes_show_certificates() {
     let key = file("key.pem");
     let flags = ["--client-cert-auth", "--trusted-ca-file", &ca, "--cert-file", &certificate];
     let flags = [&flags[..], &["--key-file", &key]].concat();
-    let Some(etcd) = Etcd::start_with("https", &flags) else { return };
+    let etcd = Etcd::start_with("https", &flags);
     let urls = [etcd.url.clone()];
     let others = tempfile::tempdir().unwrap();
     write_certificates(others.path());
@@ -157,7 +157,7 @@ async fn a_user_has_a_password() {
     let password = folder.path().join("password");
     std::fs::write(&password, "secret\n").unwrap();
     // Tokens end after a second without requests.
-    let Some(mut etcd) = Etcd::start_with("http", &["--auth-token-ttl", "1"]) else { return };
+    let mut etcd = Etcd::start_with("http", &["--auth-token-ttl", "1"]);
     let with_password = |etcd: &Etcd| store(&[&etcd.url]).with_user("cairnlog", &password);
     let user = with_password(&etcd).unwrap();
     assert_eq!(user.read().await.unwrap(), Versioned::default(), "authentication is off");
@@ -201,7 +201,7 @@ fn is_silence(entry: &Entry) -> bool {
 
 /// K1. Without etcd everything works but a change of leader.
 async fn servers_elect_a_leader_with_etcd() {
-    let Some(mut etcd) = Etcd::start() else { return };
+    let mut etcd = Etcd::start();
     let folder = tempfile::tempdir().unwrap();
     let (sender, events) = queue(1024, Level::Warn);
     let is_said = || std::iter::from_fn(|| events.try_recv()).any(|entry| is_silence(&entry));

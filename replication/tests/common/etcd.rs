@@ -1,7 +1,6 @@
 //! An etcd for one test: a single member on free loopback ports, with a temporary folder.
 //!
-//! `None` without the program `etcd` (Debian: `etcd-server`). The test is then skipped, and says
-//! so.
+//! A test that starts one has `#[ignore = "needs etcd"]`, and fails without the program `etcd`.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 use std::io::{Read as _, Write as _};
@@ -20,22 +19,21 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    pub(crate) fn start() -> Option<Etcd> {
+    pub(crate) fn start() -> Etcd {
         Etcd::start_with("http", &[])
     }
 
     /// Starts it with this URL scheme for clients, and more flags.
-    pub(crate) fn start_with(scheme: &str, flags: &[&str]) -> Option<Etcd> {
-        if Command::new("etcd").arg("--version").output().is_err() {
-            eprintln!("skipped: the program etcd is not installed");
-            return None;
+    pub(crate) fn start_with(scheme: &str, flags: &[&str]) -> Etcd {
+        if let Err(error) = Command::new("etcd").arg("--version").output() {
+            panic!("cannot run `etcd` ({error}): install it (on Debian: apt install etcd-server)");
         }
         let folder = tempfile::tempdir().unwrap();
         let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
         let mut etcd = Etcd { url: format!("{scheme}://{free}"), folder, flags, running: None };
         etcd.start_again();
-        Some(etcd)
+        etcd
     }
 
     /// Starts it again on the same ports, with its data.
