@@ -1,18 +1,14 @@
 //! The `cairnlog` binary: the log, its server and its clients, for scripts and operators.
 //!
 //! `args` defines the command line, and `commands` has one module per command. `exit` defines the
-//! exit codes, `health` detects problems in a cluster, `http` is the HTTP server, and `kafka`
-//! serves Kafka's clients. Data goes to standard output, messages go to standard error.
+//! exit codes. The servers for HTTP and for Kafka's clients are the libraries `cairnlog-http` and
+//! `cairnlog-kafka`. Data goes to standard output, messages go to standard error.
 
 #![forbid(unsafe_code)]
 
 mod args;
 mod commands;
 mod exit;
-mod health;
-mod http;
-#[cfg(feature = "kafka")]
-mod kafka;
 mod output;
 mod progress;
 mod signals;
@@ -61,7 +57,7 @@ fn run() -> Result<(), Failure> {
     // Raise the limit on open files (best effort), because some commands open every segment.
     // `doctor` must report the original limit, and the children of `work` must inherit it.
     if !matches!(command, Command::Work(_) | Command::Doctor(_)) {
-        let _ = http::raise_open_files();
+        let _ = cairnlog_http::raise_open_files();
     }
 
     match &command {

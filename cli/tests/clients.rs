@@ -88,7 +88,7 @@ fn rust_sources_in(folder: &Path) -> String {
 fn every_refusal_is_explained() {
     let page = page("http.md");
     let (page, _) = page.split_once("\n## Retries\n").unwrap();
-    let sources = rust_sources_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/http"));
+    let sources = rust_sources_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("http/src"));
     let refusals = (400..600).filter_map(|code| {
         let reason = StatusCode::from_u16(code).ok()?.canonical_reason()?;
         let name = reason.to_uppercase().replace([' ', '-'], "_");

@@ -21,9 +21,9 @@ const REPLICATION: &str =
     "setters layout text_file ticks protocol wire transport coordination events driver producers
     admission status lineage backup node client server frontend internals sim";
 
-/// Layers of `cli/src/http`, lowest first. Modules of one layer do not import from each other.
+/// Layers of `cli/http/src`, lowest first. Modules of one layer do not import from each other.
 const HTTP: &[&[&str]] = &[
-    &["wire"],
+    &["health", "wire"],
     &["common"],
     &["access"],
     &["cors"],
@@ -35,7 +35,7 @@ const HTTP: &[&[&str]] = &[
     &["site"],
 ];
 
-/// What `cli/src/http` may import from `cairnlog_replication` besides `frontend`: the plain data
+/// What `cli/http/src` may import from `cairnlog_replication` besides `frontend`: the plain data
 /// that this API accepts and returns, and the types of its fields. None of it gives access to a
 /// node.
 const FRONT_END_DATA: &str = "Ack AppendedToStreams BranchInfo Claim ClaimOptions ClientError
@@ -197,12 +197,14 @@ fn imports_point_downward() {
     }
 }
 
-/// The first name behind each `prefix` in the files of `cli/src/http`, by the file's path there.
+/// The first name behind each `prefix` in the files of `cli/http/src`, by the file's path there.
+/// Without `health`, which only reads statuses, and is no part of the front end.
 fn names_in_http(prefix: impl Fn(&str) -> String) -> BTreeMap<String, Vec<String>> {
     let mut names_by_path = BTreeMap::new();
     for (name, text) in all() {
-        if let Some(path) = name.strip_prefix("cli/src/http/")
-            && path != "mod.rs"
+        if let Some(path) = name.strip_prefix("cli/http/src/")
+            && path != "lib.rs"
+            && !path.starts_with("health/")
             && !is_test(&name)
         {
             names_by_path.insert(path.to_owned(), names_after(&text, &prefix(path)));
@@ -221,7 +223,7 @@ fn http_imports_point_downward() {
     let up_to_http =
         |path: &str| "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
 
-    let absolute = names_in_http(|_| "crate::http::".to_owned());
+    let absolute = names_in_http(|_| "crate::".to_owned());
     let relative = names_in_http(up_to_http);
     let mut edges = 0;
     for (path, imports) in absolute.iter().chain(&relative) {
@@ -268,7 +270,7 @@ fn http_uses_only_the_api_for_front_ends() {
 /// Like HTTP, the front end for Kafka's clients is built on the documented API alone.
 #[test]
 fn kafka_uses_only_the_api_for_front_ends() {
-    let files = all().into_iter().filter(|(name, _)| name.starts_with("cli/src/kafka/"));
+    let files = all().into_iter().filter(|(name, _)| name.starts_with("cli/kafka/src/"));
     let mut imports = 0;
     for (name, text) in files {
         assert!(!text.contains("cairnlog_engine::"), "{name} uses the engine");

@@ -23,7 +23,7 @@ mod forge;
 mod model;
 // The program is not a library, so its parsers are compiled here from their source.
 #[allow(dead_code, reason = "no target encodes a response")]
-#[path = "../../cli/src/kafka/wire/mod.rs"]
+#[path = "../../cli/kafka/src/wire/mod.rs"]
 mod kafka_wire;
-#[path = "../../cli/src/http/wire/mod.rs"]
+#[path = "../../cli/http/src/wire/mod.rs"]
 mod wire;

@@ -1,8 +1,10 @@
 //! The HTTP side of a server: two protocols for streams, probes and metrics, and the web UI.
 //!
+//! A part of the `cairnlog` program. **Its Rust API may change in any release.**
+//!
 //! The table lists the modules from the top layer down. A module imports only from lower layers,
 //! and accesses the node only through `cairnlog_replication::frontend` and the data types of that
-//! API. `tests/tidy.rs` checks both rules.
+//! API. `cli/tests/tidy.rs` checks both rules.
 //!
 //! | module | purpose |
 //! | --- | --- |
@@ -14,13 +16,17 @@
 //! | `cors` | decides which web pages may see a response |
 //! | `access` | authorizes a request |
 //! | `common` | parses requests, and builds responses and errors |
+//! | `health` | finds the problems in the status of a node or a cluster |
 //! | `wire` | binary formats without I/O: protobuf, frames and compression |
+
+#![forbid(unsafe_code)]
 
 mod access;
 mod common;
 mod connections;
 mod cors;
 mod durable;
+pub mod health;
 mod issued;
 mod monitoring;
 mod page;
@@ -28,6 +34,6 @@ mod s2;
 mod site;
 mod wire;
 
-pub(crate) use connections::raise_open_files;
-pub(crate) use monitoring::NodeSnapshot;
-pub(crate) use site::{Site, SiteConfig};
+pub use connections::raise_open_files;
+pub use monitoring::NodeSnapshot;
+pub use site::{Site, SiteConfig};

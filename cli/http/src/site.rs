@@ -48,17 +48,17 @@ use super::{cors, page, s2};
 const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// The settings of a [`Site`].
-pub(crate) struct SiteConfig {
+pub struct SiteConfig {
     /// Shared with the server's other client protocols. The site reloads its token file.
-    pub(crate) access: Arc<AccessPolicy>,
+    pub access: Arc<AccessPolicy>,
     /// Shared with the server's other client protocols.
-    pub(crate) resources: Resources,
+    pub resources: Resources,
     /// The directory with the certificate for HTTPS.
-    pub(crate) tls_dir: Option<PathBuf>,
+    pub tls_dir: Option<PathBuf>,
 }
 
 /// The HTTP server: both stream APIs, the web UI and the probes.
-pub(crate) struct Site {
+pub struct Site {
     config: SiteConfig,
     monitor: Monitor,
     /// The TLS configuration that was last loaded successfully from `tls_dir`.
@@ -109,7 +109,7 @@ impl Api {
 impl Site {
     /// Creates a site, which serves no streams until [`Site::open`] is called. `observe` takes a
     /// snapshot of the node, and `recent_events` returns the node's newest events for the web UI.
-    pub(crate) fn new(
+    pub fn new(
         observe: impl Fn() -> NodeSnapshot + Send + Sync + 'static,
         recent_events: impl Fn() -> Vec<Value> + Send + Sync + 'static,
         config: SiteConfig,
@@ -128,7 +128,7 @@ impl Site {
 
     /// Serves until the process ends, on the current runtime and on `extra_runtimes`. `warn`
     /// logs a warning for the operator.
-    pub(crate) async fn serve(
+    pub async fn serve(
         self: Arc<Site>,
         listener: TcpListener,
         warn: impl Fn(String) + Send + 'static,
@@ -141,17 +141,17 @@ impl Site {
     }
 
     /// Begins to serve streams. Call this when the log is open.
-    pub(crate) fn open(&self, streams: NodeStreams) {
+    pub fn open(&self, streams: NodeStreams) {
         self.streams.get_or_init(|| streams);
     }
 
     /// The current TLS settings. `None` if the server has no certificate.
-    pub(crate) fn certificate(&self) -> Option<Arc<ServerConfig>> {
+    pub fn certificate(&self) -> Option<Arc<ServerConfig>> {
         self.tls.lock().clone()
     }
 
     /// Finishes the responses in flight, and closes the connections.
-    pub(crate) async fn end(&self) {
+    pub async fn end(&self) {
         self.connections.shut_down(SHUTDOWN_TIME_MAX).await;
     }
 
@@ -365,7 +365,7 @@ mod tests {
     use std::net::TcpStream;
 
     use super::*;
-    use crate::http::monitoring::leader;
+    use crate::monitoring::leader;
 
     #[test]
     fn paths_answer() {

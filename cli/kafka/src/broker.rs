@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use super::cluster::{Address, Cluster, View};
 use super::refusal::{Refusal, needs_operator};
 use super::wire::ErrorCode;
-use crate::args::group_permission_name;
 
 /// Clients retry quickly, so a warning is repeated only after this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -37,17 +36,21 @@ const UNPACKING_MAX: usize = 2;
 pub(super) type FrameMemory = [Reservation; 3];
 
 /// The settings of the front end.
-pub(crate) struct BrokerConfig {
-    pub(crate) access: Arc<AccessPolicy>,
-    pub(crate) resources: Resources,
+pub struct BrokerConfig {
+    /// Shared with the server's other client protocols.
+    pub access: Arc<AccessPolicy>,
+    /// Shared with the server's other client protocols.
+    pub resources: Resources,
+    /// The name to which a token must be allowed to append, to use a consumer group.
+    pub group_permission_name: fn(&str) -> String,
     /// The number of partitions of a topic whose creator names none.
-    pub(crate) partitions: i32,
+    pub partitions: i32,
     /// The retention of a topic whose creator names none.
-    pub(crate) keep_seconds: Option<u64>,
+    pub keep_seconds: Option<u64>,
     /// Whether the settings of the node limit how much every log retains.
-    pub(crate) has_retention: bool,
+    pub has_retention: bool,
     /// Logs a warning for the operator.
-    pub(crate) warn: Box<dyn Fn(String) + Send + Sync>,
+    pub warn: Box<dyn Fn(String) + Send + Sync>,
 }
 
 pub(super) struct Broker {
@@ -180,7 +183,7 @@ impl Client {
     }
 
     pub(super) fn may_use_group(&self, group: &str) -> bool {
-        self.may(Permission::Append, &group_permission_name(group))
+        self.may(Permission::Append, &(self.broker.config.group_permission_name)(group))
     }
 
     pub(super) fn check_group(&self, group: &str) -> Result<(), Refusal> {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 /// The key of the listeners in the status field `advertised`.
-pub(crate) const PROTOCOL: &str = "kafka";
+pub const PROTOCOL: &str = "kafka";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits for an election. Some clients give up after a few quick errors.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);

@@ -1,5 +1,7 @@
 //! The front end for Kafka's clients. cli/docs/kafka.md describes what they see.
 //!
+//! A part of the `cairnlog` program. **Its Rust API may change in any release.**
+//!
 //! A *topic* is one stream for each of its *partitions*. The table lists the modules from the top
 //! layer down. They reach the node only through `cairnlog_replication::frontend` and its data.
 //!
@@ -15,6 +17,8 @@
 //! | `broker`, `cluster`, `login` | what connections share, the nodes, and who a client is |
 //! | `names`, `refusal` | the names of streams, and errors for clients |
 //! | `wire`, `coordinator` | the protocol, and the state of groups, without I/O |
+
+#![forbid(unsafe_code)]
 
 mod admin;
 mod broker;
@@ -35,6 +39,6 @@ mod requests;
 mod topics;
 mod wire;
 
-pub(crate) use broker::BrokerConfig;
-pub(crate) use cluster::PROTOCOL;
-pub(crate) use listener::{Listeners, Running};
+pub use broker::BrokerConfig;
+pub use cluster::PROTOCOL;
+pub use listener::{Listener, Running};

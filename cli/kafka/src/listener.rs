@@ -23,8 +23,6 @@ use super::configs::Configs;
 use super::connection;
 use super::groups::Groups;
 use super::topics::has_retention;
-use crate::args::KafkaListener;
-use crate::tcp;
 
 const CONNECTIONS_MAX: u32 = 4096;
 /// The first byte of a TLS connection. As the start of a length, it would exceed every limit.
@@ -41,10 +39,8 @@ const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(2);
 /// Returns the current TLS settings of the node. `None` if it has no certificate.
 type TlsSource = Box<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync>;
 
-/// Sockets that are bound, but accept no connections yet.
-pub(crate) struct Listeners(Vec<Listener>);
-
-struct Listener {
+/// A socket that is bound, but accepts no connections yet.
+pub struct Listener {
     socket: TcpListener,
     /// `None` stands for the address at which each connection arrives.
     advertised: Option<String>,
@@ -52,7 +48,7 @@ struct Listener {
 }
 
 /// The front end, while it serves.
-pub(crate) struct Running {
+pub struct Running {
     broker: Arc<Broker>,
     groups: Arc<Groups>,
     tls: TlsSource,
@@ -62,47 +58,39 @@ pub(crate) struct Running {
     runtimes: Vec<Handle>,
 }
 
-impl Listeners {
-    /// `peer_host` is the host at which other nodes reach this one. A single server has none.
-    pub(crate) async fn bind(
-        flags: &[KafkaListener],
+impl Listener {
+    /// Takes a `socket` that was bound to the address `listen`. Clients are directed to
+    /// `advertised`, if there is one. `peer_host` is the host at which other nodes reach this one.
+    /// A single server has none.
+    pub fn new(
+        socket: TcpListener,
+        listen: &str,
+        advertised: Option<String>,
         peer_host: Option<&str>,
-    ) -> Result<Listeners, String> {
-        let mut listeners = Vec::new();
-        for flag in flags {
-            let failed = |error| format!("cannot listen on --kafka {}: {error}", flag.listen);
-            let socket = tcp::listen(&flag.listen).await.map_err(failed)?;
-            let bound = socket.local_addr().map_err(failed)?;
-            let default = match peer_host {
-                Some(host) if bound.ip().is_unspecified() => {
-                    Some(format!("{host}:{}", bound.port()))
-                }
-                // The host of `--peer` may not lead to an address that was chosen explicitly.
-                Some(_) => {
-                    let (host, _) = flag.listen.rsplit_once(':').unwrap_or_default();
-                    Some(format!("{host}:{}", bound.port()))
-                }
-                None => None,
-            };
-            listeners.push(Listener {
-                socket,
-                advertised: flag.advertised.clone().or(default),
-                bound,
-            });
-        }
-        Ok(Listeners(listeners))
+    ) -> io::Result<Listener> {
+        let bound = socket.local_addr()?;
+        let default = match peer_host {
+            Some(host) if bound.ip().is_unspecified() => Some(format!("{host}:{}", bound.port())),
+            // The host of `--peer` may not lead to an address that was chosen explicitly.
+            Some(_) => {
+                let (host, _) = listen.rsplit_once(':').unwrap_or_default();
+                Some(format!("{host}:{}", bound.port()))
+            }
+            None => None,
+        };
+        Ok(Listener { socket, advertised: advertised.or(default), bound })
     }
 
-    /// The address of each listener for clients.
-    pub(crate) fn advertised(&self) -> Vec<String> {
-        let address_of =
-            |one: &Listener| one.advertised.clone().unwrap_or_else(|| one.bound.to_string());
-        self.0.iter().map(address_of).collect()
+    /// The address for clients.
+    pub fn advertised(&self) -> String {
+        self.advertised.clone().unwrap_or_else(|| self.bound.to_string())
     }
+}
 
+impl Running {
     /// Begins to serve, on the current runtime and on `extra_runtimes`.
-    pub(crate) fn serve(
-        self,
+    pub fn start(
+        listeners: Vec<Listener>,
         config: BrokerConfig,
         streams: NodeStreams,
         monitor: NodeMonitor,
@@ -120,7 +108,7 @@ impl Listeners {
             connections_max,
             runtimes: std::iter::once(Handle::current()).chain(extra_runtimes).collect(),
         });
-        for (index, listener) in self.0.into_iter().enumerate() {
+        for (index, listener) in listeners.into_iter().enumerate() {
             tokio::spawn(Arc::clone(&running).accept(index, listener));
         }
         let background = Arc::clone(&running);
@@ -130,11 +118,9 @@ impl Listeners {
         });
         running
     }
-}
 
-impl Running {
     /// Sends the answers in flight, and closes the connections.
-    pub(crate) async fn end(&self) {
+    pub async fn end(&self) {
         self.broker.stopping.send_replace(true);
         // After the time limit, the shutdown proceeds without the remaining connections.
         let _ =

@@ -48,8 +48,6 @@ pub(crate) use compaction::{CompactArgs, EraseArgs};
 pub(crate) use directory::{
     DigestArgs, ForkArgs, RepairArgs, RollbackArgs, RollbackTarget, TrimArgs, VerifyArgs,
 };
-#[cfg(feature = "kafka")]
-pub(crate) use kafka::KafkaListener;
 pub(crate) use kafka::group_permission_name;
 pub(crate) use location::{ChosenLog, Cluster, Directory, Location, Servers};
 pub(crate) use logs::{LogCommand, LogLimitArgs};

@@ -10,6 +10,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cairnlog_http::health::items;
 use cairnlog_replication::lineage::{self, LineageError};
 use cairnlog_replication::{ClientError, MembershipChange, Outcome};
 use serde_json::{Value, json};
@@ -22,7 +23,6 @@ use crate::args::{
     Cluster, Format, HandoverArgs, Location, MemberArgs, MemberChange, PromoteArgs, Servers,
 };
 use crate::exit::{Context, Exit, Failure};
-use crate::health::items;
 use crate::output::print_message;
 
 /// A server reports the result of an election within 15 s. This timeout is longer, so that the

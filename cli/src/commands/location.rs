@@ -1,13 +1,13 @@
 //! Lists the logs at a location (a directory or servers), for commands that cover all of them. A
 //! server runs one or more logs, numbered from 1.
 
+use cairnlog_http::health::replicas_of;
 use tokio::time::timeout;
 
 use super::connecting::{self, REQUEST_TIMEOUT};
 use super::server_logs;
 use crate::args::{Cluster, Location};
 use crate::exit::Failure;
-use crate::health::replicas_of;
 use crate::output::print_message;
 
 /// A log's number, and a location that addresses only that log.

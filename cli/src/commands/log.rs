@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use cairnlog_http::health::{ClusterHealth, Kind, Problem};
 use cairnlog_replication::{Client, ClientError, LogChange, LogLimits, NewLogs};
 use serde_json::{Value, json};
 
@@ -14,7 +15,6 @@ use super::facts::plain;
 use super::status::{query_cluster, table};
 use crate::args::{Format, LogCommand, LogLimitArgs, Servers};
 use crate::exit::{Exit, Failure};
-use crate::health::{ClusterHealth, Kind, Problem};
 use crate::output::{self, escape_controls};
 
 const HEADER: [&str; 7] = ["log", "leader", "folders", "streams", "bytes", "keeps", "state"];

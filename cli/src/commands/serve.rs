@@ -33,6 +33,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
+use cairnlog_http::{NodeSnapshot, Site, SiteConfig, raise_open_files};
 use cairnlog_replication::events::EventSender;
 use cairnlog_replication::frontend::{AccessPolicy, Resources, Tokens};
 use cairnlog_replication::internals::rejoin_advice;
@@ -46,7 +47,6 @@ use super::ownership::switch_to_owner_of;
 use super::token::wildcard_warnings;
 use crate::args::{ServeArgs, unknown_variables};
 use crate::exit::{Context, Failure};
-use crate::http::{NodeSnapshot, Site, SiteConfig, raise_open_files};
 use crate::signals::Signals;
 use crate::tcp;
 use log::EventLog;

@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 
 use cairnlog_engine::offline::{Inspected, inspect};
 use cairnlog_engine::streams::{LogList, StreamReader};
+use cairnlog_http::health::format_log_numbers;
 use cairnlog_replication::backup::{directories, directory_of};
 
 use crate::args::{ChosenLog, Location};
-use crate::health::format_log_numbers;
 use crate::output::print_message;
 
 /// A log that exists in a server's directory, or that the list of logs expects there.

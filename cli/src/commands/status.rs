@@ -17,6 +17,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use cairnlog_engine::format::version::LEVEL_COMPACTION;
+use cairnlog_http::health::{ClusterHealth, KnownAddress, NodeHealth, items, replicas_of};
 use futures_util::future::join_all;
 use serde_json::Value;
 
@@ -24,7 +25,6 @@ use super::connecting::{self, REQUEST_TIMEOUT};
 use super::{facts, log};
 use crate::args::{Cluster, Format, StatusArgs};
 use crate::exit::{Exit, Failure};
-use crate::health::{ClusterHealth, KnownAddress, NodeHealth, items, replicas_of};
 use crate::output::{self, print_message};
 
 /// The timeout for servers that were discovered, not specified by the user.

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use cairnlog_engine::streams::StreamReader;
+use cairnlog_http::health::format_log_numbers;
 use cairnlog_replication::backup::directories;
 use cairnlog_replication::{ConsumerInfo, StreamAppend, StreamInfo, StreamSettings};
 use serde::Serialize;
@@ -19,7 +20,6 @@ use super::streams::{Access, ReadEvent, ReadRange, Streams};
 use super::{connecting, erase, facts};
 use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
-use crate::health::format_log_numbers;
 use crate::output::{escape_controls, print, print_message};
 
 /// The maximum number of names listed in the warning about an unknown consumer.

@@ -70,7 +70,7 @@ fn the_description_is_served_without_a_token() {
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     assert!(head.contains("\r\ncontent-type: application/yaml\r\n"), "{head}");
     assert!(head.contains("\r\naccess-control-allow-origin: *\r\n"), "{head}");
-    assert_eq!(body, include_str!("../../openapi.yaml"));
+    assert_eq!(body, include_str!("../../http/openapi.yaml"));
     server.node.stop();
 }
 
@@ -79,7 +79,7 @@ fn the_description_has_every_route() {
     let Some(programs) = programs() else { return };
     let server = Server::start();
     let mut script = server.script(&programs, "routes.py");
-    script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/src/http"));
+    script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/http/src"));
     server.check(script);
 }
 

@@ -16,10 +16,10 @@ use hyper::body::{Body as _, Frame};
 use tokio::time::{Instant, timeout_at};
 
 use super::{HttpError, codec, compression};
-use crate::http::wire::codec::Codec;
+use crate::wire::codec::Codec;
 
 /// The maximum number of records in one request.
-pub(in crate::http) const RECORDS_MAX: usize = 65_536;
+pub(crate) const RECORDS_MAX: usize = 65_536;
 const BODY_BYTES_MAX: usize = 16 << 20;
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
 /// The smallest reservation for a long body. The reservation doubles as the body grows.
@@ -27,19 +27,19 @@ const FIRST_RESERVATION_BYTES: usize = 64 << 10;
 
 /// A complete, decompressed body. It holds its part of the request budget until it is dropped.
 #[derive(Debug)]
-pub(in crate::http) struct ReceivedBody {
+pub(crate) struct ReceivedBody {
     bytes: Bytes,
     _reservation: Reservation,
 }
 
 impl ReceivedBody {
-    pub(in crate::http) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 /// Reads and decompresses a body, and reserves memory for it from the budget as it arrives.
-pub(in crate::http) async fn receive(
+pub(crate) async fn receive(
     memory: &MemoryBudget,
     headers: &HeaderMap,
     body: Body,
@@ -165,7 +165,7 @@ fn too_long_error() -> HttpError {
 }
 
 /// The error for a sender that [`IncomingRequest::receive`] has given up on.
-pub(in crate::http) fn stalled_error() -> HttpError {
+pub(crate) fn stalled_error() -> HttpError {
     let message = "the request body stalled while it held memory that other clients needed: retry";
     HttpError::new(StatusCode::REQUEST_TIMEOUT, message)
 }

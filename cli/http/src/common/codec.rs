@@ -6,10 +6,10 @@ use bytes::Bytes;
 use cairnlog_replication::frontend::MemoryBudget;
 
 use super::HttpError;
-use crate::http::wire::codec::{Codec, DecompressError};
+use crate::wire::codec::{Codec, DecompressError};
 
 /// The codec with the highest weight in `Accept-Encoding`. Among equals, it is the first one.
-pub(in crate::http) fn preferred(headers: &HeaderMap) -> Option<Codec> {
+pub(crate) fn preferred(headers: &HeaderMap) -> Option<Codec> {
     let lists = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
     let mut preferred = None;
     let mut highest_weight = 0.0;
@@ -31,7 +31,7 @@ pub(in crate::http) fn preferred(headers: &HeaderMap) -> Option<Codec> {
 
 /// Decompresses up to `bytes_max` bytes, which count against `memory` until they are dropped.
 /// `what` names the message in errors.
-pub(in crate::http) async fn decompress(
+pub(crate) async fn decompress(
     codec: Codec,
     compressed: &[u8],
     bytes_max: usize,

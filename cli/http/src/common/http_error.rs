@@ -24,7 +24,7 @@ const RETRY_AFTER_SECONDS: u32 = 1;
 
 /// An error response: a status, one sentence for people, and details for programs.
 #[derive(Debug)]
-pub(in crate::http) struct HttpError {
+pub(crate) struct HttpError {
     status: StatusCode,
     message: String,
     headers: Vec<(HeaderName, HeaderValue)>,
@@ -33,35 +33,35 @@ pub(in crate::http) struct HttpError {
 }
 
 impl HttpError {
-    pub(in crate::http) fn new(status: StatusCode, message: impl Into<String>) -> HttpError {
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> HttpError {
         HttpError { status, message: elide_middle(message.into()), headers: Vec::new(), json: None }
     }
 
     /// The request is malformed.
-    pub(in crate::http) fn bad_request(message: impl Into<String>) -> HttpError {
+    pub(crate) fn bad_request(message: impl Into<String>) -> HttpError {
         HttpError::new(StatusCode::BAD_REQUEST, message)
     }
 
     /// The request is well-formed, but its content is not acceptable.
-    pub(in crate::http) fn invalid(message: impl Into<String>) -> HttpError {
+    pub(crate) fn invalid(message: impl Into<String>) -> HttpError {
         HttpError::new(StatusCode::UNPROCESSABLE_ENTITY, message)
     }
 
     /// The route supports only the methods in the list `allowed`.
-    pub(in crate::http) fn method_not_allowed(allowed: &'static str) -> HttpError {
+    pub(crate) fn method_not_allowed(allowed: &'static str) -> HttpError {
         HttpError::new(StatusCode::METHOD_NOT_ALLOWED, format!("method not allowed: use {allowed}"))
             .with_header("allow", allowed)
     }
 
     /// A temporary failure (503). Use it only if the request has stored nothing, so that a retry is
     /// safe.
-    pub(in crate::http) fn retry_later(message: impl Into<String>) -> HttpError {
+    pub(crate) fn retry_later(message: impl Into<String>) -> HttpError {
         HttpError::new(StatusCode::SERVICE_UNAVAILABLE, message)
             .with_header("retry-after", RETRY_AFTER_SECONDS)
     }
 
     /// A precondition of the request has failed (412).
-    pub(in crate::http) fn condition_failed(stream: &str) -> HttpError {
+    pub(crate) fn condition_failed(stream: &str) -> HttpError {
         let message = format!(
             "the precondition of the request failed for stream {stream:?}: the stream is not in \
              the expected state. Read its current state before you retry"
@@ -71,7 +71,7 @@ impl HttpError {
 
     /// The stream was deleted by a concurrent request. The client retries, so use this error only
     /// if the request has stored nothing.
-    pub(in crate::http) fn deleted_concurrently(stream: &str) -> HttpError {
+    pub(crate) fn deleted_concurrently(stream: &str) -> HttpError {
         HttpError::retry_later(format!(
             "the stream {stream:?} was deleted during this request, and nothing was stored: retry \
              the request"
@@ -79,52 +79,48 @@ impl HttpError {
     }
 
     /// The replica on this node does not yet contain all records of the stream.
-    pub(in crate::http) fn node_is_behind() -> HttpError {
+    pub(crate) fn node_is_behind() -> HttpError {
         HttpError::retry_later(NODE_LAGS)
     }
 
-    pub(in crate::http) fn with_header(
-        mut self,
-        name: &'static str,
-        value: impl ToString,
-    ) -> HttpError {
+    pub(crate) fn with_header(mut self, name: &'static str, value: impl ToString) -> HttpError {
         self.headers.push((HeaderName::from_static(name), header_value(value)));
         self
     }
 
     /// Sets the whole JSON body.
-    pub(in crate::http) fn with_json(mut self, json: Value) -> HttpError {
+    pub(crate) fn with_json(mut self, json: Value) -> HttpError {
         self.json = Some(json);
         self
     }
 
     /// Sets a JSON body with this error code and the message.
-    pub(in crate::http) fn with_code(self, code: &str) -> HttpError {
+    pub(crate) fn with_code(self, code: &str) -> HttpError {
         let json = json!({"code": code, "message": self.message});
         self.with_json(json)
     }
 
     /// Appends a sentence to the message. A JSON body that was already set does not change.
-    pub(in crate::http) fn with_hint(mut self, hint: &str) -> HttpError {
+    pub(crate) fn with_hint(mut self, hint: &str) -> HttpError {
         self.message.push_str(". ");
         self.message.push_str(hint);
         self
     }
 
-    pub(in crate::http) fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         self.status
     }
 
-    pub(in crate::http) fn message(&self) -> &str {
+    pub(crate) fn message(&self) -> &str {
         &self.message
     }
 
-    pub(in crate::http) fn json(&self) -> Option<&Value> {
+    pub(crate) fn json(&self) -> Option<&Value> {
         self.json.as_ref()
     }
 
     /// The response with the message as plain text.
-    pub(in crate::http) fn into_response(self) -> Response<Body> {
+    pub(crate) fn into_response(self) -> Response<Body> {
         let mut response = Response::new(Body::from(format!("{}\n", self.message)));
         *response.status_mut() = self.status;
 

@@ -10,27 +10,27 @@ use super::HttpError;
 /// A request extension that tells a long response when its connection has to close, so that it can
 /// end with a message to the client.
 #[derive(Clone)]
-pub(in crate::http) struct Closing(Shared<BoxFuture<'static, ()>>);
+pub(crate) struct Closing(Shared<BoxFuture<'static, ()>>);
 
 impl Closing {
-    pub(in crate::http) fn new(closing: impl Future<Output = ()> + Send + 'static) -> Closing {
+    pub(crate) fn new(closing: impl Future<Output = ()> + Send + 'static) -> Closing {
         Closing(closing.boxed().shared())
     }
 
     /// Without the extension, the result never resolves.
-    pub(in crate::http) fn of(extensions: &Extensions) -> Closing {
+    pub(crate) fn of(extensions: &Extensions) -> Closing {
         extensions.get().cloned().unwrap_or_else(|| Closing::new(pending()))
     }
 
     /// Resolves when the connection has to close. Do not call it again after that.
-    pub(in crate::http) async fn wait(&mut self) {
+    pub(crate) async fn wait(&mut self) {
         (&mut self.0).await;
     }
 }
 
 /// Returns the value of a header, or `None` if it is absent. Fails if the header is repeated or is
 /// not ASCII text.
-pub(in crate::http) fn header<'a>(
+pub(crate) fn header<'a>(
     headers: &'a HeaderMap,
     name: &'static str,
 ) -> Result<Option<&'a str>, HttpError> {
@@ -49,7 +49,7 @@ pub(in crate::http) fn header<'a>(
 
 /// Fails if the query cannot be decoded. Otherwise [`query_pairs`] would turn a malformed prefix
 /// into the empty prefix, which matches all streams.
-pub(in crate::http) fn check_query_encoding(uri: &Uri) -> Result<(), HttpError> {
+pub(crate) fn check_query_encoding(uri: &Uri) -> Result<(), HttpError> {
     let query = uri.query().unwrap_or_default();
     if percent_decode(query).is_none() {
         // The query is not quoted, because it may contain a token.
@@ -62,7 +62,7 @@ pub(in crate::http) fn check_query_encoding(uri: &Uri) -> Result<(), HttpError> 
 
 /// Returns the decoded name-value pairs in the query string. A name or value that cannot be decoded
 /// becomes an empty string.
-pub(in crate::http) fn query_pairs(uri: &Uri) -> impl Iterator<Item = (String, String)> {
+pub(crate) fn query_pairs(uri: &Uri) -> impl Iterator<Item = (String, String)> {
     let fields = uri.query().unwrap_or_default().split('&').filter(|field| !field.is_empty());
     fields.map(|field| {
         let (name, value) = field.split_once('=').unwrap_or((field, ""));
@@ -77,7 +77,7 @@ fn decode_query_text(text: &str) -> String {
 
 /// Replaces each `%XX` by its byte. `None` if a `%` lacks its two digits, or if the result is not
 /// UTF-8.
-pub(in crate::http) fn percent_decode(text: &str) -> Option<String> {
+pub(crate) fn percent_decode(text: &str) -> Option<String> {
     // `percent_decode_str` would leave a malformed escape as it is.
     for after_percent in text.split('%').skip(1) {
         let digits = after_percent.get(..2)?;

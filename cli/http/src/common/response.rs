@@ -9,28 +9,28 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 
 /// The content type of server-sent events.
-pub(in crate::http) const EVENT_STREAM: &str = "text/event-stream";
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 
 /// A response extension that allows the server to end the body after any frame, because the client
 /// knows how to resume. The server does so when it has to close the connection.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::http) struct Resumable;
+pub(crate) struct Resumable;
 
 /// Formats a header value. Text that is not allowed in a header yields an empty value, but callers
 /// pass only numbers or validated text.
-pub(in crate::http) fn header_value(value: impl ToString) -> HeaderValue {
+pub(crate) fn header_value(value: impl ToString) -> HeaderValue {
     HeaderValue::from_str(&value.to_string()).unwrap_or(HeaderValue::from_static(""))
 }
 
 /// A response without a body.
-pub(in crate::http) fn empty(status: StatusCode) -> Response<Body> {
+pub(crate) fn empty(status: StatusCode) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response
 }
 
 /// A JSON response that must not be cached.
-pub(in crate::http) fn json(status: StatusCode, json: impl Into<Body>) -> Response<Body> {
+pub(crate) fn json(status: StatusCode, json: impl Into<Body>) -> Response<Body> {
     let mut response = Response::new(json.into());
     *response.status_mut() = status;
 
@@ -41,9 +41,7 @@ pub(in crate::http) fn json(status: StatusCode, json: impl Into<Body>) -> Respon
 }
 
 /// A response with server-sent events.
-pub(in crate::http) fn events(
-    events: impl Stream<Item = Bytes> + Send + 'static,
-) -> Response<Body> {
+pub(crate) fn events(events: impl Stream<Item = Bytes> + Send + 'static) -> Response<Body> {
     let events = events.map(Ok::<_, Infallible>).fuse();
     let mut response = Response::new(Body::from_stream(events));
 

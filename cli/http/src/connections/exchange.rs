@@ -13,10 +13,10 @@ use hyper::body::{Body as _, Incoming};
 use super::Handler;
 use super::activity::{Activity, InFlight};
 use super::drain::drain_on_drop;
-use crate::http::access::needs_content_length;
-use crate::http::common::request::Closing;
-use crate::http::common::response::{EVENT_STREAM, Resumable};
-use crate::http::s2;
+use crate::access::needs_content_length;
+use crate::common::request::Closing;
+use crate::common::response::{EVENT_STREAM, Resumable};
+use crate::s2;
 
 /// A longer response is handed to the connection in frames of this length.
 const FRAME_BYTES_MAX: usize = 256 << 10;

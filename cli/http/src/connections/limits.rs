@@ -17,7 +17,7 @@ const MACOS_OPEN_MAX: u64 = 10_240;
 pub(super) const FIRST_HEAD_SWEEPS: u32 = 5;
 
 #[derive(Clone, Copy, Debug)]
-pub(in crate::http) struct Limits {
+pub(crate) struct Limits {
     /// The soft limit on open connections. Above it, old connections are closed gracefully.
     pub(super) connections: usize,
     /// The timeout for the first bytes of a connection, and separately for the TLS handshake.
@@ -64,8 +64,8 @@ impl Default for Limits {
 }
 
 /// Raises this process's soft limit on open files to its hard limit. Returns a warning if the
-/// result is below [`OPEN_FILES_MIN`].
-pub(crate) fn raise_open_files() -> Option<String> {
+/// result is below `OPEN_FILES_MIN`.
+pub fn raise_open_files() -> Option<String> {
     let limit = getrlimit(Resource::Nofile);
     let set_limit = |current| setrlimit(Resource::Nofile, Rlimit { current, ..limit });
     let is_low = limit.current.is_some_and(|files| files < MACOS_OPEN_MAX);

@@ -60,7 +60,7 @@ use self::activity::Activity;
 use self::connection::Connection;
 use self::limits::FIRST_HEAD_SWEEPS;
 pub(super) use self::limits::Limits;
-pub(crate) use self::limits::raise_open_files;
+pub use self::limits::raise_open_files;
 
 /// The delay after `accept` fails, for example because too many files are open.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use tokio_rustls::rustls::ServerConfig;
 
 use super::{Connections, Handler, Limits};
-use crate::http::common::response::{EVENT_STREAM, Resumable};
+use crate::common::response::{EVENT_STREAM, Resumable};
 
 const HEAD: &[u8] = b"GET /x HTTP/1.1\r\nHost: x\r\n";
 const SHORT: Duration = Duration::from_secs(2);

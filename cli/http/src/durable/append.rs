@@ -16,9 +16,9 @@ use cairnlog_replication::{
 use super::headers::{self, Continuation, PRODUCER_EPOCH, PRODUCER_SEQ, Producer};
 use super::offset::Offset;
 use super::{condition, messages};
-use crate::http::common::request::header;
-use crate::http::common::response::header_value;
-use crate::http::common::{Context, HttpError, Reply, body};
+use crate::common::request::header;
+use crate::common::response::header_value;
+use crate::common::{Context, HttpError, Reply, body};
 
 /// What the headers of a POST specify.
 struct Options<'a> {

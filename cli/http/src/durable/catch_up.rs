@@ -22,8 +22,8 @@ use super::condition;
 use super::headers::{Continuation, TRUE, UP_TO_DATE, content_type_of};
 use super::messages::is_message;
 use super::offset::Offset;
-use crate::http::common::response::header_value;
-use crate::http::common::{Context, HttpError, Reply};
+use crate::common::response::header_value;
+use crate::common::{Context, HttpError, Reply};
 
 const RESPONSE_BYTES: u64 = 64 << 20;
 const CHUNK_BYTES: usize = 256 << 10;

@@ -16,7 +16,7 @@ use cairnlog_replication::{StreamAppend, StreamInfo};
 
 use super::headers::Continuation;
 use super::offset::Offset;
-use crate::http::common::HttpError;
+use crate::common::HttpError;
 
 /// No stream ends at this sequence number, so an append that expects this end stores nothing.
 const IMPOSSIBLE_END: u64 = u64::MAX;

@@ -18,8 +18,8 @@ use super::fork::Fork;
 use super::headers::{self, Continuation, DEFAULT_CONTENT_TYPE, content_type_of};
 use super::offset::Offset;
 use super::{condition, messages};
-use crate::http::common::response::header_value;
-use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, body};
+use crate::common::response::header_value;
+use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply, body};
 
 /// The configuration that a PUT requests for its stream.
 struct Configuration {

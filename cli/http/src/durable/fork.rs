@@ -16,8 +16,8 @@ use super::headers::{self, content_type_of};
 use super::messages::is_message;
 use super::offset::Start;
 use super::{PATH_PREFIX, stream_name};
-use crate::http::common::request::header;
-use crate::http::common::{Context, HttpError};
+use crate::common::request::header;
+use crate::common::{Context, HttpError};
 
 /// The source of a fork, and the point at which the fork diverges from the source.
 pub(super) struct Fork {

@@ -6,9 +6,9 @@ use cairnlog_replication::{Ack, StreamSettings};
 use chrono::DateTime;
 
 use super::offset::Offset;
-use crate::http::common::HttpError;
-use crate::http::common::request::header;
-use crate::http::common::response::{self, header_value};
+use crate::common::HttpError;
+use crate::common::request::header;
+use crate::common::response::{self, header_value};
 
 pub(super) const NEXT_OFFSET: HeaderName = HeaderName::from_static("stream-next-offset");
 pub(super) const CLOSED: HeaderName = HeaderName::from_static("stream-closed");

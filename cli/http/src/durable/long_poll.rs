@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use super::catch_up::{BodyFormat, CatchUp};
 use super::cursor;
 use super::headers::{CURSOR, Continuation, TRUE, UP_TO_DATE};
-use crate::http::common::response::header_value;
-use crate::http::common::{Context, Reply};
+use crate::common::response::header_value;
+use crate::common::{Context, Reply};
 
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// The shorter wait for a client's first poll, which has no cursor yet. Some clients wait only 1 s

@@ -9,8 +9,8 @@ use cairnlog_replication::frontend::RecordView;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use crate::http::common::HttpError;
-use crate::http::common::body::RECORDS_MAX;
+use crate::common::HttpError;
+use crate::common::body::RECORDS_MAX;
 
 /// Some editors begin a file with these bytes.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();

@@ -11,14 +11,14 @@ use axum::http::{HeaderMap, HeaderValue, Response, StatusCode};
 use super::headers::{PRODUCER_EPOCH, PRODUCER_EXPECTED_SEQ, PRODUCER_RECEIVED_SEQ, PRODUCER_SEQ};
 
 /// The part of a producer's request that is needed to adjust the response.
-pub(in crate::http) struct ProducerRequest {
+pub(crate) struct ProducerRequest {
     /// The value of `Producer-Seq`.
     number: Option<HeaderValue>,
 }
 
 impl ProducerRequest {
     /// `None` if the request is not from an idempotent producer.
-    pub(in crate::http) fn of(request: &HeaderMap) -> Option<ProducerRequest> {
+    pub(crate) fn of(request: &HeaderMap) -> Option<ProducerRequest> {
         if !request.contains_key("producer-id") {
             return None;
         }
@@ -27,7 +27,7 @@ impl ProducerRequest {
 
     /// Adjusts an error response that is unrelated to the producer's epoch or sequence numbers, so
     /// that the client does not retry.
-    pub(in crate::http) fn prevent_retries(self, response: &mut Response<Body>) {
+    pub(crate) fn prevent_retries(self, response: &mut Response<Body>) {
         let status = response.status();
         let headers = response.headers_mut();
         match status {

@@ -3,8 +3,8 @@
 use axum::http::Uri;
 
 use super::offset::Start;
-use crate::http::common::HttpError;
-use crate::http::common::request::query_pairs;
+use crate::common::HttpError;
+use crate::common::request::query_pairs;
 
 /// How a read waits for new records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,10 +19,10 @@ use super::headers::{CLOSED, Continuation, UP_TO_DATE, content_type_of};
 use super::offset::{Offset, Start};
 use super::query::{LiveMode, Query};
 use super::{condition, long_poll};
-use crate::http::access::needs_content_length;
-use crate::http::common::request::header;
-use crate::http::common::response::header_value;
-use crate::http::common::{Context, HttpError, Reply};
+use crate::access::needs_content_length;
+use crate::common::request::header;
+use crate::common::response::header_value;
+use crate::common::{Context, HttpError, Reply};
 
 /// The longest time for which a cache may keep a response without revalidating it.
 const MAX_AGE_SECONDS: u64 = 60;

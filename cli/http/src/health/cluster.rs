@@ -12,41 +12,48 @@ use super::{Kind, NodeHealth, Problem, Replica, items, replicas_of};
 
 /// A node's replication progress in one log, according to the leader of that log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Progress {
-    pub(crate) durable_lsn: u64,
-    pub(crate) behind_bytes: u64,
-    pub(crate) behind_ms: u64,
+pub struct Progress {
+    /// The end of what the node has synced.
+    pub durable_lsn: u64,
+    /// The lag in bytes.
+    pub behind_bytes: u64,
+    /// The lag in milliseconds.
+    pub behind_ms: u64,
 }
 
 /// A node's address, as found in the status of some node.
 #[derive(Debug)]
-pub(crate) struct KnownAddress<'a> {
-    pub(crate) node_id: u64,
-    pub(crate) address: &'a str,
+pub struct KnownAddress<'a> {
+    /// The node.
+    pub node_id: u64,
+    /// Its host and port.
+    pub address: &'a str,
 }
 
 /// The statuses of the nodes that have responded.
 #[derive(Debug)]
-pub(crate) struct ClusterHealth<'a> {
+pub struct ClusterHealth<'a> {
     nodes: Vec<&'a Value>,
 }
 
 impl<'a> ClusterHealth<'a> {
-    pub(crate) fn of(nodes: impl IntoIterator<Item = &'a Value>) -> ClusterHealth<'a> {
+    /// Collects the statuses.
+    pub fn of(nodes: impl IntoIterator<Item = &'a Value>) -> ClusterHealth<'a> {
         ClusterHealth { nodes: nodes.into_iter().collect() }
     }
 
-    pub(crate) fn nodes(&self) -> &[&'a Value] {
+    /// The status of each node.
+    pub fn nodes(&self) -> &[&'a Value] {
         &self.nodes
     }
 
     /// Every log on every node.
-    pub(crate) fn replicas(&self) -> impl Iterator<Item = Replica<'a>> {
+    pub fn replicas(&self) -> impl Iterator<Item = Replica<'a>> {
         self.nodes.iter().flat_map(|node| replicas_of(node))
     }
 
     /// The numbers of the logs that any node reports, in ascending order.
-    pub(crate) fn logs(&self) -> Vec<u32> {
+    pub fn logs(&self) -> Vec<u32> {
         // A witness does not know the current list of logs, and may report a log that was replaced.
         // So witnesses are consulted only if no other node has responded.
         let has_data_node = self.replicas().any(|replica| !replica.is_witness());
@@ -57,13 +64,13 @@ impl<'a> ClusterHealth<'a> {
 
     /// The status of a log on its leader. The highest epoch wins, because a deposed leader may
     /// still report itself as leader.
-    pub(crate) fn leader(&self, log: u32) -> Option<&'a Value> {
+    pub fn leader(&self, log: u32) -> Option<&'a Value> {
         let leaders = self.replicas().filter(|replica| replica.log == log && replica.is_leader());
         leaders.map(|replica| replica.status).max_by_key(|status| status["epoch"].as_u64())
     }
 
     /// The most reliable status of a log: the leader's or, without a leader, the longest replica's.
-    pub(crate) fn best(&self, log: u32) -> Option<&'a Value> {
+    pub fn best(&self, log: u32) -> Option<&'a Value> {
         self.leader(log).or_else(|| {
             let replicas = self.replicas().filter(|replica| replica.log == log);
             // `false` sorts before `true`, so every replica outranks a witness.
@@ -74,7 +81,7 @@ impl<'a> ClusterHealth<'a> {
     }
 
     /// `None` if the log has no leader, or if the node has not reported to that leader.
-    pub(crate) fn progress(&self, node_id: u64, log: u32) -> Option<Progress> {
+    pub fn progress(&self, node_id: u64, log: u32) -> Option<Progress> {
         let leader = self.leader(log)?;
         if leader["node_id"] == node_id {
             let durable_lsn = leader["durable_lsn"].as_u64()?;
@@ -96,7 +103,7 @@ impl<'a> ClusterHealth<'a> {
     }
 
     /// The addresses of the leaders of all logs, and of their followers.
-    pub(crate) fn addresses(&self) -> Vec<KnownAddress<'a>> {
+    pub fn addresses(&self) -> Vec<KnownAddress<'a>> {
         let mut addresses = Vec::new();
         let mut add = |node_id: &Value, address: &'a Value| {
             if let Some(node_id) = node_id.as_u64()
@@ -115,17 +122,18 @@ impl<'a> ClusterHealth<'a> {
     }
 
     /// The ids of members (of any log) that have not responded.
-    pub(crate) fn missing_members(&self) -> BTreeSet<u64> {
+    pub fn missing_members(&self) -> BTreeSet<u64> {
         let members = self.replicas().flat_map(|replica| items(replica.status, "members"));
         members.filter_map(Value::as_u64).filter(|node_id| self.node(*node_id).is_none()).collect()
     }
 
-    pub(crate) fn node(&self, node_id: u64) -> Option<&'a Value> {
+    /// The status of a node, if it has responded.
+    pub fn node(&self, node_id: u64) -> Option<&'a Value> {
         self.nodes.iter().copied().find(|node| node["node_id"] == node_id)
     }
 
     /// The problems of a node, for display: each cause is listed once.
-    pub(crate) fn problems(&self, node: &Value) -> Vec<Problem> {
+    pub fn problems(&self, node: &Value) -> Vec<Problem> {
         // Peers also report a node's expiring certificate. Their reports are dropped if the node
         // reports the certificate itself, which old versions do not.
         let reports_own_certificate =

@@ -5,26 +5,26 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 /// The sum of a field; `None` if no status contains the field.
-pub(crate) fn sum(statuses: &[&Value], field: &str) -> Option<u64> {
+pub fn sum(statuses: &[&Value], field: &str) -> Option<u64> {
     statuses.iter().filter_map(|status| status[field].as_u64()).reduce(u64::saturating_add)
 }
 
 /// The highest value of a field; `None` if no status contains the field. Latencies cannot be added
 /// up.
-pub(crate) fn highest(statuses: &[&Value], field: &str) -> Option<f64> {
+pub fn highest(statuses: &[&Value], field: &str) -> Option<f64> {
     statuses.iter().filter_map(|status| status[field].as_f64()).reduce(f64::max)
 }
 
 /// Tracks the increase of a per-log counter, such as the commit LSN.
 #[derive(Debug, Default)]
-pub(crate) struct Growth {
+pub struct Growth {
     previous_by_log: BTreeMap<u32, u64>,
 }
 
 impl Growth {
     /// Returns the total growth of all logs since the last call. A log counts only if it is present
     /// in both calls: otherwise all its records would count as new when it is opened.
-    pub(crate) fn advance(&mut self, by_log: BTreeMap<u32, u64>) -> u64 {
+    pub fn advance(&mut self, by_log: BTreeMap<u32, u64>) -> u64 {
         let mut growth: u64 = 0;
         for (log, current) in &by_log {
             if let Some(previous) = self.previous_by_log.get(log) {

@@ -13,35 +13,39 @@ mod problems;
 
 use serde_json::Value;
 
-pub(crate) use cluster::{ClusterHealth, KnownAddress};
-pub(crate) use figures::{Growth, highest, sum};
-pub(crate) use problems::{Kind, NodeHealth, Problem};
+pub use cluster::{ClusterHealth, KnownAddress, Progress};
+pub use figures::{Growth, highest, sum};
+pub use problems::{Kind, NodeHealth, Problem};
 
 /// One log on one node. A witness stores no records, and only votes for the leader of the log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Replica<'a> {
-    pub(crate) log: u32,
-    pub(crate) status: &'a Value,
+pub struct Replica<'a> {
+    /// The number of the log.
+    pub log: u32,
+    /// What the node reports about this log.
+    pub status: &'a Value,
 }
 
 impl Replica<'_> {
-    pub(crate) fn is_leader(&self) -> bool {
+    /// Whether the node reports itself as the leader.
+    pub fn is_leader(&self) -> bool {
         self.status["role"] == "leader"
     }
 
-    pub(crate) fn is_witness(&self) -> bool {
+    /// Whether the node only votes.
+    pub fn is_witness(&self) -> bool {
         self.status["role"] == "witness"
     }
 
     /// Whether the node has opened the log. If not, it reports 0 for its LSNs.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         // `log_id` is `null` until the log is open. Old versions omit the field, and count as open.
         self.status.get("log_id") != Some(&Value::Null)
     }
 
     /// The role to display. `None` for a node that has not opened the log, although such a node
     /// reports itself as a learner.
-    pub(crate) fn role(&self) -> Option<&str> {
+    pub fn role(&self) -> Option<&str> {
         let has_role = self.is_open() || self.is_witness();
         self.status["role"].as_str().filter(|_| has_role)
     }
@@ -49,7 +53,7 @@ impl Replica<'_> {
 
 /// The replicas in the status of a node. The top level of the status describes log 1, and its array
 /// `logs` describes the other logs.
-pub(crate) fn replicas_of(node: &Value) -> Vec<Replica<'_>> {
+pub fn replicas_of(node: &Value) -> Vec<Replica<'_>> {
     let mut replicas = vec![Replica { log: 1, status: node }];
     for status in items(node, "logs") {
         if let Some(log) = status["log"].as_u64().and_then(|log| u32::try_from(log).ok()) {
@@ -60,12 +64,12 @@ pub(crate) fn replicas_of(node: &Value) -> Vec<Replica<'_>> {
 }
 
 /// Iterates over the JSON array `status[list]`. A missing array counts as empty.
-pub(crate) fn items<'a>(status: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
+pub fn items<'a>(status: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
     status[list].as_array().into_iter().flatten()
 }
 
 /// Formats log numbers for a message, for example `log 2`, or `logs 2, 3`.
-pub(crate) fn format_log_numbers(logs: &[u32]) -> String {
+pub fn format_log_numbers(logs: &[u32]) -> String {
     let noun = if logs.len() == 1 { "log" } else { "logs" };
     let numbers: Vec<String> = logs.iter().map(u32::to_string).collect();
     format!("{noun} {}", numbers.join(", "))

@@ -14,16 +14,20 @@ const JOBS_WITH_OWN_KIND: [Job; 4] =
 
 /// The category of a problem. The names are used as metric labels, so they must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
+    /// The log cannot serve clients.
     NotReady,
     /// The log rejects appends.
     Refuses,
     /// Appends are acknowledged at a lower level than requested.
     Degraded,
+    /// Stored data is damaged.
     Damaged,
     /// Segments differ between nodes.
     Mismatch,
+    /// The backup has errors.
     BackupFails,
+    /// Packing old segments has errors.
     PackingFails,
     /// Compaction cannot continue without an operator.
     CompactionFails,
@@ -35,6 +39,7 @@ pub(crate) enum Kind {
     ExpiryPaused,
     /// The log's retention removes records that a stream's settings would keep.
     RetentionOverrules,
+    /// Something prevents the deletion of old segments.
     DeletionHeldBack,
     /// A follower is disconnected, lags, or needs a snapshot.
     Follower,
@@ -42,6 +47,7 @@ pub(crate) enum Kind {
     MembersDiffer,
     /// `log add` was interrupted before the log got its folder.
     Unfinished,
+    /// A certificate needs attention.
     Certificate,
     /// Other nodes serve Kafka's clients, but this one does not.
     WithoutKafka,
@@ -49,7 +55,8 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// The kinds that a node can find in its own status.
-    pub(crate) const ALL: &[Kind] = &[
+    /// Every kind.
+    pub const ALL: &[Kind] = &[
         Kind::NotReady,
         Kind::Refuses,
         Kind::Degraded,
@@ -69,7 +76,8 @@ impl Kind {
         Kind::Certificate,
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    /// The name in JSON and in metrics.
+    pub fn name(self) -> &'static str {
         match self {
             Kind::NotReady => "not_ready",
             Kind::Refuses => "refuses",
@@ -95,11 +103,13 @@ impl Kind {
 
 /// Something that is wrong with one log on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Problem {
-    pub(crate) log: u32,
-    pub(crate) kind: Kind,
+pub struct Problem {
+    /// The number of the log.
+    pub log: u32,
+    /// The category.
+    pub kind: Kind,
     /// One line for the operator.
-    pub(crate) text: String,
+    pub text: String,
     /// Whether another problem has the same cause. Metrics count duplicates, but reports omit them.
     pub(super) is_duplicate: bool,
     /// The id of the peer whose certificate is expiring, if that is the problem.
@@ -112,21 +122,22 @@ impl Problem {
         Problem { log, kind, text, is_duplicate: false, certificate_of: None }
     }
 
-    pub(crate) fn to_json(&self) -> Value {
+    /// An item of the field `problems` in the status.
+    pub fn to_json(&self) -> Value {
         json!({"log": self.log, "kind": self.kind.name(), "text": self.text})
     }
 }
 
 /// The report of one node.
 #[derive(Debug)]
-pub(crate) struct NodeHealth {
+pub struct NodeHealth {
     /// In the order of the logs.
-    pub(crate) problems: Vec<Problem>,
+    pub problems: Vec<Problem>,
 }
 
 impl NodeHealth {
     /// Finds the problems in the status of a node.
-    pub(crate) fn of(node: &Value) -> NodeHealth {
+    pub fn of(node: &Value) -> NodeHealth {
         let mut problems = Vec::new();
         for replica in replicas_of(node) {
             let mut checker = Checker { replica, problems: &mut problems };
@@ -147,16 +158,17 @@ impl NodeHealth {
     }
 
     /// One problem for each log of the node that is not ready.
-    pub(crate) fn not_ready(&self) -> impl Iterator<Item = &Problem> {
+    pub fn not_ready(&self) -> impl Iterator<Item = &Problem> {
         self.problems.iter().filter(|problem| problem.kind == Kind::NotReady)
     }
 
-    pub(crate) fn has(&self, log: u32, kind: Kind) -> bool {
+    /// Whether a log has a problem of this kind.
+    pub fn has(&self, log: u32, kind: Kind) -> bool {
         self.problems.iter().any(|problem| problem.log == log && problem.kind == kind)
     }
 
     /// Returns a copy of a node's status with the fields `all_logs_ready` and `problems` added.
-    pub(crate) fn added_to(node: &Value) -> Value {
+    pub fn added_to(node: &Value) -> Value {
         let health = NodeHealth::of(node);
         let mut node = node.clone();
         if let Some(fields) = node.as_object_mut() {
@@ -355,7 +367,7 @@ mod tests {
 
     #[test]
     fn the_manual_explains_every_kind() {
-        let page = include_str!("../../docs/monitoring.md");
+        let page = include_str!("../../../docs/monitoring.md");
         for kind in Kind::ALL {
             assert!(page.contains(&format!("\n| `{}` | ", kind.name())), "{kind:?}");
         }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use self::history::History;
 #[cfg(test)]
 pub(super) use self::metrics::tests::leader;
-pub(crate) use self::observed::NodeSnapshot;
+pub use self::observed::NodeSnapshot;
 
 /// Provides snapshots of the node's state, even while its log is not open.
 pub(super) struct Monitor {

@@ -5,16 +5,16 @@ use cairnlog_replication::{LogStatus, Status};
 use serde_json::{Value, json};
 
 /// A snapshot of a node's state.
-pub(crate) struct NodeSnapshot {
+pub struct NodeSnapshot {
     /// The node's status as JSON. While the log is being opened or closed, most fields are missing.
-    pub(in crate::http) status: Value,
+    pub(crate) status: Value,
     /// Whether the log is open, in which case `status` is complete.
     pub(super) is_open: bool,
     /// For each log, the metrics that are not fields of the status.
     pub(super) counts: Vec<LogCounts>,
     /// The web UI uses this to request the status of the other nodes. `None` while the log is not
     /// open.
-    pub(in crate::http) node: Option<NodeMonitor>,
+    pub(crate) node: Option<NodeMonitor>,
 }
 
 /// The counters of one log.
@@ -61,13 +61,13 @@ impl From<Status> for NodeSnapshot {
 
 impl NodeSnapshot {
     /// Takes a snapshot of a node. `None` if its server no longer exists.
-    pub(crate) fn of(node: NodeMonitor) -> Option<NodeSnapshot> {
+    pub fn of(node: NodeMonitor) -> Option<NodeSnapshot> {
         let status = node.status()?;
         Some(NodeSnapshot { node: Some(node), ..status.into() })
     }
 
     /// Builds the snapshot for a node whose log is being opened or closed.
-    pub(crate) fn without_log(node_id: u64, reason: &str) -> NodeSnapshot {
+    pub fn without_log(node_id: u64, reason: &str) -> NodeSnapshot {
         let status =
             json!({"node_id": node_id, "live": true, "ready": false, "not_ready_because": reason});
         NodeSnapshot { status, is_open: false, counts: Vec::new(), node: None }

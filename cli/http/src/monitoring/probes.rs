@@ -19,7 +19,7 @@ const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// The response to a probe.
-pub(in crate::http) struct Report {
+pub(crate) struct Report {
     code: StatusCode,
     content_type: &'static str,
     body: String,
@@ -37,7 +37,7 @@ impl IntoResponse for Report {
     }
 }
 
-pub(in crate::http) fn livez(node: &NodeSnapshot) -> Report {
+pub(crate) fn livez(node: &NodeSnapshot) -> Report {
     if node.status["live"] == false {
         let reason = "this node has failed, because of a storage error or a crashed thread";
         return Report::line(StatusCode::SERVICE_UNAVAILABLE, reason);
@@ -45,7 +45,7 @@ pub(in crate::http) fn livez(node: &NodeSnapshot) -> Report {
     Report::line(StatusCode::OK, "live")
 }
 
-pub(in crate::http) fn readyz(node: &NodeSnapshot) -> Report {
+pub(crate) fn readyz(node: &NodeSnapshot) -> Report {
     if node.status["ready"] == true {
         return Report::line(StatusCode::OK, "ready");
     }
@@ -55,13 +55,13 @@ pub(in crate::http) fn readyz(node: &NodeSnapshot) -> Report {
 
 /// Returns the node's status as JSON, with its health problems added. While the log is not open,
 /// most fields are missing, and the status code is 503.
-pub(in crate::http) fn status(node: &NodeSnapshot) -> Report {
+pub(crate) fn status(node: &NodeSnapshot) -> Report {
     let code = if node.is_open { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Report { code, content_type: JSON, body: format!("{}\n", NodeHealth::added_to(&node.status)) }
 }
 
 /// Always responds with 200, because a scraper treats a failed scrape as a dead node.
-pub(in crate::http) fn metrics(node: &NodeSnapshot) -> Report {
+pub(crate) fn metrics(node: &NodeSnapshot) -> Report {
     Report { code: StatusCode::OK, content_type: PROMETHEUS_TEXT, body: metrics::to_text(node) }
 }
 
@@ -70,7 +70,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::http::monitoring::leader;
+    use crate::monitoring::leader;
 
     #[test]
     fn probes_have_codes() {

@@ -10,7 +10,7 @@ use cairnlog_replication::frontend::{Permission, Permissions, now_ms};
 use serde_json::{Value, json};
 
 use crate::health::{ClusterHealth, replicas_of};
-use crate::http::monitoring::Monitor;
+use crate::monitoring::Monitor;
 
 /// The timeout for fetching another node's status.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Response};
 
-use crate::http::common::HttpError;
+use crate::common::HttpError;
 
 /// The web UI sends requests only to this server, and runs only its own files.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
@@ -11,7 +11,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
     frame-ancestors 'none'";
 
 /// A static file from this source directory.
-pub(in crate::http) struct File {
+pub(crate) struct File {
     name: &'static str,
     content: &'static str,
 }
@@ -48,12 +48,12 @@ const FILES: &[File] = files![
 
 impl File {
     /// Returns the file that is served at this URL path, if any.
-    pub(in crate::http) fn at(path: &str) -> Option<&'static File> {
+    pub(crate) fn at(path: &str) -> Option<&'static File> {
         let name = if path == "/" { "index.html" } else { path.strip_prefix("/page/")? };
         FILES.iter().find(|file| file.name == name)
     }
 
-    pub(in crate::http) fn respond(&self, method: &Method) -> Response<Body> {
+    pub(crate) fn respond(&self, method: &Method) -> Response<Body> {
         if method != Method::GET && method != Method::HEAD {
             return HttpError::method_not_allowed("GET, HEAD").into_response();
         }

@@ -7,8 +7,8 @@ use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{ConsumerQuery, Permission, StreamUse, TreeEntry};
 use serde_json::{Value, json};
 
-use crate::http::common::request::query_pairs;
-use crate::http::common::{Context, HttpError};
+use crate::common::request::query_pairs;
+use crate::common::{Context, HttpError};
 
 const PAGE_ROWS: usize = 50;
 

@@ -13,8 +13,8 @@ use super::json_object::Object;
 use super::management::{ListQuery, ProvisionResult, deleted_response, format_time};
 use super::request::{check_no_unsupported_options, json_body};
 use super::streams::config::{self, ConfigChange, Field};
-use crate::http::common::request::percent_decode;
-use crate::http::common::{Context, HttpError, Reply, response};
+use crate::common::request::percent_decode;
+use crate::common::{Context, HttpError, Reply, response};
 
 pub(super) const PATH: &str = "/v1/basins";
 

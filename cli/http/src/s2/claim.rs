@@ -20,7 +20,7 @@ use super::json_object::Object;
 use super::log_records::LogRecord;
 use super::records::{Format, RECORDS_OPENING};
 use super::request::{JsonBody, check_log_route, json_body};
-use crate::http::common::{Context, HttpError, Reply, response};
+use crate::common::{Context, HttpError, Reply, response};
 
 const DEFAULT_CLAIM_SECONDS: u64 = 30;
 const CLAIM_SECONDS_MAX: u64 = 3600;

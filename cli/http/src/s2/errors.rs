@@ -6,7 +6,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, Response, StatusCode};
 use serde_json::{Value, json};
 
-use crate::http::common::HttpError;
+use crate::common::HttpError;
 
 /// An upper bound for the JSON body of a 503 response.
 const ERROR_BYTES_MAX: usize = 8 << 10;
@@ -16,7 +16,7 @@ pub(super) fn unknown_path(message: &str) -> HttpError {
 }
 
 /// Renders an error as a JSON response.
-pub(in crate::http) fn error_response(http_error: HttpError) -> Response<Body> {
+pub(crate) fn error_response(http_error: HttpError) -> Response<Body> {
     let json = error_json(&http_error);
     let status = error_status(&http_error);
     let mut response = http_error.into_response();
@@ -76,7 +76,7 @@ pub(super) fn error_event(mut error: Value, id_line: &str) -> String {
 
 /// Turns the body of a 503 response into an error event. S2 clients would not reconnect after an
 /// event stream that ends without such an event.
-pub(in crate::http) async fn response_to_event(body: Body) -> Body {
+pub(crate) async fn response_to_event(body: Body) -> Body {
     let text = to_bytes(body, ERROR_BYTES_MAX).await.unwrap_or_default();
     let error = serde_json::from_slice(&text).unwrap_or_else(|_| json!({"code": "unavailable"}));
     Body::from(error_event(error, ""))

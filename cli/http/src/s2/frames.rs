@@ -17,15 +17,15 @@ use futures_util::{Stream, StreamExt};
 use tokio::time::timeout;
 
 use super::errors::{error_json, error_status};
-use crate::http::common::body::stalled_error;
-use crate::http::common::{HttpError, codec, response};
-use crate::http::wire::codec::Codec;
-use crate::http::wire::frame::{
+use crate::common::body::stalled_error;
+use crate::common::{HttpError, codec, response};
+use crate::wire::codec::Codec;
+use crate::wire::frame::{
     self, FRAME_BYTES_MAX, Frame, FrameDecoder, FrameError, PAYLOAD_BYTES_MAX, Progress,
 };
 
 /// The content type of a session.
-pub(in crate::http) const SESSION: &str = "s2s/proto";
+pub(crate) const SESSION: &str = "s2s/proto";
 /// A frame must be complete this long after its first byte.
 const FRAME_TIME_MAX: Duration = Duration::from_secs(60);
 

@@ -9,7 +9,7 @@ use chrono::{DateTime, SecondsFormat};
 use serde_json::Value;
 
 use super::request::QueryFields;
-use crate::http::common::{HttpError, response};
+use crate::common::{HttpError, response};
 
 const LIST_MAX: usize = 1000;
 

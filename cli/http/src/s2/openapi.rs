@@ -1,4 +1,4 @@
-//! Serves `cli/openapi.yaml`, the OpenAPI description of this API. It requires no token, and no
+//! Serves `openapi.yaml`, the OpenAPI description of this API. It requires no token, and no
 //! open log.
 //!
 //! Invariants
@@ -9,12 +9,12 @@ use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderValue, Method, Response};
 
-use crate::http::common::HttpError;
+use crate::common::HttpError;
 
-pub(in crate::http) const PATH: &str = "/openapi.yaml";
-const DESCRIPTION: &str = include_str!("../../../openapi.yaml");
+pub(crate) const PATH: &str = "/openapi.yaml";
+const DESCRIPTION: &str = include_str!("../../openapi.yaml");
 
-pub(in crate::http) fn respond(method: &Method) -> Response<Body> {
+pub(crate) fn respond(method: &Method) -> Response<Body> {
     if method != Method::GET && method != Method::HEAD {
         return HttpError::method_not_allowed("GET, HEAD").into_response();
     }

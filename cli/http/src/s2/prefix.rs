@@ -26,8 +26,8 @@ use super::log_records::{LogRecord, begin_response};
 use super::records::Format;
 use super::request::{QueryFields, check_log_route, wants_events};
 use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, PING_INTERVAL, WAIT_SECONDS_MAX};
-use crate::http::common::request::header;
-use crate::http::common::{Context, HttpError, Reply, response};
+use crate::common::request::header;
+use crate::common::{Context, HttpError, Reply, response};
 
 pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply {
     check_log_route(&request, "GET")?;

@@ -19,8 +19,8 @@ use prost::encoding::{self, WireType};
 use super::BATCH_RECORDS_MAX;
 use super::records::Position;
 use super::whole::{self, HeaderPair, InputRecord, OutputRecord};
-use crate::http::common::{HttpError, response};
-use crate::http::wire::append_input::{AppendInput, MESSAGE_BYTES_MAX, ParseError};
+use crate::common::{HttpError, response};
+use crate::wire::append_input::{AppendInput, MESSAGE_BYTES_MAX, ParseError};
 
 /// The content types of a protobuf body. Responses have the first one.
 pub(super) const MEDIA_TYPES: [&str; 2] = ["application/protobuf", "application/x-protobuf"];

@@ -12,8 +12,8 @@ use serde::{Serialize, Serializer as _};
 use serde_json::json;
 
 use super::whole::{self, OutputRecord};
-use crate::http::common::HttpError;
-use crate::http::common::request::header;
+use crate::common::HttpError;
+use crate::common::request::header;
 
 /// The beginning of every response that contains records. The records follow, separated by commas.
 pub(super) const RECORDS_OPENING: &[u8] = b"{\"records\":[";

@@ -14,10 +14,10 @@ use serde::de::DeserializeOwned;
 
 use super::frames::SESSION;
 use super::{protobuf, text_lengths};
-use crate::http::common::body::{self, ReceivedBody};
-use crate::http::common::request::{check_query_encoding, header, query_pairs};
-use crate::http::common::response::EVENT_STREAM;
-use crate::http::common::{Context, HttpError};
+use crate::common::body::{self, ReceivedBody};
+use crate::common::request::{check_query_encoding, header, query_pairs};
+use crate::common::response::EVENT_STREAM;
+use crate::common::{Context, HttpError};
 
 /// Prefixes of headers that would alter the meaning of a mutating request, but that this API does
 /// not implement. The Durable Streams API (`/v1/stream/NAME`) supports some of these headers.
@@ -100,7 +100,7 @@ pub(super) fn has_protobuf_body(headers: &HeaderMap) -> bool {
 }
 
 /// Whether the request opens a session. A read session has this content type too.
-pub(in crate::http) fn is_session(headers: &HeaderMap) -> bool {
+pub(crate) fn is_session(headers: &HeaderMap) -> bool {
     has_media_type(headers, CONTENT_TYPE, &[SESSION])
 }
 

@@ -4,7 +4,7 @@
 //! other strings in their error messages, where escaping can make a string up to 7 times as long.
 //! This check bounds the memory for such messages.
 
-use crate::http::common::HttpError;
+use crate::common::HttpError;
 
 /// The maximum length of any string that is not part of a record. A name is at most 1,024 bytes
 /// long, and a JSON escape can expand each byte to 6 bytes.

@@ -11,8 +11,8 @@ use super::errors::unknown_path;
 use super::json_object::Object;
 use super::management::{ListQuery, format_time};
 use super::request::{check_no_unsupported_options, json_body};
-use crate::http::common::request::percent_decode;
-use crate::http::common::{Context, HttpError, Reply, response};
+use crate::common::request::percent_decode;
+use crate::common::{Context, HttpError, Reply, response};
 
 pub(super) const PATH: &str = "/v1/access-tokens";
 

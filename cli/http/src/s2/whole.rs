@@ -19,8 +19,8 @@ use cairnlog_replication::frontend::{Operation, Permissions, RecordView};
 use cairnlog_replication::{Command, Envelope, NewRecord, StreamAppend};
 
 use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
-use crate::http::common::HttpError;
-use crate::http::wire::append_input::HeaderSummary;
+use crate::common::HttpError;
+use crate::wire::append_input::HeaderSummary;
 
 /// The fixed overhead in the metered size of each record.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 8;

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use cairnlog_replication::frontend::StreamUse;
 
 use super::outcome;
-use crate::kafka::broker::Client;
-use crate::kafka::configs::{Configs, DEFAULTS};
-use crate::kafka::names::stream_of_topic;
-use crate::kafka::refusal::Refusal;
-use crate::kafka::topics::Partitions;
-use crate::kafka::wire::ErrorCode;
-use crate::kafka::wire::messages::{
+use crate::broker::Client;
+use crate::configs::{Configs, DEFAULTS};
+use crate::names::stream_of_topic;
+use crate::refusal::Refusal;
+use crate::topics::Partitions;
+use crate::wire::ErrorCode;
+use crate::wire::messages::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse, DescribeConfigsResult, IncrementalAlterConfigsRequest,
@@ -45,7 +45,7 @@ pub(super) fn entries_of(configs: &Configs) -> impl Iterator<Item = Entry> {
     given.chain(defaults.map(|(name, value)| (name.to_owned(), value.to_owned(), SOURCE_DEFAULT)))
 }
 
-pub(in crate::kafka) async fn describe_configs(
+pub(crate) async fn describe_configs(
     client: &Client,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
@@ -103,7 +103,7 @@ async fn describe(
     }
 }
 
-pub(in crate::kafka) async fn alter_configs(
+pub(crate) async fn alter_configs(
     client: &Client,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
@@ -121,7 +121,7 @@ pub(in crate::kafka) async fn alter_configs(
     AlterConfigsResponse { throttle_time_ms: 0, responses }
 }
 
-pub(in crate::kafka) async fn incremental_alter_configs(
+pub(crate) async fn incremental_alter_configs(
     client: &Client,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {

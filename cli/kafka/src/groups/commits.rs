@@ -14,13 +14,13 @@ use cairnlog_replication::{Ack, ConsumerInfo, Lsn, StreamAppend, StreamInfo};
 use futures_util::future::join_all;
 
 use super::{Groups, code_of_result};
-use crate::kafka::broker::Client;
-use crate::kafka::coordinator::MemberRef;
-use crate::kafka::names::{signed, stream_of};
-use crate::kafka::refusal::Refusal;
-use crate::kafka::topics::{self, summarize_each};
-use crate::kafka::wire::ErrorCode;
-use crate::kafka::wire::messages::{
+use crate::broker::Client;
+use crate::coordinator::MemberRef;
+use crate::names::{signed, stream_of};
+use crate::refusal::Refusal;
+use crate::topics::{self, summarize_each};
+use crate::wire::ErrorCode;
+use crate::wire::messages::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, OffsetCommitRequest,
     OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetCommitResponse,
     OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchRequest,
@@ -165,7 +165,7 @@ async fn commit_topic(
 impl Groups {
     /// Runs in a task of its own, so that the end of its connection cannot let the next commit
     /// overtake it (COMMITS-1).
-    pub(in crate::kafka) async fn commit(
+    pub(crate) async fn commit(
         self: Arc<Self>,
         client: Client,
         request: OffsetCommitRequest,
@@ -211,7 +211,7 @@ impl Groups {
         OffsetCommitResponse { throttle_time_ms: 0, topics }
     }
 
-    pub(in crate::kafka) async fn fetch_offsets(
+    pub(crate) async fn fetch_offsets(
         &self,
         client: &Client,
         request: OffsetFetchRequest,
@@ -253,7 +253,7 @@ impl Groups {
         OffsetFetchResponse { throttle_time_ms: 0, topics, error_code: code_of_result(status) }
     }
 
-    pub(in crate::kafka) async fn delete(
+    pub(crate) async fn delete(
         &self,
         client: &Client,
         request: DeleteGroupsRequest,

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::commits::groups_with_offsets;
 use super::{Groups, code_of_result};
-use crate::kafka::broker::Client;
-use crate::kafka::coordinator::{Answer, Join, MemberRef, SyncRequest};
-use crate::kafka::wire::messages::{
+use crate::broker::Client;
+use crate::coordinator::{Answer, Join, MemberRef, SyncRequest};
+use crate::wire::messages::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
     HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
     JoinGroupResponseMember, LeaveGroupRequest, LeaveGroupResponse, ListGroupsRequest,
     ListGroupsResponse, ListedGroup, MemberResponse, SyncGroupRequest, SyncGroupResponse,
 };
-use crate::kafka::wire::{ErrorCode, RequestHeader};
+use crate::wire::{ErrorCode, RequestHeader};
 
 /// From this version of JoinGroup on, a new member gets its id before it joins.
 const MEMBER_ID_VERSION: i16 = 4;
@@ -25,7 +25,7 @@ const EMPTY: &str = "Empty";
 const CONSUMER: &str = "consumer";
 
 impl Groups {
-    pub(in crate::kafka) async fn join(
+    pub(crate) async fn join(
         &self,
         client: &Client,
         header: &RequestHeader,
@@ -87,7 +87,7 @@ impl Groups {
         }
     }
 
-    pub(in crate::kafka) async fn sync(
+    pub(crate) async fn sync(
         &self,
         client: &Client,
         request: SyncGroupRequest,
@@ -121,7 +121,7 @@ impl Groups {
         }
     }
 
-    pub(in crate::kafka) async fn heartbeat(
+    pub(crate) async fn heartbeat(
         &self,
         client: &Client,
         request: HeartbeatRequest,
@@ -138,7 +138,7 @@ impl Groups {
         HeartbeatResponse { throttle_time_ms: 0, error_code: code_of_result(result.await) }
     }
 
-    pub(in crate::kafka) async fn leave(
+    pub(crate) async fn leave(
         &self,
         client: &Client,
         version: i16,
@@ -168,7 +168,7 @@ impl Groups {
         LeaveGroupResponse { throttle_time_ms: 0, error_code, members }
     }
 
-    pub(in crate::kafka) async fn describe(
+    pub(crate) async fn describe(
         &self,
         client: &Client,
         mut request: DescribeGroupsRequest,
@@ -221,7 +221,7 @@ impl Groups {
     }
 
     /// Clients ask every broker, and merge the lists. So only the coordinator lists anything.
-    pub(in crate::kafka) async fn list(
+    pub(crate) async fn list(
         &self,
         client: &Client,
         request: ListGroupsRequest,

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::version::{LEVEL_COMPACTION, LEVEL_STREAMS};
 use cairnlog_engine::internals::RecordOrigin;
+use cairnlog_http::health::replicas_of;
 use cairnlog_replication::backup::{DirectorySource, Source, SourceError};
 
 use super::file::{DigestFile, Version};
@@ -19,7 +20,6 @@ use crate::commands::status::LEVEL_ENVELOPES;
 use crate::commands::streams::{ReadEvent, ReadRange, Streams};
 use crate::commands::{connecting, open};
 use crate::exit::Failure;
-use crate::health::replicas_of;
 
 /// How long to wait for a committed record that a lagging server does not have yet.
 const LAG_TIMEOUT: Duration = Duration::from_secs(10);

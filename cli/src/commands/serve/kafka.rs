@@ -2,20 +2,21 @@
 
 use std::sync::Arc;
 
+use cairnlog_http::{Site, SiteConfig};
+use cairnlog_kafka::{BrokerConfig, Listener, PROTOCOL, Running};
 use cairnlog_replication::ServerConfig;
 use cairnlog_replication::frontend::{NodeMonitor, NodeStreams};
 use tokio::runtime::Handle;
 
 use super::log::EventLog;
 use super::warning;
-use crate::args::ServeArgs;
+use crate::args::{ServeArgs, group_permission_name};
 use crate::exit::Failure;
-use crate::http::{Site, SiteConfig};
-use crate::kafka::{BrokerConfig, Listeners, PROTOCOL, Running};
+use crate::tcp;
 
 /// The front end before the log is open.
 pub(super) struct Prepared {
-    listeners: Listeners,
+    listeners: Vec<Listener>,
     config: BrokerConfig,
     runtimes: Vec<Handle>,
 }
@@ -34,13 +35,21 @@ impl Prepared {
         }
         let own_address = config.peers.get(&config.node).and_then(|addresses| addresses.first());
         let peer_host = own_address.and_then(|address| Some(address.rsplit_once(':')?.0));
-        let listeners = Listeners::bind(&args.kafka, peer_host).await?;
-        config.advertised.insert(PROTOCOL.to_owned(), listeners.advertised());
+        let mut listeners = Vec::new();
+        for flag in &args.kafka {
+            let failed = |error| format!("cannot listen on --kafka {}: {error}", flag.listen);
+            let socket = tcp::listen(&flag.listen).await.map_err(failed)?;
+            let listener = Listener::new(socket, &flag.listen, flag.advertised.clone(), peer_host);
+            listeners.push(listener.map_err(failed)?);
+        }
+        let advertised = listeners.iter().map(Listener::advertised).collect();
+        config.advertised.insert(PROTOCOL.to_owned(), advertised);
 
         let events = event_log.sender();
         let config = BrokerConfig {
             access: Arc::clone(&site.access),
             resources: site.resources.clone(),
+            group_permission_name,
             partitions: args.kafka_partitions,
             keep_seconds: args.kafka_keep_for,
             has_retention: config.engine.retain_bytes.is_some()
@@ -59,6 +68,6 @@ impl Prepared {
     ) -> Arc<Running> {
         let site = Arc::clone(site);
         let tls = Box::new(move || site.certificate());
-        self.listeners.serve(self.config, streams, monitor, tls, self.runtimes)
+        Running::start(self.listeners, self.config, streams, monitor, tls, self.runtimes)
     }
 }

@@ -3,11 +3,11 @@
 
 use std::fmt::Write;
 
+use cairnlog_http::health::{ClusterHealth, replicas_of};
 use indicatif::BinaryBytes;
 use serde_json::Value;
 
 use super::table;
-use crate::health::{ClusterHealth, replicas_of};
 use crate::output::escape_controls;
 
 const HEADINGS: [&str; 8] =

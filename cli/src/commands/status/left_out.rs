@@ -1,6 +1,7 @@
 //! Tells the user that a command covered only log 1, if the servers run several logs and `--log`
 //! was not given. `server_logs` does the same for directories.
 
+use cairnlog_http::health::ClusterHealth;
 use cairnlog_replication::Client;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -8,7 +9,6 @@ use tokio::time::timeout;
 use super::{OTHERS_TIMEOUT, connecting};
 use crate::args::Cluster;
 use crate::commands::server_logs::print_left_out;
-use crate::health::ClusterHealth;
 
 /// Prints the message if these node statuses mention any log other than log 1.
 pub(in crate::commands) fn report_from_statuses(nodes: &[Value]) {

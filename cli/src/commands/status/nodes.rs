@@ -1,12 +1,12 @@
 //! Formats the table that `status` prints: one row for each log on each node, with its problems. A
 //! server runs one or more logs, numbered from 1.
 
+use cairnlog_http::health::{ClusterHealth, replicas_of};
 use indicatif::BinaryBytes;
 use serde_json::Value;
 
 use super::{Response, statuses, table};
 use crate::commands::facts::plain;
-use crate::health::{ClusterHealth, replicas_of};
 use crate::output::escape_controls;
 
 const HEADER: [&str; 10] =

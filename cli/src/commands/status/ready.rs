@@ -5,6 +5,7 @@ use std::error::Error;
 use axum::body::{Body, to_bytes};
 use axum::http::header::HOST;
 use axum::http::{Request, StatusCode};
+use cairnlog_http::health::NodeHealth;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
@@ -14,7 +15,6 @@ use tokio::time::timeout;
 use crate::args::ReadyArgs;
 use crate::commands::connecting::{self, REQUEST_TIMEOUT};
 use crate::exit::{Context, Failure};
-use crate::health::NodeHealth;
 use crate::output;
 
 /// The maximum size of a response body. The status of 12 logs with long names takes about 1 MiB.

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
+use cairnlog_http::health::{ClusterHealth, Growth, highest, sum};
 use chrono::Local;
 
 use super::{OTHERS_TIMEOUT, nodes, query_each, query_other_members, statuses};
 use crate::args::Cluster;
 use crate::exit::Failure;
-use crate::health::{ClusterHealth, Growth, highest, sum};
 use crate::output;
 
 /// Time between two updates.

@@ -5,6 +5,7 @@
 //!
 //! Bounds: memory holds one page of [`PAGE_STREAMS`] streams per log.
 
+use cairnlog_http::health::{format_log_numbers, replicas_of};
 use cairnlog_replication::{Client, StreamInfo};
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -13,7 +14,6 @@ use crate::args::Cluster;
 use crate::commands::connecting::{self, REQUEST_TIMEOUT};
 use crate::commands::streams::PAGE_STREAMS;
 use crate::exit::Failure;
-use crate::health::{format_log_numbers, replicas_of};
 use crate::output::print_message;
 
 /// Passes all streams whose names begin with `prefix` to `print`, in pages, ordered by name.

@@ -1,7 +1,7 @@
 """Checks that the OpenAPI description has exactly the routes and methods that a server serves.
 
 Usage: routes.py URL TOKEN SOURCES. The server routes with `match`, and has no list of its routes. So this script builds candidate paths from
-the string literals in SOURCES, the directory `cli/src/http`, and finds out which of them the server serves.
+the string literals in SOURCES, the directory `cli/http/src`, and finds out which of them the server serves.
 """
 
 import re

@@ -13,9 +13,9 @@ use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{Chunk, Cutoff, Encoder, RecordView};
 
 use super::Subscription;
-use crate::http::durable::headers::content_type_of;
-use crate::http::durable::messages::is_message;
-use crate::http::durable::offset::Offset;
+use crate::durable::headers::content_type_of;
+use crate::durable::messages::is_message;
+use crate::durable::offset::Offset;
 
 /// How the records of a chunk become the data of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -33,8 +33,8 @@ use self::encoding::Encoding;
 use super::cursor;
 use super::headers::Continuation;
 use super::offset::Offset;
-use crate::http::common::response::{self, Resumable};
-use crate::http::common::{Context, Reply};
+use crate::common::response::{self, Resumable};
+use crate::common::{Context, Reply};
 
 const DURATION_MAX: Duration = Duration::from_secs(60);
 /// A response ends up to this much earlier, so that not all clients reconnect at once.

@@ -6,7 +6,7 @@ use cairnlog_replication::{FollowerStatus, Role, Status};
 
 use super::to_text;
 
-pub(in crate::http) fn leader() -> Status {
+pub(crate) fn leader() -> Status {
     let follower = |node_id, connected| {
         let mut follower = FollowerStatus::default();
         follower.node_id = node_id;

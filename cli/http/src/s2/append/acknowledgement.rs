@@ -10,8 +10,8 @@
 use cairnlog_replication::frontend::{PartReceipt, Receipt, now_ms};
 use serde::Serialize;
 
-use crate::http::s2::protobuf;
-use crate::http::s2::records::{Position, position};
+use crate::s2::protobuf;
+use crate::s2::records::{Position, position};
 
 /// Enough for an acknowledgement whose sequence numbers have up to 16 digits, and a separator.
 const ACKNOWLEDGEMENT_BYTES: usize = 192;

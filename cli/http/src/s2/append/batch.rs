@@ -9,11 +9,11 @@ use serde::{Deserialize, Deserializer};
 
 use super::headers::{HEADERS_MAX, HeaderList};
 use super::input::deserialize_body;
-use crate::http::common::HttpError;
-use crate::http::s2::records::Format;
-use crate::http::s2::whole::{HeaderPair, InputRecord};
-use crate::http::s2::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
-use crate::http::wire::append_input::HeaderSummary;
+use crate::common::HttpError;
+use crate::s2::records::Format;
+use crate::s2::whole::{HeaderPair, InputRecord};
+use crate::s2::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::wire::append_input::HeaderSummary;
 
 /// An append to one stream.
 #[derive(Debug, Deserialize)]

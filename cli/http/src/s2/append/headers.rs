@@ -10,9 +10,9 @@ use cairnlog_replication::Header;
 use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use crate::http::common::HttpError;
-use crate::http::s2::BATCH_BYTES_MAX;
-use crate::http::s2::records::Format;
+use crate::common::HttpError;
+use crate::s2::BATCH_BYTES_MAX;
+use crate::s2::records::Format;
 
 /// More headers than this cannot fit into a batch of S2, because each counts at least 3 bytes.
 pub(super) const HEADERS_MAX: usize = BATCH_BYTES_MAX / 3;

@@ -14,9 +14,9 @@ use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::headers::HeaderList;
-use crate::http::common::HttpError;
-use crate::http::common::body::RECORDS_MAX;
-use crate::http::s2::records::Format;
+use crate::common::HttpError;
+use crate::common::body::RECORDS_MAX;
+use crate::s2::records::Format;
 
 /// An append to several streams.
 #[derive(Debug, Deserialize)]

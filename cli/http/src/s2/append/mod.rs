@@ -28,7 +28,7 @@ use super::request::{
 };
 use super::streams::OnDemand;
 use super::whole;
-use crate::http::common::{Context, HttpError, Reply, response};
+use crate::common::{Context, HttpError, Reply, response};
 
 pub(super) async fn to_one_stream(
     context: &Context<'_>,

@@ -26,14 +26,14 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::http::common::request::Closing;
-use crate::http::common::{Context, HttpError, Reply};
-use crate::http::s2::frames::{self, FrameReader};
-use crate::http::s2::protobuf;
-use crate::http::s2::records::position;
-use crate::http::s2::request::{check_no_content_encoding, check_no_unsupported_options};
-use crate::http::s2::streams::OnDemand;
-use crate::http::wire::frame;
+use crate::common::request::Closing;
+use crate::common::{Context, HttpError, Reply};
+use crate::s2::frames::{self, FrameReader};
+use crate::s2::protobuf;
+use crate::s2::records::position;
+use crate::s2::request::{check_no_content_encoding, check_no_unsupported_options};
+use crate::s2::streams::OnDemand;
+use crate::wire::frame;
 
 const UNREAD_TIME_MAX: Duration = Duration::from_secs(10);
 

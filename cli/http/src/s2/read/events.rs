@@ -25,10 +25,10 @@ use serde_json::json;
 
 use super::live::{self, LiveRead, Step};
 use super::query::{Query, Start};
-use crate::http::common::request::header;
-use crate::http::common::{Context, HttpError, Reply, response};
-use crate::http::s2::errors::{error_event, error_json};
-use crate::http::s2::records::Format;
+use crate::common::request::header;
+use crate::common::{Context, HttpError, Reply, response};
+use crate::s2::errors::{error_event, error_json};
+use crate::s2::records::Format;
 
 const BATCH_OPENING: &[u8] = b"event: batch\ndata: {\"records\":[";
 const DONE: &[u8] = b"data: [DONE]\n\n";

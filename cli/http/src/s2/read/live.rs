@@ -11,9 +11,9 @@ use cairnlog_replication::frontend::{
 
 use super::query::Query;
 use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long, tail};
-use crate::http::common::{Context, HttpError};
-use crate::http::s2::records::{Position, position};
-use crate::http::s2::{BATCH_RECORDS_MAX, PING_INTERVAL};
+use crate::common::{Context, HttpError};
+use crate::s2::records::{Position, position};
+use crate::s2::{BATCH_RECORDS_MAX, PING_INTERVAL};
 
 /// A larger `wait` is reduced to this value. A read with neither `wait` nor a limit never times
 /// out.

@@ -27,8 +27,8 @@ use super::records::Format;
 use super::request::{is_session, wants_events, wants_protobuf};
 use super::streams::OnDemand;
 use super::whole::RECORD_OVERHEAD_BYTES;
-use crate::http::common::codec;
-use crate::http::common::{Context, HttpError, Reply, response};
+use crate::common::codec;
+use crate::common::{Context, HttpError, Reply, response};
 
 /// The longest record that fits into a batch, with the metered size of its headers.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - RECORD_OVERHEAD_BYTES;

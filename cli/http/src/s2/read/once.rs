@@ -17,11 +17,11 @@ use tokio::time::Instant;
 
 use super::query::Query;
 use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, record_too_long, tail};
-use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
-use crate::http::s2::BATCH_RECORDS_MAX;
-use crate::http::s2::protobuf::{self, RecordEncoder};
-use crate::http::s2::records::{Format, Position, RECORDS_OPENING, position};
-use crate::http::wire::codec::Codec;
+use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
+use crate::s2::BATCH_RECORDS_MAX;
+use crate::s2::protobuf::{self, RecordEncoder};
+use crate::s2::records::{Format, Position, RECORDS_OPENING, position};
+use crate::wire::codec::Codec;
 
 /// A larger `wait` is reduced to this value, as in S2.
 const WAIT_SECONDS_MAX: u64 = 60;

@@ -6,8 +6,8 @@ use cairnlog_replication::StreamInfo;
 use cairnlog_replication::frontend::{NodeStreams, now_ms};
 
 use super::tail;
-use crate::http::common::HttpError;
-use crate::http::s2::request::QueryFields;
+use crate::common::HttpError;
+use crate::s2::request::QueryFields;
 
 /// Where a client wants a read to begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

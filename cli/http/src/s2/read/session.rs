@@ -14,12 +14,12 @@ use futures_util::stream;
 
 use super::live::{self, LiveRead, Step};
 use super::query::Query;
-use crate::http::common::request::Closing;
-use crate::http::common::{Context, HttpError, Reply, codec};
-use crate::http::s2::frames;
-use crate::http::s2::protobuf::{self, RecordEncoder};
-use crate::http::wire::codec::Codec;
-use crate::http::wire::frame::{self, PAYLOAD_BYTES_MAX};
+use crate::common::request::Closing;
+use crate::common::{Context, HttpError, Reply, codec};
+use crate::s2::frames;
+use crate::s2::protobuf::{self, RecordEncoder};
+use crate::wire::codec::Codec;
+use crate::wire::frame::{self, PAYLOAD_BYTES_MAX};
 
 pub(super) async fn respond(
     context: &Context<'_>,

@@ -6,8 +6,8 @@ use cairnlog_replication::frontend::NodeStreams;
 use cairnlog_replication::{ClientError, Lsn, StreamInfo};
 use serde_json::json;
 
-use crate::http::common::HttpError;
-use crate::http::s2::records::{Position, position};
+use crate::common::HttpError;
+use crate::s2::records::{Position, position};
 
 /// Returns the tail of the stream snapshot `info` as it appears in JSON. The timestamp is 0 if
 /// there is no last record.

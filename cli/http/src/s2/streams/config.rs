@@ -14,7 +14,7 @@ use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use crate::http::s2::json_object::Object;
+use crate::s2::json_object::Object;
 
 /// The note of a stream that holds its storage class, unless that is `standard`.
 const STORAGE_CLASS_NOTE: &str = "storage_class";
@@ -22,7 +22,7 @@ const EXPRESS: &str = "express";
 
 /// A field of a request that changes a configuration.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::http::s2) enum Field<T> {
+pub(in crate::s2) enum Field<T> {
     /// Keeps the current value.
     #[default]
     Omitted,
@@ -39,7 +39,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Field<T> {
 
 impl<T> Field<T> {
     /// The value after the request.
-    pub(in crate::http::s2) fn resolve(self, current: T, default: T) -> T {
+    pub(in crate::s2) fn resolve(self, current: T, default: T) -> T {
         match self {
             Field::Omitted => current,
             Field::Null => default,
@@ -64,7 +64,7 @@ impl<T> Field<T> {
 /// The configuration of a stream in a request.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(in crate::http::s2) struct ConfigChange {
+pub(in crate::s2) struct ConfigChange {
     retention_policy: Field<Retention>,
     timestamping: Field<Object<Timestamping>>,
     delete_on_empty: Field<Object<DeleteOnEmpty>>,
@@ -112,7 +112,7 @@ enum StorageClass {
 
 impl ConfigChange {
     /// The `current` configuration after this change.
-    pub(in crate::http::s2) fn apply(
+    pub(in crate::s2) fn apply(
         self,
         current: StreamConfig,
         defaults: StreamConfig,
@@ -209,7 +209,7 @@ fn difference(current: StreamConfig, wanted: StreamConfig) -> OptionsChange {
 }
 
 /// S2's configuration object, for a response.
-pub(in crate::http::s2) fn to_json(config: StreamConfig) -> Value {
+pub(in crate::s2) fn to_json(config: StreamConfig) -> Value {
     let retention = match config.retain_seconds {
         Some(age) => json!({"age": age}),
         None => json!({"infinite": {}}),

@@ -26,7 +26,7 @@ pub(super) use self::on_demand::OnDemand;
 use super::json_object::Object;
 use super::management::{ListQuery, ProvisionResult, deleted_response, format_time};
 use super::request::{Basin, json_body};
-use crate::http::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
+use crate::common::{ATTEMPTS_MAX, Context, HttpError, Reply, response};
 
 /// The maximum length of a new stream's name, excluding the basin's prefix.
 const NAME_BYTES_MAX: usize = 512;

@@ -18,13 +18,13 @@ use cairnlog_replication::{
 
 use super::check_name_length;
 use super::config::{self, ConfigChange};
-use crate::http::common::{Context, HttpError};
-use crate::http::s2::json_object::Object;
+use crate::common::{Context, HttpError};
+use crate::s2::json_object::Object;
 
 const CONFIG_HEADER: HeaderName = HeaderName::from_static("s2-stream-config");
 
 /// What a request contributes to the creation of its stream.
-pub(in crate::http::s2) struct OnDemand {
+pub(in crate::s2) struct OnDemand {
     is_enabled: fn(&BasinConfig) -> bool,
     /// Overrides the defaults of the basin.
     config_header: Option<HeaderValue>,
@@ -37,18 +37,18 @@ struct NewStream {
 }
 
 impl OnDemand {
-    pub(in crate::http::s2) fn for_append(headers: &HeaderMap) -> OnDemand {
+    pub(in crate::s2) fn for_append(headers: &HeaderMap) -> OnDemand {
         let config_header = headers.get(CONFIG_HEADER).cloned();
         OnDemand { is_enabled: |basin| basin.create_stream_on_append, config_header }
     }
 
-    pub(in crate::http::s2) fn for_read(headers: &HeaderMap) -> OnDemand {
+    pub(in crate::s2) fn for_read(headers: &HeaderMap) -> OnDemand {
         let config_header = headers.get(CONFIG_HEADER).cloned();
         OnDemand { is_enabled: |basin| basin.create_stream_on_read, config_header }
     }
 
     /// Performs an `append` to the stream `name`, which it creates if necessary.
-    pub(in crate::http::s2) async fn append(
+    pub(in crate::s2) async fn append(
         &self,
         context: &Context<'_>,
         name: &str,
@@ -75,7 +75,7 @@ impl OnDemand {
     }
 
     /// Describes the stream `name`, and first creates it if necessary.
-    pub(in crate::http::s2) async fn look(
+    pub(in crate::s2) async fn look(
         &self,
         context: &Context<'_>,
         name: &str,
