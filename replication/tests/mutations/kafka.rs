@@ -2,12 +2,12 @@
 
 use super::Mutation;
 
-const COMMITS: &str = "kafka/groups/commits.rs";
-const FETCH: &str = "kafka/fetch.rs";
-const GROUPS: &str = "kafka/groups/mod.rs";
-const METADATA: &str = "kafka/metadata.rs";
-const PRODUCE: &str = "kafka/produce.rs";
-const TOPICS: &str = "kafka/topics.rs";
+const COMMITS: &str = "../kafka/src/groups/commits.rs";
+const FETCH: &str = "../kafka/src/fetch.rs";
+const GROUPS: &str = "../kafka/src/groups/mod.rs";
+const METADATA: &str = "../kafka/src/metadata.rs";
+const PRODUCE: &str = "../kafka/src/produce.rs";
+const TOPICS: &str = "../kafka/src/topics.rs";
 
 pub(super) const KAFKA: &[Mutation] = &[
     Mutation {
@@ -122,7 +122,7 @@ pub(super) const KAFKA: &[Mutation] = &[
     Mutation {
         what: "kafka: a frame before the login has the usual limit",
         edits: &[(
-            "kafka/connection.rs",
+            "../kafka/src/connection.rs",
             "(TRANSFER_TIMEOUT, LOGIN_FRAME_BYTES_MAX)",
             "(TRANSFER_TIMEOUT, FRAME_BYTES_MAX)",
         )],

@@ -4,8 +4,8 @@
 use super::Mutation;
 
 const ORDERED: &str = "../../replication/src/frontend/ordered.rs";
-const APPEND_SESSION: &str = "http/s2/append/session.rs";
-const READ_SESSION: &str = "http/s2/read/session.rs";
+const APPEND_SESSION: &str = "../http/src/s2/append/session.rs";
+const READ_SESSION: &str = "../http/src/s2/read/session.rs";
 
 pub(super) const SESSIONS: &[Mutation] = &[
     Mutation {
@@ -72,7 +72,7 @@ pub(super) const SESSIONS: &[Mutation] = &[
     Mutation {
         what: "sessions: an unknown outcome is reported as 503",
         edits: &[(
-            "http/common/http_error.rs",
+            "../http/src/common/http_error.rs",
             "HttpError::new(StatusCode::GATEWAY_TIMEOUT,",
             "HttpError::new(StatusCode::SERVICE_UNAVAILABLE,",
         )],
@@ -95,13 +95,17 @@ pub(super) const SESSIONS: &[Mutation] = &[
     },
     Mutation {
         what: "sessions: a read without a limit ends at the tail",
-        edits: &[("http/s2/read/live.rs", "None if query.is_bounded() =>", "None if true =>")],
+        edits: &[(
+            "../http/src/s2/read/live.rs",
+            "None if query.is_bounded() =>",
+            "None if true =>",
+        )],
         test: "all::a_waiting_reader_gets_the_tail_at_once_and_again",
     },
     Mutation {
         what: "sessions: a waiting reader does not get the tail at once",
         edits: &[(
-            "http/s2/read/live.rs",
+            "../http/src/s2/read/live.rs",
             "reader.limits_mut().until_stream_time_ms =",
             "reader.set_caught_up(true); reader.limits_mut().until_stream_time_ms =",
         )],
@@ -109,18 +113,22 @@ pub(super) const SESSIONS: &[Mutation] = &[
     },
     Mutation {
         what: "sessions: memory is reserved for the declared length",
-        edits: &[("http/wire/frame.rs", "length.min(2 * needed_bytes)", "length")],
+        edits: &[("../http/src/wire/frame.rs", "length.min(2 * needed_bytes)", "length")],
         test: "all::declared_lengths_take_no_memory",
     },
     Mutation {
         what: "sessions: a frame may have any length",
-        edits: &[("http/wire/frame.rs", "length if length > FRAME_BYTES_MAX", "length if false")],
+        edits: &[(
+            "../http/src/wire/frame.rs",
+            "length if length > FRAME_BYTES_MAX",
+            "length if false",
+        )],
         test: "all::nothing_is_stored_behind_a_refused_frame",
     },
     Mutation {
         what: "sessions: a frame may exceed its limit when decompressed",
         edits: &[(
-            "http/s2/frames.rs",
+            "../http/src/s2/frames.rs",
             "&payload, PAYLOAD_BYTES_MAX,",
             "&payload, 2 * PAYLOAD_BYTES_MAX,",
         )],
@@ -129,7 +137,7 @@ pub(super) const SESSIONS: &[Mutation] = &[
     Mutation {
         what: "sessions: zstd decodes with the window that the client asks for",
         edits: &[(
-            "http/wire/codec.rs",
+            "../http/src/wire/codec.rs",
             "let mut message = Vec::with_capacity(bytes_max);",
             "zstd::decode_all(compressed).map_err(|error| DecompressError::Corrupt(error.to_string()))?; let mut message = Vec::with_capacity(bytes_max);",
         )],
@@ -138,7 +146,7 @@ pub(super) const SESSIONS: &[Mutation] = &[
     Mutation {
         what: "sessions: records are counted only after parsing",
         edits: &[(
-            "http/wire/append_input.rs",
+            "../http/src/wire/append_input.rs",
             "if input.records.len() == records_max",
             "if false",
         )],
@@ -146,12 +154,16 @@ pub(super) const SESSIONS: &[Mutation] = &[
     },
     Mutation {
         what: "sessions: a frame may take an hour",
-        edits: &[("http/s2/frames.rs", "timeout(FRAME_TIME_MAX,", "timeout(60 * FRAME_TIME_MAX,")],
+        edits: &[(
+            "../http/src/s2/frames.rs",
+            "timeout(FRAME_TIME_MAX,",
+            "timeout(60 * FRAME_TIME_MAX,",
+        )],
         test: "unit::a_frame_has_a_minute_from_its_first_byte",
     },
     Mutation {
         what: "sessions: a complete frame does not count against the budget",
-        edits: &[("http/s2/frames.rs", "reservation.attach_to(payload)", "payload.into()")],
+        edits: &[("../http/src/s2/frames.rs", "reservation.attach_to(payload)", "payload.into()")],
         test: "unit::only_frames_hold_memory",
     },
     Mutation {
@@ -166,7 +178,7 @@ pub(super) const SESSIONS: &[Mutation] = &[
     Mutation {
         what: "sessions: one request may fill the window of its connection",
         edits: &[(
-            "http/connections/connection.rs",
+            "../http/src/connections/connection.rs",
             ".initial_stream_window_size(HTTP2_REQUEST_WINDOW_BYTES)",
             ".initial_stream_window_size(HTTP2_CONNECTION_WINDOW_BYTES)",
         )],

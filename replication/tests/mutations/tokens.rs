@@ -72,7 +72,7 @@ pub(super) const TOKENS: &[Mutation] = &[
                 "self.file_allows(",
             ),
             (
-                "http/s2/mod.rs",
+                "../http/src/s2/mod.rs",
                 "handles_path(path) && !path.starts_with(LOG_PATH)",
                 "!path.is_empty()",
             ),
@@ -105,7 +105,7 @@ pub(super) const TOKENS: &[Mutation] = &[
     Mutation {
         what: "tokens: a slow body outlasts a revocation",
         edits: &[(
-            "http/s2/request.rs",
+            "../http/src/s2/request.rs",
             "context.streams.confirm(context.permissions).await?;",
             "",
         )],
@@ -128,7 +128,7 @@ pub(super) const TOKENS: &[Mutation] = &[
     Mutation {
         what: "tokens: an append session outlives its token",
         edits: &[(
-            "http/s2/append/session.rs",
+            "../http/src/s2/append/session.rs",
             "self.streams.confirm(&self.permissions).await?;",
             "",
         )],
@@ -136,12 +136,12 @@ pub(super) const TOKENS: &[Mutation] = &[
     },
     Mutation {
         what: "tokens: a URL carries a token that writes",
-        edits: &[("http/issued.rs", "if !token.only_reads() {", "if false {")],
+        edits: &[("../http/src/issued.rs", "if !token.only_reads() {", "if false {")],
         test: "all::a_url_carries_only_a_short_lived_reader",
     },
     Mutation {
         what: "tokens: a URL carries a token of the file",
-        edits: &[("http/issued.rs", "if !IssuedToken::is_secret(&secret) {", "if false {")],
+        edits: &[("../http/src/issued.rs", "if !IssuedToken::is_secret(&secret) {", "if false {")],
         test: "all::a_url_carries_only_a_short_lived_reader",
     },
 ];
