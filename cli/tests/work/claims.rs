@@ -101,7 +101,7 @@ fn long_names_in_claims_are_refused_with_the_limit() {
     node.stop();
 }
 
-/// P1 of `node::working::passing`.
+/// PASSING-1.
 #[test]
 fn claims_survive_planned_changes() {
     let mut cluster = Cluster::automatic(Loopback, &[]);
@@ -149,6 +149,8 @@ fn claims_survive_planned_changes() {
     // After a crash the claims are gone, and the first worker that asks has the records.
     cluster.lead(1, 1);
     cluster.lead(2, 1);
+    // Until node 1 has fetched the claims, they would survive on its predecessor.
+    assert_held(&cluster, "before the crash");
     cluster.kill(1);
     assert_eq!(renew(&cluster.nodes[&2], &held[0]["commit"], 3600), 200);
     assert_eq!(claim_some(&cluster.nodes[&2], 3600)["commit"]["stream"], "orders/eu/1");

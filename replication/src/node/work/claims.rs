@@ -6,13 +6,6 @@
 //! is authoritative. A commit checks the position of the consumer, so losing state here can cause
 //! repeated work, but never a wrong result.
 //!
-//! Terms
-//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
-//!   one stream.
-//! - *Holder*: a token that is unique to each grant of a claim. It fences off a worker whose claim
-//!   was granted again.
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//!
 //! Invariants
 //!  CLAIMS-1. While a worker holds records of a stream, no other worker gets records of it. Test:
 //!      `a_stream_has_one_worker`.

@@ -4,13 +4,6 @@
 //! `claims` decides which worker gets which records. This file reports the committed changes to
 //! that state machine, and waits for work. `passing` moves the claims from one leader to the next.
 //!
-//! Terms
-//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
-//!   one stream.
-//! - *Holder*: a token that is unique to each grant of a claim. It fences off a worker whose claim
-//!   was granted again.
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//!
 //! Invariants
 //!  WORK-1. A claim covers only committed records. See [`next_records`].
 //!  WORK-2. A claim never contains a command (a record that fences or trims its stream). The leader
@@ -137,6 +130,8 @@ pub(super) struct LeaderClaims {
     epoch: Epoch,
     /// False until the claims of the previous leader have arrived, or have turned out to be lost.
     is_ready: bool,
+    /// The latest epoch whose leader has asked this node for claims.
+    asked_in: Epoch,
     claims: Claims,
     /// `claims` reflects all records before this LSN.
     next_lsn: Lsn,

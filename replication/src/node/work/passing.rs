@@ -7,17 +7,15 @@
 //!
 //! If leaders change in quick succession, the claims may be with a node whose short epoch the new
 //! leader has missed, or still with the leader before that. So the new leader tries the other
-//! members if the former leader has no claims. A node forgets its claims when it has passed them,
-//! so only one node has them.
-//!
-//! Terms
-//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
-//!   one stream.
+//! members if the former leader has no claims, or is gone. A node forgets its claims when it has
+//! passed them, so only one node has them.
 //!
 //! Invariants
 //!  PASSING-1. A node passes the claims of an epoch only when it no longer leads that epoch, so
 //!      they do not change afterwards.
 //!      Test: `claims_survive_planned_changes` in cli/tests/work/claims.rs.
+//!  PASSING-2. A node that has told a leader that it has no claims fetches none for an earlier
+//!      epoch: that leader does not ask again. Test: `an_overtaken_leader_fetches_no_claims`.
 //!
 //! Bounds: both nodes wait for [`HANDOVER_TIMEOUT`], and only while they are connected. A response
 //! contains at most [`PAGE_CLAIMS`] claims.
@@ -89,7 +87,7 @@ pub(in crate::node) async fn hand_over_on_leader_change(node: Weak<LocalNode>) {
         if must_forget {
             forget_at = None;
             let Some(log) = log_of(&node) else { return };
-            log.change_claims(|state, _| *state = LeaderClaims::default()).await;
+            log.change_claims(|state, _| state.forget()).await;
         }
     }
 }
@@ -106,22 +104,67 @@ async fn sleep_until_if_set(deadline: Option<Instant>) {
     }
 }
 
+/// The order in which a new leader asks the reachable nodes for the claims.
+fn order_of_sources(mut reachable: Vec<NodeId>, former_leader: Option<NodeId>) -> Vec<NodeId> {
+    reachable.sort_by_key(|node| (Some(*node) != former_leader, *node));
+    reachable.dedup();
+    reachable
+}
+
+impl LeaderClaims {
+    /// Returns whether this node may fetch claims for `epoch` (PASSING-2). A node that is elected
+    /// again keeps the claims that no other node has fetched.
+    fn begin_epoch(&mut self, epoch: Epoch) -> bool {
+        self.epoch = epoch;
+        self.is_ready = false;
+        self.claims.begin_epoch(epoch.get());
+        self.asked_in < epoch
+    }
+
+    /// See [`Log::pass_claims`]. `led` is the epoch that this node leads.
+    fn pass_page(
+        &mut self,
+        epoch: Epoch,
+        skip: usize,
+        led: Option<Epoch>,
+        now_ms: u64,
+    ) -> Result<ClaimsPage, Failure> {
+        self.asked_in = self.asked_in.max(epoch);
+        if self.epoch == Epoch::NONE || self.epoch >= epoch {
+            return Ok(ClaimsPage::default());
+        }
+        if !self.is_ready || led == Some(self.epoch) {
+            let text = "this node cannot transfer its claims to the new leader yet: it has not \
+                        stepped down, or is still loading the claims";
+            return Err(failure(Outcome::Retryable, Reason::Busy, text));
+        }
+        let claims = self.claims.export_page(skip, PAGE_CLAIMS, now_ms);
+        let page = ClaimsPage { claims, next_lsn: self.next_lsn };
+        if page.claims.is_empty() {
+            self.forget();
+        }
+        Ok(page)
+    }
+
+    fn forget(&mut self) {
+        *self = LeaderClaims { asked_in: self.asked_in, ..LeaderClaims::default() };
+    }
+}
+
 impl LocalNode {
     /// Prepares the claims for an epoch that this node leads.
     async fn take_over_claims(self: &Arc<Self>, epoch: Epoch, former_leader: Option<NodeId>) {
         let Some(log) = self.log() else { return };
         let deadline = Instant::now() + HANDOVER_TIMEOUT;
-        log.change_claims(move |state, _| {
-            // A node that is elected again keeps the claims that no other node has fetched.
-            state.epoch = epoch;
-            state.is_ready = false;
-            state.claims.begin_epoch(epoch.get());
-        })
-        .await;
+        let may_fetch = log.run_blocking(move |log| log.claims.lock().begin_epoch(epoch));
+        let Ok(may_fetch) = may_fetch.await else { return };
 
         let mut fetched = ClaimsPage::default();
-        if log.has_streams() {
-            for source in log.nodes_to_fetch_claims_from(former_leader) {
+        if may_fetch && log.has_streams() {
+            let mut reachable = Vec::from_iter(log.protocol_status().members);
+            reachable.extend(former_leader);
+            reachable.retain(|node| log.can_exchange_claims_with(*node));
+            for source in order_of_sources(reachable, former_leader) {
                 tokio::select! {
                     () = self.fetch_claims(source, epoch, &mut fetched) => {}
                     () = log.wait_until_disconnected(source) => {}
@@ -182,42 +225,9 @@ impl Log {
     ) -> Result<ClaimsPage, Failure> {
         let page = self.run_blocking(move |log| {
             let mut state = log.claims.lock();
-            if state.epoch == Epoch::NONE || state.epoch >= epoch {
-                return Ok(ClaimsPage::default());
-            }
-            if !state.is_ready || log.led() == Some(state.epoch) {
-                let text = "this node cannot transfer its claims to the new leader yet: it has \
-                            not stepped down, or is still loading the claims";
-                return Err(failure(Outcome::Retryable, Reason::Busy, text));
-            }
-            let claims = state.claims.export_page(skip, PAGE_CLAIMS, log.handle.now_ms());
-            let page = ClaimsPage { claims, next_lsn: state.next_lsn };
-            if page.claims.is_empty() {
-                *state = LeaderClaims::default();
-            }
-            Ok(page)
+            state.pass_page(epoch, skip, log.led(), log.handle.now_ms())
         });
         page.await?
-    }
-
-    /// The nodes from which a new leader requests the claims, in this order. There are none after a
-    /// crash of the former leader: the claims are lost, and workers should not wait for them.
-    fn nodes_to_fetch_claims_from(&self, former_leader: Option<NodeId>) -> Vec<NodeId> {
-        let mut sources = Vec::new();
-        if let Some(former_leader) = former_leader
-            && former_leader != self.site.config.node
-        {
-            if !self.can_exchange_claims_with(former_leader) {
-                return Vec::new();
-            }
-            sources.push(former_leader);
-        }
-        for member in self.protocol_status().members {
-            if Some(member) != former_leader && self.can_exchange_claims_with(member) {
-                sources.push(member);
-            }
-        }
-        sources
     }
 
     /// Waits until the next leader has fetched the claims of this node, if there is such a leader.
@@ -270,5 +280,27 @@ impl Log {
             self.run_blocking(move |log| change(&mut log.claims.lock(), log.handle.now_ms()));
         // The blocking task fails only if it panics or the runtime shuts down.
         let _ = changed.await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_other_members_are_asked_if_the_former_leader_is_gone() {
+        let [two, three, four] = [2, 3, 4].map(|number| NodeId::new(number).expect("not 0"));
+        assert_eq!(order_of_sources(vec![two, three, three], Some(three)), [three, two]);
+        assert_eq!(order_of_sources(vec![two, three], Some(four)), [two, three]);
+    }
+
+    #[test]
+    fn an_overtaken_leader_fetches_no_claims() {
+        let mut state = LeaderClaims::default();
+        let page = state.pass_page(Epoch::new(13), 0, None, 0).expect("a page");
+        assert!(page.claims.is_empty());
+        state.forget();
+        assert!(!state.begin_epoch(Epoch::new(12)));
+        assert!(state.begin_epoch(Epoch::new(14)));
     }
 }
