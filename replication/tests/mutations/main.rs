@@ -86,7 +86,14 @@ fn every_mutation_has_its_texts() {
 }
 
 #[test]
-#[ignore = "takes minutes; a part of .ci/deep"]
+#[ignore = "needs the lists of tests that .ci/tests makes"]
+fn every_mutation_has_its_test() {
+    REPLICATION.check_tests();
+    PROGRAM.check_tests();
+}
+
+#[test]
+#[ignore = "deep: takes hours"]
 fn every_mutation_is_noticed() {
     mutation::check_all(&[&REPLICATION, &PROGRAM]);
 }

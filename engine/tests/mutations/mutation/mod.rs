@@ -162,6 +162,23 @@ impl Subject {
         }
     }
 
+    /// Checks that each mutation names a test of the two tiers. `.ci/tests` lists them in the
+    /// directory `TEST_LISTS`, in one file for each binary.
+    pub(super) fn check_tests(&self) {
+        let lists = std::env::var_os("TEST_LISTS").expect("TEST_LISTS is not set: run .ci/tests");
+        let lists = Path::new(&lists).join(self.folder);
+        let mut missing = Vec::new();
+        // The tests for the model checker are only in a build of their own.
+        for mutation in self.all().filter(|mutation| mutation.binary() != INTERLEAVINGS) {
+            let listing = copy::read(&lists.join(mutation.binary()));
+            let mut tests = listing.lines().filter_map(run::test_of_a_tier);
+            if !tests.any(|name| name.contains(mutation.filter().unwrap_or_default())) {
+                missing.push(format!("{}: {}", mutation.what, mutation.test));
+            }
+        }
+        assert!(missing.is_empty(), "these mutations name no test: {missing:#?}");
+    }
+
     fn check(&'static self, selected: &[&'static Mutation]) {
         self.check_texts();
         let copy = PackageCopy::make(self);
@@ -187,7 +204,8 @@ impl Subject {
         let time_limits = self.run_unchanged(selected, &shared_binaries);
         let missed = Mutex::new(Vec::new());
         in_parallel(mutants, |mutant| {
-            if !self.is_noticed(&mutant, time_limits[mutant.mutation.test]) {
+            let shared_binary = &shared_binaries[mutant.mutation.binary()];
+            if !self.is_noticed(&mutant, shared_binary, time_limits[mutant.mutation.test]) {
                 missed.lock().expect("no panic under the lock").push(mutant.mutation.what);
             }
         });
@@ -235,9 +253,9 @@ impl Subject {
                     let mut time_limits = time_limits.lock().expect("no panic under the lock");
                     time_limits.insert(mutation.test, limit);
                 }
-                Outcome::Failed(reason) => {
+                outcome => {
                     let mut failures = failures.lock().expect("no panic under the lock");
-                    failures.push(format!("{}: {reason}", mutation.test));
+                    failures.push(format!("{}: {outcome:?}", mutation.test));
                 }
             }
         });
@@ -246,7 +264,7 @@ impl Subject {
         time_limits.into_inner().expect("no panic under the lock")
     }
 
-    fn is_noticed(&self, mutant: &Mutant, time_limit: Duration) -> bool {
+    fn is_noticed(&self, mutant: &Mutant, shared_binary: &Path, time_limit: Duration) -> bool {
         let what = mutant.mutation.what;
         let run = TestRun {
             binary: &mutant.binary,
@@ -254,12 +272,20 @@ impl Subject {
             env: self.env,
             mutation_number: mutant.number,
         };
+        let unchanged = TestRun { binary: shared_binary, mutation_number: 0, ..run };
         let started = std::time::Instant::now();
         for _ in 0..ATTEMPTS {
-            if let Outcome::Failed(reason) = run.execute(time_limit) {
-                println!("{what} ({} s): {reason}", started.elapsed().as_secs());
-                return true;
-            }
+            let reason = match run.execute(time_limit) {
+                Outcome::Passed(_) => continue,
+                Outcome::Failed(reason) => reason,
+                Outcome::TimedOut => match unchanged.execute(time_limit) {
+                    Outcome::Passed(_) => "a hang".to_owned(),
+                    // The machine has become slow, so the timeout says nothing.
+                    Outcome::Failed(_) | Outcome::TimedOut => continue,
+                },
+            };
+            println!("{what} ({} s): {reason}", started.elapsed().as_secs());
+            return true;
         }
         println!("{what} ({} s): MISSED", started.elapsed().as_secs());
         false

@@ -18,18 +18,21 @@ pub(super) struct TestRun<'a> {
     pub(super) mutation_number: usize,
 }
 
+#[derive(Debug)]
 pub(super) enum Outcome {
     /// All tests have passed in this time.
     Passed(Duration),
     /// The name of the test that has failed, or what else ended the run.
     Failed(String),
+    TimedOut,
 }
 
 impl TestRun<'_> {
     pub(super) fn execute(&self, time_limit: Duration) -> Outcome {
         let started = Instant::now();
         let mut child = Command::new(self.binary)
-            .args(self.filter)
+            .args(["--include-ignored", "--exact"])
+            .args(self.selected_tests())
             .envs(self.env.iter().copied())
             .env(NUMBER_VARIABLE, self.mutation_number.to_string())
             .env("RUST_BACKTRACE", "0")
@@ -47,12 +50,11 @@ impl TestRun<'_> {
         let failure = loop {
             match lines.recv_timeout(time_limit.saturating_sub(started.elapsed())) {
                 Ok(line) => {
-                    assert_ne!(line, "running 0 tests", "no test is named {:?}", self.filter);
                     if let Some(name) = failed_test(&line) {
-                        break Some(name.to_owned());
+                        break Some(Outcome::Failed(name.to_owned()));
                     }
                 }
-                Err(RecvTimeoutError::Timeout) => break Some("a timeout".to_owned()),
+                Err(RecvTimeoutError::Timeout) => break Some(Outcome::TimedOut),
                 Err(RecvTimeoutError::Disconnected) => break None,
             }
         };
@@ -61,11 +63,30 @@ impl TestRun<'_> {
         }
         let status = child.wait().expect("the test binary ends");
         match failure {
-            Some(reason) => Outcome::Failed(reason),
+            Some(outcome) => outcome,
             None if status.success() => Outcome::Passed(started.elapsed()),
             None => Outcome::Failed(status.to_string()),
         }
     }
+
+    fn selected_tests(&self) -> Vec<String> {
+        // With `--bench`, a binary runs no test, and lists each with the reason of its `#[ignore]`.
+        let listing = Command::new(self.binary).arg("--bench").args(self.filter).output();
+        let listing = String::from_utf8(listing.expect("the test binary starts").stdout);
+        let listing = listing.expect("the names are text");
+        let tests: Vec<_> = listing.lines().filter_map(test_of_a_tier).map(str::to_owned).collect();
+        assert!(!tests.is_empty(), "no test is named {:?}", self.filter);
+        tests
+    }
+}
+
+/// The name of the test in this line of a listing, if it belongs to one of the two tiers.
+pub(super) fn test_of_a_tier(line: &str) -> Option<&str> {
+    let (name, reason) = line.strip_prefix("test ")?.split_once(" ... ignored")?;
+    if reason.starts_with(", deep: ") || reason.starts_with(", tool: ") {
+        return None;
+    }
+    name.split_whitespace().next()
 }
 
 /// The name of the test, if this line of output reports its failure.
