@@ -574,7 +574,7 @@ fn a_rollback_revives_no_token() {
     assert_eq!(Client::new(&node, &reissued).read("shop%2Feu%2F1"), 200);
 }
 
-/// ISSUED-2, and HORIZON-1 of the API for front ends.
+/// ISSUED-2, and READ-INDEX-1 of the API for front ends.
 #[test]
 fn a_node_that_a_rollback_has_left_behind_accepts_no_old_token() {
     let scratch = Scratch::new();

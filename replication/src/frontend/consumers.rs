@@ -35,15 +35,15 @@ impl NodeStreams {
         let mut page = ConsumerPage::default();
         let mut ranked_logs = Vec::new();
         for prefix in &prefixes {
-            let horizon = self.horizon(prefix).await?;
-            for number in log_numbers_for_prefix(horizon.logs(), prefix) {
+            let read_index = self.read_index(prefix).await?;
+            for number in log_numbers_for_prefix(read_index.logs(), prefix) {
                 // One scan of a log covers all prefixes.
                 if ranked_logs.contains(&number) {
                     continue;
                 }
                 ranked_logs.push(number);
                 let log = self.log(number)?;
-                let ranked = log.rank_consumers(horizon.lsn_of(number), &prefixes, query);
+                let ranked = log.rank_consumers(read_index.lsn_of(number), &prefixes, query);
                 page.merge(with_time_limit(ranked).await?, query.max);
             }
         }
@@ -52,15 +52,15 @@ impl NodeStreams {
 }
 
 impl LogHandle {
-    /// Ranks the consumers in this node's copy, which must have all records before `horizon`.
+    /// Ranks the consumers in this node's copy, which must have all records before `read_index`.
     async fn rank_consumers(
         &self,
-        horizon: Lsn,
+        read_index: Lsn,
         prefixes: &[String],
         query: &ConsumerQuery,
     ) -> Result<ConsumerPage, ClientError> {
         let node = self.node()?;
-        let Some(copy) = local_log(&node, Need::RecordsBefore(horizon)) else {
+        let Some(copy) = local_log(&node, Need::RecordsBefore(read_index)) else {
             return Err(no_current_copy());
         };
         if !copy.has_streams() {

@@ -5,8 +5,8 @@
 //! - *Copy*: the replica of a log that is stored on this node.
 //! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
 //!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Horizon*: for each log, an LSN after all records that were acknowledged before the operation
-//!   began.
+//! - *Read index*: for each log, an LSN after all records that were acknowledged before the
+//!   operation began.
 //!
 //! Invariants
 //!  DESCRIBE-1. A description includes every record that was acknowledged at `quorum` before the
@@ -138,8 +138,8 @@ impl NodeStreams {
         if prefix.starts_with(RESERVED_PREFIX) {
             return Ok(Vec::new());
         }
-        let horizon = self.horizon(prefix).await?;
-        let mut numbers = log_numbers_for_prefix(horizon.logs(), prefix);
+        let read_index = self.read_index(prefix).await?;
+        let mut numbers = log_numbers_for_prefix(read_index.logs(), prefix);
         // If two logs have a stream with the same name, the newer log's replaces the other.
         numbers.sort_unstable();
 
@@ -149,7 +149,7 @@ impl NodeStreams {
             let mut after = after.map(str::to_owned);
             let mut missing = max;
             loop {
-                let page = log.list_page(horizon.lsn_of(number), prefix, after, missing);
+                let page = log.list_page(read_index.lsn_of(number), prefix, after, missing);
                 let page = with_time_limit(page).await?;
                 after = page.continue_after().map(str::to_owned);
                 missing = missing.saturating_sub(page.streams.len());
@@ -219,10 +219,10 @@ impl LogHandle {
         }
     }
 
-    /// Begins to list the streams of this log, with all records before `horizon`.
+    /// Begins to list the streams of this log, with all records before `read_index`.
     pub(super) async fn list_page(
         &self,
-        horizon: Lsn,
+        read_index: Lsn,
         prefix: &str,
         after: Option<String>,
         max: usize,
@@ -230,7 +230,7 @@ impl LogHandle {
         let node = self.node()?;
         let prefix = prefix.to_owned();
 
-        if let Some(copy) = local_log(&node, Need::RecordsBefore(horizon)) {
+        if let Some(copy) = local_log(&node, Need::RecordsBefore(read_index)) {
             let prefix = prefix.clone();
             let after = after.clone();
             let listed = copy.committed_view(move |streams| {

@@ -2,8 +2,8 @@
 //!
 //! Terms
 //! - *Copy*: the replica of a log that is stored on this node.
-//! - *Horizon*: for each log, an LSN after all records that were acknowledged before the operation
-//!   began.
+//! - *Read index*: for each log, an LSN after all records that were acknowledged before the
+//!   operation began.
 //! - *Topic*: a stream with the note [`TOPIC_NOTE`].
 //!
 //! Invariants
@@ -248,13 +248,13 @@ impl NodeStreams {
         &self,
         summarize: impl Fn(StreamInfo) -> T,
     ) -> Result<Vec<T>, ClientError> {
-        let horizon = self.horizon("").await?;
+        let read_index = self.read_index("").await?;
         let mut topics = BTreeMap::new();
-        for number in log_numbers_for_prefix(horizon.logs(), "") {
+        for number in log_numbers_for_prefix(read_index.logs(), "") {
             let log = self.log(number)?;
             let mut after = None;
             loop {
-                let step = log.list_topics(horizon.lsn_of(number), after);
+                let step = log.list_topics(read_index.lsn_of(number), after);
                 let (streams, continue_after) = with_time_limit(step).await?;
                 for mut info in streams {
                     info.log = number;
@@ -327,11 +327,11 @@ impl LogHandle {
     /// The next topics of this log, and the name after which the list continues.
     async fn list_topics(
         &self,
-        horizon: Lsn,
+        read_index: Lsn,
         after: Option<String>,
     ) -> Result<(Vec<StreamInfo>, Option<String>), ClientError> {
         let node = self.node()?;
-        if let Some(copy) = local_log(&node, Need::RecordsBefore(horizon)) {
+        if let Some(copy) = local_log(&node, Need::RecordsBefore(read_index)) {
             let after = after.clone();
             let listed = copy.committed_view(move |streams| {
                 Ok(streams.topics(after.as_deref(), TOPICS_PER_STEP))
@@ -342,7 +342,7 @@ impl LogHandle {
             }
         }
         // The protocol between nodes has only the list of all streams.
-        let mut page = self.list_page(horizon, "", after, TOPICS_PER_STEP).await?;
+        let mut page = self.list_page(read_index, "", after, TOPICS_PER_STEP).await?;
         let has_more = page.is_partial || page.streams.len() == TOPICS_PER_STEP;
         let last = page.streams.last().filter(|_| has_more).map(|info| info.name.clone());
         page.streams.retain(|info| info.options.notes.contains_key(TOPIC_NOTE));

@@ -203,7 +203,7 @@ impl NodeStreams {
         let log = self.first_log();
         let leads = local_log(&*log.node()?, Need::Leadership).is_some();
         with_time_limit(async {
-            if leads || log.horizon_lsn().await? != Lsn::MAX {
+            if leads || log.read_index_lsn().await? != Lsn::MAX {
                 return Ok(log.lineage_digest());
             }
             // A scan reports the lineage, also if its limits allow no record.

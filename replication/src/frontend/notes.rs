@@ -74,11 +74,11 @@ impl Notes<'_> {
         let mut after = after.map(|after| self.stream_name(after));
         let mut notes = Vec::new();
         with_time_limit(async {
-            // Concurrent readers on a follower share the request for the horizon.
-            let horizon = self.log.horizon_lsn().await?;
+            // Concurrent readers on a follower share the request for the read index.
+            let read_index = self.log.read_index_lsn().await?;
             loop {
                 let missing = max.saturating_sub(notes.len());
-                let page = self.log.list_page(horizon, &prefix, after, missing).await?;
+                let page = self.log.list_page(read_index, &prefix, after, missing).await?;
                 after = page.continue_after().map(str::to_owned);
                 for info in page.streams {
                     notes.push(self.to_note(info)?);

@@ -1,14 +1,14 @@
 //! Reads the records of all streams of a prefix, which may be in several logs.
 //!
-//! A node reads its own copy of a log if the copy has reached the horizon. A witness, and a node
+//! A node reads its own copy of a log if the copy has reached the read index. A witness, and a node
 //! that lags, read through the leader.
 //!
 //! Terms
 //! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
 //!   its own leader. The *list of logs* assigns prefixes of stream names to them.
 //! - *Copy*: the replica of a log that is stored on this node.
-//! - *Horizon*: for each log, an LSN after all records that were acknowledged before the operation
-//!   began.
+//! - *Read index*: for each log, an LSN after all records that were acknowledged before the
+//!   operation began.
 //! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
 //!   lineage, which may have other records at the same LSNs.
 //! - *Witness*: a node that votes in elections, but stores no log.
@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NodeStreams;
-use super::horizon::Horizon;
+use super::read_index::ReadIndex;
 use super::route::{Need, local_log, with_time_limit};
 use crate::client::error::{ClientError, ErrorKind};
 use crate::client::handle::Client;
@@ -120,10 +120,10 @@ pub struct PrefixReader {
     streams: NodeStreams,
     prefix: String,
     position: PrefixPosition,
-    horizon: Horizon,
-    /// True from the creation of the reader until its first batch, which can reuse the horizon that
-    /// was just obtained.
-    is_horizon_fresh: bool,
+    read_index: ReadIndex,
+    /// True from the creation of the reader until its first batch, which can reuse the read index
+    /// that was just obtained.
+    is_read_index_fresh: bool,
 }
 
 /// The combined result of scanning each log once.
@@ -145,7 +145,7 @@ impl NodeStreams {
         position: PrefixPosition,
     ) -> Result<Option<PrefixReader>, ClientError> {
         let reader = PrefixReader::new(self, prefix, position).await?;
-        let existing_logs = log_numbers_for_prefix(reader.horizon.logs(), "");
+        let existing_logs = log_numbers_for_prefix(reader.read_index.logs(), "");
         for number in reader.position.0.keys() {
             // A log that is not in the list was lost, and another log has its prefix.
             if !existing_logs.contains(number) {
@@ -171,8 +171,8 @@ impl PrefixReader {
             streams: streams.clone(),
             prefix: prefix.to_owned(),
             position,
-            horizon: streams.horizon(prefix).await?,
-            is_horizon_fresh: true,
+            read_index: streams.read_index(prefix).await?,
+            is_read_index_fresh: true,
         })
     }
 
@@ -193,7 +193,7 @@ impl PrefixReader {
         bytes_max: usize,
         wait_until: Instant,
     ) -> Result<PrefixBatch, ClientError> {
-        let mut is_horizon_fresh = std::mem::take(&mut self.is_horizon_fresh);
+        let mut is_read_index_fresh = std::mem::take(&mut self.is_read_index_fresh);
         loop {
             let Round { records, is_at_end } = self.read_round(records_max, bytes_max).await?;
             let now = Instant::now();
@@ -208,24 +208,24 @@ impl PrefixReader {
             } else if now < wait_until {
                 // Scan again after the next commit, or when the wait time is over.
                 let _ = timeout_at(wait_until, self.wait_for_commit()).await;
-            } else if is_horizon_fresh {
+            } else if is_read_index_fresh {
                 return Ok(PrefixBatch { records, may_have_more: false });
             } else {
                 // If this node is partitioned, its copies lack the latest records. So obtain a new
-                // horizon from the leaders, and scan once more before reporting the end.
-                self.horizon = self.streams.horizon(&self.prefix).await?;
-                is_horizon_fresh = true;
+                // read index from the leaders, and scan once more before reporting the end.
+                self.read_index = self.streams.read_index(&self.prefix).await?;
+                is_read_index_fresh = true;
             }
             sleep(ROUND_PAUSE).await;
         }
     }
 
     /// The logs that can have streams of the prefix, including logs that are newer than the
-    /// horizon.
+    /// read index.
     fn logs(&self) -> Result<Vec<u32>, ClientError> {
         let current = self.streams.process()?.logs.list();
-        let of_horizon = self.horizon.logs();
-        let newest = if current.version > of_horizon.version { &current } else { of_horizon };
+        let of_read_index = self.read_index.logs();
+        let newest = if current.version > of_read_index.version { &current } else { of_read_index };
         Ok(log_numbers_for_prefix(newest, &self.prefix))
     }
 
@@ -286,7 +286,7 @@ impl PrefixReader {
         let log = self.streams.log(number)?;
         let node = log.node()?;
 
-        let need = Need::RecordsBefore(self.horizon.lsn_of(number));
+        let need = Need::RecordsBefore(self.read_index.lsn_of(number));
         let scanned = async {
             if let Some(copy) = local_log(&node, need) {
                 let permit =
@@ -322,10 +322,10 @@ impl PrefixReader {
         waits.join_next().await;
     }
 
-    /// The copy of a log on this node, if it has reached the horizon.
+    /// The copy of a log on this node, if it has reached the read index.
     fn current_copy(&self, number: u32) -> Option<Arc<Log>> {
         let node = self.streams.log(number).ok()?.node().ok()?;
-        local_log(&node, Need::RecordsBefore(self.horizon.lsn_of(number))).cloned()
+        local_log(&node, Need::RecordsBefore(self.read_index.lsn_of(number))).cloned()
     }
 }
 

@@ -120,10 +120,10 @@ impl NodeStreams {
                 walk.skip(after);
             }
 
-            let horizon = self.horizon(visible).await?;
-            for number in log_numbers_for_prefix(horizon.logs(), visible) {
+            let read_index = self.read_index(visible).await?;
+            for number in log_numbers_for_prefix(read_index.logs(), visible) {
                 let log = self.log(number)?;
-                let walked = with_time_limit(log.walk(horizon.lsn_of(number), walk.clone()));
+                let walked = with_time_limit(log.walk(read_index.lsn_of(number), walk.clone()));
                 for mut entry in walked.await? {
                     if let TreeEntry::Stream(info) = &mut entry {
                         info.log = number;
@@ -139,10 +139,10 @@ impl NodeStreams {
 }
 
 impl LogHandle {
-    /// Completes a walk in this log, with all records before `horizon`.
-    async fn walk(&self, horizon: Lsn, mut walk: Walk) -> Result<Vec<TreeEntry>, ClientError> {
+    /// Completes a walk in this log, with all records before `read_index`.
+    async fn walk(&self, read_index: Lsn, mut walk: Walk) -> Result<Vec<TreeEntry>, ClientError> {
         let node = self.node()?;
-        if let Some(copy) = local_log(&node, Need::RecordsBefore(horizon)) {
+        if let Some(copy) = local_log(&node, Need::RecordsBefore(read_index)) {
             let mut walk = walk.clone();
             let walked = copy.committed_view(move |streams| {
                 loop {
@@ -160,7 +160,7 @@ impl LogHandle {
         // Without a current copy, each entry takes one request, which leaders of all versions
         // support.
         loop {
-            let mut page = self.list_page(horizon, &walk.prefix, walk.after.clone(), 1).await?;
+            let mut page = self.list_page(read_index, &walk.prefix, walk.after.clone(), 1).await?;
             if !walk.advance(page.streams.pop()) {
                 return Ok(walk.entries);
             }

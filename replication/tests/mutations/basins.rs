@@ -52,8 +52,8 @@ pub(super) const BASINS: &[Mutation] = &[
         what: "basins: a follower uses defaults that are out of date",
         edits: &[(
             "frontend/notes.rs",
-            "let horizon = self.log.horizon_lsn().await?;",
-            "let horizon = Lsn::NONE;",
+            "let read_index = self.log.read_index_lsn().await?;",
+            "let read_index = Lsn::NONE;",
         )],
         test: "all::every_node_has_the_newest_defaults",
     },

@@ -1,16 +1,15 @@
-//! Makes lists of streams and reads of a prefix linearizable, like the read index of Raft. Before
-//! such an operation, the node obtains its horizon, and the result then includes all records before
-//! the horizon.
+//! Makes lists of streams and reads of a prefix linearizable, as in Raft. Before such an operation,
+//! the node obtains a [`ReadIndex`], and the result then includes all records before that index.
 //!
 //! Terms
-//! - *Horizon*: for each log, an LSN after all records that were acknowledged before the operation
-//!   began.
+//! - *Read index*: for each log, an LSN after all records that were acknowledged before the
+//!   operation began.
 //! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
 //!   its own leader. The *list of logs* assigns prefixes of stream names to them.
 //! - *Copy*: the replica of a log that is stored on this node.
 //!
 //! Invariants
-//!  HORIZON-1. A node uses its own copy of a log only if the copy has reached the horizon.
+//!  READ-INDEX-1. A node uses its own copy of a log only if the copy has reached the read index.
 //!      Otherwise the node sends the request to the leader, and fails without one. Test:
 //!      `a_node_without_a_majority_lists_nothing` in tests/node_streams/responses.rs.
 
@@ -30,45 +29,45 @@ use crate::wire::streams::StreamRequest;
 /// The end of the records that were acknowledged before an operation began, for each log that can
 /// contain streams with the operation's prefix.
 #[derive(Debug)]
-pub(super) struct Horizon {
+pub(super) struct ReadIndex {
     logs: Arc<LogList>,
     /// For each log of the prefix, an LSN after all acknowledged records.
     lsns: BTreeMap<u32, Lsn>,
 }
 
-impl Horizon {
+impl ReadIndex {
     /// The list of logs. It includes every log to which an append was acknowledged.
     pub(super) fn logs(&self) -> &LogList {
         &self.logs
     }
 
-    /// The LSN that the copy of a log must have reached. For a log that was added after the horizon
-    /// was obtained, this is `Lsn::NONE`, which every copy has reached.
+    /// The LSN that the copy of a log must have reached. For a log that was added after the read
+    /// index was obtained, this is `Lsn::NONE`, which every copy has reached.
     pub(super) fn lsn_of(&self, log: u32) -> Lsn {
         self.lsns.get(&log).copied().unwrap_or(Lsn::NONE)
     }
 }
 
 impl NodeStreams {
-    /// Requests the horizon of the streams whose names begin with `prefix` from the leaders.
-    pub(super) async fn horizon(&self, prefix: &str) -> Result<Horizon, ClientError> {
-        let log_1_lsn = with_time_limit(self.first_log().horizon_lsn()).await?;
+    /// Requests the read index of the streams whose names begin with `prefix` from the leaders.
+    pub(super) async fn read_index(&self, prefix: &str) -> Result<ReadIndex, ClientError> {
+        let log_1_lsn = with_time_limit(self.first_log().read_index_lsn()).await?;
         let logs = with_time_limit(self.first_log().log_list_at(log_1_lsn)).await?;
 
         let mut lsns = BTreeMap::from([(1, log_1_lsn)]);
         // Skip the first entry: it is log 1, which was handled above.
         for number in log_numbers_for_prefix(&logs, prefix).into_iter().skip(1) {
-            let lsn = with_time_limit(self.log(number)?.horizon_lsn()).await?;
+            let lsn = with_time_limit(self.log(number)?.read_index_lsn()).await?;
             lsns.insert(number, lsn);
         }
-        Ok(Horizon { logs, lsns })
+        Ok(ReadIndex { logs, lsns })
     }
 }
 
 impl LogHandle {
     /// Returns an LSN after all acknowledged records of this log, and waits up to 1 s for the local
     /// copy to reach that LSN. It is [`Lsn::MAX`] if this node has no copy of the leader's log.
-    pub(super) async fn horizon_lsn(&self) -> Result<Lsn, ClientError> {
+    pub(super) async fn read_index_lsn(&self) -> Result<Lsn, ClientError> {
         let node = self.node()?;
         let Some(copy) = local_log(&node, Need::Copy) else {
             // There is no local copy. If one opens in the meantime, it may lack any number of
@@ -86,10 +85,10 @@ impl LogHandle {
         Ok(if caught_up.is_follower { caught_up.committed.lsn } else { Lsn::MAX })
     }
 
-    /// The list of logs, including all changes that log 1 recorded before `horizon`.
-    async fn log_list_at(&self, horizon: Lsn) -> Result<Arc<LogList>, ClientError> {
+    /// The list of logs, including all changes that log 1 recorded before `read_index`.
+    async fn log_list_at(&self, read_index: Lsn) -> Result<Arc<LogList>, ClientError> {
         let node = self.node()?;
-        if let Some(copy) = local_log(&node, Need::RecordsBefore(horizon))
+        if let Some(copy) = local_log(&node, Need::RecordsBefore(read_index))
             && let Some(logs) = copy.committed_view(|streams| Ok(streams.logs())).await?
         {
             return Ok(logs);
