@@ -139,7 +139,7 @@ pub fn go_on_alone(
     node: Option<NodeId>,
     dry_run: bool,
 ) -> Result<Left, LineageError> {
-    let replica = open_replica(directory, OtherCopies::Gone)?;
+    let replica = open_replica(directory, OtherReplicas::Gone)?;
     let end_lsn = replica.way_back()?.unwrap_or(replica.log().end_lsn());
     let survivor = describe_survivor(&replica, node, end_lsn)?;
     if !dry_run {
@@ -167,7 +167,7 @@ pub fn go_on_with_members(
     node: Option<NodeId>,
     dry_run: bool,
 ) -> Result<Left, LineageError> {
-    let replica = open_replica(directory, OtherCopies::Exist)?;
+    let replica = open_replica(directory, OtherReplicas::Exist)?;
     let survivor = describe_survivor(&replica, node, replica.log().end_lsn())?;
     let Identity { log_id, lineage_id: own_lineage, .. } = replica.identity();
     let mut lineages = Lineages::of_log(log_id, own_lineage, &replica.epochs(usize::MAX));
@@ -274,17 +274,17 @@ fn stored_members(directory: &Path) -> Option<(Members, u128)> {
 
 /// Whether other replicas remain that could supply a missing segment.
 #[derive(PartialEq, Eq)]
-enum OtherCopies {
+enum OtherReplicas {
     Exist,
     Gone,
 }
 
-fn open_replica(directory: &Path, other_copies: OtherCopies) -> Result<Replica, OpenError> {
+fn open_replica(directory: &Path, other_replicas: OtherReplicas) -> Result<Replica, OpenError> {
     // Opening a log preallocates a segment. Nothing is appended here, so keep it small.
     let mut config = Config::with_segment_bytes(1 << 20);
     config.create = false;
     config.trim_needs_checkpoint = true;
-    config.is_only_copy = other_copies == OtherCopies::Gone;
+    config.is_only_copy = other_replicas == OtherReplicas::Gone;
     Ok(Replica::open(directory, config)?.0)
 }
 

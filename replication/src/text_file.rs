@@ -6,8 +6,9 @@ use std::io::{self, ErrorKind};
 /// Whether `bytes` begin like UTF-16: with its byte order mark, or with ASCII between zeros.
 #[must_use]
 pub fn is_utf16(bytes: &[u8]) -> bool {
-    let has_mark = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
-    has_mark || matches!(bytes, [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..])
+    let has_byte_order_mark = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
+    has_byte_order_mark
+        || matches!(bytes, [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..])
 }
 
 /// The content of a file as text.

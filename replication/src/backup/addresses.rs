@@ -36,7 +36,7 @@ impl BackupPlace {
 
     /// A fixed-length hash of the lineage and the URL, with which nodes announce the backup to each
     /// other.
-    pub(crate) fn mark(&self) -> String {
+    pub(crate) fn fingerprint(&self) -> String {
         digest(self.0.as_bytes())
     }
 

@@ -41,10 +41,10 @@ use cairnlog_engine::format::packed::pack_object;
 
 use super::BackupError;
 use super::compact::delete_late_uploads;
+use super::elements::disk_order;
 use super::manifest::{
     FORMAT_COMPRESSED, FORMAT_UNCOMPRESSED, MANIFEST, MANIFEST_COPY, Manifest, Span,
 };
-use super::pieces::disk_order;
 use super::source::{Source, SourceError, SourceStart, SourceState};
 use super::store::{Store, StoreError, Version};
 use crate::events::now_ms;

@@ -2,7 +2,7 @@
 //! [`RemoteSource`] sends them. Any replica can serve any request, because all replicas hold the
 //! same bytes.
 //!
-//! The log is transferred as *pieces*: raw batches and segment headers.
+//! The log is transferred as raw batches and segment headers.
 
 use std::io::{self, Cursor, Read};
 
@@ -19,7 +19,7 @@ use super::source::{
 use crate::driver::storage::{SentCheckpoint, Storage};
 use crate::wire::request::CopyPart;
 
-/// The size of one response. A response with pieces may exceed it by one batch.
+/// The size of one response. A response with batches may exceed it by one batch.
 const RESPONSE_BYTES: usize = 1 << 20;
 /// The maximum number of checkpoint transfers that a server keeps open.
 const OPEN_TRANSFERS_MAX: usize = 4;
@@ -222,17 +222,18 @@ impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for Remote
         let mut bytes = Vec::new();
         let mut at = from;
         loop {
-            let Some(piece) = (self.request)(CopyPart::Pieces(at))? else {
+            let Some(received) = (self.request)(CopyPart::Pieces(at))? else {
                 // The server does not have this position. Return what was read so far, if anything.
                 return Ok((at != from).then_some(bytes));
             };
-            let end = super::pieces::end_position(&piece, at).map_err(|_| invalid_response())?;
+            let end =
+                super::elements::end_position(&received, at).map_err(|_| invalid_response())?;
             // `Source::read` returns batches from a single segment, so stop at a segment boundary.
             let is_next_segment = at != from && end.segment != at.segment;
-            if piece.is_empty() || is_next_segment {
+            if received.is_empty() || is_next_segment {
                 return Ok(Some(bytes));
             }
-            bytes.extend_from_slice(&piece);
+            bytes.extend_from_slice(&received);
             at = end;
             if bytes.len() >= bytes_max {
                 return Ok(Some(bytes));

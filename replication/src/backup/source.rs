@@ -14,7 +14,7 @@ use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::replica::{DirectoryReader, Identity, LogPosition, LogStart, RawReader};
 use cairnlog_engine::{Lsn, Verdict};
 
-use super::pieces::intact_batches;
+use super::elements::intact_batches;
 use crate::driver::cluster_state;
 use crate::driver::storage::Storage;
 use crate::events::now_ms;

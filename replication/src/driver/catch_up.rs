@@ -4,15 +4,15 @@
 //!
 //! Terms
 //!
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //! - A *lookup* is a request to the driver for disk work that changes no records.
 //! - The *superblock* is the log's small metadata file.
 //!
 //! `throttle` limits the rate of segment reads; other lookups run at once. If no other read waits
-//! and the throttle allows it, the thread reads the next piece of a flow ahead, so that disk and
+//! and the throttle allows it, the thread reads the next slice of a flow ahead, so that disk and
 //! network work at the same time.
 //!
-//! Limits: for each peer that catches up, one open segment and one piece that was read ahead. After
+//! Limits: for each peer that catches up, one open segment and one slice that was read ahead. After
 //! 5 s without requests both are released. Test: `an_idle_thread_closes_its_segments`.
 
 use std::collections::VecDeque;
@@ -181,7 +181,7 @@ impl CatchUp {
         let began_us = self.now_us();
         let result = Lookup::Read(request).run(&self.storage, &mut self.snapshots, CHUNK_BYTES_MAX);
         let read_bytes = match &result {
-            Some(Event::PieceRead { piece: Some(piece), .. }) => piece.bytes.len() as u64,
+            Some(Event::SliceRead { slice: Some(slice), .. }) => slice.bytes.len() as u64,
             _ => 0,
         };
         if let Some(event) = result {

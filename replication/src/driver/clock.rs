@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::ticks;
 
-/// The clock of a node. Copies show the same time.
+/// The clock of a node. Clones show the same time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     started: Duration,

@@ -4,7 +4,7 @@
 //!
 //! The *superblock* is the log's small metadata file.
 //!
-//! Limit: one append combines at most `GATHER_BYTES` plus one piece (the content of one message
+//! Limit: one append combines at most `GATHER_BYTES` plus one slice (the content of one message
 //! from the leader).
 
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //!
 //! Terms
 //!
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
 //!   term) to one node.
 //! - A leader marks its epoch as *active* in the register once it has committed a batch.
@@ -15,7 +15,7 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
 use tokio::sync::oneshot;
 
-use super::storage::{Done, Piece, StorageError};
+use super::storage::{Done, Slice, StorageError};
 use crate::protocol::action::ReadRequest;
 use crate::protocol::anti_entropy::repair::RepairStep;
 use crate::protocol::grant::{ActivationResult, EpochGrant};
@@ -102,11 +102,11 @@ pub(crate) enum Event {
         bytes: Vec<u8>,
     },
     /// Result of `Lookup::Read`.
-    PieceRead {
+    SliceRead {
         /// The request.
         request: ReadRequest,
         /// `None` at the end of the log.
-        piece: Option<Piece>,
+        slice: Option<Slice>,
     },
     /// A read or lookup for a peer has failed.
     ReadFailed {
@@ -190,7 +190,7 @@ impl Event {
         match self {
             Event::LogChanged
             | Event::OperationEnded(Ok(Done::Durable(_)))
-            | Event::PieceRead { .. }
+            | Event::SliceRead { .. }
             | Event::LeaderCommitted { .. } => true,
             Event::Message { message, .. } => {
                 matches!(message, Message::Batches { .. } | Message::Ack { .. })

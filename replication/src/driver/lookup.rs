@@ -49,7 +49,7 @@ impl Lookup {
             Lookup::Read(request) => {
                 let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
                 match storage.read(request.peer, request.flow, request.from, bytes_max) {
-                    Ok(piece) => Some(Event::PieceRead { request, piece }),
+                    Ok(slice) => Some(Event::SliceRead { request, slice }),
                     Err(_) => self.failed(),
                 }
             }

@@ -5,7 +5,7 @@
 //!
 //! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
 //!   log.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //! - A *lookup* is a request to the driver for disk work that changes no records.
 //! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
 //!   term) to one node.
@@ -326,7 +326,7 @@ impl NodeLoop {
             Event::ChunkRead { peer, flow, offset, bytes } => {
                 self.node.handle_chunk_read(peer, flow, offset, bytes);
             }
-            Event::PieceRead { request, piece } => self.send_piece(request, piece),
+            Event::SliceRead { request, slice } => self.send_slice(request, slice),
             Event::ReadFailed { peer, number } => {
                 self.node.handle_read_failed(peer, number, &self.summary);
             }

@@ -96,7 +96,7 @@ mod tests {
     /// Bytes that the simulated disk transfers per microsecond. It serves one request at a time.
     const DISK: u64 = 200;
     const BATCH: u64 = 64 << 10;
-    const PIECE: u64 = 1 << 20;
+    const SLICE: u64 = 1 << 20;
 
     /// Simulates 4 s on one disk. One client appends a batch `pause_us` after the previous one
     /// became durable; one replica catches up, and `reads` returns its pauses. Returns the bytes
@@ -114,8 +114,8 @@ mod tests {
                 appended += BATCH;
                 append_us = free_us + pause_us;
             } else {
-                free_us = begins_us + PIECE / DISK;
-                read += PIECE;
+                free_us = begins_us + SLICE / DISK;
+                read += SLICE;
                 read_us = free_us + reads(read_us, free_us, appended);
             }
         }
@@ -130,7 +130,7 @@ mod tests {
             let (alone, _) = simulate(pause_us, |_, _, _| u64::MAX);
             let (unthrottled, _) = simulate(pause_us, |_, _, _| 0);
             let mut throttle = CatchUpThrottle::default();
-            let pauses = |began, now, appended| throttle.pause_us(began, now, appended, PIECE);
+            let pauses = |began, now, appended| throttle.pause_us(began, now, appended, SLICE);
             let (appended, read) = simulate(pause_us, pauses);
             let text = format!(
                 "{alone} alone, {appended} during reads of {read}; without throttle {unthrottled}"

@@ -1,6 +1,6 @@
 //! Lists the consumers of all logs, with the greatest lag first.
 //!
-//! A node ranks the consumers in its own *copy* (replica) of each log, so the work does not fall
+//! A node ranks the consumers in its own *replica* (replica) of each log, so the work does not fall
 //! on the leaders, and the other nodes may have any version.
 //!
 //! Bounds: one scan of each log at a time.
@@ -25,7 +25,7 @@ impl NodeStreams {
     ///
     /// # Errors
     /// A log that may have a readable stream has no leader before the deadline, or this node has
-    /// no current copy of that log, as on a witness.
+    /// no current replica of that log, as on a witness.
     pub async fn rank_consumers(
         &self,
         permissions: &Permissions,
@@ -52,7 +52,7 @@ impl NodeStreams {
 }
 
 impl LogHandle {
-    /// Ranks the consumers in this node's copy, which must have all records before `read_index`.
+    /// Ranks the consumers in this node's replica, which must have all records before `read_index`.
     async fn rank_consumers(
         &self,
         read_index: Lsn,
@@ -60,28 +60,28 @@ impl LogHandle {
         query: &ConsumerQuery,
     ) -> Result<ConsumerPage, ClientError> {
         let node = self.node()?;
-        let Some(copy) = local_log(&node, Need::RecordsBefore(read_index)) else {
-            return Err(no_current_copy());
+        let Some(replica) = local_log(&node, Need::RecordsBefore(read_index)) else {
+            return Err(no_current_replica());
         };
-        if !copy.has_streams() {
+        if !replica.has_streams() {
             return Ok(ConsumerPage::default());
         }
 
         let permit = Arc::clone(&self.scan_permit).acquire_owned().await;
         let permit = permit.map_err(|_| shutting_down())?;
-        let number = copy.number();
+        let number = replica.number();
         let prefixes = prefixes.to_vec();
         let query = query.clone();
-        let ranked = copy.committed_view(move |streams| {
+        let ranked = replica.committed_view(move |streams| {
             // The scan continues if its caller is cancelled, so the scan itself holds the permit.
             let _permit = permit;
             streams.rank_consumers(number, &prefixes, &query)
         });
-        ranked.await?.ok_or_else(no_current_copy)
+        ranked.await?.ok_or_else(no_current_replica)
     }
 }
 
-fn no_current_copy() -> ClientError {
+fn no_current_replica() -> ClientError {
     ClientError::retryable(
         "this node cannot list consumers, because it is a witness or lags behind the leader: use \
          another node",

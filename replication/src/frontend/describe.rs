@@ -178,8 +178,8 @@ impl LogHandle {
         let described = async {
             let node = self.node()?;
             let _permit = request_permit(&node)?;
-            if let Some(copy) = local_log(&node, Need::Streams)
-                && let Some(info) = self.describe_locally(&node, copy, stream, kind).await?
+            if let Some(replica) = local_log(&node, Need::Streams)
+                && let Some(info) = self.describe_locally(&node, replica, stream, kind).await?
             {
                 return Ok(info);
             }
@@ -190,11 +190,11 @@ impl LogHandle {
         with_time_limit(Box::pin(described)).await
     }
 
-    /// Describes a stream from the copy of this node. `None` if only the leader can describe it.
+    /// Describes a stream from the replica of this node. `None` if only the leader can describe it.
     async fn describe_locally(
         &self,
         node: &Arc<LocalNode>,
-        copy: &Arc<Log>,
+        replica: &Arc<Log>,
         stream: &str,
         kind: StreamUse,
     ) -> Result<Option<StreamInfo>, ClientError> {
@@ -206,12 +206,12 @@ impl LogHandle {
             }
         }
 
-        if !self.catch_up(node, copy, Some((stream, kind))).await?.is_complete {
+        if !self.catch_up(node, replica, Some((stream, kind))).await?.is_complete {
             return Ok(None);
         }
-        let knows_all_logs = copy.number() == 1 && copy.site.has_newest_logs();
+        let knows_all_logs = replica.number() == 1 && replica.site.has_newest_logs();
         let name = stream.to_owned();
-        match copy.committed_view(move |streams| streams.info(&name).0).await {
+        match replica.committed_view(move |streams| streams.info(&name).0).await {
             // The stream may be in a log that this node does not know of, so leave the request to
             // the leader.
             Err(RequestError::Refused(_)) if !knows_all_logs => Ok(None),
@@ -230,10 +230,10 @@ impl LogHandle {
         let node = self.node()?;
         let prefix = prefix.to_owned();
 
-        if let Some(copy) = local_log(&node, Need::RecordsBefore(read_index)) {
+        if let Some(replica) = local_log(&node, Need::RecordsBefore(read_index)) {
             let prefix = prefix.clone();
             let after = after.clone();
-            let listed = copy.committed_view(move |streams| {
+            let listed = replica.committed_view(move |streams| {
                 let (page, _) = streams.list_page(&prefix, after.as_deref(), max)?;
                 Ok(page)
             });

@@ -155,11 +155,11 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    /// Receives 1 MiB, of which a piece arrives every 100 ms. `None` if the sender is dropped.
-    async fn receive_in_pieces(budget: &MemoryBudget, piece_bytes: usize) -> Option<()> {
+    /// Receives 1 MiB, of which `step_bytes` arrive every 100 ms. `None` if the sender is dropped.
+    async fn receive_in_steps(budget: &MemoryBudget, step_bytes: usize) -> Option<()> {
         let mut request = IncomingRequest::new(budget);
-        for received_bytes in (0..MIB).step_by(piece_bytes) {
-            request.grow_to(received_bytes + piece_bytes, MIB).await.unwrap();
+        for received_bytes in (0..MIB).step_by(step_bytes) {
+            request.grow_to(received_bytes + step_bytes, MIB).await.unwrap();
             request.receive(received_bytes, sleep(Duration::from_millis(100))).await?;
         }
         Some(())
@@ -169,7 +169,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_that_exceed_the_budget_together_all_arrive() {
         let budget = MemoryBudget::new(2 * MIB);
-        let results = join_all((0..12).map(|_| receive_in_pieces(&budget, MIB / 4))).await;
+        let results = join_all((0..12).map(|_| receive_in_steps(&budget, MIB / 4))).await;
         assert_eq!(results, [Some(()); 12]);
     }
 
@@ -177,14 +177,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_sender_is_dropped_only_when_others_wait() {
         let budget = MemoryBudget::new(2 * MIB);
-        assert_eq!(receive_in_pieces(&budget, 1024).await, Some(()));
+        assert_eq!(receive_in_steps(&budget, 1024).await, Some(()));
 
-        for (piece_bytes, is_kept) in [(16, false), (32 << 10, true)] {
+        for (step_bytes, is_kept) in [(16, false), (32 << 10, true)] {
             let mut request = IncomingRequest::new(&budget);
             request.grow_to(MIB, MIB).await.unwrap();
             let sender = async move {
-                for piece in 0..32 {
-                    request.receive(piece * piece_bytes, sleep(Duration::from_millis(190))).await?;
+                for step in 0..32 {
+                    request.receive(step * step_bytes, sleep(Duration::from_millis(190))).await?;
                 }
                 Some(())
             };

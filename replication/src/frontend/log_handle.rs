@@ -168,7 +168,7 @@ impl LogHandle {
         report_leader_commit(replica, committed);
         let is_complete = replica.wait_until_visible(committed.lsn, Visibility::Committed).await;
         // A node that a rollback or a forced promotion has left behind follows no such leader. Its
-        // copy may be longer than the leader's log, with other records.
+        // replica may be longer than the leader's log, with other records.
         let leader = NodeId::new(committed.node).map(|node| (Epoch::new(committed.epoch), node));
         let is_follower = leader.is_some() && replica.known_leader() == leader;
         Ok(CatchUp { committed, is_follower, is_complete: is_complete && is_follower })

@@ -75,7 +75,7 @@ impl NodeStreams {
         let mut found: Vec<_> = names.iter().map(|_| None).collect();
         for (number, indices) in indices_by_log {
             let wanted = indices.iter().map(|index| names[*index].clone()).collect();
-            let described = self.describe_in_copy(number, wanted, kind, summarize.clone());
+            let described = self.describe_in_replica(number, wanted, kind, summarize.clone());
             match with_time_limit(described).await {
                 Ok(results) => {
                     for (index, result) in indices.into_iter().zip(results) {
@@ -110,22 +110,22 @@ impl NodeStreams {
         results
     }
 
-    /// Describes a stream as this node's copy has it, without asking a leader. The description may
-    /// be out of date, but is available while the log has no leader, and while the node stops.
+    /// Describes a stream as this node's replica has it, without asking a leader. The description
+    /// may be out of date, but is available while the log has no leader, and while the node stops.
     pub async fn look_in_copy(&self, name: &str) -> Option<StreamInfo> {
         let number = search_log_of(name, &*self.process().ok()?).log;
         let node = self.log(number).ok()?.node_even_if_stopping().ok()?;
-        let copy = node.log().filter(|_| !is_server_stream(name))?;
+        let replica = node.log().filter(|_| !is_server_stream(name))?;
         let name = name.to_owned();
-        let described = copy.committed_view(move |streams| streams.info(&name).0);
+        let described = replica.committed_view(move |streams| streams.info(&name).0);
         let mut info = with_time_limit(async { Ok(described.await?) }).await.ok()??;
         info.log = number;
         Some(info)
     }
 
-    /// Describes streams from this node's copy of a log. A result is missing or `None` if the copy
-    /// cannot decide.
-    async fn describe_in_copy<T: Send + 'static>(
+    /// Describes streams from this node's replica of a log. A result is missing or `None` if the
+    /// replica cannot decide.
+    async fn describe_in_replica<T: Send + 'static>(
         &self,
         number: u32,
         names: Vec<String>,
@@ -135,13 +135,13 @@ impl NodeStreams {
         let log = self.log(number)?;
         let node = log.node()?;
         let _permit = request_permit(&node)?;
-        let Some(copy) = local_log(&node, Need::Streams) else { return Ok(Vec::new()) };
-        if !copy.leads() && !log.catch_up(&node, copy, None).await?.is_complete {
+        let Some(replica) = local_log(&node, Need::Streams) else { return Ok(Vec::new()) };
+        if !replica.leads() && !log.catch_up(&node, replica, None).await?.is_complete {
             return Ok(Vec::new());
         }
 
-        let knows_all_logs = number == 1 && copy.site.has_newest_logs();
-        let described = copy.committed_view(move |streams| {
+        let knows_all_logs = number == 1 && replica.site.has_newest_logs();
+        let described = replica.committed_view(move |streams| {
             let is_only_log = knows_all_logs && streams.logs().logs.is_empty();
             let describe = |name: &String| match streams.info(name).0 {
                 _ if is_server_stream(name) => None,
@@ -271,7 +271,7 @@ impl NodeStreams {
 }
 
 impl LogHandle {
-    /// Reads the streams of `reads` that have these `indices` from the copy of this node.
+    /// Reads the streams of `reads` that have these `indices` from the replica of this node.
     async fn read_merged<V: MergedVisitor>(
         &self,
         reads: &[(&StreamInfo, u64)],
@@ -281,7 +281,7 @@ impl LogHandle {
     ) -> Result<Merge<V>, ClientError> {
         let node = self.node()?;
         let _permit = request_permit(&node)?;
-        let copy = node.log().ok_or_else(|| node.not_leading())?;
+        let replica = node.log().ok_or_else(|| node.not_leading())?;
         let mut wanted = Vec::with_capacity(indices.len());
         for &index in indices {
             let (info, from) = reads[index];
@@ -289,7 +289,7 @@ impl LogHandle {
         }
 
         let read_permit = Arc::clone(&self.read_permits).acquire_owned().await;
-        let read = copy.with_streams(move |streams: &ReplicaStreams| {
+        let read = replica.with_streams(move |streams: &ReplicaStreams| {
             let _read_permit = read_permit;
             streams.follow()?;
             let mut failed: Vec<(usize, StreamError)> = Vec::new();
@@ -317,7 +317,7 @@ impl LogHandle {
             let error = if error.is_refusal() {
                 ClientError::Stream(error)
             } else {
-                copy.stream_failure(&error).into()
+                replica.stream_failure(&error).into()
             };
             errors.push((index, error));
         }
@@ -331,9 +331,9 @@ impl LogHandle {
         after: Option<String>,
     ) -> Result<(Vec<StreamInfo>, Option<String>), ClientError> {
         let node = self.node()?;
-        if let Some(copy) = local_log(&node, Need::RecordsBefore(read_index)) {
+        if let Some(replica) = local_log(&node, Need::RecordsBefore(read_index)) {
             let after = after.clone();
-            let listed = copy.committed_view(move |streams| {
+            let listed = replica.committed_view(move |streams| {
                 Ok(streams.topics(after.as_deref(), TOPICS_PER_STEP))
             });
             if let Some(topics) = listed.await? {

@@ -8,7 +8,7 @@
 //!
 //! # Guarantees
 //!
-//! - **Every node serves every operation.** A node uses its own copy of the log if it can: for
+//! - **Every node serves every operation.** A node uses its own replica of the log if it can: for
 //!   appends and claims if it leads, and for reads if it has the records. Otherwise it forwards the
 //!   operation to another node. An operation is retried for 10 s while the leader changes. Only
 //!   [`rank_consumers`] is never forwarded.

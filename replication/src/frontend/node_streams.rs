@@ -106,7 +106,7 @@ impl NodeStreams {
     }
 
     /// A digest of the lineage of a log, for readers that keep an LSN: after a `rollback` or a
-    /// `restore`, the log may have another record at that LSN. 0 if this node has no copy of the
+    /// `restore`, the log may have another record at that LSN. 0 if this node has no replica of the
     /// log.
     #[must_use]
     pub fn lineage(&self, log: u32) -> u32 {
@@ -135,7 +135,7 @@ impl NodeStreams {
             Err(error) => return Err(error),
         };
         let node = self.log(number)?.node()?;
-        // The level never decreases, so only a copy without it can be out of date.
+        // The level never decreases, so only a replica without it can be out of date.
         if node.log().is_some_and(|log| ReplicaStreams::have_envelopes(log.replica())) {
             return Ok(true);
         }
@@ -246,13 +246,13 @@ impl NodeStreams {
         Ok(log_numbers_for_prefix(&*self.list_of_logs().await?, prefix))
     }
 
-    /// The list of logs from this node's copy of log 1, or else from its leader.
+    /// The list of logs from this node's replica of log 1, or else from its leader.
     async fn list_of_logs(&self) -> Result<Arc<LogList>, ClientError> {
         let node = Arc::clone(&self.process()?.node);
-        if let Some(list) = local_log(&node, Need::Copy).and_then(|copy| copy.logs()) {
+        if let Some(list) = local_log(&node, Need::Replica).and_then(|replica| replica.logs()) {
             return Ok(list);
         }
-        // The copy of this node has no streams yet, but the leader may have some.
+        // The replica of this node has no streams yet, but the leader may have some.
         node.check_open().map_err(|_| node.not_leading())?;
         let newest = match route(&node, Need::Leadership) {
             Route::Local(log) => log.newest_logs().await.ok(),

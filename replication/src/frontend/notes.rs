@@ -1,7 +1,7 @@
 //! The state that front ends keep in the cluster, such as basins and issued tokens.
 //!
-//! Each piece of state is a *note*: a text on an empty stream below `__cairnlog/` in log 1. So it
-//! is replicated, is part of checkpoints and backups, and keeps no segment from being deleted.
+//! Each item is a *note*: a text on an empty stream below `__cairnlog/` in log 1. So it is
+//! replicated, is part of checkpoints and backups, and keeps no segment from being deleted.
 //!
 //! Invariants
 //!  NOTES-1. Only this module reaches such streams: the engine refuses other appends to them, and
@@ -27,7 +27,7 @@ use crate::client::options::Ack;
 const TEXT: &str = "text";
 const VERSION: &str = "version";
 
-/// One piece of state.
+/// One item of the state that front ends keep.
 #[derive(Clone, Debug)]
 pub(super) struct Note {
     /// The name within the folder.

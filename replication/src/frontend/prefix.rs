@@ -1,7 +1,7 @@
 //! Reads the records of all streams of a prefix, which may be in several logs.
 //!
-//! A node reads its own copy of a log if the copy has reached the read index. A witness, and a node
-//! that lags, read through the leader.
+//! A node reads its own replica of a log if the replica has reached the read index. A witness, and
+//! a node that lags, read through the leader.
 //!
 //! Terms
 //! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
@@ -211,8 +211,8 @@ impl PrefixReader {
             } else if is_read_index_fresh {
                 return Ok(PrefixBatch { records, may_have_more: false });
             } else {
-                // If this node is partitioned, its copies lack the latest records. So obtain a new
-                // read index from the leaders, and scan once more before reporting the end.
+                // If this node is partitioned, its replicas lack the latest records. So obtain a
+                // new read index from the leaders, and scan once more before reporting the end.
                 self.read_index = self.streams.read_index(&self.prefix).await?;
                 is_read_index_fresh = true;
             }
@@ -288,13 +288,13 @@ impl PrefixReader {
 
         let need = Need::RecordsBefore(self.read_index.lsn_of(number));
         let scanned = async {
-            if let Some(copy) = local_log(&node, need) {
+            if let Some(replica) = local_log(&node, need) {
                 let permit =
                     Arc::clone(&log.read_permits).acquire_many_owned(READ_PERMITS_PER_SCAN).await;
-                match copy.scan(scan.clone(), log.lineage_digest(), permit).await {
+                match replica.scan(scan.clone(), log.lineage_digest(), permit).await {
                     Ok(Some(scanned)) => return Ok(scanned),
                     Ok(None) => {}
-                    Err(error) if !copy.leads() && copy.may_read_elsewhere(&error) => {}
+                    Err(error) if !replica.leads() && replica.may_read_elsewhere(&error) => {}
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -308,12 +308,12 @@ impl PrefixReader {
     async fn wait_for_commit(&self) {
         let mut waits = JoinSet::new();
         for number in self.logs().unwrap_or_default() {
-            if let Some(copy) = self.current_copy(number)
+            if let Some(replica) = self.current_replica(number)
                 && let Some(position) = self.position.0.get(&number)
             {
                 let end_lsn = position.next_lsn.next();
                 waits.spawn(async move {
-                    copy.wait_until_visible(end_lsn, Visibility::Committed).await;
+                    replica.wait_until_visible(end_lsn, Visibility::Committed).await;
                 });
             } else {
                 waits.spawn(sleep(POLL_INTERVAL));
@@ -322,8 +322,8 @@ impl PrefixReader {
         waits.join_next().await;
     }
 
-    /// The copy of a log on this node, if it has reached the read index.
-    fn current_copy(&self, number: u32) -> Option<Arc<Log>> {
+    /// The replica of a log on this node, if it has reached the read index.
+    fn current_replica(&self, number: u32) -> Option<Arc<Log>> {
         let node = self.streams.log(number).ok()?.node().ok()?;
         local_log(&node, Need::RecordsBefore(self.read_index.lsn_of(number))).cloned()
     }

@@ -154,8 +154,8 @@ impl NodeStreams {
         let from = cursor.next_sequence;
         let mut visitor = Visitor { state, visit, progress: ReadProgress::before(from) };
         let mut local_error = None;
-        if let Some(copy) = local_log(&node, Need::Stream(info)) {
-            (visitor, local_error) = log.read_copy(copy, info, cursor, visitor).await?;
+        if let Some(replica) = local_log(&node, Need::Stream(info)) {
+            (visitor, local_error) = log.read_replica(replica, info, cursor, visitor).await?;
             if local_error.is_none() {
                 return Ok((visitor.state, visitor.progress));
             }
@@ -191,8 +191,8 @@ impl NodeStreams {
             return Ok(Some(Lsn::NONE));
         }
         let node = self.log(info.log)?.node()?;
-        let Some(copy) = local_log(&node, Need::Stream(info)) else { return Ok(None) };
-        look_up(copy, info, move |streams, name| streams.lsn_before(name, sequence)).await
+        let Some(replica) = local_log(&node, Need::Stream(info)) else { return Ok(None) };
+        look_up(replica, info, move |streams, name| streams.lsn_before(name, sequence)).await
     }
 
     /// The sequence number of the first record that was appended at or after this time, in
@@ -207,8 +207,8 @@ impl NodeStreams {
     ) -> Result<u64, ClientError> {
         let node = self.log(info.log)?.node()?;
         let sequence = match route(&node, Need::Stream(info)) {
-            Route::Local(copy) => {
-                look_up(copy, info, move |streams, name| streams.sequence_at_time(name, time_ms))
+            Route::Local(replica) => {
+                look_up(replica, info, move |streams, name| streams.sequence_at_time(name, time_ms))
                     .await?
             }
             Route::Remote(client) => {
@@ -232,8 +232,8 @@ impl NodeStreams {
     ) -> Result<u64, ClientError> {
         let node = self.log(info.log)?.node()?;
         let sequence = match route(&node, Need::Stream(info)) {
-            Route::Local(copy) => {
-                look_up(copy, info, move |streams, name| {
+            Route::Local(replica) => {
+                look_up(replica, info, move |streams, name| {
                     streams.sequence_at_timestamp(name, timestamp)
                 })
                 .await?
@@ -248,11 +248,11 @@ impl NodeStreams {
 }
 
 impl LogHandle {
-    /// Reads a stream from the copy of this node. Returns the visitor, and with it the error of a
-    /// read that should be repeated at another node.
-    async fn read_copy<T, F>(
+    /// Reads a stream from the replica of this node. Returns the visitor, and with it the error of
+    /// a read that should be repeated at another node.
+    async fn read_replica<T, F>(
         &self,
-        copy: &Arc<Log>,
+        replica: &Arc<Log>,
         info: &StreamInfo,
         cursor: &mut ReadCursor,
         visitor: Visitor<T, F>,
@@ -275,16 +275,18 @@ impl LogHandle {
 
         let read_permit = self.read_permits.acquire().await;
         let read = async {
-            let attempt = copy.try_read(open, visitor, visit).await?;
+            let attempt = replica.try_read(open, visitor, visit).await?;
             // Release the permit now: if the read was refused, `with_committed_refusal` may wait
             // for a commit, and that wait must not block other reads.
             drop(read_permit);
             match attempt {
-                ReadAttempt::Failed { error, .. } if !copy.may_read_elsewhere(&error) => Err(error),
+                ReadAttempt::Failed { error, .. } if !replica.may_read_elsewhere(&error) => {
+                    Err(error)
+                }
                 attempt => Ok(attempt),
             }
         };
-        let read = match with_committed_refusal(copy, read).await? {
+        let read = match with_committed_refusal(replica, read).await? {
             ReadAttempt::Read(read) => read,
             ReadAttempt::Failed { state, error } => return Ok((state, Some(error.into()))),
         };
@@ -295,7 +297,7 @@ impl LogHandle {
             progress.is_at_end = true;
             if let Some(lsn) = closed_at {
                 // On a leader, the record that has closed the stream may not be committed yet.
-                progress.is_closed = copy.wait_until_visible(lsn, Visibility::Committed).await;
+                progress.is_closed = replica.wait_until_visible(lsn, Visibility::Committed).await;
             }
         }
         *cursor = ReadCursor { next_sequence: progress.next_sequence, open: Some(read.cursor) };
@@ -345,18 +347,18 @@ fn options_for(info: &StreamInfo) -> StreamReadOptions {
     StreamReadOptions::default().identified(info.id).after(info.last_lsn)
 }
 
-/// Runs a read of a stream on the copy of this node. A leader also sees uncommitted deletions and
-/// trims, so if the read is refused on a leader, this function waits for their commit before it
+/// Runs a read of a stream on the replica of this node. A leader also sees uncommitted deletions
+/// and trims, so if the read is refused on a leader, this function waits for their commit before it
 /// returns the error.
 async fn with_committed_refusal<T>(
-    copy: &Arc<Log>,
+    replica: &Arc<Log>,
     read: impl Future<Output = Result<T, RequestError>>,
 ) -> Result<T, ClientError> {
-    let was_leader = copy.leads();
+    let was_leader = replica.leads();
     let error = match read.await {
         Ok(result) => return Ok(result),
-        Err(RequestError::Refused(refusal)) if was_leader || copy.leads() => {
-            Box::pin(copy.committed_refusal(refusal)).await
+        Err(RequestError::Refused(refusal)) if was_leader || replica.leads() => {
+            Box::pin(replica.committed_refusal(refusal)).await
         }
         Err(error) => error,
     };
@@ -366,17 +368,17 @@ async fn with_committed_refusal<T>(
 /// Calls `find` with the name of the stream, and then checks that the name still refers to the
 /// stream in `info`, and not to a newer one.
 async fn look_up<T: Send + 'static>(
-    copy: &Arc<Log>,
+    replica: &Arc<Log>,
     info: &StreamInfo,
     find: impl FnOnce(&ReplicaStreams, &str) -> Result<T, StreamError> + Send + 'static,
 ) -> Result<T, ClientError> {
     let name = info.name.clone();
     let id = info.id;
-    let lookup = copy.with_streams(move |streams| {
+    let lookup = replica.with_streams(move |streams| {
         streams.follow()?;
         let result = find(streams, &name);
         check_id(streams, &name, id)?;
         result
     });
-    with_committed_refusal(copy, lookup).await
+    with_committed_refusal(replica, lookup).await
 }

@@ -9,8 +9,8 @@
 //! - *Copy*: the replica of a log that is stored on this node.
 //!
 //! Invariants
-//!  READ-INDEX-1. A node uses its own copy of a log only if the copy has reached the read index.
-//!      Otherwise the node sends the request to the leader, and fails without one. Test:
+//!  READ-INDEX-1. A node uses its own replica of a log only if the replica has reached the read
+//!      index. Otherwise the node sends the request to the leader, and fails without one. Test:
 //!      `a_node_without_a_majority_lists_nothing` in tests/node_streams/responses.rs.
 
 use std::collections::BTreeMap;
@@ -41,8 +41,8 @@ impl ReadIndex {
         &self.logs
     }
 
-    /// The LSN that the copy of a log must have reached. For a log that was added after the read
-    /// index was obtained, this is `Lsn::NONE`, which every copy has reached.
+    /// The LSN that the replica of a log must have reached. For a log that was added after the read
+    /// index was obtained, this is `Lsn::NONE`, which every replica has reached.
     pub(super) fn lsn_of(&self, log: u32) -> Lsn {
         self.lsns.get(&log).copied().unwrap_or(Lsn::NONE)
     }
@@ -66,11 +66,12 @@ impl NodeStreams {
 
 impl LogHandle {
     /// Returns an LSN after all acknowledged records of this log, and waits up to 1 s for the local
-    /// copy to reach that LSN. It is [`Lsn::MAX`] if this node has no copy of the leader's log.
+    /// replica to reach that LSN. It is [`Lsn::MAX`] if this node has no replica of the leader's
+    /// log.
     pub(super) async fn read_index_lsn(&self) -> Result<Lsn, ClientError> {
         let node = self.node()?;
-        let Some(copy) = local_log(&node, Need::Copy) else {
-            // There is no local copy. If one opens in the meantime, it may lack any number of
+        let Some(replica) = local_log(&node, Need::Replica) else {
+            // There is no local replica. If one opens in the meantime, it may lack any number of
             // records, so return an LSN that it can never reach.
             return Ok(Lsn::MAX);
         };
@@ -81,15 +82,15 @@ impl LogHandle {
                 result => return Ok(result?),
             }
         }
-        let caught_up = self.catch_up(&node, copy, None).await?;
+        let caught_up = self.catch_up(&node, replica, None).await?;
         Ok(if caught_up.is_follower { caught_up.committed.lsn } else { Lsn::MAX })
     }
 
     /// The list of logs, including all changes that log 1 recorded before `read_index`.
     async fn log_list_at(&self, read_index: Lsn) -> Result<Arc<LogList>, ClientError> {
         let node = self.node()?;
-        if let Some(copy) = local_log(&node, Need::RecordsBefore(read_index))
-            && let Some(logs) = copy.committed_view(|streams| Ok(streams.logs())).await?
+        if let Some(replica) = local_log(&node, Need::RecordsBefore(read_index))
+            && let Some(logs) = replica.committed_view(|streams| Ok(streams.logs())).await?
         {
             return Ok(logs);
         }

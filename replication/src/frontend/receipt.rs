@@ -34,9 +34,9 @@ use crate::client::streams::AppendedToStreams;
 use crate::node::read::cursor::{RecordCursor, Visit};
 use crate::wire::request::Visibility;
 
-/// A follower waits this long for its own copy of an acknowledged append. Then it reads the append
-/// on another node.
-const COPY_WAIT: Duration = Duration::from_millis(250);
+/// A follower waits this long for its own replica of an acknowledged append. Then it reads the
+/// append on another node.
+const REPLICA_WAIT: Duration = Duration::from_millis(250);
 /// The maximum wait for the timestamps of a receipt. After a longer wait, the client of the front
 /// end could time out and retry an append that is already stored.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -144,7 +144,7 @@ impl NodeStreams {
             Some(time_ms) => Some(time_ms),
             None => Box::pin(lookup.time_of_append()).await,
         };
-        // The tails of parts without records are read from the log below, so give the local copy
+        // The tails of parts without records are read from the log below, so give the local replica
         // time to catch up. If `time_of_append` ran above, it has already waited.
         if appended.time_ms.is_some()
             && let Some(lsn) = newest_tail_to_look_up(&appended)
@@ -291,7 +291,7 @@ impl TimeLookup<'_> {
         Some(timeout_at(self.deadline, lookup).await.ok()??.time_ms)
     }
 
-    /// Waits for the local copy to catch up with the append, if the copy does not contain the
+    /// Waits for the local replica to catch up with the append, if the replica does not contain the
     /// earlier record at `lsn` yet. Waiting is cheaper than a read on another node.
     async fn wait_for_local_replica(&self, lsn: Lsn) {
         let Ok(log) = self.streams.log(self.appended.log) else { return };
@@ -311,8 +311,9 @@ impl TimeLookup<'_> {
 }
 
 impl LogHandle {
-    /// Waits up to [`COPY_WAIT`] for the copy of a follower to receive an acknowledged append.
-    /// Returns false if this node cannot read the append, because only the leader may have it.
+    /// Waits up to [`REPLICA_WAIT`] for the replica of a follower to receive an acknowledged
+    /// append. Returns false if this node cannot read the append, because only the leader may have
+    /// it.
     async fn wait_until_readable(&self, appended: &AppendedToStreams) -> bool {
         let Ok(node) = self.node_even_if_stopping() else { return false };
         if local_log(&node, Need::Leadership).is_some() {
@@ -321,16 +322,17 @@ impl LogHandle {
         if appended.ack < Ack::Quorum {
             return false;
         }
-        let Some(copy) = local_log(&node, Need::Copy) else { return true };
+        let Some(replica) = local_log(&node, Need::Replica) else { return true };
 
         // The acknowledgement proves the commit. A heartbeat would report it up to 40 ms later.
         let end_lsn = appended.lsns.end;
-        if let Some((epoch, leader)) = copy.known_leader()
+        if let Some((epoch, leader)) = replica.known_leader()
             && epoch == appended.epoch
         {
-            copy.report_leader_commit(leader, epoch, end_lsn);
+            replica.report_leader_commit(leader, epoch, end_lsn);
         }
-        let _ = timeout(COPY_WAIT, copy.wait_until_visible(end_lsn, Visibility::Committed)).await;
+        let _ =
+            timeout(REPLICA_WAIT, replica.wait_until_visible(end_lsn, Visibility::Committed)).await;
         true
     }
 

@@ -1,4 +1,4 @@
-//! Decides whether this node serves an operation from its own copy of a log, or forwards it.
+//! Decides whether this node serves an operation from its own replica of a log, or forwards it.
 //!
 //! Terms
 //! - *Copy*: the replica of a log that is stored on this node.
@@ -36,28 +36,28 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The first pause of [`LocalRetry::with_backoff`]. The network client starts with the same pause.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 
-/// The condition under which an operation can run on this node. A copy that
+/// The condition under which an operation can run on this node. A replica that
 /// [cannot follow](Log::cannot_follow) its leader meets no need of a read of streams.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Need<'a> {
     /// This node leads the log.
     Leadership,
-    /// This node has a copy of the log, which may lag.
-    Copy,
-    /// The log stores named streams, according to the local copy, which may lag.
+    /// This node has a replica of the log, which may lag.
+    Replica,
+    /// The log stores named streams, according to the local replica, which may lag.
     Streams,
-    /// All records before this LSN are committed in the copy.
+    /// All records before this LSN are committed in the replica.
     RecordsBefore(Lsn),
-    /// The copy has the acknowledged record with this LSN.
+    /// The replica has the acknowledged record with this LSN.
     Record(Lsn),
-    /// The copy has every record that this `StreamInfo` covers. The `StreamInfo` may come from
+    /// The replica has every record that this `StreamInfo` covers. The `StreamInfo` may come from
     /// another node.
     Stream(&'a StreamInfo),
 }
 
 /// Where an operation runs.
 pub(super) enum Route<'a> {
-    /// On this node's copy of the log.
+    /// On this node's replica of the log.
     Local(&'a Arc<Log>),
     /// On another node. The client sends reads of records to any node that has them, and everything
     /// else to the leader.
@@ -72,7 +72,7 @@ pub(super) fn route<'a>(node: &'a Arc<LocalNode>, need: Need<'_>) -> Route<'a> {
     }
 }
 
-/// This node's copy of the log, if it meets `need`. Use this instead of [`route`] unless the
+/// This node's replica of the log, if it meets `need`. Use this instead of [`route`] unless the
 /// client is needed: getting the client takes locks.
 pub(super) fn local_log<'a>(node: &'a LocalNode, need: Need<'_>) -> Option<&'a Arc<Log>> {
     node.log().filter(|log| need.is_met_by(log))
@@ -82,7 +82,7 @@ impl Need<'_> {
     fn is_met_by(self, log: &Log) -> bool {
         match self {
             Need::Leadership => log.leads(),
-            Need::Copy => true,
+            Need::Replica => true,
             Need::Streams => log.has_streams() && !log.cannot_follow(),
             Need::RecordsBefore(lsn) => log.committed_lsn() >= lsn && !log.cannot_follow(),
             Need::Record(lsn) => log.leads() || log.committed_lsn() > lsn,

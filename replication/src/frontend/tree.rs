@@ -142,9 +142,9 @@ impl LogHandle {
     /// Completes a walk in this log, with all records before `read_index`.
     async fn walk(&self, read_index: Lsn, mut walk: Walk) -> Result<Vec<TreeEntry>, ClientError> {
         let node = self.node()?;
-        if let Some(copy) = local_log(&node, Need::RecordsBefore(read_index)) {
+        if let Some(replica) = local_log(&node, Need::RecordsBefore(read_index)) {
             let mut walk = walk.clone();
-            let walked = copy.committed_view(move |streams| {
+            let walked = replica.committed_view(move |streams| {
                 loop {
                     let (mut listed, _) = streams.list(&walk.prefix, walk.after.as_deref(), 1)?;
                     if !walk.advance(listed.pop()) {
@@ -157,7 +157,7 @@ impl LogHandle {
             }
         }
 
-        // Without a current copy, each entry takes one request, which leaders of all versions
+        // Without a current replica, each entry takes one request, which leaders of all versions
         // support.
         loop {
             let mut page = self.list_page(read_index, &walk.prefix, walk.after.clone(), 1).await?;

@@ -180,7 +180,7 @@ impl ServerConfig {
         self.replicas().filter(|replica| *replica != self.node)
     }
 
-    /// Whether the log is configured with more than one copy.
+    /// Whether the log is configured with more than one replica.
     pub(crate) fn has_other_replicas(&self) -> bool {
         self.replicas().count() > 1
     }

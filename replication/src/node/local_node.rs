@@ -23,9 +23,9 @@ use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::transport::Endpoint;
 
-/// The placeholder size in a status for a copy that may exist, but is not open and has not been
-/// measured. It is not 0, because other nodes would conclude from 0 that the copy does not exist,
-/// and might declare the log lost.
+/// The placeholder size in a status for a replica that may exist, but is not open and has not been
+/// measured. It is not 0, because other nodes would conclude from 0 that the replica does not
+/// exist, and might declare the log lost.
 pub(crate) const UNKNOWN_BYTES: u64 = 1;
 
 /// A node, whose log may not be open yet. A witness never has a log.
@@ -59,14 +59,14 @@ impl LocalNode {
         host: Host,
     ) -> LocalNode {
         let site = Site::new(config, endpoint, event_sink, host.request_permits, host.siblings);
-        // For a log other than log 1, assume that a copy exists until its disk has been checked.
-        let may_have_copy = site.log_number() > 1 && !site.config.is_witness();
+        // For a log other than log 1, assume that a replica exists until its disk has been checked.
+        let may_have_replica = site.log_number() > 1 && !site.config.is_witness();
         LocalNode {
             site: Arc::new(site),
             log: OnceLock::new(),
             waiting_reason: Mutex::new("the log is being opened".to_owned()),
             closed_reason: Mutex::default(),
-            closed_bytes: AtomicU64::new(if may_have_copy { UNKNOWN_BYTES } else { 0 }),
+            closed_bytes: AtomicU64::new(if may_have_replica { UNKNOWN_BYTES } else { 0 }),
             other_nodes: host.other_nodes,
         }
     }

@@ -12,7 +12,7 @@
 //! | `streams.rs` | the table of streams and the list of logs, for all of these |
 //! | `requests.rs` | maps the requests of clients about streams to these operations |
 //!
-//! All operations work on the copy of this node. An operation that needs the leader fails with
+//! All operations work on the replica of this node. An operation that needs the leader fails with
 //! [`Log::not_leading`] on other nodes: it is never forwarded from here.
 //!
 //! Terms

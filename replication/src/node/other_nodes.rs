@@ -72,8 +72,8 @@ impl RemoteError {
 
 impl LocalNode {
     /// The disk space that this node would need to replicate the log of the node at `address`.
-    /// `None` if that node has no copy, and [`UNKNOWN_BYTES`](super::UNKNOWN_BYTES) if it does not
-    /// know the size.
+    /// `None` if that node has no replica, and [`UNKNOWN_BYTES`](super::UNKNOWN_BYTES) if it does
+    /// not know the size.
     ///
     /// # Errors
     /// The node does not respond.
@@ -82,7 +82,7 @@ impl LocalNode {
         address: &str,
     ) -> Result<Option<u64>, RemoteError> {
         let status = self.other_nodes().status_of(self, address).await?;
-        // Invalid JSON becomes `null`, which is treated as a node without a copy.
+        // Invalid JSON becomes `null`, which is treated as a node without a replica.
         let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
         let Some(mut bytes) = status["log_bytes"].as_u64() else { return Ok(None) };
 
@@ -95,7 +95,7 @@ impl LocalNode {
         }
 
         // A log that is not open reports no id, but does report the size of its files.
-        let has_copy = bytes > 0 || !status["log_id"].is_null();
-        Ok(has_copy.then_some(bytes))
+        let has_replica = bytes > 0 || !status["log_id"].is_null();
+        Ok(has_replica.then_some(bytes))
     }
 }

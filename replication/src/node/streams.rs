@@ -307,9 +307,9 @@ impl Log {
         let Some(older) = self.site.sibling(number) else {
             return Err(self.stream_failure(&StreamError::OldList));
         };
-        if let Some(copy) = older.log()
-            && copy.has_streams()
-            && copy.proves_name_moved_to_newer_log(name).await
+        if let Some(replica) = older.log()
+            && replica.has_streams()
+            && replica.proves_name_moved_to_newer_log(name).await
         {
             return Ok(false);
         }
@@ -327,7 +327,7 @@ impl Log {
         Err(failure(Outcome::Retryable, Reason::Busy, text))
     }
 
-    /// Whether this copy proves that its log lacks a stream and will never create it, because a
+    /// Whether this replica proves that its log lacks a stream and will never create it, because a
     /// committed list of logs gives the name to a newer log.
     async fn proves_name_moved_to_newer_log(self: &Arc<Self>, name: &str) -> bool {
         let name = name.to_owned();

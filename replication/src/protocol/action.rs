@@ -5,7 +5,7 @@
 //! - The *driver* is the event loop that does the I/O for the protocol's state machines.
 //! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
 //!   fences off all earlier epochs.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
 //!   log.
 //! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
@@ -259,11 +259,11 @@ pub enum Reason {
     Lineage,
 }
 
-/// A piece of the log that was sent: whole segment headers and batches.
+/// A slice of the log that was sent: whole segment headers and batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SentPiece {
-    /// The position after the piece.
+    /// The position after the slice.
     pub end: LogPosition,
-    /// The length of the piece.
+    /// The length of the slice.
     pub bytes: u64,
 }

@@ -3,7 +3,7 @@
 //!
 //! Terms
 //!
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
 //!   log.
 //! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
@@ -228,7 +228,7 @@ impl Node {
         }
     }
 
-    /// Result of [`Lookup::Read`]: the piece that was sent, or `None` if the log has no more data.
+    /// Result of [`Lookup::Read`]: the slice that was sent, or `None` if the log has no more data.
     pub fn handle_sent(&mut self, peer: NodeId, flow: u64, sent: Option<SentPiece>) {
         let Some(outbound) = self.current_outbound(peer, flow) else { return };
         outbound.handle_sent(sent);

@@ -3,7 +3,7 @@
 //!
 //! Terms
 //!
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
 //!   fences off all earlier epochs.
 //! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
@@ -111,7 +111,7 @@ impl Node {
         self.handle_fetch_progress(start, start);
     }
 
-    /// Appends a piece of the flow, which lies between `after` and `end`.
+    /// Appends a slice of the flow, which lies between `after` and `end`.
     pub(super) fn handle_batches(
         &mut self,
         from: NodeId,

@@ -5,7 +5,7 @@
 //! - A *gap* is a range of batches that compaction has removed.
 //! - The *horizon* of a compacted batch is the LSN of the checkpoint by which its records were
 //!   removed. The horizon of a replica is the LSN of its latest such checkpoint.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //!
 //! No state can be rebuilt from a compacted batch. So before a flow sends one, it pauses and asks
 //! for the receiver's horizon. If that is too early, the sender offers a checkpoint. The receiver
@@ -17,8 +17,8 @@
 //!
 //! Invariants
 //!
-//! - GAPS-1. A piece is sent only after the receiver has reported a horizon at or after that of the
-//!   piece. Test: `a_wiped_node_catches_up_through_gaps_and_leads`.
+//! - GAPS-1. A slice is sent only after the receiver has reported a horizon at or after that of the
+//!   slice. Test: `a_wiped_node_catches_up_through_gaps_and_leads`.
 //! - GAPS-2. A flow starts inside a gap only at the offset where the logs diverge, and in the epoch
 //!   of the gap. Test: `a_log_that_ends_inside_a_gap_catches_up_and_leads`.
 
@@ -38,7 +38,7 @@ layout! {
     /// an exchange, and that node accepts no peer that lacks these messages.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum GapMessage: u32 {
-        /// The next piece of the flow is compacted, so the receiver should report its horizon.
+        /// The next slice of the flow is compacted, so the receiver should report its horizon.
         1 => AskHorizon {
             /// Number of the flow.
             flow: u64,
@@ -108,7 +108,7 @@ impl Node {
         }
     }
 
-    /// Whether this node receives the pieces of this flow.
+    /// Whether this node receives the slices of this flow.
     fn is_receiving(&self, from: NodeId, flow: u64) -> bool {
         self.inbound.as_ref().is_some_and(|inbound| {
             inbound.is_flow(from, flow)
@@ -117,8 +117,8 @@ impl Node {
         })
     }
 
-    /// Result of [`Lookup::Read`], for a piece with compacted batches whose greatest horizon is
-    /// `lsn`. Returns whether the piece may be sent (GAPS-1). If not, the flow reads it again once
+    /// Result of [`Lookup::Read`], for a slice with compacted batches whose greatest horizon is
+    /// `lsn`. Returns whether the slice may be sent (GAPS-1). If not, the flow reads it again once
     /// the peer has a checkpoint for it.
     pub fn admit_compacted_piece(&mut self, peer: NodeId, flow: u64, lsn: Lsn) -> bool {
         let Some(outbound) = self.current_outbound(peer, flow) else { return false };

@@ -13,7 +13,7 @@
 //!
 //! A cluster keeps at least three members when an operator removes one. So a leader never becomes
 //! the sole member by removals, and this module never adds a removed node or a standby (a
-//! non-voting copy) to a cluster.
+//! non-voting replica) to a cluster.
 //!
 //! Invariants
 //!

@@ -2,16 +2,16 @@
 //!
 //! Terms
 //!
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
 //!   fences off all earlier epochs.
 //! - A *checkpoint* is a snapshot of the state that the log's records produce.
 //!
 //! Invariants
 //!
-//! - INBOUND-1. A piece is accepted only if it continues the previous one. Test:
+//! - INBOUND-1. A slice is accepted only if it continues the previous one. Test:
 //!   `only_continuous_pieces_are_accepted`.
-//! - INBOUND-2. An acknowledgement carries the end of a received piece, and everything before that
+//! - INBOUND-2. An acknowledgement carries the end of a received slice, and everything before that
 //!   position is durable. Test: `only_continuous_pieces_are_accepted`.
 //!
 //! The sender's window limits the bytes that are received and not durable yet.
@@ -33,7 +33,7 @@ enum ReceivePhase {
     /// Waits until the operation with this number has truncated or replaced the log, so that the
     /// log ends where the flow starts.
     Truncating(u64),
-    /// Receives pieces of the log.
+    /// Receives slices of the log.
     Receiving,
 }
 
@@ -49,13 +49,13 @@ pub(super) struct Inbound {
     start: LogPosition,
     /// The checkpoint that replaces the log, if the flow starts with one.
     checkpoint: Option<IncomingCheckpoint>,
-    /// The checkpoint that is being received for the next compacted pieces.
+    /// The checkpoint that is being received for the next compacted slices.
     horizon_checkpoint: Option<IncomingCheckpoint>,
     /// The number of the last operation that reports the horizon of compaction.
     horizon_operation: Option<u64>,
-    /// The end of the received pieces.
+    /// The end of the received slices.
     received_end: LogPosition,
-    /// The ends of the pieces that are not durable yet, oldest first.
+    /// The ends of the slices that are not durable yet, oldest first.
     pending_ends: VecDeque<LogPosition>,
     /// The newest `commit_lsn` of the leader.
     commit_lsn: Lsn,
@@ -150,7 +150,7 @@ impl Inbound {
         }
     }
 
-    /// Starts to receive the checkpoint that the next compacted pieces need.
+    /// Starts to receive the checkpoint that the next compacted slices need.
     pub(super) fn receive_horizon(&mut self, checkpoint: IncomingCheckpoint) {
         self.horizon_checkpoint = Some(checkpoint);
     }
@@ -171,7 +171,7 @@ impl Inbound {
         self.phase = ReceivePhase::Truncating(number);
     }
 
-    /// Starts to accept pieces. Call it once the log ends where the flow starts.
+    /// Starts to accept slices. Call it once the log ends where the flow starts.
     pub(super) fn start_receiving(&mut self) {
         assert!(
             matches!(self.phase, ReceivePhase::Truncating(_)),
@@ -180,8 +180,8 @@ impl Inbound {
         self.phase = ReceivePhase::Receiving;
     }
 
-    /// Accepts the piece between `after` and `end` if it continues the previous piece. Returns
-    /// whether the piece was accepted.
+    /// Accepts the slice between `after` and `end` if it continues the previous slice. Returns
+    /// whether the slice was accepted.
     pub(super) fn accept_piece(&mut self, after: SegmentOffset, end: LogPosition) -> bool {
         let is_next =
             after == SegmentOffset::of(&self.received_end) && SegmentOffset::of(&end) > after;
@@ -194,7 +194,7 @@ impl Inbound {
     }
 
     /// Records that the log is durable up to `durable`. Returns the position to acknowledge, which
-    /// is the end of the last piece that became durable; `None` if there is no such piece.
+    /// is the end of the last slice that became durable; `None` if there is no such slice.
     pub(super) fn handle_durable(&mut self, durable: LogPosition) -> Option<LogPosition> {
         let mut last_durable = None;
         while let Some(end) = self.pending_ends.front()

@@ -224,7 +224,7 @@ impl Sets {
     /// every record that the older set committed.
     ///
     /// If too many directories of a set have lost data, all of its directories must vote, including
-    /// the lost ones. Then the most complete remaining copy of the log is among the voters.
+    /// the lost ones. Then the most complete remaining replica is among the voters.
     #[must_use]
     pub fn is_elected_by(&self, votes: &[(NodeId, u128, Epoch)]) -> bool {
         let newest_batch_epoch = votes.iter().map(|(_, _, epoch)| *epoch).max();

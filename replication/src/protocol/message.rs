@@ -7,7 +7,7 @@
 //!   fences off all earlier epochs.
 //! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
 //!   log.
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one
+//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one
 //!   [`Message::Batches`] each.
 //! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 //! - The *register* is a compare-and-set record that all nodes share. It grants each epoch to one
@@ -191,7 +191,7 @@ layout! {
         9 => Ack {
             /// Number of the flow.
             flow: u64,
-            /// The end of the last durable piece.
+            /// The end of the last durable slice.
             durable: LogPosition,
         },
         /// The heartbeat of a leader.

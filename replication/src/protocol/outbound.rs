@@ -1,12 +1,12 @@
-//! The sending end of a replication flow: the pieces in flight to one replica, and what that
+//! The sending end of a replication flow: the slices in flight to one replica, and what that
 //! replica has acknowledged.
 //!
-//! A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //!
 //! Invariants
 //!
-//! - OUTBOUND-1. At most `window_bytes` are in flight, plus one piece. `handle_sent` asserts it.
-//! - OUTBOUND-2. An acknowledgement counts only if it matches the end of a sent piece, including
+//! - OUTBOUND-1. At most `window_bytes` are in flight, plus one slice. `handle_sent` asserts it.
+//! - OUTBOUND-2. An acknowledgement counts only if it matches the end of a sent slice, including
 //!   the checksum. This proves that the other log is equal up to there. Test:
 //!   `only_sent_positions_are_acked`.
 
@@ -47,11 +47,11 @@ pub(super) struct Outbound {
     /// Whether the window is reduced: the receiver rejected the previous flow, and has stored
     /// nothing since.
     is_window_shrunk: bool,
-    /// The end of the sent pieces.
+    /// The end of the sent slices.
     sent: LogPosition,
-    /// The end of the acknowledged pieces.
+    /// The end of the acknowledged slices.
     acked: LogPosition,
-    /// The pieces that are sent and not acknowledged, oldest first.
+    /// The slices that are sent and not acknowledged, oldest first.
     in_flight: VecDeque<SentPiece>,
     /// The sum of the lengths in `in_flight`.
     in_flight_bytes: u64,
@@ -60,7 +60,7 @@ pub(super) struct Outbound {
     until: Option<LogPosition>,
     /// The horizon of compaction that the receiver has reported.
     peer_horizon_lsn: Lsn,
-    /// The horizon that the next piece needs. The flow pauses while it exceeds `peer_horizon_lsn`.
+    /// The horizon that the next slice needs. The flow pauses while it exceeds `peer_horizon_lsn`.
     needed_horizon_lsn: Lsn,
 }
 
@@ -188,7 +188,7 @@ impl Outbound {
     }
 
     /// Handles an acknowledgement. Returns false if it matches neither the last acknowledged
-    /// position nor the end of a piece in flight.
+    /// position nor the end of a slice in flight.
     pub(super) fn handle_ack(&mut self, durable: LogPosition) -> bool {
         if durable == self.acked {
             return true;
@@ -261,7 +261,7 @@ mod tests {
         flow.handle_log_growth();
         flow.handle_sent(None);
         assert_eq!(flow.poll_read(), Some((place(1500), 1000)));
-        // A piece may exceed the window.
+        // A slice may exceed the window.
         flow.handle_sent(Some(SentPiece { end: place(4096), bytes: 2596 }));
         assert!(flow.handle_ack(place(4096)));
         assert_eq!(flow.poll_read(), None, "the flow has ended");

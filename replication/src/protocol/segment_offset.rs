@@ -6,7 +6,7 @@ use crate::layout::layout;
 
 layout! {
     /// A segment, and an offset in it. All replicas have the same batch at the same offset, so
-    /// comparing these values shows which copy of one leader's log is longer. Unlike a
+    /// comparing these values shows which replica of one leader's log is longer. Unlike a
     /// [`LogPosition`], the value says nothing about the content of the log.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub struct SegmentOffset {

@@ -293,7 +293,7 @@ impl Receiving {
 }
 
 /// Encodes a [`Message::Batches`] whose bytes continue with `parts`. The frame is returned in
-/// pieces, so that the batches are not copied.
+/// buffers, so that the batches are not copied.
 fn encode_batches(mut message: Message, mut parts: Vec<Bytes>) -> Vec<Bytes> {
     let Message::Batches { bytes, .. } = &mut message else {
         unreachable!("the caller passes only `Batches`")
@@ -347,7 +347,7 @@ mod tests {
 
     use super::*;
 
-    fn pieces(bytes: Vec<u8>) -> Message {
+    fn message_with(bytes: Vec<u8>) -> Message {
         let lsn = Lsn::new(3);
         let epoch = Epoch::new(4);
         let end = LogPosition { segment: 1, offset: 2, lsn, epoch, link: 5 };
@@ -355,8 +355,8 @@ mod tests {
     }
 
     #[test]
-    fn batches_in_pieces_are_the_same_frame() {
-        for message in [pieces(vec![1, 2, 3]), pieces(Vec::new())] {
+    fn batches_in_buffers_are_the_same_frame() {
+        for message in [message_with(vec![1, 2, 3]), message_with(Vec::new())] {
             let whole = frame::encode(&message);
             assert_eq!(encode_batches(message.clone(), Vec::new()).concat(), whole);
             let (head, body) = whole[LENGTH_BYTES..].split_at(BATCHES_HEAD_BYTES);
@@ -368,14 +368,14 @@ mod tests {
     #[test]
     fn batches_with_parts_are_the_same_frame() {
         let parts = vec![Bytes::from_static(&[2, 3]), Bytes::new(), Bytes::from_static(&[4])];
-        let encoded = encode_batches(pieces(vec![1]), parts).concat();
-        assert_eq!(encoded, frame::encode(&pieces(vec![1, 2, 3, 4])));
+        let encoded = encode_batches(message_with(vec![1]), parts).concat();
+        assert_eq!(encoded, frame::encode(&message_with(vec![1, 2, 3, 4])));
     }
 
     #[test]
     fn messages_come_only_their_own_way() {
         let ready = frame::encode(&Message::Ready { flow: 1 });
-        let batches = frame::encode(&pieces(vec![0; 10]));
+        let batches = frame::encode(&message_with(vec![0; 10]));
         assert!(decode_datagram(&ready[LENGTH_BYTES..]).is_err());
         assert!(decode_control(&batches[LENGTH_BYTES..]).is_err());
         let frame = Frame { head: ready[LENGTH_BYTES..].to_vec(), body: Vec::new() };

@@ -9,7 +9,7 @@
 //!  QUIC-WRITER-1. The bytes of one flow are sent in order. Test: `messages_keep_their_order` in
 //!      `tests/quic.rs`.
 //!  QUIC-WRITER-2. Either `WriterState` or the background task owns the stream. No caller writes
-//!      directly while the task owns the stream or data is queued. Asserted in `next_piece`.
+//!      directly while the task owns the stream or data is queued. Asserted in `next_buffer`.
 //!  QUIC-WRITER-3. Queueing data of a newer flow resets the stream of the previous flow and drops
 //!      its waiting data. Test: `a_newer_stream_ends_the_older_one` in `tests/quic.rs`.
 //!
@@ -63,7 +63,7 @@ struct OwnedStream {
 /// Result of an attempt to write without waiting.
 enum WriteOutcome {
     Done,
-    /// These pieces did not fit.
+    /// These buffers did not fit.
     Partial(Vec<Bytes>),
     Failed,
 }
@@ -80,9 +80,9 @@ impl Writer {
         writer
     }
 
-    /// Queues consecutive pieces. Drops them if their flow is older than the current one, if the
+    /// Queues consecutive buffers. Drops them if their flow is older than the current one, if the
     /// other side no longer reads the flow, or if the connection has ended.
-    pub(super) fn send(&self, flow: u64, mut pieces: Vec<Bytes>) {
+    pub(super) fn send(&self, flow: u64, mut buffers: Vec<Bytes>) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let is_outdated = state.flow.is_some_and(|current| flow < current);
@@ -102,9 +102,9 @@ impl Writer {
         if state.waiting.is_empty()
             && let Some(stream) = &mut state.idle_stream
         {
-            match try_write(stream, pieces) {
+            match try_write(stream, buffers) {
                 WriteOutcome::Done => return,
-                WriteOutcome::Partial(rest) => pieces = rest,
+                WriteOutcome::Partial(rest) => buffers = rest,
                 WriteOutcome::Failed => {
                     // The other side has stopped the stream, or the connection has ended. Drop the
                     // rest of this flow.
@@ -115,7 +115,7 @@ impl Writer {
             }
         }
 
-        state.waiting.extend(pieces);
+        state.waiting.extend(buffers);
         drop(guard);
         self.work.notify_one();
     }
@@ -123,14 +123,14 @@ impl Writer {
     async fn run(self: Arc<Self>) {
         let mut owned = None;
         loop {
-            let Some((flow, piece)) = self.next_piece(&mut owned) else {
+            let Some((flow, buffer)) = self.next_buffer(&mut owned) else {
                 tokio::select! {
                     () = self.work.notified() => continue,
                     _ = self.connection.closed() => break,
                 }
             };
             let result = tokio::select! {
-                result = self.write(flow, &mut owned, piece) => result,
+                result = self.write(flow, &mut owned, buffer) => result,
                 () = self.wait_for_newer_flow(flow) => Ok(()),
             };
             match result {
@@ -149,10 +149,10 @@ impl Writer {
         state.idle_stream = None;
     }
 
-    /// Pops the next piece and returns it with its flow. Moves the stream to `owned`, so that the
-    /// task can write the piece. If the queue is empty, moves the stream back to the shared state,
+    /// Pops the next buffer and returns it with its flow. Moves the stream to `owned`, so that the
+    /// task can write the buffer. If the queue is empty, moves the stream back to the shared state,
     /// so that callers can write directly again.
-    fn next_piece(&self, owned: &mut Option<OwnedStream>) -> Option<(u64, Bytes)> {
+    fn next_buffer(&self, owned: &mut Option<OwnedStream>) -> Option<(u64, Bytes)> {
         let mut state = self.state.lock();
         if let Some(outdated) = owned
             && Some(outdated.flow) != state.flow
@@ -166,7 +166,7 @@ impl Writer {
             state.waiting.clear();
         }
 
-        let Some(piece) = state.waiting.pop_front() else {
+        let Some(buffer) = state.waiting.pop_front() else {
             if let Some(OwnedStream { stream, .. }) = owned.take() {
                 assert!(state.idle_stream.is_none(), "QUIC-WRITER-2");
                 state.idle_stream = Some(stream);
@@ -176,14 +176,14 @@ impl Writer {
         if owned.is_none() {
             *owned = state.idle_stream.take().map(|stream| OwnedStream { flow, stream });
         }
-        Some((flow, piece))
+        Some((flow, buffer))
     }
 
     async fn write(
         &self,
         flow: u64,
         owned: &mut Option<OwnedStream>,
-        piece: Bytes,
+        buffer: Bytes,
     ) -> Result<(), WriteError> {
         let owned = match owned {
             Some(owned) => owned,
@@ -193,7 +193,7 @@ impl Writer {
                 owned.insert(OwnedStream { flow, stream })
             }
         };
-        owned.stream.write_chunk(piece).await
+        owned.stream.write_chunk(buffer).await
     }
 
     async fn wait_for_newer_flow(&self, flow: u64) {

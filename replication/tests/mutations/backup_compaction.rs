@@ -6,7 +6,7 @@ pub(super) const BACKUP_COMPACTION: &[Mutation] = &[
     Mutation {
         what: "backups: the copier does not raise the manifests for compaction",
         edits: &[(
-            "backup/pieces.rs",
+            "backup/elements.rs",
             "if may_be_compacted(batch) {",
             "if false && may_be_compacted(batch) {",
         )],

@@ -1,7 +1,7 @@
 //! A follower is stopped with SIGSTOP under load: memory of the leader, appends at `quorum`, and
 //! the time to catch up.
 //!
-//! The leader may need more memory only for the window of the follower and one piece of the log.
+//! The leader may need more memory only for the window of the follower and one slice of the log.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use crate::row::{Experiment, Figure, IN_FLIGHT, RECORD_BYTES, Row, WARM_UP};
 use crate::setup::{fill, wait_for_follower};
 
-/// `ServerConfig::window_bytes` and one piece of the log.
+/// `ServerConfig::window_bytes` and one slice of the log.
 const GROWTH_BYTES_MAX: f64 = 20_971_520.0;
 
 pub(super) const ROW: Row = Row {

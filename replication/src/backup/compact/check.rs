@@ -6,9 +6,9 @@ use cairnlog_engine::internals::ReplayedTable;
 
 use super::Observer;
 use super::history::LastRound;
+use crate::backup::elements::ElementCursor;
 use crate::backup::fetch::{read_checkpoint, read_intact};
 use crate::backup::manifest::{Checkpoint, Manifest, Object, Span};
-use crate::backup::pieces::PieceCursor;
 use crate::backup::store::Store;
 use crate::backup::{BackupError, Progress};
 
@@ -37,10 +37,10 @@ pub(super) fn check_checkpoint(
     let mut done_bytes = 0;
     for object in objects {
         let content = read_intact(store, object.to_ref())?;
-        let mut cursor = PieceCursor::new(&content, object.start);
-        while let Some(piece) = cursor.next()? {
-            let Some(header) = &piece.batch else { continue };
-            let added = table.add(header, &content[piece.range]);
+        let mut cursor = ElementCursor::new(&content, object.start);
+        while let Some(element) = cursor.next()? {
+            let Some(header) = &element.batch else { continue };
+            let added = table.add(header, &content[element.range]);
             added.map_err(|error| BackupError::Compaction(error.to_string()))?;
         }
         done_bytes += object.bytes;

@@ -14,9 +14,9 @@ use cairnlog_engine::replica::LogPosition;
 
 use crate::backup::BackupError;
 use crate::backup::copy::Compression;
+use crate::backup::elements::ElementCursor;
 use crate::backup::fetch::read_intact;
 use crate::backup::manifest::Object;
-use crate::backup::pieces::PieceCursor;
 use crate::backup::store::Store;
 
 /// How much an object has to shrink, to be rewritten.
@@ -86,10 +86,10 @@ impl Filter<'_> {
         let mut compactor = BatchCompactor::new(self.living, self.block_bytes);
         let mut filtered =
             Filtered { content: Vec::new(), horizon_lsn: Lsn::NONE, removed_records: 0 };
-        let mut cursor = PieceCursor::new(content, start);
-        while let Some(piece) = cursor.next()? {
-            let bytes = &content[piece.range];
-            match &piece.batch {
+        let mut cursor = ElementCursor::new(content, start);
+        while let Some(element) = cursor.next()? {
+            let bytes = &content[element.range];
+            match &element.batch {
                 Some(header) if !header.body_is_whole(bytes) => return Err(Fault::Body),
                 Some(header) => filtered.push(compactor.add(header, bytes)?),
                 None => filtered.content.extend_from_slice(bytes),
@@ -118,15 +118,15 @@ fn summarize(
 ) -> Result<([u8; 32], LogPosition), Fault> {
     let mut digest = LivingDigest::new(living);
     let mut end = start;
-    let mut cursor = PieceCursor::new(content, start);
-    while let Some(piece) = cursor.next()? {
-        let bytes = &content[piece.range];
-        match &piece.batch {
+    let mut cursor = ElementCursor::new(content, start);
+    while let Some(element) = cursor.next()? {
+        let bytes = &content[element.range];
+        match &element.batch {
             Some(header) if !header.body_is_whole(bytes) => return Err(Fault::Body),
             Some(header) => digest.add(header, bytes)?,
             None => {}
         }
-        end = piece.end;
+        end = element.end;
     }
     Ok((digest.finish(), end))
 }

@@ -23,8 +23,8 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::{Compression, Copier, OBJECT_BYTES, Progress};
 use crate::backup::BackupError;
+use crate::backup::elements::committed_prefix;
 use crate::backup::manifest::Object;
-use crate::backup::pieces::committed_prefix;
 use crate::backup::source::{Source, SourceError, SourceState};
 use crate::backup::store::StoreError;
 use crate::events::now_ms;

@@ -21,9 +21,9 @@ use cairnlog_engine::replica::{LeaderId, LogPosition, NewLineage, Promise, Repli
 use cairnlog_engine::{Config, Lsn, Ticket};
 
 use super::{RestoreError, RestoreOptions, UNFINISHED, compacted_error, read_object, to_log_error};
+use crate::backup::elements::{ElementCursor, committed_prefix, disk_order};
 use crate::backup::fetch::read_manifest;
 use crate::backup::manifest::{Checkpoint, Manifest, Object};
-use crate::backup::pieces::{PieceCursor, committed_prefix, disk_order};
 use crate::backup::plan::Plan;
 use crate::backup::store::Store;
 use crate::backup::{BackupError, Progress};
@@ -355,21 +355,21 @@ impl<'a> Builder<'a> {
 
         // If the restored log ends inside a batch, keep only that batch's leading records.
         let mut shortened_batch = Vec::new();
-        if let Some(piece) = PieceCursor::new(rest, kept_end).next().map_err(invalid)?
+        if let Some(element) = ElementCursor::new(rest, kept_end).next().map_err(invalid)?
             && kept_end.lsn < self.end_lsn
         {
             shortened_batch =
-                prefix(&rest[piece.range], self.end_lsn, block_bytes).map_err(invalid)?;
+                prefix(&rest[element.range], self.end_lsn, block_bytes).map_err(invalid)?;
         }
 
         let mut chunks = Vec::new();
-        let mut cursor = PieceCursor::new(kept, object.start);
-        while let Some(piece) = cursor.next().map_err(invalid)? {
-            let is_full = piece.range.end >= chunk_start + WRITE_BYTES;
-            let is_last = piece.range.end == kept.len() && kept.len() > chunk_start;
+        let mut cursor = ElementCursor::new(kept, object.start);
+        while let Some(element) = cursor.next().map_err(invalid)? {
+            let is_full = element.range.end >= chunk_start + WRITE_BYTES;
+            let is_last = element.range.end == kept.len() && kept.len() > chunk_start;
             if is_full || is_last {
-                chunks.push(&kept[chunk_start..piece.range.end]);
-                chunk_start = piece.range.end;
+                chunks.push(&kept[chunk_start..element.range.end]);
+                chunk_start = element.range.end;
             }
         }
         Ok(Writes { chunks, shortened_batch })
@@ -433,10 +433,10 @@ fn offset_of(content: &[u8], start: LogPosition, at: LogPosition) -> Result<Opti
     if is_at(start) {
         return Ok(Some(0));
     }
-    let mut cursor = PieceCursor::new(content, start);
-    while let Some(piece) = cursor.next()? {
-        if is_at(piece.end) {
-            return Ok(Some(piece.range.end));
+    let mut cursor = ElementCursor::new(content, start);
+    while let Some(element) = cursor.next()? {
+        if is_at(element.end) {
+            return Ok(Some(element.range.end));
         }
     }
     Ok(None)

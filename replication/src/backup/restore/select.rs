@@ -8,10 +8,10 @@ use cairnlog_engine::format::batch::BatchHeader;
 
 use super::{RestoreError, RestoreOptions, Target, compacted_error, load_manifest, read_object};
 use crate::backup::BackupError;
+use crate::backup::elements::ElementCursor;
 use crate::backup::fetch::read_manifest;
 use crate::backup::logs::logs_in;
 use crate::backup::manifest::{Manifest, Object};
-use crate::backup::pieces::PieceCursor;
 use crate::backup::store::Store;
 
 /// A log to restore.
@@ -126,9 +126,9 @@ fn first_batch_since(
     time_ms: u64,
 ) -> Result<Option<BatchHeader>, RestoreError> {
     let content = read_object(store, object.to_ref())?;
-    let mut cursor = PieceCursor::new(&content, object.start);
-    while let Some(piece) = cursor.next().map_err(BackupError::from)? {
-        if let Some(batch) = piece.batch
+    let mut cursor = ElementCursor::new(&content, object.start);
+    while let Some(element) = cursor.next().map_err(BackupError::from)? {
+        if let Some(batch) = element.batch
             && (batch.record_count > 0 || batch.is_compacted())
             && batch.last_time_ms() >= time_ms
         {

@@ -49,7 +49,7 @@ fn read(
     let asked = ReadRequest { peer, flow: 1, from, bytes_max: 10_000, commit_lsn: Lsn::FIRST };
     requests.send(Lookup::Read(asked)).expect("it listens");
     match events.blocking_recv() {
-        Some(Event::PieceRead { piece: Some(piece), .. }) => piece.end,
+        Some(Event::SliceRead { slice: Some(slice), .. }) => slice.end,
         _ => panic!("it is there"),
     }
 }

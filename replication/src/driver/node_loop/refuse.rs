@@ -4,7 +4,7 @@
 //!
 //! Terms
 //!
-//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //! - A *handover* is a transfer of leadership.
 
 use cairnlog_engine::replica::LogPosition;

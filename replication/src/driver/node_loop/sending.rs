@@ -1,20 +1,20 @@
 //! Sends the log to peers.
 //!
-//! A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 
 use bytes::Bytes;
 use cairnlog_engine::disk::Shared;
 use cairnlog_engine::replica::{BufferRead, LogPosition};
 
 use super::NodeLoop;
-use crate::driver::storage::{Piece, StorageError};
+use crate::driver::storage::{Slice, StorageError};
 use crate::protocol::action::{Lookup, ReadRequest, SentPiece};
 use crate::protocol::message::Message;
 use crate::protocol::segment_offset::SegmentOffset;
 
 /// Maximum size of a message with batches. A single larger batch gets its own message. Larger
 /// messages would use more of the leader's memory, without speeding up a follower.
-const PIECE_BYTES_MAX: u64 = 1 << 20;
+const SLICE_BYTES_MAX: u64 = 1 << 20;
 
 /// Writes of at least this size are sent from the log's own buffers. Shorter ones are copied,
 /// because each of them could keep a much larger buffer allocated until the peer has received it.
@@ -33,7 +33,7 @@ impl NodeLoop {
     /// Sends a part of the log: at once if it is in memory, otherwise after the catch-up thread has
     /// read it.
     pub(super) fn read_and_send(&mut self, mut request: ReadRequest) -> Result<(), StorageError> {
-        request.bytes_max = request.bytes_max.min(PIECE_BYTES_MAX);
+        request.bytes_max = request.bytes_max.min(SLICE_BYTES_MAX);
         let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
         let from = request.from;
         match self.storage.replica().read_buffer((from.segment, from.offset), bytes_max) {
@@ -42,21 +42,21 @@ impl NodeLoop {
                 let parts = writes.into_iter().map(|write| share_or_copy(write.bytes)).collect();
                 self.send_parts(request, end, parts);
             }
-            BufferRead::AtEnd => self.send_piece(request, None),
+            BufferRead::AtEnd => self.send_slice(request, None),
             BufferRead::Gone => self.submit_lookup(Lookup::Read(request))?,
         }
         Ok(())
     }
 
-    /// Sends a piece that was read for a peer. `piece` is `None` if the log has no more data.
-    pub(super) fn send_piece(&mut self, request: ReadRequest, piece: Option<Piece>) {
-        match piece {
-            Some(Piece { end, bytes }) => self.send_parts(request, end, vec![bytes.into()]),
+    /// Sends a slice that was read for a peer. `slice` is `None` if the log has no more data.
+    pub(super) fn send_slice(&mut self, request: ReadRequest, slice: Option<Slice>) {
+        match slice {
+            Some(Slice { end, bytes }) => self.send_parts(request, end, vec![bytes.into()]),
             None => self.node.handle_sent(request.peer, request.flow, None),
         }
     }
 
-    /// Sends one piece that consists of `parts`, and ends at `end`. Drops it if the peer first
+    /// Sends one slice that consists of `parts`, and ends at `end`. Drops it if the peer first
     /// needs a checkpoint for its compacted batches.
     fn send_parts(&mut self, request: ReadRequest, end: LogPosition, parts: Vec<Bytes>) {
         let ReadRequest { peer, flow, from, commit_lsn, .. } = request;

@@ -83,7 +83,7 @@ impl Storage {
         Ok(Outcome::Completed)
     }
 
-    /// Appends a piece of another replica's log.
+    /// Appends a slice of another replica's log.
     fn append(&self, bytes: &[u8]) -> Result<Done, StorageError> {
         match self.replica.append_raw(bytes) {
             Ok(()) => Ok(Done::Durable(self.replica.durable_place())),

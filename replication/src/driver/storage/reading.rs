@@ -1,6 +1,6 @@
 //! Reads the log for the replication flows to other nodes.
 //!
-//! A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 //!
 //! Invariant READING-1: a flow reads the current log, even if the log was truncated since the
 //! flow's last read. Test: `a_stream_notices_a_truncation`.
@@ -11,7 +11,7 @@ use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::replica::{BufferRead, LogPosition, RawReader};
 use parking_lot::MutexGuard;
 
-use super::{Piece, Storage, StorageError};
+use super::{Slice, Storage, StorageError};
 use crate::protocol::node_id::NodeId;
 
 /// The open segment from which one flow reads sequentially.
@@ -19,20 +19,20 @@ use crate::protocol::node_id::NodeId;
 pub(in crate::driver) struct Reader {
     flow: u64,
     pub(super) reader: RawReader,
-    /// The next piece, if it was read ahead.
+    /// The next slice, if it was read ahead.
     pub(super) ahead: Option<ReadAhead>,
 }
 
-/// A piece that was read before the node requested it.
+/// A slice that was read before the node requested it.
 #[derive(Clone, Debug)]
 pub(super) struct ReadAhead {
-    /// The position before the piece.
+    /// The position before the slice.
     from: LogPosition,
-    pub(super) piece: Piece,
+    pub(super) slice: Slice,
 }
 
 impl Reader {
-    /// Whether the next piece of this flow starts at this position, and the segment was not
+    /// Whether the next slice of this flow starts at this position, and the segment was not
     /// truncated or trimmed since.
     pub(super) fn continues_at(&self, flow: u64, from: LogPosition) -> bool {
         let at = self.ahead.as_ref().map_or(self.reader.place(), |ahead| ahead.from);
@@ -55,12 +55,12 @@ impl Storage {
         flow: u64,
         from: LogPosition,
         bytes_max: usize,
-    ) -> Result<Option<Piece>, StorageError> {
+    ) -> Result<Option<Slice>, StorageError> {
         match self.replica.read_buffer((from.segment, from.offset), bytes_max) {
             BufferRead::Pieces(writes) => {
                 let end = writes.last().map_or(from, |write| write.end);
                 let parts: Vec<&[u8]> = writes.iter().map(|write| &*write.bytes).collect();
-                return Ok(Some(Piece { end, bytes: parts.concat() }));
+                return Ok(Some(Slice { end, bytes: parts.concat() }));
             }
             BufferRead::AtEnd => return Ok(None),
             BufferRead::Gone => {}
@@ -77,19 +77,19 @@ impl Storage {
             }
         };
 
-        let piece = match flow_reader.ahead.take() {
-            Some(ahead) => Some(ahead.piece),
+        let slice = match flow_reader.ahead.take() {
+            Some(ahead) => Some(ahead.slice),
             None => flow_reader.reader.next(bytes_max)?,
         };
         // Keep the segment open for the next read, unless it has ended or was changed meanwhile.
-        if piece.is_some() && flow_reader.reader.is_current() {
+        if slice.is_some() && flow_reader.reader.is_current() {
             self.readers().insert(peer, flow_reader);
         }
-        Ok(piece)
+        Ok(slice)
     }
 
-    /// Reads the next piece of a peer's flow ahead, if the flow reads a segment sequentially.
-    /// Keeps at most one piece.
+    /// Reads the next slice of a peer's flow ahead, if the flow reads a segment sequentially.
+    /// Keeps at most one slice.
     pub(crate) fn read_ahead(&self, peer: NodeId, bytes_max: usize) {
         // The reader is absent from the map during the read. Only the catch-up thread uses it.
         let Some(mut flow_reader) = self.readers().remove(&peer) else { return };
@@ -97,8 +97,8 @@ impl Storage {
             let from = flow_reader.reader.place();
             // Ignore the error: the next read opens a new reader, and returns the error if it
             // persists.
-            let Ok(Some(piece)) = flow_reader.reader.next(bytes_max) else { return };
-            flow_reader.ahead = Some(ReadAhead { from, piece });
+            let Ok(Some(slice)) = flow_reader.reader.next(bytes_max) else { return };
+            flow_reader.ahead = Some(ReadAhead { from, slice });
         }
         self.readers().insert(peer, flow_reader);
     }

@@ -114,7 +114,7 @@ fn a_stream_notices_a_truncation() {
     // The position after the last read. The next part was already read ahead.
     let at = storage.readers()[&peer].reader.place();
     storage.read_ahead(peer, 10_000);
-    let before = storage.readers()[&peer].ahead.clone().expect("it was read").piece.bytes;
+    let before = storage.readers()[&peer].ahead.clone().expect("it was read").slice.bytes;
     assert_eq!(
         run(Operation::Truncate { number: 1, at }),
         Done::Truncated { number: 1, outcome: Outcome::Completed }

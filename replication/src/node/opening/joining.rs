@@ -110,13 +110,13 @@ impl Opening {
         }
     }
 
-    /// Waits until the disk has space for a copy of the log. If the disk of this log is not
-    /// mounted, its directory is on the disk of log 1, which the copy must not fill.
+    /// Waits until the disk has space for a replica of the log. If the disk of this log is not
+    /// mounted, its directory is on the disk of log 1, which the replica must not fill.
     async fn wait_for_free_space(&self) {
         let site = &self.node.site;
         let mut ending = site.ending.subscribe();
         loop {
-            let needed_bytes = self.largest_copy_bytes().await;
+            let needed_bytes = self.largest_replica_bytes().await;
             let free_bytes = free_bytes(&site.config.directory);
             if needed_bytes.is_some_and(|needed_bytes| needed_bytes <= free_bytes) {
                 return;
@@ -137,8 +137,8 @@ impl Opening {
         }
     }
 
-    /// The size of the largest copy on another node. `None` if no node reports a size.
-    async fn largest_copy_bytes(&self) -> Option<u64> {
+    /// The size of the largest replica on another node. `None` if no node reports a size.
+    async fn largest_replica_bytes(&self) -> Option<u64> {
         let site = &self.node.site;
         let mut largest = None;
         for replica in site.config.other_replicas() {

@@ -129,7 +129,7 @@ impl BackupThread {
 
             let address = BackupPlace::new(log.storage.identity().lineage_id, &self.url);
             let directory = log.site.config.directory.clone();
-            let is_announced = log.site.peers.knows_backup(&address.mark());
+            let is_announced = log.site.peers.knows_backup(&address.fingerprint());
             log.jobs().set_pause(Job::Backup, 0);
             drop(log);
             // A local file lists the addresses that have had a backup. If that file cannot be read,
@@ -245,7 +245,7 @@ impl Log {
     /// Reports to the other nodes, and records in a file next to the log, that this address has a
     /// backup.
     fn remember_backup(&self, address: &BackupPlace) {
-        self.site.peers.announce_backup(&address.mark());
+        self.site.peers.announce_backup(&address.fingerprint());
         let directory = &self.site.config.directory;
         // If the directory was emptied or its disk unmounted, do not create a file in it.
         if has_log(directory) {

@@ -42,8 +42,9 @@ impl Log {
         lsn < divergence_lsn(&self.engine().epochs(), lineage)
     }
 
-    /// Scans the copy of this node, which is in `own_lineage`. `None` if only the leader can serve
-    /// the scan. `permit` is held while the log is read, but not while a leader waits for a commit.
+    /// Scans the replica of this node, which is in `own_lineage`. `None` if only the leader can
+    /// serve the scan. `permit` is held while the log is read, but not while a leader waits for a
+    /// commit.
     pub(crate) async fn scan(
         self: &Arc<Self>,
         scan: Scan,
@@ -72,8 +73,8 @@ impl Log {
         }
 
         if !self.has_streams() {
-            // This copy has seen no streams. But if it began with a snapshot, the only records of
-            // streams may lie before its first LSN, and then the leader has to serve the scan.
+            // This replica has seen no streams. But if it began with a snapshot, the only records
+            // of streams may lie before its first LSN, and then the leader has to serve the scan.
             let is_complete = self.leads() || first_lsn <= from.max(Lsn::FIRST);
             return Ok(is_complete.then_some(Scanned { is_at_end: true, ..empty }));
         }

@@ -140,7 +140,8 @@ impl Log {
     }
 
     /// On any node: reads the table with `view`, if the table contains no uncommitted changes.
-    /// `None` if the copy has no streams, or if this node has begun or stopped leading meanwhile.
+    /// `None` if the replica has no streams, or if this node has begun or stopped leading
+    /// meanwhile.
     pub(crate) async fn committed_view<T: Send + 'static>(
         self: &Arc<Self>,
         view: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,

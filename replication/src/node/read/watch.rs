@@ -20,7 +20,7 @@ use super::following::STUCK_AFTER;
 use crate::node::{LocalNode, Log};
 use crate::ticks;
 
-/// While this node cannot find the changes in its own copy, it wakes all readers this often.
+/// While this node cannot find the changes in its own replica, it wakes all readers this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The streams of one log that readers watch.
@@ -30,7 +30,7 @@ pub(crate) struct StreamWatches {
     table: Mutex<WatchTable>,
     /// Notified when a reader begins to watch, and there was none before.
     first_reader: Notify,
-    /// Whether readers wait for the copy of this node.
+    /// Whether readers wait for the replica of this node.
     has_readers: watch::Sender<bool>,
 }
 
@@ -90,7 +90,7 @@ impl Drop for StreamWatch {
 enum WakeRound {
     /// The readers of all changed streams were woken, if there were any.
     Done,
-    /// This node has no copy with streams, cannot read it, or cannot keep it up to date.
+    /// This node has no replica with streams, cannot read it, or cannot keep it up to date.
     Unavailable,
     NodeEnded,
 }
@@ -108,7 +108,7 @@ impl StreamWatches {
         watches
     }
 
-    /// Subscribes to whether readers wait for the copy of this node.
+    /// Subscribes to whether readers wait for the replica of this node.
     pub(crate) fn has_readers(&self) -> watch::Receiver<bool> {
         self.has_readers.subscribe()
     }
@@ -162,7 +162,7 @@ impl StreamWatches {
         let has_grown = tokio::select! {
             grown = progress.wait_for(|_| log.committed_lsn() > next_lsn) => grown.is_ok(),
             _ = ending.wait_for(|ending| *ending) => false,
-            // The next round checks whether the log is idle, or this copy is stuck.
+            // The next round checks whether the log is idle, or this replica is stuck.
             () = tokio::time::sleep_until(ticks::next(STUCK_AFTER)) => return WakeRound::Done,
         };
         if !has_grown {

@@ -66,15 +66,15 @@ impl World {
         if self.damaged_segments.contains_key(&id) { DiskState::Damaged } else { DiskState::Intact }
     }
 
-    /// Whether a majority still has complete copies if this node loses data.
+    /// Whether a majority still has complete replicas if this node loses data.
     pub(super) fn may_lose_data(&self, id: NodeId) -> bool {
         self.incomplete_nodes_with(id) <= self.machines.len() / 2
     }
 
-    /// The number of nodes without a complete copy, if this node counts as one of them.
+    /// The number of nodes without a complete replica, if this node counts as one of them.
     pub(super) fn incomplete_nodes_with(&self, id: NodeId) -> usize {
         if self.register.as_ref().is_some_and(Register::has_sole_member) {
-            // Any node may have continued alone, and have the only copy.
+            // Any node may have continued alone, and have the only replica.
             return self.machines.len();
         }
         let mut incomplete = BTreeSet::from([id]);

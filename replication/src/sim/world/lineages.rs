@@ -189,8 +189,8 @@ impl World {
     /// Checks that a majority of the old cluster has each record that the cluster acknowledged.
     fn check_old_records(&self, old_cluster: &[NodeId]) -> Result<(), Broken> {
         for record in &self.split().old_cluster_acks {
-            let copies = old_cluster.iter().filter(|id| self.has_record(**id, record)).count();
-            if copies <= old_cluster.len() / 2 {
+            let replicas = old_cluster.iter().filter(|id| self.has_record(**id, record)).count();
+            if replicas <= old_cluster.len() / 2 {
                 let text = format!("LSN {} of the old cluster cannot be found", record.lsn);
                 return Err(Broken(text));
             }

@@ -1,8 +1,8 @@
-//! Parses the raw bytes of a log as a sequence of *pieces*, each a batch or a segment header. A
-//! position's `link` is the checksum that chains a piece to its predecessor. Pure: no I/O.
+//! Parses the raw bytes of a log as a sequence of *elements*, each a batch or a segment header. A
+//! position's `link` is the checksum that chains an element to its predecessor. Pure: no I/O.
 //!
 //! Invariants
-//!  PIECES-1. A piece is returned only if it continues the position before it.
+//!  ELEMENTS-1. An element is returned only if it continues the position before it.
 
 use std::ops::Range;
 
@@ -17,11 +17,11 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::manifest::{FORMAT_COMPACTED, FORMAT_ENVELOPES, FORMAT_UNCOMPRESSED};
 
-/// A cursor over pieces, which checks that each piece continues the previous one.
+/// A cursor over elements, which checks that each element continues the previous one.
 #[derive(Debug)]
-pub(super) struct PieceCursor<'a> {
+pub(super) struct ElementCursor<'a> {
     bytes: &'a [u8],
-    /// The offset of the next piece in `bytes`.
+    /// The offset of the next element in `bytes`.
     offset: usize,
     /// The position in the log that `offset` corresponds to.
     at: LogPosition,
@@ -29,10 +29,10 @@ pub(super) struct PieceCursor<'a> {
 
 /// A complete batch, or a segment header.
 #[derive(Debug)]
-pub(super) struct Piece {
-    /// The piece's byte range in the cursor's input.
+pub(super) struct Element {
+    /// The element's byte range in the cursor's input.
     pub(super) range: Range<usize>,
-    /// The log position after the piece.
+    /// The log position after the element.
     pub(super) end: LogPosition,
     /// The header of the batch; `None` for the header of a segment.
     pub(super) batch: Option<BatchHeader>,
@@ -40,38 +40,38 @@ pub(super) struct Piece {
     pub(super) epoch_start: Option<EpochEntry>,
 }
 
-impl Piece {
-    /// Whether the piece contains records, or marks records as lost. If its last record is
-    /// committed, all earlier pieces are committed too.
+impl Element {
+    /// Whether the element contains records, or marks records as lost. If its last record is
+    /// committed, all earlier elements are committed too.
     pub(super) fn has_records(&self) -> bool {
         self.batch.as_ref().is_some_and(|batch| batch.end_lsn() > batch.base_lsn)
     }
 }
 
-impl<'a> PieceCursor<'a> {
+impl<'a> ElementCursor<'a> {
     /// Creates a cursor over `bytes`, which must continue the log at position `at`.
-    pub(super) fn new(bytes: &'a [u8], at: LogPosition) -> PieceCursor<'a> {
-        PieceCursor { bytes, offset: 0, at }
+    pub(super) fn new(bytes: &'a [u8], at: LogPosition) -> ElementCursor<'a> {
+        ElementCursor { bytes, offset: 0, at }
     }
 
-    /// Parses the next piece. Returns `None` at the end of the input.
-    pub(super) fn next(&mut self) -> Result<Option<Piece>, Fault> {
+    /// Parses the next element. Returns `None` at the end of the input.
+    pub(super) fn next(&mut self) -> Result<Option<Element>, Fault> {
         let rest = &self.bytes[self.offset..];
         if rest.is_empty() {
             return Ok(None);
         }
-        let piece = match SegmentHeader::decode(rest) {
+        let element = match SegmentHeader::decode(rest) {
             Ok(header) => self.parse_segment_header(&header)?,
-            // Without the magic number of a segment header, the piece must be a batch.
+            // Without the magic number of a segment header, the element must be a batch.
             Err(Fault::Magic) => self.parse_batch(rest)?,
             Err(fault) => return Err(fault),
         };
-        self.offset = piece.range.end;
-        self.at = piece.end;
-        Ok(Some(piece))
+        self.offset = element.range.end;
+        self.at = element.end;
+        Ok(Some(element))
     }
 
-    fn parse_segment_header(&self, header: &SegmentHeader) -> Result<Piece, Fault> {
+    fn parse_segment_header(&self, header: &SegmentHeader) -> Result<Element, Fault> {
         let continues = header.segment == self.at.segment + 1
             && header.base_lsn == self.at.lsn
             && header.prev_checksum == self.at.link
@@ -82,10 +82,10 @@ impl<'a> PieceCursor<'a> {
         // The header of a segment fills one block.
         let length = u64::from(header.block_bytes);
         let end = LogPosition { segment: header.segment, offset: length, ..self.at };
-        Ok(Piece { range: self.next_bytes(length)?, end, batch: None, epoch_start: None })
+        Ok(Element { range: self.next_bytes(length)?, end, batch: None, epoch_start: None })
     }
 
-    fn parse_batch(&self, bytes: &[u8]) -> Result<Piece, Fault> {
+    fn parse_batch(&self, bytes: &[u8]) -> Result<Element, Fault> {
         let header = BatchHeader::decode(bytes)?;
         let continues = header.segment == self.at.segment
             && header.offset == self.at.offset
@@ -108,7 +108,7 @@ impl<'a> PieceCursor<'a> {
             link: header.link(),
         };
         let range = self.next_bytes(u64::from(header.length))?;
-        Ok(Piece { range, end, batch: Some(header), epoch_start })
+        Ok(Element { range, end, batch: Some(header), epoch_start })
     }
 
     /// Returns the range of the next `length` bytes. Fails if the input is too short.
@@ -122,7 +122,7 @@ impl<'a> PieceCursor<'a> {
     }
 }
 
-/// The committed prefix of some pieces.
+/// The committed prefix of some elements.
 #[derive(Debug)]
 pub(super) struct CommittedPrefix {
     /// The length of the prefix.
@@ -141,7 +141,7 @@ pub(super) struct CommittedPrefix {
     pub(super) horizon_lsn: Lsn,
 }
 
-/// Returns the longest prefix of the pieces that a leader change cannot truncate, given that the
+/// Returns the longest prefix of the elements that a leader change cannot truncate, given that the
 /// records below `end_lsn` are committed. `None` if that prefix is empty. A batch without records
 /// is safe only once a later record is committed.
 pub(super) fn committed_prefix(
@@ -149,11 +149,11 @@ pub(super) fn committed_prefix(
     at: LogPosition,
     end_lsn: Lsn,
 ) -> Result<Option<CommittedPrefix>, Fault> {
-    let mut cursor = PieceCursor::new(bytes, at);
+    let mut cursor = ElementCursor::new(bytes, at);
     let mut prefix: Option<CommittedPrefix> = None;
-    while let Some(piece) = cursor.next()? {
+    while let Some(element) = cursor.next()? {
         let is_committed =
-            piece.end.lsn < end_lsn || (piece.end.lsn == end_lsn && piece.has_records());
+            element.end.lsn < end_lsn || (element.end.lsn == end_lsn && element.has_records());
         if !is_committed {
             break;
         }
@@ -166,15 +166,15 @@ pub(super) fn committed_prefix(
             format: FORMAT_UNCOMPRESSED,
             horizon_lsn: Lsn::NONE,
         });
-        prefix.bytes = piece.range.end;
-        prefix.end = piece.end;
-        if let Some(batch) = &piece.batch {
+        prefix.bytes = element.range.end;
+        prefix.end = element.end;
+        if let Some(batch) = &element.batch {
             prefix.has_lost |= batch.is_lost_range();
-            prefix.format = prefix.format.max(format_for(&bytes[piece.range.clone()]));
+            prefix.format = prefix.format.max(format_for(&bytes[element.range.clone()]));
             prefix.horizon_lsn = prefix.horizon_lsn.max(batch.horizon_lsn());
             prefix.last_ms = batch.last_time_ms();
         }
-        prefix.epochs.extend(piece.epoch_start);
+        prefix.epochs.extend(element.epoch_start);
     }
     Ok(prefix)
 }
@@ -193,17 +193,17 @@ fn format_for(batch: &[u8]) -> u32 {
 /// Returns the total length of the leading intact batches in `bytes`, and the log position after
 /// those batches.
 pub(super) fn intact_batches(bytes: &[u8], at: LogPosition) -> (usize, LogPosition) {
-    let mut cursor = PieceCursor::new(bytes, at);
+    let mut cursor = ElementCursor::new(bytes, at);
     let mut length = 0;
     let mut end = at;
-    while let Ok(Some(piece)) = cursor.next() {
-        let Some(batch) = &piece.batch else { break };
+    while let Ok(Some(element)) = cursor.next() {
+        let Some(batch) = &element.batch else { break };
         // In a segment file, a gap follows a lost range or a compacted batch, so parsing ends.
-        if batch.lost.is_some() || !batch.body_is_whole(&bytes[piece.range.clone()]) {
+        if batch.lost.is_some() || !batch.body_is_whole(&bytes[element.range.clone()]) {
             break;
         }
-        length = piece.range.end;
-        end = piece.end;
+        length = element.range.end;
+        end = element.end;
     }
     (length, end)
 }
@@ -213,9 +213,9 @@ pub(super) fn disk_order(position: LogPosition) -> (u64, u64) {
     (position.segment, position.offset)
 }
 
-/// Returns the log position after the pieces in `bytes`, which start at `at`.
+/// Returns the log position after the elements in `bytes`, which start at `at`.
 pub(super) fn end_position(bytes: &[u8], at: LogPosition) -> Result<LogPosition, Fault> {
-    let mut cursor = PieceCursor::new(bytes, at);
+    let mut cursor = ElementCursor::new(bytes, at);
     while cursor.next()?.is_some() {}
     Ok(cursor.at)
 }
