@@ -66,12 +66,14 @@ impl Default for Checkpoints {
 /// The result of an attempt to take a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
-    /// No further attempt is needed.
+    /// The tables are saved, are empty, or have a newer checkpoint.
     Done,
     /// The tables could not be saved at this moment.
     Postponed,
     /// The disk has refused the checkpoint, for example because it is full.
     Refused,
+    /// Another error has occurred. The attempt is not retried: the next checkpoint replaces it.
+    Failed,
 }
 
 impl Tables {
@@ -135,7 +137,7 @@ impl Tables {
             self.checkpoints.first_in_segment = Some(at_segment.end_lsn());
             save(log, None, Some(&at_segment))
         };
-        if attempt != Attempt::Done {
+        if matches!(attempt, Attempt::Postponed | Attempt::Refused) {
             self.producers_at_segment = Some(at_segment);
         }
         attempt
@@ -219,8 +221,8 @@ fn save(
         log.jobs().record_round(Job::Checkpoint, &result);
     }
     match result {
+        Ok(_) | Err(ChangeError::Outdated { .. }) => Attempt::Done,
         Err(ChangeError::NotTaken(_)) => Attempt::Refused,
-        // After other errors, the next checkpoint replaces this one.
-        _ => Attempt::Done,
+        Err(_) => Attempt::Failed,
     }
 }
