@@ -1,13 +1,10 @@
 //! Disaster recovery for a cluster that has permanently lost most of its nodes, and rollback to an
 //! earlier record (`rollback`).
 //!
-//! A *lineage* is one history of a log, identified by a random id. Both operations make one node
-//! the start of a new cluster in a new lineage, and mark the old lineage as *given up*. Replicas of
-//! different lineages never exchange records (`protocol::node`). An old node that returns can join
-//! the new lineage (`adoption`) after its directory has been moved aside (`directories`).
-//!
-//! An *incarnation* identifies one directory of a node. The *cell* is a small value in the log's
-//! superblock, in which a server stores the membership. A *fork* is a file of truncated records.
+//! Both operations make one node the start of a new cluster in a new lineage, which has a random
+//! id, and mark the old lineage as given up. Replicas of different lineages never exchange records
+//! (`protocol::node`). An old node that returns can join the new lineage (`adoption`) after its
+//! directory has been moved aside (`directories`).
 //!
 //! Crash: the directory belongs to the old cluster or to the new one, never to both. After a crash,
 //! run the command again.

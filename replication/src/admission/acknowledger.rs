@@ -3,16 +3,6 @@
 //! An append with new records first waits for their write, unless its level is `buffered`. Then
 //! every append waits for its ack level.
 //!
-//! An append is *admitted* when the leader has checked it and assigned its LSNs. The *driver* is
-//! the server or simulator that calls this state machine and performs its I/O.
-//!
-//! Terms
-//! - *Ack level*: how safe records must be before the client gets its response: in memory
-//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
-//!   replicas (`all`).
-//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
-//!   failed, for example on a full disk. Their LSNs are assigned again.
-//!
 //! Invariants
 //!  ACKNOWLEDGER-1. Above `buffered`, an append is acknowledged only after its own write has
 //!      succeeded. The progress of the log is not enough: the LSNs of refused records are assigned

@@ -3,17 +3,6 @@
 //! The records go into the open batch of the log, which is in memory. The table of producers is in
 //! `producers`, and the table of streams is in the engine.
 //!
-//! The *driver* is the server or simulator that calls this state machine and performs its I/O.
-//!
-//! Terms
-//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
-//!   are detected.
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
-//!   failed, for example on a full disk. Their LSNs are assigned again.
-//! - *Degraded mode*: an optional mode in which a leader without a quorum acknowledges records that
-//!   are only on its own disk.
-//!
 //! Invariants
 //!  ADMITTER-1. The check for a duplicate, the LSNs and the entry in the table of producers are one
 //!      step, so two attempts cannot both append. [`Admitter::admit`] takes `&mut self` for that.

@@ -1,12 +1,4 @@
 //! An append as a client requests it, and as it waits for its response after admission.
-//!
-//! Terms
-//! - *Ack level*: how safe records must be before the client gets its response: in memory
-//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
-//!   replicas (`all`).
-//! - *Part*: the portion of an atomic append that goes to one stream.
-//! - *Refusal*: an error caused by the state of a stream, such as a deleted stream or a failed
-//!   condition, as opposed to a *failure* of the node.
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamPlace};

@@ -1,12 +1,5 @@
 //! Decides when records have reached their ack level.
 //!
-//! Terms
-//! - *Ack level*: how safe records must be before the client gets its response: in memory
-//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
-//!   replicas (`all`).
-//! - *Degraded mode*: an optional mode in which a leader without a quorum acknowledges records that
-//!   are only on its own disk.
-//!
 //! Invariants, asserted in [`AckTarget::check`]
 //!  LEVEL-1. Only the progress of the epoch that admitted an append counts for it. A later leader
 //!      may have other records at the same LSNs.

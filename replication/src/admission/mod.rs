@@ -24,11 +24,6 @@
 //!
 //! The test `no_promise_is_broken` checks the invariants of these modules in simulated clusters.
 //! `tests/mutations/admission.rs` plants bugs against them, which that test must find.
-//!
-//! Terms
-//! - *Ack level*: how safe records must be before the client gets its response: in memory
-//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
-//!   replicas (`all`).
 
 mod acknowledger;
 mod admitter;

@@ -1,12 +1,5 @@
 //! Why an append is not acknowledged, and what the client may conclude from each reason.
 //!
-//! Terms
-//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
-//!   failed, for example on a full disk. Their LSNs are assigned again.
-//! - *Degraded mode*: an optional mode in which a leader without a quorum acknowledges records that
-//!   are only on its own disk.
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//!
 //! Invariant REJECTION-1. A failure with the outcome `Retryable` or `Final` promises that this
 //! attempt has stored nothing. If there is any doubt, the outcome is `Unknown`. Test:
 //! `no_promise_is_broken`.

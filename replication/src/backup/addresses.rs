@@ -1,8 +1,7 @@
 //! Remembers the URLs to which a log has been backed up, in `backups.json` next to the log. Without
 //! this file, an unmounted backup disk would look like a new, empty destination.
 //!
-//! Each entry pairs a URL with a *lineage*: one history of the log. A restore, a rollback or a
-//! forced promotion starts a new lineage, which needs a backup of its own.
+//! Each entry pairs a URL with a lineage, because a new lineage needs a backup of its own.
 //!
 //! Invariants
 //!  BACKUPADDRESS-1. A backup begins only at a new address, or in a new lineage.

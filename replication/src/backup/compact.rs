@@ -1,7 +1,7 @@
 //! Compacts a backup: replaces old objects by objects that have only their living records.
 //!
-//! One *round* judges by the oldest checkpoint that the backup keeps, whose LSN becomes the
-//! *horizon* of the new objects. `check` verifies that checkpoint, `history` decides which objects
+//! One round judges by the oldest checkpoint that the backup keeps, whose LSN becomes the
+//! horizon of the new objects. `check` verifies that checkpoint, `history` decides which objects
 //! a prune reads, `object` rewrites one of them, and `unlisted` deletes what no manifest lists.
 //!
 //! Invariants, with their tests in tests/backup_compaction.rs

@@ -1,9 +1,5 @@
 //! Incrementally copies a log to a backup store.
 //!
-//! A backup consists of immutable objects and a *manifest* that lists them, grouped into *spans*
-//! (gap-free ranges of the log). It belongs to one *lineage*: one history of the log, which ends
-//! with a restore, a rollback or a forced promotion.
-//!
 //! Only committed batches are copied, so a leader change cannot invalidate a backup. Objects are
 //! written before the manifest lists them. So a copy that stops at any point leaves an intact
 //! backup, which the next copy continues, from any node.

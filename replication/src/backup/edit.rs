@@ -1,4 +1,4 @@
-//! Changes the *manifest*, the index of a backup, while a copier may extend the backup.
+//! Changes the manifest of a backup while a copier may extend the backup.
 //!
 //! Nobody holds a lock for longer than one write. Each change is applied to the newest manifest,
 //! and stored by compare-and-swap. A copier then finds its own version outdated, and reloads it.

@@ -1,5 +1,4 @@
-//! Reads the objects of a backup and its *manifest*, the index that lists them, and verifies their
-//! checksums.
+//! Reads the objects and the manifest of a backup, and verifies their checksums.
 
 use std::io::{self, Cursor, Read};
 

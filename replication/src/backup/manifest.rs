@@ -7,8 +7,7 @@
 //! An object may be compressed: it then begins with `CLpk`. The name, length and digest in the
 //! manifest always describe the uncompressed content.
 //!
-//! An object may be *compacted*: it then lacks records that are dead in the checkpoint at its
-//! *horizon*, an LSN.
+//! An object may be compacted: it then lacks records that are dead at its horizon.
 //!
 //! Invariants
 //!  MANIFEST-1. For any input, decoding returns either an error or a manifest whose objects are

@@ -1,15 +1,13 @@
 //! Decides which objects a restore reads, and which objects pruning may delete. Pure: no I/O.
 //!
-//! A backup's *manifest* lists *spans*, which are gap-free ranges of the log. A span consists of
-//! *objects* (consecutive batches of one segment) and checkpoints. An *embedder* is a program that
-//! uses the log as a library; only its backup has a `cell` (application metadata).
+//! Only the backup of an embedder has a `cell`, which distinguishes it from that of a server.
 //!
 //! Invariants
 //!  RESTOREPLAN-1. A plan has all records from its start to its end, and a checkpoint of the log's
 //!                 state if records before its start are missing.
 //!                 Test: `a_plan_needs_a_checkpoint_of_a_trimmed_log`.
-//!  RESTOREPLAN-2. A plan has a checkpoint at or after the *horizon* of each of its objects: the
-//!                 LSN before which the state cannot be rebuilt from a compacted object.
+//!  RESTOREPLAN-2. A plan has a checkpoint at or after the horizon of each of its objects, because
+//!      the state cannot be rebuilt from a compacted object.
 //!                 Test: `a_point_before_the_horizon_is_refused` in tests/backup_compaction.rs.
 
 use std::ops::Range;

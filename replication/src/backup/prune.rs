@@ -1,6 +1,6 @@
-//! Deletes the objects that a backup no longer needs, and removes them from its *manifest* (the
-//! index of objects). `plan` decides which objects those are. If the log has turned compaction on,
-//! `compact` then removes the dead records from the old objects that stay.
+//! Deletes the objects that a backup no longer needs, and removes them from its manifest. `plan`
+//! decides which objects those are. If the log has turned compaction on, `compact` then removes the
+//! dead records from the old objects that stay.
 //!
 //! Invariants, with their tests in tests/backup_compaction.rs
 //!  PRUNE-1. Only a checkpoint in which compaction is on compacts. Otherwise a nightly prune would

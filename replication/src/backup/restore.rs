@@ -1,11 +1,10 @@
 //! Builds the logs of a server or an embedder from a backup.
 //!
 //! `select` decides where each log ends. `build` creates the log in the subdirectory
-//! [`UNFINISHED`]. Its files are then moved into the target directory, the superblock (the log's
-//! metadata file) last, so that nothing can open a partly restored log.
+//! [`UNFINISHED`]. Its files are then moved into the target directory, the superblock last, so that
+//! nothing can open a partly restored log.
 //!
-//! An *embedder* is a program that uses the log as a library. A server may have several numbered
-//! logs. Each log stores a *list* of the server's logs, which omits log 1.
+//! A server may have several logs. Each of them stores the list of logs, which omits log 1.
 //!
 //! Invariants
 //!  RESTORE-1. The log ends exactly before the requested record. A batch that the end splits is

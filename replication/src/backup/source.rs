@@ -1,8 +1,5 @@
 //! The [`Source`] of a backup: a log in this process, or a directory that another process may have
 //! open.
-//!
-//! A *lineage* is one history of a log; a restore or a rollback starts a new one. An *embedder* is
-//! a program that uses the log as a library, and the *cell* is its metadata in the log.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};

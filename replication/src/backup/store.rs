@@ -1,7 +1,7 @@
 //! Where backups are kept: a directory, or a bucket of an S3-compatible store.
 //!
-//! Objects are written atomically and are immutable. The exception is the *manifest*, the index of
-//! a backup, which is replaced by compare-and-swap. All calls block.
+//! Objects are written atomically and are immutable. The exception is the manifest, which is
+//! replaced by compare-and-swap. All calls block.
 //!
 //! Invariants
 //!  STORE-1. An object that was written survives a power cut.

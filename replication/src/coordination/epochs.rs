@@ -1,8 +1,4 @@
 //! Acquires epochs from the register, and marks them as active. `protocol::failover` decides when.
-//!
-//! An *epoch* is like a Raft term. The *register* is a linearizable value that records the newest
-//! epoch and its leader. A *promise* is a node's persisted vote for an epoch. A *lineage* is one
-//! history of the log; a cluster that is restored or forced to continue starts a new one.
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, Promise};

@@ -1,5 +1,4 @@
-//! Stores the register under one key in an existing etcd cluster. The *register* is the
-//! linearizable value that records the newest epoch (Raft's term), its leader, and the members.
+//! Stores the register under one key in an existing etcd cluster.
 //!
 //! Uses etcd's JSON gateway (`/v3/kv/range` and `/v3/kv/txn`, etcd 3.4 and later). The value is
 //! [`Register::to_json`], and the version is the key's `mod_revision`, or 0 if there is no key.

@@ -1,5 +1,4 @@
-//! A register in memory, for tests and for several nodes in one process. The *register* is the
-//! linearizable value that records the newest epoch (Raft's term), its leader, and the members.
+//! A register in memory, for tests and for several nodes in one process.
 //!
 //! The register is lost with the process. That loses no records, because each node persists its
 //! votes.

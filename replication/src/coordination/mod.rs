@@ -1,8 +1,7 @@
-//! The *register*: a linearizable value that grants epochs (Raft's terms) to candidates, for
-//! automatic failover.
+//! Stores the register (the manual's epoch store), which automatic failover needs.
 //!
-//! [`ConfigStore`] stores one versioned [`Register`]. With `manual` coordination there is no
-//! register, and elections rely only on *promises*, the votes that replicas persist.
+//! [`ConfigStore`] stores one versioned, linearizable [`Register`]. With `manual` coordination
+//! there is no register, and elections rely only on the promises that replicas persist.
 //!
 //! The register grants each epoch to one node. So nodes whose election timeouts expire at the same
 //! time do not split the vote. The promises, not the register, keep records safe: even if a

@@ -1,5 +1,4 @@
-//! The interface of stores that hold the *register*: the linearizable value that records the newest
-//! epoch (Raft's term), its leader, and the members. `protocol::register` defines the content, and
+//! The interface of stores that hold the register. `protocol::register` defines its content, and
 //! `json` its stored form.
 
 mod json;

@@ -1,12 +1,5 @@
 //! How far the log is durable and committed. Each append watches this progress until its records
 //! reach the requested acknowledgement level.
-//!
-//! Terms
-//!
-//! - A client chooses an acknowledgement level: `local` (the leader's disk), `quorum` (a majority)
-//!   or `all`.
-//! - A follower is *in service* unless it has lagged without progress for a configured time.
-//! - An *epoch* is what Raft calls a term.
 
 use std::sync::Arc;
 

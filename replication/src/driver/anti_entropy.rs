@@ -1,7 +1,7 @@
 //! The repair thread: reads and repairs segments for `protocol::anti_entropy`, so that neither the
 //! event loop nor the reads for followers wait for that work. The thread reports its results as
-//! events, and exits when the event loop ends. A damaged segment is repaired with byte *ranges*
-//! from peers, which send each range in several *parts*.
+//! events, and exits when the event loop ends. A damaged segment is repaired with byte ranges
+//! from peers, which send each range in several parts.
 //!
 //! Limits: one segment or checkpoint in repair, one cached range that peers fetch in parts, and one
 //! open checkpoint for each peer. After a crash, the engine discards an unfinished repair.

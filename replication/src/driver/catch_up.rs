@@ -2,12 +2,6 @@
 //! cluster state (the members and what is known about them). The thread reports its results as
 //! events, and exits when the event loop ends.
 //!
-//! Terms
-//!
-//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//! - A *lookup* is a request to the driver for disk work that changes no records.
-//! - The *superblock* is the log's small metadata file.
-//!
 //! `throttle` limits the rate of segment reads; other lookups run at once. If no other read waits
 //! and the throttle allows it, the thread reads the next slice of a flow ahead, so that disk and
 //! network work at the same time.

@@ -1,11 +1,5 @@
-//! The encoding of the members and their history in the superblock's *cell*, a small area that the
-//! storage engine reserves for application data. A member's *history* is what other nodes know
-//! about its directory. It reveals when that directory is restored from an older copy.
-//!
-//! Terms
-//!
-//! - The *superblock* is the log's small metadata file.
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! Encodes the members and their histories (`protocol::rollback_detection`) for the cell of the
+//! superblock.
 //!
 //! Format, with sizes in bytes: magic (4), then the members in their wire encoding. The history of
 //! each member follows, in the same order: start counter (8), nonce (16), promised epoch (8), the

@@ -1,8 +1,5 @@
 //! Decides when a leader stops waiting for a quorum, and acknowledges records at `local`. This
-//! optional *degraded* mode keeps appends available while followers are down or slow.
-//!
-//! A client chooses an acknowledgement level: `local` (the leader's disk), `quorum` (a majority) or
-//! `all`.
+//! optional degraded mode keeps appends available while followers are down or slow.
 //!
 //! Times are milliseconds of the event loop's clock.
 

@@ -1,11 +1,8 @@
 //! The thread that runs the operations on the log in order, and reports their results as events.
 //! The thread exits when the event loop ends, or after an operation has failed. An operation that
-//! the log only *refuses*, for example because the disk is full, is not a failure.
+//! the log only refuses, for example because the disk is full, is not a failure.
 //!
-//! The *superblock* is the log's small metadata file.
-//!
-//! Limit: one append combines at most `GATHER_BYTES` plus one slice (the content of one message
-//! from the leader).
+//! Limit: one append combines at most `GATHER_BYTES` plus one slice.
 
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;

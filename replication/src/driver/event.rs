@@ -1,13 +1,4 @@
 //! The events that the event loop receives, and the link through which it sends messages to a peer.
-//!
-//! Terms
-//!
-//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A leader marks its epoch as *active* in the register once it has committed a batch.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//! - A *lookup* is a request to the driver for disk work that changes no records.
 
 use bytes::Bytes;
 use cairnlog_engine::Lsn;

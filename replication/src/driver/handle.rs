@@ -1,6 +1,4 @@
 //! The handle of a running event loop: sends events to the loop, and reads what the loop publishes.
-//!
-//! An *epoch* is what Raft calls a term.
 
 use std::sync::Arc;
 

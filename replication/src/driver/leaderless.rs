@@ -1,12 +1,5 @@
 //! Explains why no node leads, and what an operator can do.
 //!
-//! Terms
-//!
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A *directory* is a replica's data directory.
-//! - Without a register, elections are *manual*: an operator promotes a node to leader.
-//!
 //! Every error or event about a missing leader includes this explanation, which lists the nodes
 //! that are needed and the operator's next step.
 

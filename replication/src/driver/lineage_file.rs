@@ -1,10 +1,5 @@
 //! Persists the lineages that a node knows. The file exists only if the log has several lineages.
 //!
-//! Terms
-//!
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//! - The *superblock* is the log's small metadata file.
-//!
 //! A separate file is needed because the lineages may not fit in the superblock.
 //!
 //! A crash leaves the old file or the new one. A lost or damaged file is harmless as long as a peer

@@ -1,10 +1,5 @@
 //! Runs a [`Lookup`] on the log, and turns its result into an event. The catch-up thread and the
 //! simulator share this code.
-//!
-//! Terms
-//!
-//! - A *lookup* is a request to the driver for disk work that changes no records.
-//! - A *checkpoint* is a snapshot of the state that the log's records produce.
 
 use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::replica::{LogPosition, Replica};

@@ -1,16 +1,6 @@
 //! The event loop of a node, without its I/O: passes events to the state machines, and their
 //! actions to the log, the peers and the threads of the node.
 //!
-//! Terms
-//!
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//! - A *lookup* is a request to the driver for disk work that changes no records.
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//!
 //! The server (`event_loop`) and the simulated cluster (`sim`) run this same code, so the simulator
 //! tests the order in which events are handled, the log is summarized, and appends are
 //! acknowledged. It needs no runtime, thread or socket: time and random numbers are passed in,

@@ -1,16 +1,5 @@
 //! The status of the node and its followers, as the event loop publishes it. `status_source`
 //! computes it.
-//!
-//! Terms
-//!
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch to one
-//!   node.
-//! - A *directory* is a replica's data directory, identified by a random id.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//! - A client chooses an acknowledgement level: `local` (the leader's disk), `quorum` (a majority)
-//!   or `all`.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,14 +1,6 @@
 //! Sends requests to the register that the nodes share, and reports when the register stops or
 //! resumes responding.
 //!
-//! Terms
-//!
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A leader marks its epoch as *active* in the register once it has committed a batch.
-//! - A *promise* is a vote stored on disk: it binds an epoch to one leader, and fences off all
-//!   earlier epochs.
-//!
 //! Limits: one pending request of each kind, with a time limit. Times are milliseconds of the
 //! loop's clock.
 

@@ -1,11 +1,6 @@
 //! Reads checkpoints for replicas that need records which this log has trimmed or compacted, or
 //! that have lost their own checkpoints.
 //!
-//! Terms
-//!
-//! - A *checkpoint* is a snapshot of the state that the log's records produce.
-//! - A *flow* is the ordered transfer of the log to one peer.
-//!
 //! Each peer has its own open checkpoint, which stays readable when a newer checkpoint replaces it
 //! on disk. Chunks are read in order; a peer that needs an earlier chunk starts again.
 //!

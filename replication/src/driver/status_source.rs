@@ -1,13 +1,6 @@
 //! Tracks the progress of a leader's followers, and computes the two values that the event loop
 //! publishes: [`AckProgress`] and [`NodeStatus`].
 //!
-//! Terms
-//!
-//! - A client chooses an acknowledgement level: `local` (the leader's disk), `quorum` (a majority)
-//!   or `all`.
-//! - A follower is *in service* unless it has lagged without progress for a configured time.
-//! - A replica *counts* if it is a voter: quorums include its votes and acknowledgements.
-//!
 //! Times are milliseconds of the event loop's clock.
 
 use std::collections::{BTreeMap, BTreeSet};

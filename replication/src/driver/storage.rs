@@ -2,18 +2,7 @@
 //! the superblock's content, and the refusals and discarded records that have not been reported
 //! yet.
 //!
-//! Terms
-//!
-//! - The *superblock* is the log's small metadata file.
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//! - A *fork file* preserves the records that a truncation removes.
-//! - A *checkpoint* is a snapshot of the state that the log's records produce.
-//!
-//! The log *refuses* an operation that it cannot carry out now, for example on a full disk, and
-//! remains usable. `operations` changes the log, and `reading` reads it for peers.
+//! `operations` changes the log, and `reading` reads it for peers.
 
 mod operations;
 pub(crate) mod reading;

@@ -1,15 +1,6 @@
 //! Turns changes of the node and its log into events for operators. The watcher has no I/O and no
 //! clock: the `handle_*` methods receive the current state, and [`Watcher::poll_report`] returns
-//! the events. Replication does not depend on the watcher. A *refusal* means that the log could not
-//! store records, usually because the disk is full.
-//!
-//! Terms
-//!
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *handover* is a transfer of leadership.
-//! - *Parity* is local redundancy from which the log repairs small damage without a peer.
-//! - A follower is *in service* unless it has lagged without progress for a configured time.
+//! the events. Replication does not depend on the watcher.
 //!
 //! Invariants
 //!

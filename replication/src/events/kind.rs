@@ -1,13 +1,6 @@
 //! The events of a server: their names, levels, texts and fields.
 //!
-//! Terms in the descriptions:
-//! - An *epoch* is like a Raft term. The *register* is the store that grants epochs.
-//! - A *lineage* is one history of the log. A restore or a forced recovery starts a new one.
-//! - *Parity* is error-correction data for a sealed segment.
-//! - A *fork file* preserves records that were truncated from the log.
-//!
-//! The names in backticks at the end of a description are the event's fields. A *learner* is a node
-//! that copies the log but does not count for a quorum.
+//! The names in backticks at the end of a description are the event's fields.
 //!
 //! Names, levels and fields are an interface for operators and their scripts: a name never changes
 //! its meaning.

@@ -1,7 +1,6 @@
 //! Decides which clients may use streams, by the same rules for every protocol.
 //!
-//! Each front end (the server of one protocol, such as HTTP) decides how a token is transmitted,
-//! and which additional checks it needs.
+//! Each front end decides how a token is transmitted, and which additional checks it needs.
 //!
 //! Invariants
 //!  ACCESS-1. Without a token file, only clients on this machine or in a trusted network are

@@ -1,13 +1,6 @@
 //! Performs the appends of a front end: directly on the local log if this node leads, and otherwise
 //! by forwarding them to the leader.
 //!
-//! Terms
-//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
-//!   server.
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Part*: the portion of an atomic append that goes to one stream.
-//!
 //! Invariants
 //!  FORWARD-1. An append keeps the same producer id and sequence number for all its attempts, on
 //!      this node and on any later leader, so it is stored once. Test:

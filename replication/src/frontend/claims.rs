@@ -1,14 +1,6 @@
 //! Requests, renews and lists claims for the workers that are connected to this node. If this node
 //! leads, it serves the requests directly. Otherwise it forwards them to the leader.
 //!
-//! Terms
-//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
-//!   one stream.
-//! - *Holder*: a token that is unique to each grant of a claim. It fences off a worker whose claim
-//!   was granted again.
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//!
 //! Invariants
 //!  WORKERS-1. Waiting workers with equal options share one request to the leader of each log, and
 //!      at most [`WAITING_REQUESTS_MAX`] such requests wait at a time: a connection between nodes

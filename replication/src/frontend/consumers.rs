@@ -1,7 +1,7 @@
 //! Lists the consumers of all logs, with the greatest lag first.
 //!
-//! A node ranks the consumers in its own *replica* (replica) of each log, so the work does not fall
-//! on the leaders, and the other nodes may have any version.
+//! A node ranks the consumers in its own replica of each log, so the work does not fall on the
+//! leaders, and the other nodes may have any version.
 //!
 //! Bounds: one scan of each log at a time.
 

@@ -1,13 +1,5 @@
 //! Describes and lists streams.
 //!
-//! Terms
-//! - *Description*: a `StreamInfo`, which is the metadata of a stream at one moment.
-//! - *Copy*: the replica of a log that is stored on this node.
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Read index*: for each log, an LSN after all records that were acknowledged before the
-//!   operation began.
-//!
 //! Invariants
 //!  DESCRIBE-1. A description includes every record that was acknowledged at `quorum` before the
 //!      call, on any node. Test: `every_node_has_what_was_acknowledged` in tests/node_streams.rs.

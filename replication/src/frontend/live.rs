@@ -1,9 +1,5 @@
 //! Waits for new records on behalf of a client: long polls, and the steps of a streaming read.
 //!
-//! Terms
-//! - *Chunk*: consecutive records of a stream, encoded for one response or event.
-//! - *Idle expiry*: a stream can be configured to be deleted when it was not used for some time.
-//!
 //! Invariants
 //!  LIVE-1. A reader gets no records that arrive after its token was revoked: the permission is
 //!      checked after each wait. Test: `a_revoked_token_reads_no_more` in cli/tests/http.rs.

@@ -1,14 +1,6 @@
 //! [`LogHandle`]: the state that all operations of a front end share for one log: the local node,
 //! the concurrency limits, and the latest commit LSN received from the leader.
 //!
-//! Terms
-//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
-//!   server.
-//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
-//!   lineage, which may have other records at the same LSNs.
-//! - *Use of a stream*: a read or other access, which postpones the expiry of an idle stream.
-//! - *Witness*: a node that votes in elections, but stores no log.
-//!
 //! Invariants
 //!  HANDLE-1. A node that stops finishes the operations that hold a request permit, and starts no
 //!      new operations. Test: `a_stopping_node_finishes_appends` in tests/node_streams.rs.

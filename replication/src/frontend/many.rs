@@ -1,11 +1,5 @@
 //! Describes and reads many streams at once, with one request to the leader of each log.
 //!
-//! Terms
-//! - *Copy*: the replica of a log that is stored on this node.
-//! - *Read index*: for each log, an LSN after all records that were acknowledged before the
-//!   operation began.
-//! - *Topic*: a stream with the note [`TOPIC_NOTE`].
-//!
 //! Invariants
 //!  MANY-1. The results equal those of `look` and `read_records` for each stream. Test:
 //!      `many_streams_read_like_single_ones` in tests/node_streams.

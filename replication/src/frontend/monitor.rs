@@ -1,8 +1,4 @@
 //! [`NodeMonitor`], from which a front end gets the status of its node and of the other nodes.
-//!
-//! Terms
-//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
-//!   server.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -4,15 +4,6 @@
 //! The name of a stream decides in which log it is created. Without a list of logs, every operation
 //! goes directly to log 1. The operations themselves are in the other files of this folder.
 //!
-//! Terms
-//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
-//!   server.
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
-//!   lineage, which may have other records at the same LSNs.
-//! - *Copy*: the replica of a log that is stored on this node.
-//!
 //! Invariants
 //!  NAMES-1. A stream is reported as missing only if it is missing from every log that could
 //!      contain it.

@@ -1,7 +1,7 @@
 //! The state that front ends keep in the cluster, such as basins and issued tokens.
 //!
-//! Each item is a *note*: a text on an empty stream below `__cairnlog/` in log 1. So it is
-//! replicated, is part of checkpoints and backups, and keeps no segment from being deleted.
+//! Each item is a note on an empty stream below `__cairnlog/` in log 1. So it is replicated, is
+//! part of checkpoints and backups, and keeps no segment from being deleted.
 //!
 //! Invariants
 //!  NOTES-1. Only this module reaches such streams: the engine refuses other appends to them, and

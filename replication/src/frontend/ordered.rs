@@ -1,8 +1,6 @@
 //! [`OrderedWriter`]: stores the pipelined appends of one client in order, and without a gap.
 //!
-//! Terms
-//! - *Piece*: the records that the client has sent as one append, with their conditions.
-//! - *Group*: consecutive pieces that are joined, and stored as one append.
+//! The writer joins consecutive [`Piece`]s into a group, and stores each group as one append.
 //!
 //! Invariants
 //!  ORDERED-1. No piece is stored after an earlier one has failed: one append is in flight, and the

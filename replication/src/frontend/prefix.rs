@@ -3,16 +3,6 @@
 //! A node reads its own replica of a log if the replica has reached the read index. A witness, and
 //! a node that lags, read through the leader.
 //!
-//! Terms
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Copy*: the replica of a log that is stored on this node.
-//! - *Read index*: for each log, an LSN after all records that were acknowledged before the
-//!   operation began.
-//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
-//!   lineage, which may have other records at the same LSNs.
-//! - *Witness*: a node that votes in elections, but stores no log.
-//!
 //! Invariants
 //!  PREFIX-1. A position is never ahead of what is committed. See `Log::scan`.
 //!  PREFIX-2. A reader reports that there are no more records only after it has scanned all records

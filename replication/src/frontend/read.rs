@@ -1,11 +1,5 @@
 //! Reads the records of one stream, and finds positions in it.
 //!
-//! Terms
-//! - *Description*: a `StreamInfo`, which is the metadata of a stream at one moment.
-//! - *Copy*: the replica of a log that is stored on this node.
-//! - *Refusal*: an error caused by the state of a stream, such as a deleted stream or a failed
-//!   condition, as opposed to a *failure* of the node.
-//!
 //! Invariants
 //!  STREAMREAD-1. A read is refused only because of a deletion or a trim that is committed.
 //!      Test: `a_description_stays_with_its_stream` in tests/node_streams/responses.rs.

@@ -1,13 +1,6 @@
 //! Makes lists of streams and reads of a prefix linearizable, as in Raft. Before such an operation,
 //! the node obtains a [`ReadIndex`], and the result then includes all records before that index.
 //!
-//! Terms
-//! - *Read index*: for each log, an LSN after all records that were acknowledged before the
-//!   operation began.
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Copy*: the replica of a log that is stored on this node.
-//!
 //! Invariants
 //!  READ-INDEX-1. A node uses its own replica of a log only if the replica has reached the read
 //!      index. Otherwise the node sends the request to the leader, and fails without one. Test:

@@ -6,12 +6,6 @@
 //! stream to which the append added no records, and for the creation of a stream. A committed
 //! record never changes, so it does not matter what has happened to its stream since.
 //!
-//! Terms
-//! - *Part*: the portion of an atomic append that goes to one stream.
-//! - *Copy*: the replica of a log that is stored on this node.
-//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
-//!   server.
-//!
 //! Invariants
 //!  RECEIPT-1. No lookup turns a stored append into an error. Test:
 //!      `an_append_keeps_its_time_when_its_stream_is_gone` in tests/node_streams/responses.rs.
@@ -34,7 +28,7 @@ use crate::client::streams::AppendedToStreams;
 use crate::node::read::cursor::{RecordCursor, Visit};
 use crate::wire::request::Visibility;
 
-/// A follower waits this long for its own replica of an acknowledged append. Then it reads the
+/// A follower waits this long for its replica to receive an acknowledged append. Then it reads the
 /// append on another node.
 const REPLICA_WAIT: Duration = Duration::from_millis(250);
 /// The maximum wait for the timestamps of a receipt. After a longer wait, the client of the front

@@ -1,8 +1,4 @@
 //! The budgets and shared reads that all front ends of a process have in common.
-//!
-//! Terms
-//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
-//!   server.
 
 use super::chunks::SharedReads;
 use super::memory::MemoryBudget;

@@ -1,11 +1,5 @@
 //! Decides whether this node serves an operation from its own replica of a log, or forwards it.
 //!
-//! Terms
-//! - *Copy*: the replica of a log that is stored on this node.
-//! - *Description*: a `StreamInfo`, which is the metadata of a stream at one moment.
-//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
-//!   one stream.
-//!
 //! Invariants
 //!  ROUTE-1. [`local_log`] decides for every operation of the API whether it runs on this node.
 //!      [`route`] also returns the client for an operation that does not.

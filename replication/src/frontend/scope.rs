@@ -1,8 +1,6 @@
 //! The scope of an issued token: which operations it allows, and on which basins and streams. The
 //! types have the JSON form of S2's API, in which they are also stored.
 //!
-//! A *basin* is the part of a stream's name before the first `/`.
-//!
 //! Invariants
 //!  SCOPE-1. A stream is matched by its full name, however a request spells it. So the basin
 //!      [`ROOT_BASIN`], which stands for all streams, is no way into another basin. Test:

@@ -1,8 +1,4 @@
 //! [`ReadSession`]: a streaming read that ends at a limit, and has heartbeats while it is idle.
-//!
-//! Terms
-//! - *Chunk*: consecutive records of a stream, encoded for one response or event.
-//! - *Metered bytes*: the size of records as the protocol counts it for its limits.
 
 use std::sync::Arc;
 use std::time::Duration;

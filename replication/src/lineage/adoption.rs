@@ -1,8 +1,6 @@
 //! Decides which lineage a node with `serve --adopt` joins. No I/O.
 //!
-//! A *lineage* is one history of a log; a forced promotion or a rollback starts a new one. A
-//! lineage is *given up* once an operator has continued the log in another one, and is otherwise
-//! *open*.
+//! An *open lineage* is one that no operator has given up.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
-//! Moves the directory of log 1 aside when its node joins another *lineage* (a different history of
-//! the log, begun by a forced promotion or a rollback). The server's additional logs live inside
-//! that directory and must stay in use, so they are moved out first and back afterwards.
+//! Moves the directory of log 1 aside when its node joins another lineage. The server's additional
+//! logs live inside that directory and must stay in use, so they are moved out first and back
+//! afterwards.
 //!
 //! Crash: the additional logs may be left outside. [`move_logs_back`] moves them back.
 

@@ -1,9 +1,9 @@
-//! Rolls a stopped log back to an earlier record. The removed records are saved in a file, a
-//! *fork*, so that the rollback can be undone.
+//! Rolls a stopped log back to an earlier record. The removed records are saved in a fork file, so
+//! that the rollback can be undone.
 //!
-//! A server's log also starts a new *lineage* (a new history, with this node as the only member).
-//! Other nodes and clients may have seen the removed records, and the new lineage id lets them
-//! detect that the log has diverged.
+//! A server's log also starts a new lineage, with this node as the only member. Other nodes and
+//! clients may have seen the removed records, and the new lineage id lets them detect that the log
+//! has diverged.
 //!
 //! Invariants
 //!  UNDO-1. The log is shortened and gets its new lineage in one change. Running the same

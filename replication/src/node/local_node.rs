@@ -1,13 +1,5 @@
 //! [`LocalNode`]: the state that this node keeps for one replicated log, from before the log is
 //! open until the server shuts down.
-//!
-//! Terms
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Copy*: the replica of a log that is stored on this node.
-//! - *Witness*: a node that votes in elections, but stores no log.
-//! - *Site*: the settings, connections and event sink of a node, which exist even without an open
-//!   log.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

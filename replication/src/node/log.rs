@@ -15,17 +15,6 @@
 //! All operations work on the replica of this node. An operation that needs the leader fails with
 //! [`Log::not_leading`] on other nodes: it is never forwarded from here.
 //!
-//! Terms
-//! - *Copy*: the replica of a log that is stored on this node.
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//! - *Ack level*: how safe records must be before the client gets its response: in memory
-//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
-//!   replicas (`all`).
-//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
-//!   one stream.
-//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
-//!   lineage, which may have other records at the same LSNs.
-//!
 //! Threads: any runtime may call a `Log`. Work that may block on the disk runs in
 //! [`Log::run_blocking`].
 

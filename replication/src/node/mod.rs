@@ -12,14 +12,6 @@
 //! imports neither of these modules nor the network client: its few requests to other nodes go
 //! through [`other_nodes::OtherNodes`].
 //!
-//! Terms
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Witness*: a node that votes in elections, but stores no log.
-//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
-//!   are detected.
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//!
 //! Crash: as for the log of the engine. After a restart, the node leads only in a new epoch.
 //! Threads: those of the engine's log, of `driver` and of the backup. Everything else runs as tasks
 //! of the caller's runtime. A runtime with one thread is fastest, because most tasks only pass data

@@ -1,10 +1,5 @@
 //! The requests that a node sends to other nodes as their client. `server` implements them with the
 //! network client, so that `node` does not depend on that client.
-//!
-//! Terms
-//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
-//!   one stream.
-//! - *Copy*: the replica of a log that is stored on this node.
 
 use std::any::Any;
 use std::pin::Pin;

@@ -1,11 +1,5 @@
 //! Maps the requests of clients about streams and claims to the operations of the log, and their
 //! results to JSON. `server` serves the requests that have several responses.
-//!
-//! Terms
-//! - *Claim*: a lease that gives one worker of a consumer (a consumer group) a range of records of
-//!   one stream.
-//! - *Holder*: a token that is unique to each grant of a claim. It fences off a worker whose claim
-//!   was granted again.
 
 use std::sync::Arc;
 use std::time::Duration;

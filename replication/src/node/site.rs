@@ -1,11 +1,5 @@
 //! [`Site`]: the settings, connections and shared state of a node, which exist whether or not its
 //! log is open.
-//!
-//! Terms
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
-//!   by a majority of the nodes themselves (the *quorum store*).
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,14 +1,6 @@
 //! Gives appends, reads and workers access to the table of streams, and redirects a request whose
 //! stream belongs to another log.
 //!
-//! Terms
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Refusal*: an error caused by the state of a stream, such as a deleted stream or a failed
-//!   condition, as opposed to a *failure* of the node.
-//! - *Copy*: the replica of a log that is stored on this node.
-//!
 //! Invariants
 //!  NODESTREAMS-1. The log gets its first stream only when every other node is known to have a
 //!      version that supports streams. See `Log::enable_streams`.

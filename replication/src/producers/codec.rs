@@ -15,10 +15,6 @@
 //!
 //! Numbers are little-endian. The checkpoint has a checksum, so the table has none.
 //!
-//! A *run* or *stretch* is a series of records of one producer whose sequence numbers and LSNs are
-//! both consecutive. A producer is *forgotten* when it is evicted from the table, and is then added
-//! to a Bloom filter.
-//!
 //! Invariants
 //!  PRODUCER-CODEC-1. Decoding an encoded table yields an equal table, which encodes to the same
 //!      bytes again. Tests: `a_table_decodes_to_itself`, `any_bytes`.

@@ -1,11 +1,4 @@
 //! Rebuilds a replica's table of producers from its checkpoints and its log.
-//!
-//! Terms
-//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
-//!   are detected.
-//! - *Run*: records of one producer whose sequence numbers and LSNs are both consecutive.
-//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
-//!   failed, for example on a full disk. Their LSNs are assigned again.
 
 use std::io::{BufReader, Read};
 use std::sync::Arc;

@@ -9,8 +9,7 @@
 //! | `numbering` | deduplication on the leader, including appends that are not durable yet |
 //! | `follow` | reads the table from a checkpoint and the log; the only module with I/O |
 //!
-//! Each idempotent append carries the id of its producer and a sequence number, as in Kafka. The
-//! *table of producers* remembers the latest sequence numbers of each producer, with their LSNs.
+//! Each idempotent append carries the id of its producer and a sequence number, as in Kafka.
 
 mod codec;
 mod follow;

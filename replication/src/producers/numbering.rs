@@ -2,16 +2,12 @@
 //!
 //! An append in flight has LSNs, but is not durable yet. The log may still refuse it, for example
 //! if the disk is full, and assign its LSNs to other records. So an append that overlaps it is
-//! neither new nor a duplicate until it is *settled*: known to be durable or refused.
+//! neither new nor a duplicate until it is settled: known to be durable or refused.
 //!
 //! The caller must call [`Deduplicator::check`], append to the log, and call
 //! [`Deduplicator::admit`] as one atomic step. After a refusal, it must settle all appends in
 //! flight before the next append gets LSNs. These two rules keep each producer's sequence free of
 //! gaps and duplicates.
-//!
-//! Terms
-//! - *Producer table*: each producer's latest sequence numbers, used to detect retried appends.
-//! - *Run*: records of one producer whose sequence numbers and LSNs are both consecutive.
 //!
 //! Invariants
 //!  NUMBERING-1. The LSNs of admitted appends increase. Asserted in `admit`.

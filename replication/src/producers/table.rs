@@ -7,11 +7,6 @@
 //! A log that was written without such a table may have gaps or repetitions in the sequence numbers
 //! of a producer. Then the table forgets everything before the newest run of that producer.
 //!
-//! Terms
-//! - *Run*: records of one producer whose sequence numbers and LSNs are both consecutive.
-//! - *Stretch*: adjacent runs of one producer, merged into one entry. Only its first record is
-//!   stored.
-//!
 //! Invariants
 //!  PRODUCERS-1. Runs are applied once each, in the order of their LSNs. Asserted in `apply`.
 //!  PRODUCERS-2. For remembered records, a check gives the same result as a search through the

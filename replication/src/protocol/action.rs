@@ -1,16 +1,5 @@
 //! What a node requests from its driver, and the events that it reports.
 //!
-//! Terms
-//!
-//! - The *driver* is the event loop that does the I/O for the protocol's state machines.
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//! - A *fork file* preserves the records that a truncation removes.
-//!
 //! The driver carries out actions in order, and reports their results to the node.
 
 use cairnlog_engine::Lsn;

@@ -1,12 +1,5 @@
 //! Lets one of two replicas continue alone while the other replica is unavailable.
 //!
-//! Terms
-//!
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
-//!
 //! This mode needs a register, because both replicas could try to continue. The leader requests an
 //! epoch in which it is the only voter, and the register grants such an epoch to only one of the
 //! two. The other replica cannot lead until it has caught up. Without a register, two replicas wait

@@ -2,8 +2,6 @@
 //! and serves the ranges that peers request. `repair` fetches the damaged parts of this replica,
 //! and `checkpoint` a checkpoint that it lacks. Replication and elections never wait for this work.
 //!
-//! A *sealed* segment is complete and immutable, and its *digest* is a hash of its content.
-//!
 //! The caller gets its tasks from [`AntiEntropy::poll_task`], and reports the results through
 //! `handle_*`. The log verifies all fetched bytes.
 //!

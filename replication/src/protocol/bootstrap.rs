@@ -1,13 +1,6 @@
 //! Creates a cluster, or adds a node with an empty directory to one. The driver chooses ids and
 //! creates directories.
 //!
-//! Terms
-//!
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//!
 //! A cluster is created only when all configured nodes are connected, have the same list of nodes,
 //! and have no log. The node with the lowest number chooses the id of the log, and each node
 //! creates its directory. Once a node has received the summaries of all configured nodes, it stores

@@ -1,13 +1,5 @@
 //! Recovers a replica that has lost durable records, for example by disk damage.
 //!
-//! Terms
-//!
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A replica *counts* if it is a voter: quorums include its votes and acknowledgements.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//!
 //! Until it has fetched the records again, the replica still makes promises, so that older leaders
 //! stay fenced. But it does not campaign, and its votes and acknowledgements do not count. Its
 //! summary reports the loss to the other nodes.

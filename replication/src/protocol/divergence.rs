@@ -1,13 +1,5 @@
 //! Finds the position where two logs diverge, from the summaries of their replicas.
 //!
-//! Terms
-//!
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//! - An *epoch* is what Raft calls a term.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
-//!
 //! All batches of an epoch come from one process of one leader. So within an epoch, one log is a
 //! prefix of the other. The logs diverge in the last epoch that both contain, where the shorter one
 //! ends. The checksum at that position confirms that the bytes before it are equal.

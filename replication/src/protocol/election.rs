@@ -1,16 +1,6 @@
 //! What a candidate does: it promises itself an epoch, collects votes, fetches the records that it
 //! lacks, and starts the epoch. The `failover` module or an operator decides when a node campaigns.
 //!
-//! Terms
-//!
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
-//!   the members.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//!
 //! Invariant ELECTION-1: an epoch starts only after two conditions hold. A vote quorum of each set
 //! that may have committed records has promised the epoch. And this log contains, on disk, every
 //! record that one of these voters had. Test: `no_promise_is_broken` in `tests/cluster.rs`.

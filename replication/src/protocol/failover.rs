@@ -1,16 +1,5 @@
 //! Decides when a replica campaigns without an operator, and for which epoch.
 //!
-//! Terms
-//!
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A leader marks its epoch as *active* in the register once it has committed a batch.
-//! - A *promise* is a vote stored on disk: it binds an epoch to one leader, and fences off all
-//!   earlier epochs.
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
-//!   the members.
-//!
 //! A replica whose election timeout has expired checks whether the others have timed out too
 //! (PreVote). If enough agree, it requests the next epoch from the register, and campaigns for it.
 //! A leader steps down when no quorum responds to its heartbeats. To change the members, a leader

@@ -1,16 +1,6 @@
 //! Starts and drives the replication flows that this node sends: as a leader to every peer, or as a
 //! voter to the candidate that fetches from it. `outbound` holds the state of one flow.
 //!
-//! Terms
-//!
-//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *lookup* is a request to the driver for disk work that changes no records.
-//! - The *driver* is the event loop that does the I/O for the protocol's state machines.
-//!
 //! A flow starts in three steps. The driver looks up the position where both logs diverge, the node
 //! offers the flow from there, and the peer reports that its log now ends there. Then the node
 //! requests one read after another, as long as the unacknowledged bytes fit in the send window.

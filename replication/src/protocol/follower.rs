@@ -1,14 +1,6 @@
 //! What a follower does: it accepts the leader's replication flow and heartbeats. A candidate
 //! receives the records that it lacks in the same way. `inbound` holds the state of the flow.
 //!
-//! Terms
-//!
-//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//!
 //! This file ensures that the node accepts nothing from an epoch before its promise (NODE-1), and
 //! records only from the promised leader or, as a candidate, from a voter (NODE-2).
 

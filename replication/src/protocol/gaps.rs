@@ -1,12 +1,5 @@
 //! Sends a compacted log to a replica that lacks a part of it.
 //!
-//! Terms
-//!
-//! - A *gap* is a range of batches that compaction has removed.
-//! - The *horizon* of a compacted batch is the LSN of the checkpoint by which its records were
-//!   removed. The horizon of a replica is the LSN of its latest such checkpoint.
-//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//!
 //! No state can be rebuilt from a compacted batch. So before a flow sends one, it pauses and asks
 //! for the receiver's horizon. If that is too early, the sender offers a checkpoint. The receiver
 //! fetches it in chunks as for a snapshot (`snapshot_install`), but keeps its log. This can happen

@@ -1,13 +1,5 @@
 //! The requests that a node sends to the register of epochs, and the register's responses.
 //! `failover` sends them, and `register` decides on them.
-//!
-//! Terms
-//!
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A leader marks its epoch as *active* in the register once it has committed a batch.
-//! - A *set* is one version of the membership.
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
 
 use std::collections::BTreeMap;
 

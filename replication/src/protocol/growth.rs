@@ -1,10 +1,5 @@
 //! Turns a server that ran alone into a cluster, when its operator configures other nodes.
 //!
-//! Terms
-//!
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
-//!
 //! Such a server is the only member, so one disk would be a quorum. When every configured
 //! node has caught up, all of them become members in one change. Until then the leader reports the
 //! nodes that it waits for, and does not report records as stored on a quorum. Exception: an
@@ -12,8 +7,8 @@
 //! quorum.
 //!
 //! A cluster keeps at least three members when an operator removes one. So a leader never becomes
-//! the sole member by removals, and this module never adds a removed node or a standby (a
-//! non-voting replica) to a cluster.
+//! the sole member by removals, and this module never adds a removed node or a standby to a
+//! cluster.
 //!
 //! Invariants
 //!

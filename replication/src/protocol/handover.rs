@@ -1,6 +1,5 @@
-//! Decides when a leader transfers leadership (a *handover*): its disk is full or slow, or it is
-//! about to stop. Part of `failover`. The log *refuses* records when it cannot store them, usually
-//! because the disk is full.
+//! Decides when a leader hands over: its disk is full or slow, or it is about to stop. Part of
+//! `failover`.
 //!
 //! Heartbeats need no disk, so followers never time out on a leader whose disk is full or slow. The
 //! leader sends a handover request to another replica, and remains the leader until that replica

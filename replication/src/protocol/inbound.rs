@@ -1,12 +1,5 @@
 //! The receiving end of a replication flow. It tracks positions; the log itself checks the bytes.
 //!
-//! Terms
-//!
-//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *checkpoint* is a snapshot of the state that the log's records produce.
-//!
 //! Invariants
 //!
 //! - INBOUND-1. A slice is accepted only if it continues the previous one. Test:

@@ -1,13 +1,6 @@
 //! Assertions that several handlers share. A broken invariant stops the node before the action
 //! reaches the disk or a peer.
 //!
-//! Terms
-//!
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *flow* is the ordered transfer of the log to one peer.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//!
 //! Each assertion in `protocol` can fail only through a bug in this node, regardless of which
 //! messages arrive and in what order. Input that violates the protocol is ignored or reported, and
 //! never asserted on.

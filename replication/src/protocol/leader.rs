@@ -1,15 +1,6 @@
 //! What a leader does: it sends heartbeats, commits what a quorum has on disk, and keeps the
 //! segments that replicas still need. `flows` sends its log, and `reconfiguration` changes the
 //! members.
-//!
-//! Terms
-//!
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *flow* is the ordered transfer of the log to one peer.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::{LogPosition, Promise};

@@ -1,12 +1,5 @@
 //! Leader leases: periods during which a leader can be sure that no other node is the leader.
 //!
-//! Terms
-//!
-//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
-//!   the members.
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//!
 //! A lease starts at the send time of a heartbeat that a commit quorum, the leader included,
 //! acknowledges. A replica that votes reports how long the last known leader may still hold a
 //! lease. The candidate starts its epoch only after that time, or when the old leader has voted

@@ -1,12 +1,6 @@
 //! Tracks the lineages of one log, and which of them are *given up*: permanently abandoned by an
 //! operator.
 //!
-//! Terms
-//!
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//!
 //! After the loss of most nodes, or for a rollback, an operator continues a log in a new lineage
 //! (`crate::lineage`), and gives up all other lineages that the surviving data directory knows. The
 //! nodes of a given-up lineage may return together and have a quorum. They stop as soon as one of
@@ -23,8 +17,8 @@
 //! - LINEAGE-2. A report stops a node only if it shows a common history: the report lists the
 //!   node's own lineage, or both sides gave up the same lineage. Test:
 //!   `a_claim_without_a_common_history_is_ignored`.
-//! - LINEAGE-3. A directory whose superblock (its metadata file) was rebuilt by a repair has a
-//!   lineage of its own, and stops no node. Test: `a_new_superblock_gives_up_no_lineage`.
+//! - LINEAGE-3. A directory whose superblock was rebuilt by a repair has a lineage of its own, and
+//!   stops no node. Test: `a_new_superblock_gives_up_no_lineage`.
 //! - LINEAGE-4. Merging reports only adds knowledge, and their order does not matter. Test:
 //!   `knowledge_merges_in_any_order`.
 //!

@@ -1,12 +1,6 @@
 //! In manual mode, an operator chooses the leader by promoting a node. This module decides when a
 //! node campaigns automatically, without a promotion.
 //!
-//! Terms
-//!
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *vote quorum*, which elects a leader, is at least half of the members.
-//!
 //! Rules
 //!
 //! - The node that the operator chose last campaigns after a restart, unless another node was

@@ -1,13 +1,6 @@
-//! The membership of a cluster. A *set* is one version of it: one directory for each node, valid
-//! from some epoch on. A member *counts* (is a voter) unless its directory is *lost*, that is, was
-//! restored from an older copy.
-//!
-//! Terms
-//!
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
-//! - An *epoch* is what Raft calls a term.
-//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
-//!   the members.
+//! The membership of a cluster. Each set has one directory for each node, and is valid from some
+//! epoch on. A member counts unless it has a *lost directory*, which was restored from an older
+//! copy.
 //!
 //! Invariants
 //!
@@ -16,7 +9,7 @@
 //! - MEMBERS-2. A directory that has lost promises or records does not count before a later set
 //!   readmits it. Tests: `a_lost_directory_does_not_count`, `a_readmitted_directory_counts`.
 //!
-//! The *name* of a directory in a set is its incarnation, plus a counter in the highest 8 bits that
+//! The name of a directory in a set is its incarnation, plus a counter in the highest 8 bits that
 //! grows each time a lost directory is readmitted. So a stale report of a loss, which uses the old
 //! name, does not affect a readmitted directory.
 

@@ -1,19 +1,6 @@
 //! Messages between nodes, with their type numbers and fields on the wire. Where Raft has an
 //! equivalent, the description starts with Raft's name. `wire::frame` puts them into frames.
 //!
-//! Terms
-//!
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one
-//!   [`Message::Batches`] each.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch to one
-//!   node.
-//! - A *sealed* segment is complete and immutable, and its *digest* is a hash of its content.
-//!
 //! "Durable before" lists what must be on the sender's disk before the message may be sent.
 
 use std::collections::BTreeSet;

@@ -2,18 +2,6 @@
 //! `follower` implement the roles, and `flows` sends the log to peers. Inputs arrive through
 //! `handle_*`, actions leave through [`Node::poll_action`].
 //!
-//! Terms
-//!
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//! - A *flow* is the ordered transfer of the log to one peer.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//! - The *driver* is the event loop that does the I/O for the protocol's state machines.
-//!
 //! Invariants. Handlers assert them before the node writes or sends (see `invariants`). Simulated
 //! clusters check them (`no_promise_is_broken` in `tests/cluster.rs`), and so do the named tests.
 //!

@@ -1,8 +1,6 @@
 //! The sending end of a replication flow: the slices in flight to one replica, and what that
 //! replica has acknowledged.
 //!
-//! A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//!
 //! Invariants
 //!
 //! - OUTBOUND-1. At most `window_bytes` are in flight, plus one slice. `handle_sent` asserts it.

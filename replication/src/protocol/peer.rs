@@ -1,8 +1,4 @@
 //! What a node knows about one connected peer. All of it is discarded when the connection ends.
-//!
-//! A *flow* is the ordered transfer of the log to one peer. A *summary* is a replica's report of
-//! its identity, its vote, and the epochs and end of its log. A *lineage* is one history of a log;
-//! an operator starts a new one to recover from a disaster.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::LogPosition;

@@ -1,11 +1,5 @@
 //! Sizes of quorums, and the commit rule.
 //!
-//! Terms
-//!
-//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
-//!   the members.
-//! - An *epoch* is what Raft calls a term.
-//!
 //! Invariant QUORUM-1: every commit quorum of a given membership shares a replica with every vote
 //! quorum, and with every other commit quorum. Test: `quorums_overlap`.
 

@@ -1,14 +1,5 @@
 //! Decides which membership change a leader should make next. `failover` requests the epoch
 //! for the change from the register, and `election` campaigns for it.
-//!
-//! Terms
-//!
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
-//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
-//!   the members.
 
 use std::collections::BTreeMap;
 

@@ -1,15 +1,6 @@
 //! The content of the register: which node leads which epoch, and the sets that must vote.
 //! `coordination` stores it.
 //!
-//! Terms
-//!
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A leader marks its epoch as *active* in the register once it has committed a batch.
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
-//!
 //! Invariants
 //!
 //! - REGISTER-1. Every set that may have committed records since the last active epoch must vote

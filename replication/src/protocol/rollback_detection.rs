@@ -2,15 +2,6 @@
 //! forgotten promises and acknowledged records, so it no longer counts: its node becomes a learner.
 //! Once the learner has caught up, a new set readmits it in the same way as a new directory.
 //!
-//! Terms
-//!
-//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//!
 //! Every node keeps a *history* of each member's directory: how often it was started, and what it
 //! has promised and acknowledged. The nodes exchange these histories in their summaries. A summary
 //! that lags behind the history may merely be stale, overtaken by newer reports from other nodes.

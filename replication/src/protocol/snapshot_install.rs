@@ -1,14 +1,5 @@
 //! Installs a checkpoint on a replica that needs records which the sender has trimmed.
 //!
-//! Terms
-//!
-//! - A *checkpoint* is a snapshot of the state that the log's records produce.
-//! - A *flow* is the ordered transfer of the log to one peer.
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//!
 //! A leader, or the voter from which a candidate fetches, offers the start of its log and its
 //! newest checkpoint. The receiver requests the checkpoint in chunks. It keeps its old log and
 //! state until the checkpoint is complete. Then its log *starts anew*: an empty log that begins at

@@ -1,14 +1,6 @@
 //! The timeouts of `failover`. They are derived from the configured heartbeat interval and
 //! round-trip time, and back off while heartbeats and responses arrive late.
 //!
-//! Terms
-//!
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A *promise* is a vote stored on disk: it binds an epoch to one leader, and fences off all
-//!   earlier epochs.
-//! - A *handover* is a transfer of leadership.
-//!
 //! These timeouts affect only liveness. Safety depends on the lease duration, which never changes.
 //!
 //! Invariants

@@ -1,14 +1,4 @@
 //! Read access to the state of a node, for other modules.
-//!
-//! Terms
-//!
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
-//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
-//!   the members.
-//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
-//!   log.
-//! - A *flow* is the ordered transfer of the log to one peer.
-//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 
 use std::collections::BTreeSet;
 

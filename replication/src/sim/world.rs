@@ -1,8 +1,5 @@
 //! The core of the deterministic cluster simulation: the event queue and the shared state.
 //!
-//! The *register* is an external compare-and-set store that grants epochs (Raft's terms) to
-//! candidates. An *incarnation* identifies one data directory, and changes when it is wiped.
-//!
 //! | module | simulates |
 //! | --- | --- |
 //! | `process`, `machine` | the process of a node, and the disk that survives it |

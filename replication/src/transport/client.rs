@@ -1,5 +1,5 @@
-//! A connection between a client and a node. It consists of *lanes*: bidirectional QUIC streams
-//! that carry frames of `wire::request`. The client opens lanes, the node accepts them.
+//! A connection between a client and a node. Its lanes carry the frames of requests and responses.
+//! The client opens lanes, the node accepts them.
 //!
 //! Bounds: `Limits::lanes_max` lanes, and frames of at most `FRAME_BYTES_MAX`.
 

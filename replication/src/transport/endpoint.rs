@@ -1,10 +1,7 @@
 //! A QUIC socket that connects to nodes and accepts connections. `security` and `greeting` decide
 //! who is accepted.
 //!
-//! A *throw-away certificate* is a self-signed certificate that a server generates if none is
-//! configured. In that mode the other side is not verified. The *greeting* is the first message on
-//! a connection, with the sender's node number and protocol version. A server can host several
-//! logs, numbered from 1: they share the socket, but each connection belongs to one log.
+//! The logs of a server share the socket, but each connection belongs to one log.
 //!
 //! Invariants
 //!  ENDPOINT-1. A slow or failed handshake does not delay other handshakes: each runs in its own

@@ -1,10 +1,9 @@
 //! The greeting: the first bytes of a connection, with which each side identifies itself.
 //!
-//! After the TLS handshake, a calling node opens the *control stream*, which later carries all
-//! protocol messages except heartbeats and log data. The caller sends its node number and protocol
-//! version on that stream, and the other node responds with its own. A client sends no greeting,
-//! and receives the node's greeting on a unidirectional QUIC stream. In both cases the caller waits
-//! for the node's greeting, which shows that the connection was accepted.
+//! After the TLS handshake, a calling node opens the control stream. It sends its node number and
+//! protocol version on that stream, and the other node responds with its own. A client sends no
+//! greeting, and receives the node's greeting on a unidirectional QUIC stream. In both cases the
+//! caller waits for the node's greeting, which shows that the connection was accepted.
 //!
 //! Invariants
 //!  GREETING-1. With certificates, the node number in the certificate is authoritative. A different

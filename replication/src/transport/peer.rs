@@ -1,9 +1,8 @@
 //! A connection between two nodes.
 //!
 //! Heartbeats and their responses are datagrams. Log data uses a *data stream*, a unidirectional
-//! QUIC stream. There is one data stream for each *flow*, a consecutive range of the log that a
-//! leader sends to a follower; a newer flow supersedes the previous one. All other messages use the
-//! bidirectional *control stream*.
+//! QUIC stream. There is one data stream for each flow, and a newer flow supersedes the previous
+//! one. All other messages use the bidirectional *control stream*.
 //!
 //! Invariants
 //!  PEER-CONNECTION-1. Heartbeats and control messages never wait for log data: they have

@@ -1,9 +1,9 @@
 //! The sending half of a connection between nodes.
 //!
-//! Data belongs to a *flow*, a numbered sequence of bytes with a QUIC stream of its own. A flow
-//! with a higher number supersedes the previous one. If the queue is empty and flow control allows
-//! it, the caller writes to the stream directly, which saves a task switch. Otherwise the data is
-//! queued, and the writer's background task sends it.
+//! Each flow has a number, and a QUIC stream of its own. A flow with a higher number supersedes the
+//! previous one. If the queue is empty and flow control allows it, the caller writes to the stream
+//! directly, which saves a task switch. Otherwise the data is queued, and the writer's background
+//! task sends it.
 //!
 //! Invariants
 //!  QUIC-WRITER-1. The bytes of one flow are sent in order. Test: `messages_keep_their_order` in

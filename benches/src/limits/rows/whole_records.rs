@@ -1,5 +1,5 @@
-//! Records with a key, two headers and a timestamp (*whole*), beside bodies of the same total
-//! length (*plain*). Also an append session beside the Rust client, and beside s2-lite.
+//! Records with a key, two headers and a timestamp (whole), beside bodies of the same total
+//! length (plain). Also an append session beside the Rust client, and beside s2-lite.
 //!
 //! `src/limits/records` has the loads. All figures are records per second.
 

@@ -1,7 +1,7 @@
 //! Remembers the last round of compaction in the store, so that a prune does not read the whole
 //! backup each time.
 //!
-//! A prune reads an object again when its *age* has doubled: the time, or the number of records,
+//! A prune reads an object again when its age has doubled: the time, or the number of records,
 //! from the object's end to the checkpoint of the round. So each object is read a few dozen times
 //! at most, and a dead record stays at most as long again as it has lived.
 

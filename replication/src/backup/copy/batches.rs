@@ -4,8 +4,6 @@
 //! absorbs the preceding objects that are no larger than itself (see [`count_objects_to_merge`]).
 //! So each byte is uploaded a few times, but a segment ends up with few objects.
 //!
-//! The *manifest* lists the objects of a backup, grouped into *spans*: gap-free ranges of the log.
-//!
 //! Bounds: memory holds the objects being uploaded, plus two more. An object exceeds
 //! [`OBJECT_BYTES`] by at most one batch.
 //! Threads: each object is hashed and written by a thread of its own.

@@ -1,6 +1,4 @@
 //! Copies the checkpoints of a log to a backup, in parts of at most [`OBJECT_BYTES`].
-//!
-//! The backup's *manifest* lists each checkpoint in its *span*, a gap-free range of the log.
 
 use std::io::Read;
 use std::time::Duration;

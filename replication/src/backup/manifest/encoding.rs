@@ -1,5 +1,5 @@
-//! Serializes the manifest, the index of a backup's objects: one line of JSON, followed by a line
-//! with the first half of that line's BLAKE3 hash.
+//! Serializes the manifest: one line of JSON, followed by a line with the first half of that line's
+//! BLAKE3 hash.
 //!
 //! The `Stored*` types mirror the JSON. The frequent ones are tuple structs, which serde stores as
 //! arrays without field names, to keep the manifest small.

@@ -1,8 +1,8 @@
 //! Builds a log from the objects of a backup in the way a follower replicates: every batch is
 //! validated, and written at its original position.
 //!
-//! The backup's *manifest* lists the objects, and the *plan* selects those to read. *Salvaging*
-//! marks the records of damaged objects as lost instead of failing.
+//! `plan` selects the objects to read. *Salvaging* marks the records of damaged objects as lost
+//! instead of failing.
 //!
 //! Bounds: two objects in memory, and the buffers of a log.
 

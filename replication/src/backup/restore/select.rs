@@ -1,7 +1,7 @@
 //! Decides which logs of a backup are restored, and before which LSN each of them ends.
 //!
-//! A server's backup has one *manifest* (index of objects) for each of its numbered logs. A
-//! manifest's `complete_ms` is the time up to which the backup has all records of that log.
+//! A server's backup has one manifest for each of its logs. A manifest's `complete_ms` is the time
+//! up to which the backup has all records of that log.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::batch::BatchHeader;

@@ -1,7 +1,6 @@
 //! Sends requests to other nodes over the existing connections, and matches the responses to them.
 //! The caller sets the time limit, because a node may never respond. `types` defines the messages.
 //!
-//! The requests are those of the *voters*, the members of the small Raft group that grants epochs.
 //! The latency of slow responses is measured, even if they arrive after their time limit, so that
 //! the voters can adapt their timeouts.
 

@@ -1,8 +1,6 @@
 //! The state machine for openraft: the register, and its snapshot in the file `register.json`.
 //!
-//! The *register* is the versioned value that records the newest epoch of the record log, its
-//! leader, and the members. "The log" in this file is openraft's own log of changes to the
-//! register.
+//! "The log" in this file is openraft's own log of changes to the register.
 //!
 //! The log contains all changes since the snapshot. A new snapshot is written to a temporary file,
 //! synced and renamed, so a crash leaves the old or the new one. Opening fails if the snapshot

@@ -1,7 +1,7 @@
 //! A register that the nodes store themselves, replicated with Raft: [`QuorumStore`].
 //!
-//! The *register* is the value that records the newest epoch of the log, its leader, and the
-//! members. A *voter* is a node's member in the Raft group that replicates the register.
+//! A *voter of the register*, or voter within this module, is a node's member in the Raft group
+//! that replicates the register.
 //!
 //! The crate openraft implements the consensus. Its log and votes are stored by the engine, in a
 //! directory beside the log. Its messages use the existing connections between nodes. It replicates

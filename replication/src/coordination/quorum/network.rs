@@ -1,7 +1,6 @@
 //! Sends the messages of openraft to other voters, and translates the responses and errors.
 //!
-//! A *voter* is a node's member in the small Raft group that grants epochs. Its id is openraft's
-//! node id, and differs from the number of the node that runs it.
+//! The id of a voter is openraft's node id, and differs from the number of the node that runs it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,5 @@
 //! The voter of this node, and access to the register through the leader of the voters.
 //!
-//! - The *register* is the value that records the newest epoch of the log, its leader, and the
-//!   members.
-//! - A *voter* is a node's member in the Raft group that replicates the register. To *retire* a
-//!   voter is to set its files aside and join again under a new id.
-//! - A *witness* is a node that votes but stores no records.
-//! - A *lineage* is one history of the log. An *incarnation* is the unique id of a data directory.
-//!
 //! The voter joins the others when this node becomes a member. While this node leads the log, it
 //! hands the leadership of the voters to another node. This file handles requests; `maintenance`
 //! has the task that opens and maintains the voter.

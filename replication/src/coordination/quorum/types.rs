@@ -1,8 +1,5 @@
 //! The types for openraft, and the messages between nodes.
 //!
-//! A *voter* is a node's member in the Raft group that replicates the *register*, the value that
-//! records the newest epoch of the log and its members. A *lineage* is one history of the log.
-//!
 //! The names of variants and fields appear in the JSON that is stored and sent. Other versions must
 //! be able to read that JSON, so the names cannot change.
 

@@ -1,5 +1,4 @@
-//! The configuration of this node's *voter*, its member in the small Raft group that grants epochs:
-//! which nodes take part, and the timeouts between them.
+//! The configuration of this node's voter: which nodes take part, and the timeouts between them.
 //!
 //! openraft drops a response that takes longer than one heartbeat interval. So the timeouts leave
 //! time for slow disks, and grow with the round trip. Tests: `distant_nodes_elect_a_leader` in

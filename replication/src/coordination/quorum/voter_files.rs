@@ -1,8 +1,5 @@
 //! Finds and opens the files of this node's voter, and detects corruption.
 //!
-//! A *voter* is a node's member in the small Raft group that grants epochs. The *incarnation* is
-//! the unique id of a node's log directory.
-//!
 //! The id of a node's first voter is derived from the incarnation, so that all nodes of a new
 //! cluster can compute the id. A damaged voter may have forgotten votes. It is *retired*: its
 //! folder is renamed, and its successor gets a random id and must ask to join the group. If the

@@ -1,5 +1,4 @@
-//! The JSON encoding that all stores use for the *register*: the value that records the newest
-//! epoch (Raft's term), its leader, and the members.
+//! The JSON encoding that all stores use for the register.
 
 use std::collections::BTreeMap;
 

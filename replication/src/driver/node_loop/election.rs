@@ -1,12 +1,5 @@
 //! Carries out the election tasks of `protocol::failover`, and responds to operators who promote
 //! this node.
-//!
-//! Terms
-//!
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A *handover* is a transfer of leadership.
-//! - Without a register, elections are *manual*: an operator promotes a node to leader.
 
 use std::time::Duration;
 

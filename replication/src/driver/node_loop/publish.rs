@@ -1,7 +1,5 @@
 //! Publishes the progress and the status of the node, emits its events, and tells the log which
-//! records to retain. The *watcher* derives the events for operators from changes of the status.
-//!
-//! A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//! records to retain.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,9 @@
 //! Delays refusals of a leader's flow while this node's log cannot accept records, for example
 //! because its disk is full.
 //!
-//! A *flow* is the ordered transfer of the log to one peer.
-//!
-//! A *refusal* is the message by which a follower rejects a flow. The leader resends the same data
-//! as soon as it receives one, so immediate refusals would cause a busy loop. While the refusal is
-//! held back, the leader sends no more than its send window.
+//! When a follower refuses a flow, the leader resends the same data at once, so immediate refusals
+//! would cause a busy loop. While the refusal is held back, the leader sends no more than its send
+//! window.
 //!
 //! Invariants
 //!

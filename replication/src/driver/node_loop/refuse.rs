@@ -1,11 +1,6 @@
 //! What the event loop does while the log refuses records, for example because the disk is full: a
 //! leader starts a handover, and a follower delays its rejection of the leader's flow. The
-//! *watcher*, which reports events to operators, remembers the reason.
-//!
-//! Terms
-//!
-//! - A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//! - A *handover* is a transfer of leadership.
+//! watcher remembers the reason.
 
 use cairnlog_engine::replica::LogPosition;
 

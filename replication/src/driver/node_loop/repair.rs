@@ -1,7 +1,5 @@
 //! Carries out the tasks of `protocol::anti_entropy` for the event loop. That module compares
 //! sealed segments between replicas, and repairs damaged ones.
-//!
-//! A *sealed* segment is complete and immutable, and its *digest* is a hash of its content.
 
 use cairnlog_engine::replica::SealedDigest;
 

@@ -1,6 +1,4 @@
 //! Sends the log to peers.
-//!
-//! A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
 
 use bytes::Bytes;
 use cairnlog_engine::disk::Shared;

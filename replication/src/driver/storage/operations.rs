@@ -1,15 +1,8 @@
 //! Runs the operations of the node on its log.
 //!
-//! Terms
-//!
-//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
-//!   fences off all earlier epochs.
-//! - A *checkpoint* is a snapshot of the state that the log's records produce.
-//! - A *fork file* preserves the records that a truncation removes.
-//!
 //! An operation returns once its effect is durable, except for the chunks of a checkpoint, which
 //! become durable together with the last chunk. The disk thread runs one operation at a time. An
-//! operation is *refused* if the log cannot carry it out but remains usable. Only failures that
+//! operation is refused if the log cannot carry it out but remains usable. Only failures that
 //! require reopening the log are errors.
 //!
 //! Invariant STORAGE-1: operations run in the order in which the node requested them, so everything

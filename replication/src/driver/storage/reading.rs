@@ -1,7 +1,5 @@
 //! Reads the log for the replication flows to other nodes.
 //!
-//! A *flow* is the ordered transfer of the log to one peer, in *slices* of one message each.
-//!
 //! Invariant READING-1: a flow reads the current log, even if the log was truncated since the
 //! flow's last read. Test: `a_stream_notices_a_truncation`.
 

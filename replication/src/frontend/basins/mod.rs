@@ -1,7 +1,7 @@
 //! Basins: creates, lists and configures them. `deletion` deletes them.
 //!
-//! A *basin* is the part of a stream's name before the first `/`, as in S2. Streams can use a basin
-//! that was never created. A created basin is a note in log 1 with its [`BasinConfig`].
+//! Streams can use a basin that was never created. A created basin is a note in log 1 with its
+//! [`BasinConfig`].
 //!
 //! Invariants
 //!  BASINS-1. Creating, changing or deleting a basin needs the permission for all of its streams.

@@ -1,7 +1,4 @@
 //! Fills one chunk with records, and decides where it ends. Performs no I/O.
-//!
-//! Terms
-//! - *Chunk*: consecutive records of a stream, encoded for one response or event.
 
 use std::ops::ControlFlow;
 

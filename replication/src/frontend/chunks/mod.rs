@@ -3,12 +3,6 @@
 //! `reader` is what a front end calls, `builder` fills one chunk, and `shared` lets the readers
 //! that wait at the end of a stream share one read. The format is up to the front end's
 //! [`Encoder`].
-//!
-//! Terms
-//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
-//!   server.
-//! - *Chunk*: consecutive records of a stream, encoded for one response or event.
-//! - *Response budget*: the limit on the memory that all unsent responses hold together.
 
 mod builder;
 mod reader;

@@ -1,12 +1,5 @@
 //! The position of one client in a stream, and the reads that advance it.
 //!
-//! Terms
-//! - *Chunk*: consecutive records of a stream, encoded for one response or event.
-//! - *Response budget*: the limit on the memory that all unsent responses hold together.
-//!
-//! A *shared read* is one read of the log whose chunk goes to all readers that wait at the same
-//! position at the end of a stream.
-//!
 //! Bounds: a chunk has about as many bytes as requested, or one longer record. It holds that much
 //! of the response budget until it is sent. While the budget is scarce, a reader that splits long
 //! records holds at most [`PART_BYTES`] of such a record.

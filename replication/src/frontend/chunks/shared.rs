@@ -1,9 +1,6 @@
 //! Coalesces the reads of clients that tail a stream. Readers that wait for the same chunk share
 //! one read of the log, and all receive its result.
 //!
-//! Terms
-//! - *Chunk*: consecutive records of a stream, encoded for one response or event.
-//!
 //! Invariants
 //!  SHARED-1. A reader that leaves, or whose client is slow, delays no other reader: the read runs
 //!      as a separate task, which is aborted when its last reader leaves. Test:

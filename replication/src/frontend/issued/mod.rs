@@ -1,10 +1,7 @@
 //! Tokens that clients issue, for example an application server for the pages of its users.
 //!
-//! Each is a note in log 1, which expires with the token.
-//!
-//! Terms
-//! - *Issuer*: a token of the token file with `issue = true`.
-//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new one.
+//! Each is a note in log 1, which expires with the token. An *issuer* is a token of the token file
+//! with `issue = true`.
 //!
 //! Invariants, with their tests in cli/tests/s2/tokens.rs
 //!  ISSUED-1. Only an issuer issues tokens, and it lists and revokes only its own. Test:

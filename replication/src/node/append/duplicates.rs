@@ -2,11 +2,6 @@
 //!
 //! The table of producers knows only the LSN of the first record. The rest is read from the log.
 //!
-//! Terms
-//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
-//!   are detected.
-//! - *Part*: the portion of an atomic append that goes to one stream.
-//!
 //! Invariant DUPLICATES-1. Each part gets the position that it had after the first attempt,
 //! whatever was appended since. Test: `a_retry_gets_the_tails_of_its_commit`.
 

@@ -10,18 +10,6 @@
 //! | `next_sequence` | finds the sequence number at which a producer continues |
 //! | `latencies` | measures how long appends take |
 //!
-//! Terms
-//! - *Admitter*: the state machine that detects duplicate appends, checks conditions and assigns
-//!   LSNs.
-//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
-//!   are detected.
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//! - *Ack level*: how safe records must be before the client gets its response: in memory
-//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
-//!   replicas (`all`).
-//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
-//!   failed, for example on a full disk. Their LSNs are assigned again.
-//!
 //! Invariant APPEND-1. The epoch that this node leads is checked while the admitter is locked. So
 //! no append of an earlier epoch is admitted after `tables` has announced the next one. Test:
 //! `a_new_table_contains_pending_appends`.

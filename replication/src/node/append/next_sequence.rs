@@ -1,12 +1,5 @@
 //! Finds the sequence number at which a producer continues, for a client that no longer knows that
 //! number, for example after a restart.
-//!
-//! Terms
-//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
-//!   are detected.
-//! - *Ack level*: how safe records must be before the client gets its response: in memory
-//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
-//!   replicas (`all`).
 
 use std::sync::Arc;
 

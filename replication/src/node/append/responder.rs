@@ -2,15 +2,6 @@
 //!
 //! One task serves all callers of a runtime. The event loop, which runs the replication protocol,
 //! wakes only this task, because waking one task for each append would cost more than the append.
-//!
-//! Terms
-//! - *Ack level*: how safe records must be before the client gets its response: in memory
-//!   (`buffered`), on the disk of the leader (`local`), of a majority (`quorum`), or of all
-//!   replicas (`all`).
-//! - *Admitter*: the state machine that detects duplicate appends, checks conditions and assigns
-//!   LSNs.
-//! - *Front end*: code in the process of a node that serves streams to clients, such as the HTTP
-//!   server.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};

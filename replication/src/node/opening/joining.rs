@@ -4,14 +4,6 @@
 //! it, and if so *adopts* the new lineage.
 //!
 //! This file only exchanges the messages. The decisions are in `protocol::bootstrap` and `lineage`.
-//!
-//! Terms
-//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
-//!   lineage, which may have other records at the same LSNs.
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Incarnation*: the id of a data directory, which distinguishes it from other directories of
-//!   the same log.
 
 use std::collections::BTreeSet;
 use std::future::pending;

@@ -1,12 +1,5 @@
 //! Starts a node whose log is open: its event loop, its voter for the register, and its background
 //! tasks.
-//!
-//! Terms
-//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
-//!   by a majority of the nodes themselves (the *quorum store*).
-//! - *Witness*: a node that votes in elections, but stores no log.
-//! - *Incarnation*: the id of a data directory, which distinguishes it from other directories of
-//!   the same log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

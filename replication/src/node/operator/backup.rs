@@ -4,9 +4,7 @@
 //! how old the backup is, and which records the backup still needs. A new leader continues where
 //! the last one stopped. `pruning` and `erasing` remove old objects meanwhile, one at a time.
 //!
-//! The *store* is the directory or bucket that holds the backup, and its *address* identifies it.
-//! The *manifest* lists the content of the backup. A *step* is one round of copying, or of reading
-//! the manifest.
+//! In each step, a node either copies the new records or reads the manifest.
 //!
 //! Invariants
 //!  AUTOBACKUP-1. Retention waits for the backup, also after a restart, as long as that retains at

@@ -1,8 +1,8 @@
 //! Starts an erasure, and collects from the nodes how far they have come.
 //!
-//! An *erasure* removes everything that was dead at its `end_lsn` from the files. The leader only
-//! appends the operation. Each node acts on it when it is committed, also a node that returns
-//! later. A *copy* is a fork or a replaced file, which the log no longer uses.
+//! The leader only appends the operation. Each node acts on it when it is committed, also a node
+//! that returns later. Fork files and replaced files, which the log no longer uses, may hold erased
+//! records too: [`Copies`] decides whether the node deletes them.
 //!
 //! Invariants
 //!  ERASURE-1. The leader reports on every member and configured or connected standby, and only

@@ -3,12 +3,6 @@
 //! The protocol decides when and how the members change. This file refuses impossible changes at
 //! once, and passes the others to the event loop repeatedly, until they are complete.
 //!
-//! Terms
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
-//!   by a majority of the nodes themselves (the *quorum store*).
-//!
 //! Bounds: a request times out after [`CHANGE_TIMEOUT`]. The operator may have to retry it, because
 //! a new node must first catch up with the whole log.
 

@@ -1,13 +1,5 @@
 //! Decides whether a node is ready, that is, able to perform its role. If the node is not ready,
 //! produces a message that gives the operator the reason and the next step.
-//!
-//! Terms
-//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
-//!   by a majority of the nodes themselves (the *quorum store*).
-//! - *Witness*: a node that votes in elections, but stores no log.
-//! - *Foreign node*: a node whose log belongs to another cluster.
-//! - *Site*: the settings, connections and event sink of a node, which exist even without an open
-//!   log.
 
 use cairnlog_engine::{Epoch, Lsn};
 

@@ -1,12 +1,5 @@
 //! Collects the status of a node. `crate::status` defines its fields, and `readiness` decides
 //! whether the node is ready.
-//!
-//! Terms
-//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
-//!   by a majority of the nodes themselves (the *quorum store*).
-//! - *Witness*: a node that votes in elections, but stores no log.
-//! - *Site*: the settings, connections and event sink of a node, which exist even without an open
-//!   log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

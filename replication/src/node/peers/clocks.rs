@@ -16,7 +16,7 @@
 //!            that a short-lived jump does not affect timestamps. Test:
 //!            `a_short_jump_dates_no_records`.
 //!
-//! Units: a wall clock is stored as its *offset*: its time minus the time of the monotonic clock of
+//! Units: a wall clock is stored as its offset: its time minus the time of the monotonic clock of
 //! this node, in milliseconds. An offset stays the same until its clock jumps.
 
 use std::collections::{BTreeMap, BTreeSet};

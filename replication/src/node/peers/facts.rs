@@ -4,11 +4,6 @@
 //! This file defines the names and values in
 //! [`Message::About`](crate::protocol::message::Message::About), and finds the settings that differ
 //! although they must be the same on all nodes.
-//!
-//! Terms
-//! - *Incarnation*: the id of a data directory, which distinguishes it from other directories of
-//!   the same log.
-//! - *Witness*: a node that votes in elections, but stores no log.
 
 use crate::node::config::{Coordination, ServerConfig, in_ms};
 

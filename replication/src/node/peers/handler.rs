@@ -1,12 +1,5 @@
 //! [`PeerHandler`]: routes the messages from other nodes to their receiver, which changes as a node
 //! goes through its startup.
-//!
-//! Terms
-//! - *Register*: the versioned value that grants each epoch to one leader. It is stored in etcd, or
-//!   by a majority of the nodes themselves (the *quorum store*).
-//! - *Witness*: a node that votes in elections, but stores no log.
-//! - *Incarnation*: the id of a data directory, which distinguishes it from other directories of
-//!   the same log.
 
 use std::sync::Arc;
 

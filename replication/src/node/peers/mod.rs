@@ -10,12 +10,6 @@
 //! | `required` | which nodes a new feature, a new log or an erasure waits for |
 //! | `clocks` | compares the clocks of the nodes |
 //!
-//! Terms
-//! - *Witness*: a node that votes in elections, but stores no log.
-//! - *Incarnation*: the id of a data directory, which distinguishes it from other directories of
-//!   the same log.
-//! - *Foreign node*: a node whose log belongs to another cluster.
-//!
 //! Bounds: one connection for each peer, which a newer connection replaces.
 
 pub(super) mod clocks;

@@ -1,13 +1,8 @@
 //! One connection to another node: both nodes introduce themselves, this node admits or refuses the
 //! peer, and the messages go to the handler until the connection ends.
 //!
-//! Terms
-//! - *Witness*: a node that votes in elections, but stores no log.
-//! - *Foreign node*: a node whose log belongs to another cluster.
-//!
-//! The *incumbent* is the server that is already connected under a node id when a
-//! *newcomer* connects with the same id. *Facts* are the settings and the identity that a node
-//! reports about itself.
+//! The *incumbent* is the server that is already connected under a node id when a *newcomer*
+//! connects with the same id.
 //!
 //! Invariants
 //!  PEERS-1. A node whose log has a different id cannot replace a connection. Test:

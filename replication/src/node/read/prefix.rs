@@ -1,10 +1,5 @@
 //! Searches one log for the records of all streams of a prefix.
 //!
-//! Terms
-//! - *Copy*: the replica of a log that is stored on this node.
-//! - *Lineage*: one history of a log. A restore, a rollback or a forced promotion starts a new
-//!   lineage, which may have other records at the same LSNs.
-//!
 //! Invariants
 //!  SCANPREFIX-1. A scan returns committed records only, and skips a record only because of a
 //!      deletion or a trim that is committed. See `Log::committed_view`.

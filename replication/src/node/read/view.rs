@@ -4,12 +4,6 @@
 //! for their commit before it responds. A follower may lack a stream or a record that the leader
 //! has, so only the leader returns refusals. Other nodes redirect the client to the leader.
 //!
-//! Terms
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//! - *Refusal*: an error caused by the state of a stream, such as a deleted stream or a failed
-//!   condition, as opposed to a *failure* of the node.
-//! - *Use of a stream*: a read or other access, which postpones the expiry of an idle stream.
-//!
 //! Invariants
 //!  VIEW-1. A response is based on committed records only. See `Log::leader_view`.
 

@@ -9,11 +9,6 @@
 //! the start of that segment, and a second one after it. The engine requests a checkpoint when
 //! retention is blocked on one.
 //!
-//! Terms
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
-//!   are detected.
-//!
 //! Invariant SAVED-TABLES-1. A checkpoint contains only committed records. See
 //! `Tables::checkpoint_both_tables`.
 //!
@@ -221,7 +216,7 @@ fn save(
         log.jobs().record_round(Job::Checkpoint, &result);
     }
     match result {
-        Ok(_) | Err(ChangeError::Outdated { .. }) => Attempt::Done,
+        Ok(()) | Err(ChangeError::Outdated { .. }) => Attempt::Done,
         Err(ChangeError::NotTaken(_)) => Attempt::Refused,
         Err(_) => Attempt::Failed,
     }

@@ -8,17 +8,6 @@
 //! `checkpoints` saves the tables. `upkeep` does the work that may read much of the log, and runs
 //! in a separate thread so that the tables do not wait for it. `health` reports failures.
 //!
-//! Terms
-//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
-//!   are detected.
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//! - *Admitter*: the state machine that detects duplicate appends, checks conditions and assigns
-//!   LSNs.
-//! - *Log 1, log 2, ...*: a cluster can shard its streams over several replicated logs, each with
-//!   its own leader. The *list of logs* assigns prefixes of stream names to them.
-//! - *Refused records*: records that had LSNs, but that the log rolled back because their write
-//!   failed, for example on a full disk. Their LSNs are assigned again.
-//!
 //! Invariant TABLES-1. The table of producers of a leader contains every idempotent append. After
 //! `Appends::handle_epoch`, no append of an earlier epoch is admitted, and those in flight become
 //! durable or are refused before the log is read. Test: `a_new_table_contains_pending_appends`.

@@ -3,11 +3,6 @@
 //!
 //! It runs in blocking threads, one round at a time. A job that fails reports its error, does not
 //! stop the others, and is tried again in the next round.
-//!
-//! Terms
-//! - *Table of streams*: the in-memory state of all named streams of a log.
-//! - *Table of producers*: the latest sequence numbers of each producer, by which retried appends
-//!   are detected.
 
 use std::sync::Arc;
 

@@ -1,11 +1,6 @@
 //! Fetches damaged byte ranges of sealed segments from the peers. A peer sends a range in several
 //! parts.
 //!
-//! Terms
-//!
-//! - A *sealed* segment is complete and immutable.
-//! - *Parity* is local redundancy from which the log repairs small damage without a peer.
-//!
 //! The node sends its requests to the peers in turn, not only to the leader, because the leader's
 //! copy may be damaged too. The log verifies the fetched bytes.
 //!

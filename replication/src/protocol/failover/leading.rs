@@ -1,13 +1,6 @@
 //! What `failover` does while the node leads: it marks the epoch as active in the register, changes
-//! the members, transfers leadership (a handover), and decides when the leader steps down. In a
-//! cluster of two, it also decides when the leader continues *alone*, as the only voter.
-//!
-//! Terms
-//!
-//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
-//!   term) to one node.
-//! - A leader marks its epoch as *active* in the register once it has committed a batch.
-//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! the members, hands over, and decides when the leader steps down. In a cluster of two, it also
+//! decides when the leader continues alone, as the only voter.
 
 use std::collections::BTreeMap;
 

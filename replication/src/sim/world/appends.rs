@@ -1,8 +1,6 @@
 //! Drives the admission of appends on a simulated node, as `node::append` does in a server.
 //!
-//! *Admission* is the leader's decision to write an append, deduplicate it or reject it. It needs
-//! the *tables*, which hold the state of streams and producers. A *lane* is a sequence of requests
-//! from one client that must be admitted in order.
+//! The requests of one lane must be admitted in order.
 //!
 //! The simulation runs the server's own state machines. Where a server task would await, the lane
 //! stays queued instead, and is retried after the node's next event.

@@ -1,8 +1,7 @@
 //! A run in which most nodes are lost, an operator continues the log with the survivor, and the
 //! lost nodes return as an old cluster.
 //!
-//! A *lineage* is one history of the log. The survivor starts a new lineage, and abandons the old
-//! one. The run checks:
+//! The survivor starts a new lineage, and abandons the old one. The run checks:
 //!
 //! - A node that knows that its lineage was abandoned acknowledges nothing.
 //! - Once any old node reaches the new cluster, the whole old cluster stops permanently.

@@ -1,6 +1,5 @@
-//! The simulated *register*: an external compare-and-set store that grants epochs (Raft's terms)
-//! to candidates. Its content is always correct. It may be slow or unreachable
-//! for some nodes, and its responses may be lost.
+//! The simulated register, an external store. Its content is always correct. It may be slow or
+//! unreachable for some nodes, and its responses may be lost.
 //!
 //! Also tracks which directories are members, which fault injection needs to know.
 

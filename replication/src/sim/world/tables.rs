@@ -1,6 +1,4 @@
 //! The tables of a simulated node, and their checkpoints, as `node::tables` keeps them in a server.
-//! The *tables* are in-memory state that is derived from the log: one for the streams, and one for
-//! the producers' sequence numbers.
 //!
 //! Invariant SIM-TABLES-1. The table of producers of each node matches the committed records, also
 //! after a restart, a trim and the installation of a snapshot. Checked in

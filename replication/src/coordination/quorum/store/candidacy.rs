@@ -1,6 +1,5 @@
-//! Decides when this node's voter may campaign. A *voter* is a node's member in the small Raft
-//! group that grants epochs, and an *elector* is a node that should have a voter. Left alone,
-//! openraft campaigns forever, and each attempt writes to disk.
+//! Decides when this node's voter may campaign. Left alone, openraft campaigns forever, and each
+//! attempt writes to disk. An *elector* is a node that should have a voter.
 //!
 //! Invariants
 //!  CANDIDACY-1. A voter that cannot be elected stops campaigning, because each attempt adds log

@@ -1,10 +1,5 @@
 //! The task that opens this node's voter, keeps the set of voters equal to the members, and retires
 //! the voter if it may have forgotten votes. `store` lists the invariants.
-//!
-//! A *voter* is a node's member in the Raft group that replicates the *register*, the value that
-//! records the newest epoch of the log and its members. To *retire* a voter is to set its files
-//! aside and join again under a new id. A *witness* is a node that votes but stores no records. A
-//! *lineage* is one history of the log, and an *incarnation* is the unique id of a data directory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Decides when this node's voter restarts with different timeouts. A *voter* is a node's member in
-//! the small Raft group that grants epochs.
+//! Decides when this node's voter restarts with different timeouts.
 //!
 //! openraft drops each response that takes longer than a heartbeat interval, and cannot change the
 //! interval while it runs. On a starved machine, the voters would never elect a leader. So a voter

@@ -1,5 +1,4 @@
-//! A wrapper around openraft for this node's *voter*: its member in the Raft group that replicates
-//! the *register*, the value that records the newest epoch of the log and its members.
+//! A wrapper around openraft for this node's voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
