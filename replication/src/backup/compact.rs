@@ -1,20 +1,23 @@
 //! Compacts a backup: replaces old objects by objects that have only their living records.
 //!
-//! One round judges by the oldest checkpoint that the backup keeps, whose LSN becomes the
-//! horizon of the new objects. `check` verifies that checkpoint, `history` decides which objects
-//! a prune reads, `object` rewrites one of them, and `unlisted` deletes what no manifest lists.
+//! The oldest checkpoint that the backup keeps decides which records a [`Round`] removes. Its LSN
+//! becomes the horizon of the new objects. `check` verifies that checkpoint, `history` decides
+//! which objects a prune reads, `object` rewrites one of them, and `unlisted` deletes what no
+//! manifest lists.
 //!
 //! Invariants, with their tests in tests/backup_compaction.rs
-//!  COMPACT-1. The checkpoint is checked before anything is removed, also the earlier checkpoints.
-//!             Test: `a_wrong_checkpoint_removes_nothing`.
-//!  COMPACT-2. An object is listed only while its horizon is the oldest checkpoint. So a name with
-//!             an earlier horizon is never listed again, and its object can be deleted.
-//!             Test: `an_overtaken_prune_lists_no_deleted_object`.
+//!  COMPACT-1. A round verifies its checkpoint before it removes any record or earlier checkpoint.
+//!      Test: `a_wrong_checkpoint_removes_nothing`.
+//!  COMPACT-2. A round adds an object to the manifest only while the object's horizon is the LSN of
+//!      the oldest checkpoint. So a name with an earlier horizon is never listed again, and
+//!      its object can be deleted.
+//!      Test: `an_overtaken_prune_lists_no_deleted_object`.
 //!  COMPACT-3. Only segments that end at or before the checkpoint are compacted, as in a log. A
-//!             copier never changes the objects of such a segment.
-//!  COMPACT-4. A round reads the objects that are listed after its cut. Until then, a prune by an
-//!             earlier checkpoint can replace them, and keep records that this round must remove.
-//!             Test: `an_erasure_follows_a_prune_that_overtakes_it`.
+//!      copier never changes the objects of such a segment.
+//!  COMPACT-4. A round first applies its [`Cut`], and then reads the objects that the manifest
+//!      lists. Before the cut, a prune with an earlier checkpoint can still replace objects, and
+//!      keep records that this round must remove.
+//!      Test: `an_erasure_follows_a_prune_that_overtakes_it`.
 //!
 //! Bounds: the living records of one checkpoint, a second table of streams while that is checked,
 //! the manifest, and a few copies of one object.
@@ -129,7 +132,8 @@ impl<'a> Round<'a> {
             Ok(compacted) => return Ok(compacted),
             Err(error) => error,
         };
-        // An erasure may have overtaken this round. After an error, the next round deletes them.
+        // The uploaded objects may hold records that a concurrent erasure has removed. If their
+        // deletion fails, the next round deletes them.
         let _ = delete_late_uploads(self.store, uploaded);
         match error {
             // Nothing is corrupt: another process has replaced or removed the object.
@@ -156,7 +160,7 @@ impl<'a> Round<'a> {
             return Err(BackupError::TableDiffers(lsn));
         }
         check::check_checkpoint(store, manifest, &cut.checkpoint, &self.last_round, observer)?;
-        // This also locks out older programs, before the first compacted object exists.
+        // The new format makes older programs refuse the backup before it has a compacted object.
         let edited =
             edit_manifest(store, FORMAT_COMPACTED, &|current| current.cut(cut), &mut |_| ())?;
         let block_bytes = read_block_bytes(store, &edited.manifest)?;
@@ -189,7 +193,8 @@ impl<'a> Round<'a> {
         Ok(compacted)
     }
 
-    /// Lists new objects in place of the old ones, whose names are the keys, and deletes those.
+    /// Replaces old objects by new ones in the manifest, and deletes the old objects. The keys of
+    /// `rewritten` are the old names.
     fn commit(
         &self,
         rewritten: &BTreeMap<String, Rewritten>,

@@ -4,11 +4,11 @@
 //!
 //! Invariants
 //!  RESTOREPLAN-1. A plan has all records from its start to its end, and a checkpoint of the log's
-//!                 state if records before its start are missing.
-//!                 Test: `a_plan_needs_a_checkpoint_of_a_trimmed_log`.
+//!      state if records before its start are missing.
+//!      Test: `a_plan_needs_a_checkpoint_of_a_trimmed_log`.
 //!  RESTOREPLAN-2. A plan has a checkpoint at or after the horizon of each of its objects, because
 //!      the state cannot be rebuilt from a compacted object.
-//!                 Test: `a_point_before_the_horizon_is_refused` in tests/backup_compaction.rs.
+//!      Test: `a_point_before_the_horizon_is_refused` in tests/backup_compaction.rs.
 
 use std::ops::Range;
 
@@ -290,7 +290,7 @@ mod tests {
             prune(&mut sample, kept_ms, count);
             assert_eq!(sample.spans[0].objects.len(), kept, "{kept_ms:?} {count}");
         }
-        // An old part before a gap goes as a whole.
+        // An old span is removed completely.
         let mut sample = sample();
         sample.spans.insert(0, manifest(&[(1, 12288, 3)]).spans.remove(0));
         assert_eq!(prune(&mut sample, None, 2), 5);

@@ -3,12 +3,14 @@
 //! dead records from the old objects that stay.
 //!
 //! Invariants, with their tests in tests/backup_compaction.rs
-//!  PRUNE-1. Only a checkpoint in which compaction is on compacts. Otherwise a nightly prune would
-//!           lock out older servers. Test: `a_prune_compacts_only_if_compaction_is_on`.
-//!  PRUNE-2. Compaction gives up no restore point within the kept time.
-//!           Test: `a_prune_compacts_nothing_within_the_kept_time`.
-//!  PRUNE-3. A checkpoint is not older than the records before it, whatever the clock that dated it
-//!           has shown. Test: `a_backdated_checkpoint_costs_no_restore_point`.
+//!  PRUNE-1. A prune compacts only if compaction is on in the oldest checkpoint that it keeps.
+//!      Otherwise a nightly prune would make the backup unreadable for older servers. Test:
+//!      `a_prune_compacts_only_if_compaction_is_on`.
+//!  PRUNE-2. After compaction, the log can still be restored to any time within [`Kept::time`].
+//!      Test: `a_prune_compacts_nothing_within_the_kept_time`.
+//!  PRUNE-3. A checkpoint counts as recent if a record before it is recent, even if a wrong clock
+//!      has given the checkpoint an old timestamp. Test:
+//!      `a_backdated_checkpoint_costs_no_restore_point`.
 
 use std::time::Duration;
 
@@ -52,9 +54,10 @@ impl From<Edited> for Pruned {
     }
 }
 
-/// Finds the objects that `kept` does not require, and deletes them if `is_confirmed`. It then also
-/// compacts by the oldest checkpoint that stays, if compaction is on in that checkpoint. Covers
-/// every log of a server. The returned manifest is that of log 1.
+/// Finds the objects that `kept` does not require, and deletes them if `is_confirmed`. If
+/// compaction is on in the oldest checkpoint that stays, a confirmed prune also removes records
+/// that are dead in that checkpoint. Covers every log of a server. The returned manifest is that of
+/// log 1.
 ///
 /// # Errors
 /// [`BackupError`]. The next prune or copy deletes what is left.
@@ -137,10 +140,11 @@ fn prune_log(
         return Ok(planned.into());
     }
 
-    // The oldest checkpoint of a young backup lies within the kept time (PRUNE-2).
+    // Compaction makes a restore to a time before the checkpoint impossible. In a young backup,
+    // even the oldest checkpoint is too recent for that (PRUNE-2).
     let is_old_enough = policy.since_ms.is_none_or(|since_ms| cut.checkpoint.time_ms <= since_ms)
         && cut.checkpoint.lsn < recent_lsn;
-    // The operation that turns compaction on has raised the format.
+    // Turning compaction on raises the format, so a lower format means that compaction is off.
     let round = if is_old_enough && format >= FORMAT_COMPACTED {
         Round::routine(store, &planned.manifest, &cut)?
     } else {
@@ -158,8 +162,8 @@ fn prune_log(
     Ok(Pruned { compacted_objects: objects, compaction_freed_bytes: freed_bytes, ..edited.into() })
 }
 
-/// The end of the first object whose last record is dated after `since_ms` (PRUNE-3). Records that
-/// are dated ahead do not count, or they would stop all prunes until their time has come.
+/// The end of the first object whose last record is dated after `since_ms` (PRUNE-3). Timestamps in
+/// the future are ignored, because they would block all prunes until that time.
 fn first_recent_end(manifest: &Manifest, since_ms: u64) -> Lsn {
     let kept_ms = since_ms.saturating_add(1)..=now_ms();
     let mut objects = manifest.spans.iter().flat_map(|span| &span.objects);

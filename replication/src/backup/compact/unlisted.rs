@@ -39,7 +39,7 @@ pub(super) fn delete_unlisted(
     for folder in [CHECKPOINTS, SEGMENTS] {
         names.extend(store.list(folder)?.iter().map(|name| format!("{folder}/{name}")));
     }
-    // The manifest is read last, so that it has everything that was listed before the names were.
+    // Read the manifest after the names, so that an object added in between counts as listed.
     let manifest = &read_manifest(store)?;
     let settled =
         Settled { manifest, horizon_lsn: filter.living.horizon_lsn().get(), last_segment };
@@ -60,7 +60,7 @@ pub(in crate::backup) fn delete_late_uploads(
     let (bytes, _) = store.get(MANIFEST)?.ok_or(BackupError::Missing)?;
     let (manifest, format) = &Manifest::decode_with_format(&bytes)?;
     let span = manifest.spans.iter().find(|span| !span.checkpoints.is_empty());
-    // An erasure raises the format, and keeps a checkpoint.
+    // Without this format or without a checkpoint, no erasure has run on the backup.
     let Some(span) = span.filter(|_| *format >= FORMAT_COMPACTED) else { return Ok(()) };
     let horizon_lsn = span.checkpoints[0].lsn;
     let last_segment =

@@ -81,7 +81,8 @@ impl Pruner {
             self.due = Instant::now();
             log.jobs().turn_off(Job::BackupPruning);
         } else if self.thread.is_none() {
-            // The backup starts the next prune, and is itself overdue or failing if it cannot.
+            // Pruning is never overdue while no prune runs. If the backup job cannot start the next
+            // prune, that job is reported instead.
             log.jobs().set_pause(Job::BackupPruning, u64::MAX);
         }
         if let Some(store) = store
