@@ -41,59 +41,38 @@
 //! index finds the records of one stream (`index`). It is derived from the log.
 
 mod append;
-mod async_api;
-mod background;
 mod batch;
-mod changes;
 mod checkpoint;
-pub(crate) mod checkpoint_audit;
-mod clock;
 mod compaction;
-mod copied_checkpoint;
-mod deletions;
-mod earlier_checkpoint;
 mod error;
-mod expiry;
 mod index;
-mod indexing;
-mod last_times;
-mod living;
-pub(crate) mod living_check;
 mod logs;
-mod lookup;
-mod missed;
-mod new_record;
 mod operation;
-mod options;
-mod prefix;
-mod ranking;
+mod queries;
 mod reading;
-mod reclaim;
 mod replay;
-mod replayed_table;
 mod replica_streams;
-mod settings;
+mod retention;
 mod shared;
-mod stored_bytes;
 mod stream_log;
 mod stream_reader;
-mod summary;
 mod table;
-mod timestamp_search;
 
+pub use append::new_record::NewRecord;
 pub use append::{StreamAppend, StreamPlace};
+pub(crate) use checkpoint::audit as checkpoint_audit;
+pub(crate) use compaction::living_check;
 pub use compaction::{CompactionStatus, CompactionWait, Erasure};
 pub use error::StreamError;
 pub use logs::{LogEntry, LogList};
-pub use new_record::NewRecord;
 pub use operation::is_operation;
-pub use options::{OptionsChange, StreamOptions, TimestampMode};
-pub use ranking::{ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer};
+pub use operation::options::{OptionsChange, StreamOptions, TimestampMode};
+pub use operation::settings::StreamSettings;
+pub use queries::ranking::{ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer};
 pub use reading::{StreamRecord, StreamRecords, StreamTail};
-pub use settings::StreamSettings;
+pub use replica_streams::summary::StreamsSummary;
 pub use stream_log::{StreamLog, StreamTicket};
 pub use stream_reader::StreamReader;
-pub use summary::StreamsSummary;
 pub use table::{BranchInfo, ConsumerInfo, ProducerBatch, RESERVED_PREFIX, StreamInfo};
 
 pub use crate::format::envelope::{Command, Envelope, EnvelopeError, Header, Headers};
@@ -101,17 +80,17 @@ pub use crate::format::envelope::{Command, Envelope, EnvelopeError, Header, Head
 /// What a server needs to run streams on a replica. [`crate::internals`] documents these items.
 pub(crate) mod server {
     pub use super::append::StreamSubmission;
-    pub use super::changes::StreamChange;
-    pub use super::checkpoint::{SavedStreams, skip_streams};
-    pub use super::deletions::has_deletion;
+    pub use super::checkpoint::saving::{SavedStreams, skip_streams};
+    pub use super::compaction::living::LivingStreams;
+    pub use super::compaction::living_check::{LivingCheck, MissingRecords};
+    pub use super::compaction::replayed_table::ReplayedTable;
     pub use super::error::Prerequisite;
-    pub use super::expiry::{DueOperation, StreamUse};
-    pub use super::living::LivingStreams;
-    pub use super::living_check::{LivingCheck, MissingRecords};
-    pub use super::prefix::FolderRecord;
+    pub use super::queries::changes::StreamChange;
+    pub use super::queries::deletions::has_deletion;
+    pub use super::queries::prefix::FolderRecord;
     pub use super::reading::{MergeStep, read_merged};
-    pub use super::replayed_table::ReplayedTable;
     pub use super::replica_streams::ReplicaStreams;
+    pub use super::retention::expiry::{DueOperation, StreamUse};
     pub use super::table::{StreamPage, TOPIC_NOTE, is_server_stream};
     pub use crate::format::envelope::StreamTime;
 }

@@ -6,7 +6,7 @@ pub(super) const COMPACTING: &[Mutation] = &[
     Mutation {
         what: "compaction: a branch keeps only its own records",
         edits: &[(
-            "streams/living.rs",
+            "streams/compaction/living.rs",
             "ranges.push(LivingRange { stream_id: extent.stream_id, first_sequence, end_sequence });",
             "ranges.push(LivingRange { stream_id: stream.id, first_sequence, end_sequence });",
         )],
@@ -14,7 +14,11 @@ pub(super) const COMPACTING: &[Mutation] = &[
     },
     Mutation {
         what: "compaction: a deleted source keeps all its records",
-        edits: &[("streams/living.rs", "if !stream.is_left_to_branches() {", "if true {")],
+        edits: &[(
+            "streams/compaction/living.rs",
+            "if !stream.is_left_to_branches() {",
+            "if true {",
+        )],
         test: "all::streams::compaction::a_branch_keeps_only_what_it_inherits",
     },
     Mutation {

@@ -101,7 +101,7 @@ pub(super) const ENVELOPING: &[Mutation] = &[
     Mutation {
         what: "envelopes: a search bisects the timestamps of clients",
         edits: &[(
-            "streams/timestamp_search.rs",
+            "streams/reading/timestamp_search.rs",
             "next.record.stream_time_ms()",
             "next.record.envelope().timestamp().unwrap_or(0)",
         )],
@@ -110,7 +110,7 @@ pub(super) const ENVELOPING: &[Mutation] = &[
     Mutation {
         what: "envelopes: an append does not cancel the deletion of an empty stream",
         edits: &[(
-            "streams/expiry/due.rs",
+            "streams/retention/expiry/due.rs",
             "self.basis.has_expired(stream, state)",
             "(self.basis.has_expired(stream, state) || true)",
         )],
@@ -119,7 +119,7 @@ pub(super) const ENVELOPING: &[Mutation] = &[
     Mutation {
         what: "envelopes: a refused trim does not cancel the deletion of an empty stream",
         edits: &[(
-            "streams/expiry/ages.rs",
+            "streams/retention/expiry/ages.rs",
             "stream.needed_lsn_from(self.lsns.start).is_none()",
             "(stream.needed_lsn_from(self.lsns.start).is_none() || true)",
         )],
@@ -137,7 +137,7 @@ pub(super) const ENVELOPING: &[Mutation] = &[
     Mutation {
         what: "envelopes: a snapshot leaves the level of the superblock",
         edits: &[(
-            "streams/copied_checkpoint.rs",
+            "streams/checkpoint/copied.rs",
             "Ok(level) => shared.raise_level(level)?,",
             "Ok(level) => shared.raise_level(level.min(4))?,",
         )],

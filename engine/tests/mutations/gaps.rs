@@ -65,7 +65,7 @@ pub(super) const GAPS: &[Mutation] = &[
     Mutation {
         what: "gaps: a search by time steps over a missing record",
         edits: &[(
-            "streams/lookup.rs",
+            "streams/reading/lookup.rs",
             "self.check_not_missing(name, sequence - 1)?;",
             "let _ = self.check_not_missing(name, sequence - 1);",
         )],
@@ -74,7 +74,7 @@ pub(super) const GAPS: &[Mutation] = &[
     Mutation {
         what: "gaps: a reader judges a missing record by its old table",
         edits: &[(
-            "streams/missed.rs",
+            "streams/reading/missed.rs",
             "if table_lsn < horizon_lsn {",
             "if false && table_lsn < horizon_lsn {",
         )],
@@ -83,7 +83,7 @@ pub(super) const GAPS: &[Mutation] = &[
     Mutation {
         what: "gaps: a missing living record looks like retention, or like the end",
         edits: &[(
-            "streams/missed.rs",
+            "streams/reading/missed.rs",
             "Some(damage) if !may_be_discarded =>",
             "Some(damage) if false && !may_be_discarded =>",
         )],
@@ -100,7 +100,7 @@ pub(super) const GAPS: &[Mutation] = &[
     },
     Mutation {
         what: "gaps: a search by LSN expects the batches of dead index entries",
-        edits: &[("streams/lookup.rs", "if entry.lsn >= lsn.get() {", "if false {")],
+        edits: &[("streams/reading/lookup.rs", "if entry.lsn >= lsn.get() {", "if false {")],
         test: TWIN,
     },
     Mutation {
@@ -115,7 +115,7 @@ pub(super) const GAPS: &[Mutation] = &[
     Mutation {
         what: "gaps: the index keeps its dead entries",
         edits: &[(
-            "streams/compaction.rs",
+            "streams/compaction/mod.rs",
             "if round.checkpoint_lsn() <= self.shared.horizon_lsn() {",
             "if false {",
         )],
@@ -123,7 +123,7 @@ pub(super) const GAPS: &[Mutation] = &[
     },
     Mutation {
         what: "gaps: a search by time starts at the last run of a batch",
-        edits: &[("streams/index.rs", "stream_id || is_same_batch {", "stream_id {")],
+        edits: &[("streams/index/mod.rs", "stream_id || is_same_batch {", "stream_id {")],
         test: "all::streams::stream_time::a_search_by_time_finds_the_first_run",
     },
 ];

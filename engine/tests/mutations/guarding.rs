@@ -150,7 +150,7 @@ pub(super) const GUARDING: &[Mutation] = &[
                 "match self.copy_checkpoint(lsn, &horizon_name(lsn)) {",
                 "match io::Result::Ok(()) {",
             ),
-            ("streams/compaction.rs", "let _ = self.shared.ensure_horizon_copy();", ""),
+            ("streams/compaction/mod.rs", "let _ = self.shared.ensure_horizon_copy();", ""),
         ],
         test: "all::horizon::checkpoints::each_file_of_the_horizon_replaces_the_other",
     },

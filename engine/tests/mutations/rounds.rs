@@ -24,7 +24,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
     Mutation {
         what: "rounds: records are removed while a loss is not accepted",
         edits: &[(
-            "streams/living.rs",
+            "streams/compaction/living.rs",
             "table.filter(|table| table.check_no_lost_operations().is_ok())",
             "table",
         )],
@@ -78,7 +78,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
     Mutation {
         what: "rounds: a routine one starts just before an erasure",
         edits: &[(
-            "streams/compaction.rs",
+            "streams/compaction/mod.rs",
             "work.round.is_none() && !is_erasure_near",
             "work.round.is_none()",
         )],
@@ -87,7 +87,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
     Mutation {
         what: "rounds: an erasure that lacks space blocks the others",
         edits: &[(
-            "streams/compaction.rs",
+            "streams/compaction/mod.rs",
             "Some(round) if matches!(round.purpose, Purpose::Erasure(_)) => {",
             "Some(round) if false => {",
         )],
@@ -123,7 +123,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
     Mutation {
         what: "rounds: the index is purged before the horizon moves",
         edits: &[(
-            "streams/compaction.rs",
+            "streams/compaction/mod.rs",
             "if round.checkpoint_lsn() <= self.shared.horizon_lsn() {",
             "if true {",
         )],
@@ -132,7 +132,7 @@ pub(super) const ROUNDS: &[Mutation] = &[
     Mutation {
         what: "rounds: a paused directory compacts",
         edits: &[(
-            "streams/compaction.rs",
+            "streams/compaction/mod.rs",
             "if self.shared.config.compact == Some(false) {",
             "if false {",
         )],

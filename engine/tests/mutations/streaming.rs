@@ -42,7 +42,7 @@ pub(super) const STREAMING: &[Mutation] = &[
     Mutation {
         what: "streams: the index leads behind a record",
         edits: &[(
-            "streams/index.rs",
+            "streams/index/mod.rs",
             "Key::Sequence(sequence) => sequence < entry.sequence,",
             "Key::Sequence(sequence) => sequence + 1 < entry.sequence,",
         )],
@@ -51,7 +51,7 @@ pub(super) const STREAMING: &[Mutation] = &[
     Mutation {
         what: "streams: segments are dropped without a checkpoint of the table",
         edits: &[(
-            "streams/stream_log.rs",
+            "streams/stream_log/mod.rs",
             "Config { trim_needs_checkpoint: true, ..config }",
             "config",
         )],
@@ -60,7 +60,7 @@ pub(super) const STREAMING: &[Mutation] = &[
     Mutation {
         what: "dead front: the newest checkpoint says what is dead",
         edits: &[(
-            "streams/reclaim.rs",
+            "streams/retention/reclaim.rs",
             "find(|lsn| *lsn <= undo_lsn)",
             "find(|lsn| *lsn <= undo_lsn || undo_lsn < Lsn::MAX)",
         )],

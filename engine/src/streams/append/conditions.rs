@@ -19,8 +19,8 @@ use crate::format::consumer::NAME_BYTES_MAX;
 use crate::format::envelope::Envelope;
 use crate::streams::error::StreamError;
 use crate::streams::operation::Branch;
-use crate::streams::options::StreamOptions;
-use crate::streams::settings::{StreamSettings, UNKNOWN_TYPE};
+use crate::streams::operation::options::StreamOptions;
+use crate::streams::operation::settings::{StreamSettings, UNKNOWN_TYPE};
 use crate::streams::table::is_server_stream;
 use crate::streams::table::{Stream, StreamTable};
 

@@ -23,8 +23,8 @@ use crate::format::bytes::to_u32;
 use crate::format::envelope::StreamTime;
 use crate::format::stream_runs::{StreamRun, run_for_new_stream};
 use crate::format::version::{LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_PRODUCER_BATCHES};
-use crate::streams::last_times::LastTimes;
 use crate::streams::operation::Operation;
+use crate::streams::shared::last_times::LastTimes;
 use crate::streams::table::StreamTable;
 use crate::wal::payload::{Payload, WholeRecord};
 

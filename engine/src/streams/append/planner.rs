@@ -32,11 +32,11 @@ use super::{Change, PreparedLsn, StreamAppend, StreamPlace};
 use crate::Lsn;
 use crate::format::envelope::StreamTime;
 use crate::streams::error::StreamError;
-use crate::streams::last_times::LastRecord;
 use crate::streams::logs::KnownLogs;
 use crate::streams::operation::Operation;
-use crate::streams::options::StreamOptions;
-use crate::streams::settings::StreamSettings;
+use crate::streams::operation::options::StreamOptions;
+use crate::streams::operation::settings::StreamSettings;
+use crate::streams::shared::last_times::LastRecord;
 use crate::streams::table::{ProposedCommit, STREAMS_MAX, StreamTable};
 
 /// Returns the stream time of the newest record of a stream.

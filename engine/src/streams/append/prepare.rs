@@ -20,8 +20,8 @@ use crate::format::envelope::StreamTime;
 use crate::format::version::LEVEL_LOGS;
 use crate::log::shared::LogShared;
 use crate::streams::error::{Prerequisite, StreamError};
-use crate::streams::expiry::timeline_of;
 use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::retention::expiry::timeline_of;
 use crate::streams::shared::Streams;
 
 impl StreamAppend<'_> {

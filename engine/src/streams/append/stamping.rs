@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use super::StreamAppend;
 use crate::format::envelope::{Command, Envelope, StreamTime};
 use crate::streams::error::StreamError;
-use crate::streams::options::{StreamOptions, TimestampMode};
+use crate::streams::operation::options::{StreamOptions, TimestampMode};
 
 /// What decides the stream times of the records of one part.
 pub(super) struct Stamping<'s> {

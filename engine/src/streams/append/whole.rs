@@ -4,10 +4,10 @@
 
 use std::borrow::Cow;
 
+use super::new_record::NewRecord;
 use super::{Change, StreamAppend, TrimHint};
 use crate::format::envelope::Command;
-use crate::streams::new_record::NewRecord;
-use crate::streams::options::OptionsChange;
+use crate::streams::operation::options::OptionsChange;
 
 impl<'a> StreamAppend<'a> {
     /// Adds a record with its key, headers and timestamp. Only streams accept these.

@@ -5,6 +5,7 @@
 
 use std::io::BufReader;
 
+use super::replayed_table::ReplayedTable;
 use super::status::CompactionWait;
 use crate::Lsn;
 use crate::checkpoint::{self, CheckpointReader};
@@ -14,7 +15,6 @@ use crate::log::shared::LogShared;
 use crate::read::{LogItem, Records, View};
 use crate::streams::error::StreamError;
 use crate::streams::replay::StoredTable;
-use crate::streams::replayed_table::ReplayedTable;
 
 /// A replay that is on its way to a checkpoint.
 #[derive(Debug)]

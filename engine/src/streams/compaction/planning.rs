@@ -7,13 +7,13 @@
 
 use std::sync::atomic::Ordering;
 
+use super::living::LivingStreams;
 use super::round::{Obstacle, Purpose, Round, read_living};
 use super::status::CompactionWait;
 use super::{Compactor, failure};
 use crate::Lsn;
 use crate::directory::consumer_files;
 use crate::segment::Segment;
-use crate::streams::living::LivingStreams;
 use crate::sync::Arc;
 
 /// The longest time between two routine rounds.

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::io::{self, BufReader};
 
 use super::check::TableCheck;
+use super::living::LivingStreams;
 use super::status::{CompactionStatus, CompactionWait};
 use super::{Compactor, failure};
 use crate::Lsn;
@@ -21,7 +22,6 @@ use crate::format::living::LivingRecords;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
 use crate::segment::compacting::Estimate;
-use crate::streams::living::LivingStreams;
 use crate::sync::Arc;
 
 /// Why a round runs.

@@ -19,7 +19,7 @@ use crate::Lsn;
 use crate::streams::append::{Plan, StreamAppend};
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
-use crate::streams::settings::StreamSettings;
+use crate::streams::operation::settings::StreamSettings;
 use crate::streams::table::StreamTable;
 
 const NAMES: [&str; 10] =

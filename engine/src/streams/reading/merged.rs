@@ -8,12 +8,12 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 
+use super::lookup::BatchRecords;
 use super::{StreamRecord, StreamRecords};
 use crate::Lsn;
 use crate::streams::batch::for_each_record;
 use crate::streams::error::StreamError;
 use crate::streams::index::Entry;
-use crate::streams::lookup::BatchRecords;
 
 /// How [`read_merged`] continues after a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

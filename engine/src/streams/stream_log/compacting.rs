@@ -4,10 +4,10 @@ use super::StreamLog;
 use crate::Lsn;
 use crate::log::Placement;
 use crate::streams::append::StreamAppend;
-use crate::streams::clock::CLOCK_JUMP_MAX_MS;
 use crate::streams::compaction::{CompactionStatus, CompactionWait, Erasure};
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
+use crate::streams::retention::clock::CLOCK_JUMP_MAX_MS;
 
 /// How often an erasure tries to end the active segment. On a full disk, the first attempt only
 /// frees the space for the next segment.

@@ -20,8 +20,8 @@ use crate::format::bytes::to_u32;
 use crate::format::stream_runs::StreamRun;
 use crate::streams::append::{Enqueue, check_json};
 use crate::streams::error::StreamError;
+use crate::streams::operation::settings::StreamSettings;
 use crate::streams::replica_streams::ReplicaStreams;
-use crate::streams::settings::StreamSettings;
 use crate::streams::shared::LiveTable;
 use crate::wal::commit::Commit;
 

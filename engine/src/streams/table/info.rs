@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::stream::Stream;
 use crate::Lsn;
 use crate::streams::operation::Branch;
-use crate::streams::options::StreamOptions;
-use crate::streams::settings::StreamSettings;
+use crate::streams::operation::options::StreamOptions;
+use crate::streams::operation::settings::StreamSettings;
 
 /// A stream, as [`StreamLog::info`](crate::streams::StreamLog::info) describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::streams::options::StreamOptions;
+use crate::streams::operation::options::StreamOptions;
 
 /// The number of different options that [`OptionsCache`] remembers.
 const CACHED_MAX: usize = 32;

@@ -23,8 +23,8 @@ use super::shared_options::{OptionsCache, SharedOptions};
 use super::size_marks::SizeMarks;
 use crate::Lsn;
 use crate::streams::index::prorate_from;
-use crate::streams::options::{OptionsChange, StreamOptions, TimestampMode};
-use crate::streams::settings::StreamSettings;
+use crate::streams::operation::options::{OptionsChange, StreamOptions, TimestampMode};
+use crate::streams::operation::settings::StreamSettings;
 
 /// The state of one stream. The fields are visible to other modules, but those modules only get
 /// shared references or copies, so only the table can modify a stream.

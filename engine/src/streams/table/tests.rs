@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::streams::append::{Plan, StreamAppend};
 use crate::streams::operation::Branch;
-use crate::streams::settings::StreamSettings;
+use crate::streams::operation::settings::StreamSettings;
 
 impl PartialEq for StreamTable {
     /// Compares what checkpoints contain.

@@ -1,0 +1,78 @@
+//! Raises the format level of a log for a checkpoint that was copied from another log. No batch of
+//! the log may have that level yet, and an older version must not open the log.
+//!
+//! Terms:
+//! - The *format level* of a log specifies which features of the on-disk format it may use.
+//! - A *transfer* is a checkpoint that was received from another replica, and is not installed yet.
+//!
+//! Invariant COPIED-1. The superblock has the level that a transfer needs before it refers to the
+//! transfer. Test: `a_snapshot_raises_the_level_before_it_is_installed`.
+
+use std::io;
+
+use crate::checkpoint::open_transfer;
+use crate::directory::file_names::transfer_name;
+use crate::format::version::LEVEL_COMPACTION;
+use crate::log::Truncated;
+use crate::replica::{LogStart, Replica};
+use crate::streams::error::StreamError;
+use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::table::StreamTable;
+use crate::{ChangeError, IoFailure, Lsn};
+
+impl ReplicaStreams {
+    /// Like [`Replica::install_snapshot`], for a log that may have streams: first raises its format
+    /// level to what the streams in the received checkpoint need.
+    ///
+    /// # Errors
+    /// As for [`Replica::install_snapshot`]. The level may have risen nevertheless.
+    pub fn install_snapshot(
+        replica: &Replica,
+        beginning: &LogStart,
+        kept_lsn: Lsn,
+        state_lsn: Lsn,
+    ) -> Result<Truncated, ChangeError> {
+        let shared = replica.log().shared();
+        let level = open_transfer(&*shared.disk, state_lsn, shared.log_id)
+            .and_then(|mut transfer| StreamTable::needed_level(&mut transfer));
+        match level {
+            Ok(level) => shared.raise_level(level)?,
+            // The snapshot has no checkpoint, or the installation refuses it for lack of one.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => {
+                let failure = IoFailure::new("read", &transfer_name(state_lsn), error);
+                return Err(ChangeError::NotTruncated(failure));
+            }
+        }
+        replica.install_snapshot(beginning, kept_lsn, state_lsn)
+    }
+
+    /// Makes the checkpoint that was received with [`Replica::take_transfer`] the horizon of a
+    /// replica, which keeps its log. The replica then accepts batches that were compacted by this
+    /// checkpoint or an earlier one. It cannot lead until its log has reached `lsn`.
+    ///
+    /// # Errors
+    /// [`ChangeError::NotTaken`] if no valid checkpoint was received for `lsn`, and
+    /// [`ChangeError::Outdated`] if the horizon is later. The level may have risen nevertheless.
+    pub fn install_checkpoint(replica: &Replica, lsn: Lsn) -> Result<(), ChangeError> {
+        let shared = replica.log().shared();
+        let failed = |error| IoFailure::new("read", &transfer_name(lsn), error);
+        let level = open_transfer(&*shared.disk, lsn, shared.log_id)
+            .and_then(|mut transfer| StreamTable::needed_level(&mut transfer))
+            .map_err(|error| ChangeError::NotTaken(failed(error)))?;
+        shared.raise_level(level.max(LEVEL_COMPACTION))?;
+        shared.install_checkpoint(lsn)
+    }
+
+    /// Raises the format level of the log to what its newest checkpoint needs. Call it after saving
+    /// a checkpoint from a backup.
+    ///
+    /// # Errors
+    /// The checkpoint cannot be read, or the superblock cannot be written.
+    pub fn raise_level_for_checkpoint(replica: &Replica) -> Result<(), StreamError> {
+        let Some(mut checkpoint) = replica.log().newest_checkpoint()? else { return Ok(()) };
+        let level = StreamTable::needed_level(&mut checkpoint)
+            .map_err(|error| IoFailure::new("read", "the newest checkpoint", error))?;
+        Ok(replica.log().shared().raise_level(level)?)
+    }
+}

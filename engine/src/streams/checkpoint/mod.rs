@@ -1,0 +1,9 @@
+//! Checkpoints of the table of streams. `table::encoding` defines their format.
+//!
+//! `saving` writes the current table, and `earlier` the table of a past LSN. `copied` installs the
+//! checkpoint of another replica or of a backup. `audit` finds a wrong checkpoint for a repair.
+
+pub(crate) mod audit;
+mod copied;
+mod earlier;
+pub(super) mod saving;

@@ -1,0 +1,104 @@
+//! Saves the current table of streams to a checkpoint, while appends continue.
+//!
+//! `table::encoding` defines the format. The caller creates the checkpoint file.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
+//!   write, for example because the disk is full.
+
+use std::io::{self, BufRead, Write};
+
+use crate::Lsn;
+use crate::epoch::Epoch;
+use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::shared::Streams;
+use crate::streams::table::StreamTable;
+
+/// The number of streams that are encoded each time the table is locked.
+const STREAMS_PER_CHUNK: u32 = 1024;
+
+impl ReplicaStreams {
+    /// Takes a snapshot of the table for a checkpoint. Write it once all records below its LSN are
+    /// committed, and only if [`ReplicaStreams::may_save`] returns true.
+    #[must_use]
+    pub fn begin_saving(&self) -> SavedStreams<'_> {
+        let mut live = self.streams.lock();
+        self.confirm_leadership(&mut live);
+        let lsn = live.table.begin_saving();
+        SavedStreams { streams: &self.streams, lsn, leader_epoch: live.leader_epoch() }
+    }
+
+    /// Whether the snapshot is safe to write. It is not if it included uncommitted records and this
+    /// replica has since lost leadership, because other records may have replaced them. Call this
+    /// after all records below its LSN are committed. If the log has refused some of its records,
+    /// [`SavedStreams::write`] fails.
+    #[must_use]
+    pub fn may_save(&self, saved: &SavedStreams<'_>) -> bool {
+        if saved.leader_epoch == Epoch::NONE {
+            return true;
+        }
+        self.confirm_leadership(&mut self.streams.lock()) && self.leads(saved.leader_epoch)
+    }
+}
+
+/// A snapshot of the table of streams that is about to be written to a checkpoint.
+#[derive(Debug)]
+pub struct SavedStreams<'a> {
+    streams: &'a Streams,
+    lsn: Lsn,
+    /// The epoch in which this replica appended the last records of the snapshot, or
+    /// [`Epoch::NONE`] if all of them were committed.
+    leader_epoch: Epoch,
+}
+
+impl SavedStreams<'_> {
+    /// The snapshot reflects all records below this LSN.
+    #[must_use]
+    pub fn lsn(&self) -> Lsn {
+        self.lsn
+    }
+
+    /// Writes the snapshot. Its records must be durable.
+    ///
+    /// # Errors
+    /// `out` fails, or the log has rolled back records that the snapshot includes.
+    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        let segment = self.streams.view().segments().find(self.lsn);
+        let segment_lsn = segment.map_or(self.lsn, |segment| segment.header.base_lsn);
+        let head =
+            self.streams.lock().table.save_head(segment_lsn).ok_or_else(rolled_back_error)?;
+        out.write_all(&head)?;
+
+        loop {
+            let chunk = self.streams.lock().table.save_chunk(STREAMS_PER_CHUNK);
+            let chunk = chunk.ok_or_else(rolled_back_error)?;
+            out.write_all(&chunk.bytes)?;
+            if chunk.is_last {
+                return Ok(());
+            }
+        }
+    }
+}
+
+impl Drop for SavedStreams<'_> {
+    fn drop(&mut self) {
+        self.streams.lock().table.stop_saving();
+    }
+}
+
+fn rolled_back_error() -> io::Error {
+    io::Error::other(
+        "the checkpoint was cancelled: it included appends that were rolled back while it was \
+         being written",
+    )
+}
+
+/// Skips the table of streams at the start of a checkpoint, if there is one.
+///
+/// # Errors
+/// `input` fails, or the table is damaged.
+pub fn skip_streams(input: &mut dyn BufRead) -> io::Result<()> {
+    StreamTable::skip(input)
+}

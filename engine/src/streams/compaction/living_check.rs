@@ -1,0 +1,162 @@
+//! Checks that a log has every record that is alive in a checkpoint. Checksums cannot show that: a
+//! compacted batch that lacks a living record is intact. Performs no I/O on the log.
+//!
+//! Bounds: about 100 bytes and the name for each stream that has records.
+
+use std::io::{self, Read};
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::Lsn;
+use crate::error::ReadError;
+use crate::format::batch::BatchHeader;
+use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::streams::batch::places_in;
+use crate::streams::table::StreamTable;
+
+/// Records that a stream has according to a checkpoint, and that the log lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MissingRecords {
+    /// The name of the stream. If branches share the records, the name of one of them.
+    pub stream: String,
+    /// The first range that is missing. Later records may be missing too.
+    pub sequences: Range<u64>,
+    /// The missing records were not before this LSN.
+    pub lsn: Lsn,
+}
+
+/// Consecutive living records that were appended to one stream.
+#[derive(Debug)]
+struct Expected {
+    origin_id: Lsn,
+    name: Arc<str>,
+    /// The records that were not seen yet.
+    unseen: Range<u64>,
+    /// A lower bound for the LSN of the first unseen record.
+    lsn_min: Lsn,
+    missing: Option<Box<MissingRecords>>,
+}
+
+impl Expected {
+    /// Moves on to the record `sequence`. The unseen ones before it are missing, unless they may
+    /// have been before `excused_lsn`.
+    fn skip_to(&mut self, sequence: u64, excused_lsn: Lsn) {
+        if self.unseen.start < sequence && self.lsn_min >= excused_lsn && self.missing.is_none() {
+            let (stream, sequences) = (self.name.to_string(), self.unseen.start..sequence);
+            self.missing = Some(Box::new(MissingRecords { stream, sequences, lsn: self.lsn_min }));
+        }
+        self.unseen.start = self.unseen.start.max(sequence);
+    }
+}
+
+/// Is given the batches of a log in order, and finds the living records that they lack.
+#[derive(Debug)]
+pub struct LivingCheck {
+    checkpoint_lsn: Lsn,
+    /// Sorted by stream and sequence number. No two overlap.
+    expected: Vec<Expected>,
+    /// The end of the last batch.
+    end_lsn: Lsn,
+    /// The end of the last part of the log that was dropped, lost or not given to the check.
+    excused_lsn: Lsn,
+}
+
+impl LivingCheck {
+    /// Reads the content of a checkpoint, which must not be before the horizon of compaction.
+    /// `None` if it has no streams.
+    ///
+    /// # Errors
+    /// `checkpoint` fails, or the table of streams is damaged.
+    pub fn new(checkpoint: &mut dyn Read) -> io::Result<Option<LivingCheck>> {
+        let mut expected = Vec::new();
+        let table = StreamTable::read_with(checkpoint, |_, stream| {
+            let mut start = stream.first_sequence;
+            for extent in stream.extents().filter(|_| !stream.is_left_to_branches()) {
+                let end = extent.end_sequence.min(stream.next_sequence);
+                if start < end {
+                    expected.push(Expected {
+                        origin_id: extent.stream_id,
+                        name: Arc::clone(&stream.name),
+                        unseen: start..end,
+                        lsn_min: stream.first_lsn.max(extent.stream_id),
+                        missing: None,
+                    });
+                    start = end;
+                }
+            }
+            Ok(())
+        })?;
+        expected.sort_by_key(|range| (range.origin_id, range.unseen.start));
+        expected.dedup_by(|next, earlier| {
+            let overlaps =
+                next.origin_id == earlier.origin_id && next.unseen.start < earlier.unseen.end;
+            if overlaps {
+                earlier.unseen.end = earlier.unseen.end.max(next.unseen.end);
+            }
+            overlaps
+        });
+        Ok(table.map(|table| LivingCheck {
+            checkpoint_lsn: table.end_lsn(),
+            expected,
+            end_lsn: Lsn::FIRST,
+            excused_lsn: Lsn::NONE,
+        }))
+    }
+
+    /// Adds the next intact batch. Batches may be left out, because retention has dropped them or
+    /// they are damaged: records that may have been in those are not reported.
+    ///
+    /// # Errors
+    /// The lengths of the records do not add up.
+    pub fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), ReadError> {
+        if header.is_lost_range() || self.end_lsn >= self.checkpoint_lsn {
+            return Ok(());
+        }
+        if header.base_lsn > self.end_lsn {
+            self.excused_lsn = header.base_lsn;
+        }
+        self.end_lsn = header.end_lsn();
+
+        let places = places_in(header, batch)?;
+        for run in stream_runs(header, batch) {
+            let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(&run) else {
+                continue;
+            };
+            let first_lsn = header.base_lsn.plus(run.first_record.into());
+            let run_places = places.iter().skip(run.first_record as usize);
+            for (index, place) in (0..run.record_count.into()).zip(run_places) {
+                if !place.is_removed() {
+                    let sequence = first_sequence.saturating_add(index);
+                    self.add_record(stream_id, sequence, first_lsn.plus(index));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_record(&mut self, origin_id: Lsn, sequence: u64, lsn: Lsn) {
+        let index = self
+            .expected
+            .partition_point(|range| (range.origin_id, range.unseen.end) <= (origin_id, sequence));
+        if let Some(range) = self.expected.get_mut(index)
+            && range.origin_id == origin_id
+            && range.unseen.contains(&sequence)
+        {
+            range.skip_to(sequence, self.excused_lsn);
+            range.unseen.start = sequence + 1;
+            range.lsn_min = lsn.next();
+        }
+    }
+
+    /// The records that are missing, with at most one range for each part of a stream.
+    #[must_use]
+    pub fn finish(mut self) -> Vec<MissingRecords> {
+        if self.end_lsn >= self.checkpoint_lsn {
+            for range in &mut self.expected {
+                range.skip_to(range.unseen.end, self.excused_lsn);
+            }
+        }
+        self.expected.into_iter().filter_map(|range| range.missing.map(|found| *found)).collect()
+    }
+}

@@ -1,0 +1,321 @@
+//! Compaction: rewrites old segments with only their living records. It frees space in the middle
+//! of the log, and erases what was deleted. COMPACTION.md describes it for users.
+//!
+//! Each directory judges by its own checkpoint, the *horizon*, so replicas need not agree on what
+//! goes. The work is done in *rounds* (`round`), which `planning` starts. `check` verifies a
+//! checkpoint before it becomes the horizon, `living` reads it, and `scrub::compacting` replaces
+//! the file of one segment.
+//!
+//! Invariants
+//!  COMPACTION-1. Only what is dead in a checkpoint of committed records is removed.
+//!  COMPACTION-2. A deletion can be undone for `undo_seconds`, unless the disk is full or an
+//!      erasure was requested.
+//!  COMPACTION-3. A consumer of the whole log misses no record.
+//!
+//! Bounds: the living records of one checkpoint, and a second table while that is checked. Nothing
+//! grows with the length of the log but the list of its segments.
+//! Threads: the scrub thread, or the caller if the log has no threads. One step runs at a time.
+//! Crash: only the horizon and the erased LSN are stored. The next open begins a new round.
+
+mod check;
+pub(super) mod living;
+pub(crate) mod living_check;
+mod planning;
+pub(super) mod replayed_table;
+mod requests;
+mod round;
+mod status;
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use self::planning::{History, ROUND_INTERVAL_MS};
+use self::round::{Purpose, Round};
+pub use self::status::{CompactionStatus, CompactionWait, Erasure};
+use crate::Lsn;
+use crate::events::event;
+use crate::format::living::LivingRecords;
+use crate::jobs::Job;
+use crate::log::scrub_state::ScrubJob;
+use crate::log::shared::LogShared;
+use crate::read::View;
+use crate::sync::plain::Mutex;
+use crate::sync::{Arc, Weak};
+
+/// The pause before compaction looks again whether what it waits for has happened.
+const WAIT_PAUSE_MS: u64 = 1000;
+/// The same pause for the steps that precede an erasure, which someone is waiting for.
+const ERASURE_PAUSE_MS: u64 = 50;
+/// The pause after a failure. The next attempt may read much before it fails too.
+const FAILURE_PAUSE_MS: u64 = 10_000;
+/// The pause after a checkpoint has failed its check.
+const CHECK_PAUSE_MS: u64 = 3600 * 1000;
+
+/// Compacts the segments of one open log.
+#[derive(Debug)]
+pub(super) struct Compactor {
+    shared: Arc<LogShared>,
+    view: View,
+    inputs: Mutex<Inputs>,
+    /// Held during a step.
+    work: Mutex<Work>,
+    status: Mutex<CompactionStatus>,
+    /// The living records of the last round, until the thread that writes the index takes them.
+    for_index: Mutex<Option<LivingRecords>>,
+    /// When the next step is due, on the clock of `Disk::elapsed_ms`.
+    due_ms: AtomicU64,
+}
+
+/// What compaction is told about the streams.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Inputs {
+    /// The greatest `end_lsn` of a committed erasure. `None` while compaction is off.
+    erase_lsn: Option<Lsn>,
+    /// The newest checkpoint whose deletions can no longer be undone; 0 if there is none.
+    undo_checkpoint_lsn: Lsn,
+    is_disk_full: bool,
+    /// Whether a repair has discarded records, and no operator has accepted that loss.
+    has_loss: bool,
+    /// The name and the position of the slowest consumer of the whole log.
+    slowest_consumer: Option<(String, Lsn)>,
+}
+
+#[derive(Debug, Default)]
+struct Work {
+    round: Option<Round>,
+    history: History,
+    /// Why the erasure that is due cannot go on.
+    erasure_wait: Option<CompactionWait>,
+    /// Why the last round has failed, if it was an erasure. Another kind of round is then next,
+    /// because it may free the space that the erasure lacks.
+    erasure_failure: Option<CompactionWait>,
+    /// The erasure and the fullness of the disk that were known when `round` was planned.
+    planned_for: (Option<Lsn>, bool),
+}
+
+fn failure(error: impl fmt::Display) -> CompactionWait {
+    CompactionWait::Failure(error.to_string())
+}
+
+impl Compactor {
+    pub(super) fn new(shared: &Arc<LogShared>) -> Arc<Compactor> {
+        let compactor = Arc::new(Compactor {
+            shared: Arc::clone(shared),
+            view: View::Live(Arc::clone(shared)),
+            inputs: Mutex::default(),
+            work: Mutex::default(),
+            status: Mutex::default(),
+            for_index: Mutex::default(),
+            due_ms: AtomicU64::new(u64::MAX),
+        });
+        let job: Weak<Compactor> = Arc::downgrade(&compactor);
+        *shared.scrub.job.lock() = Some(job);
+        *shared.compaction.read_living.lock() = Some(round::living_at_horizon);
+        compactor
+    }
+
+    /// Changes the inputs, and makes a step due if that may allow a round.
+    fn change_inputs(&self, change: impl FnOnce(&mut Inputs)) {
+        let mut inputs = self.inputs.lock();
+        let triggers =
+            |inputs: &Inputs| (inputs.erase_lsn, inputs.undo_checkpoint_lsn, inputs.is_disk_full);
+        let before = triggers(&inputs);
+        change(&mut inputs);
+        let is_changed = before != triggers(&inputs);
+        if is_changed && inputs.erase_lsn.is_some() {
+            self.due_ms.store(0, Ordering::SeqCst);
+            self.shared.threads.background.raise();
+        }
+    }
+
+    /// The living records of a round that has ended since the last call.
+    pub(super) fn take_living_records(&self) -> Option<LivingRecords> {
+        self.for_index.lock().take()
+    }
+
+    fn committed_lsn(&self) -> Lsn {
+        self.shared.commit_lsn().min(self.view.end_lsn())
+    }
+
+    /// The `end_lsn` of the erasure that this directory has not finished, if there is one.
+    fn pending_erasure(&self) -> Option<Lsn> {
+        self.inputs.lock().erase_lsn.filter(|end_lsn| *end_lsn > self.shared.erased_lsn())
+    }
+
+    fn status(&self) -> CompactionStatus {
+        let erase_lsn = self.inputs.lock().erase_lsn;
+        CompactionStatus {
+            is_on: erase_lsn.is_some(),
+            horizon_lsn: self.shared.horizon_lsn(),
+            erase_lsn: erase_lsn.unwrap_or(Lsn::NONE),
+            erased_lsn: self.shared.erased_lsn(),
+            ..self.status.lock().clone()
+        }
+    }
+
+    /// Plans a round, or does a step of the current one. Returns false if nothing can be done now.
+    fn step(&self) -> bool {
+        let mut work = self.work.lock();
+        let inputs = self.inputs.lock().clone();
+        self.shared.jobs.set_pause(Job::Compaction, self.shared.scrub_cycle_ms_max());
+        let urgency = (inputs.erase_lsn, inputs.is_disk_full);
+        let is_routine = work.round.as_ref().is_some_and(|round| round.purpose == Purpose::Routine);
+        if (is_routine && work.planned_for != urgency) || self.shared.is_catching_up() {
+            work.round = None;
+        }
+        let result = match work.round.take() {
+            Some(round) if matches!(round.purpose, Purpose::Erasure(_)) => {
+                work.erasure_failure = self.advance(&mut work, round).err();
+                Ok(true)
+            }
+            Some(round) => self.advance(&mut work, round),
+            None => {
+                work.planned_for = urgency;
+                self.plan(&mut work, &inputs)
+            }
+        };
+        self.publish_progress(work.round.as_ref());
+        if result == Ok(true) {
+            self.status.lock().waits_for.clone_from(&work.erasure_wait);
+            self.due_ms.store(0, Ordering::SeqCst);
+            return true;
+        }
+        self.shared.pin_checkpoint(Lsn::NONE);
+        self.pause(work.erasure_wait.clone(), result.err());
+        // Inputs that have changed during the step may have made the next one due.
+        if *self.inputs.lock() != inputs {
+            self.due_ms.fetch_min(self.shared.disk.elapsed_ms() + WAIT_PAUSE_MS, Ordering::SeqCst);
+        }
+        false
+    }
+
+    /// Starts the round that is due. Returns false if there is none.
+    fn plan(&self, work: &mut Work, inputs: &Inputs) -> Result<bool, CompactionWait> {
+        work.erasure_wait = work.erasure_failure.take();
+        if inputs.erase_lsn.is_none() || self.shared.check_changes_allowed().is_err() {
+            return Ok(false);
+        }
+        if self.shared.config.compact == Some(false) {
+            return Err(CompactionWait::Paused);
+        }
+        if self.committed_lsn() < self.shared.horizon_lsn() || self.shared.is_catching_up() {
+            return Err(CompactionWait::CatchUp);
+        }
+        // The copy is missing after a full disk. A failure is repeated with the next round.
+        let _ = self.shared.ensure_horizon_copy();
+        if let Some(end_lsn) = self.pending_erasure()
+            && work.erasure_wait.is_none()
+        {
+            match self.plan_erasure(&work.history, end_lsn) {
+                Ok(round) => work.round = Some(round),
+                // A routine round may still free space.
+                Err(wait) => work.erasure_wait = Some(wait),
+            }
+        }
+        // An erasure that is about to begin must not queue behind a routine round.
+        let is_erasure_near = !inputs.is_disk_full
+            && matches!(
+                work.erasure_wait,
+                Some(CompactionWait::Checkpoint | CompactionWait::ActiveSegment)
+            );
+        if work.round.is_none() && !is_erasure_near {
+            work.round = self.plan_routine(&mut work.history, inputs.undo_checkpoint_lsn)?;
+        }
+        self.status.lock().segments_total = work.round.as_ref().map_or(0, Round::segments_left);
+        Ok(work.round.is_some())
+    }
+
+    /// Does one step of a round, and puts it back unless it is over.
+    fn advance(&self, work: &mut Work, mut round: Round) -> Result<bool, CompactionWait> {
+        if round.step(self)? {
+            work.round = Some(round);
+            return Ok(true);
+        }
+        work.history.handle_finished(&round);
+        // Until the horizon has reached the checkpoint, a rollback can revive its dead records.
+        if round.checkpoint_lsn() <= self.shared.horizon_lsn() {
+            *self.for_index.lock() = Some(round.living.records);
+        }
+        if let Some(obstacle) = round.obstacle {
+            return Err(obstacle.wait);
+        }
+        if let Purpose::Erasure(end_lsn) = round.purpose {
+            self.shared.finish_erasure(end_lsn).map_err(failure)?;
+            event!(INFO, self.shared.disk, "erased the dead records", end_lsn = end_lsn);
+        }
+        self.shared.jobs.finish_round(Job::Compaction);
+        // Another round may have become due meanwhile.
+        Ok(true)
+    }
+
+    fn publish_progress(&self, round: Option<&Round>) {
+        let left = round.map_or(0, Round::segments_left);
+        let is_erasure = round.is_some_and(|round| matches!(round.purpose, Purpose::Erasure(_)));
+        self.shared.set_compaction_backlog(left, is_erasure);
+        let mut status = self.status.lock();
+        if round.is_none() {
+            status.segments_total = 0;
+        }
+        status.segments_done = status.segments_total.saturating_sub(left);
+    }
+
+    /// Reports why compaction pauses, and for how long.
+    fn report_pause(&self, wait: Option<&CompactionWait>, pause_ms: u64) {
+        let jobs = &self.shared.jobs;
+        if self.inputs.lock().erase_lsn.is_none() || wait == Some(&CompactionWait::Paused) {
+            jobs.turn_off(Job::Compaction);
+            return;
+        }
+        jobs.set_pause(Job::Compaction, pause_ms + self.shared.scrub_cycle_ms_max());
+        match wait {
+            None | Some(CompactionWait::UndoWindow) => jobs.finish_round(Job::Compaction),
+            Some(
+                error @ (CompactionWait::TableDiffers(_)
+                | CompactionWait::Space(_)
+                | CompactionWait::Failure(_)),
+            ) => {
+                jobs.record_error(Job::Compaction, error);
+                jobs.finish_round(Job::Compaction);
+            }
+            Some(_) => jobs.record_wait(Job::Compaction),
+        }
+    }
+
+    /// Publishes what compaction waits for, and schedules the next attempt.
+    fn pause(&self, erasure_wait: Option<CompactionWait>, wait: Option<CompactionWait>) {
+        let pause_ms = pause_ms_for(erasure_wait.as_ref()).min(pause_ms_for(wait.as_ref()));
+        self.due_ms.store(self.shared.disk.elapsed_ms() + pause_ms, Ordering::SeqCst);
+        let wait = erasure_wait.or(wait);
+        self.report_pause(wait.as_ref(), pause_ms);
+        let mut status = self.status.lock();
+        if let Some(differs @ CompactionWait::TableDiffers(_)) = &wait
+            && status.waits_for != wait
+        {
+            event!(ERROR, self.shared.disk, "cannot compact", error = differs);
+        }
+        status.waits_for = wait;
+    }
+}
+
+fn pause_ms_for(wait: Option<&CompactionWait>) -> u64 {
+    match wait {
+        // A new checkpoint changes the inputs.
+        None | Some(CompactionWait::Paused | CompactionWait::UndoWindow) => ROUND_INTERVAL_MS,
+        Some(CompactionWait::Checkpoint | CompactionWait::ActiveSegment) => ERASURE_PAUSE_MS,
+        Some(CompactionWait::TableDiffers(_)) => CHECK_PAUSE_MS,
+        Some(
+            CompactionWait::Failure(_) | CompactionWait::Space(_) | CompactionWait::LostRecords,
+        ) => FAILURE_PAUSE_MS,
+        Some(_) => WAIT_PAUSE_MS,
+    }
+}
+
+impl ScrubJob for Compactor {
+    fn is_due(&self) -> bool {
+        self.shared.disk.elapsed_ms() >= self.due_ms.load(Ordering::SeqCst)
+    }
+
+    fn run_step(&self) -> bool {
+        self.step()
+    }
+}

@@ -1,0 +1,89 @@
+//! Checks a checkpoint against a replay of the records before it. Performs no I/O of its own, so
+//! the batches can come from a log or from a backup.
+//!
+//! A bit that flips in the table in memory enters every later checkpoint. Without this check,
+//! compaction would then remove living records on this node, on new nodes and in the backup.
+//!
+//! Bounds: one table of streams.
+
+use std::io::{self, Read};
+
+use crate::format::batch::BatchHeader;
+use crate::streams::error::StreamError;
+use crate::streams::replay::apply_batch_up_to;
+use crate::streams::table::StreamTable;
+use crate::{Lsn, LsnRange};
+
+/// A table of streams that is replayed up to the checkpoint that it checks.
+#[derive(Debug)]
+pub struct ReplayedTable {
+    table: StreamTable,
+    checkpoint_lsn: Lsn,
+    /// Whether a repair has discarded records on the way, so that the tables may differ.
+    has_met_loss: bool,
+}
+
+impl ReplayedTable {
+    pub(in crate::streams) fn new(table: StreamTable, checkpoint_lsn: Lsn) -> ReplayedTable {
+        ReplayedTable { table, checkpoint_lsn, has_met_loss: false }
+    }
+
+    /// Starts at the first record of a log.
+    #[must_use]
+    pub fn from_first_record(checkpoint_lsn: Lsn) -> ReplayedTable {
+        ReplayedTable::new(StreamTable::new(Lsn::FIRST), checkpoint_lsn)
+    }
+
+    /// Starts with the content of an earlier checkpoint, which is at `earlier_lsn`.
+    ///
+    /// # Errors
+    /// `earlier` fails, or its table of streams is damaged.
+    pub fn from_checkpoint(
+        earlier: &mut dyn Read,
+        earlier_lsn: Lsn,
+        checkpoint_lsn: Lsn,
+    ) -> io::Result<ReplayedTable> {
+        // The checkpoint of a replica has no table until the first stream is created.
+        let table = StreamTable::read(earlier)?.unwrap_or_else(|| StreamTable::new(earlier_lsn));
+        Ok(ReplayedTable::new(table, checkpoint_lsn))
+    }
+
+    /// The LSN of the next record that the replay needs.
+    #[must_use]
+    pub fn end_lsn(&self) -> Lsn {
+        self.table.end_lsn()
+    }
+
+    /// Applies an intact batch or a lost range. Ignores the records that the table already has, and
+    /// those after the checkpoint.
+    ///
+    /// # Errors
+    /// The batch is compacted, or has an operation of a newer version.
+    pub fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), StreamError> {
+        let lsns = header.base_lsn.max(self.end_lsn())..header.end_lsn().min(self.checkpoint_lsn);
+        if lsns.is_empty() {
+            return Ok(());
+        }
+        if header.is_lost_range() {
+            self.add_loss(lsns);
+        } else {
+            apply_batch_up_to(&mut self.table, header, batch, lsns.end)?;
+            self.table.settle(lsns.end);
+        }
+        Ok(())
+    }
+
+    pub(in crate::streams) fn add_loss(&mut self, lost: LsnRange) {
+        self.has_met_loss = true;
+        self.table.apply_loss(lost);
+        self.table.settle(self.table.end_lsn());
+    }
+
+    /// Whether the content of the checkpoint passes the check. Call it after the last batch.
+    ///
+    /// # Errors
+    /// `checkpoint` fails, or its table of streams is damaged.
+    pub fn confirms(&self, checkpoint: &mut dyn Read) -> io::Result<bool> {
+        Ok(self.has_met_loss || self.table.equals_saved(checkpoint)?)
+    }
+}

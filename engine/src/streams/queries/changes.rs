@@ -1,0 +1,112 @@
+//! Reports which streams the committed records have changed, so that a server can wake the readers
+//! that wait for them.
+//!
+//! Terms:
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - The *id* of a stream is the LSN of the record that created the stream.
+
+use crate::Lsn;
+use crate::error::ReadError;
+use crate::format::batch::{BatchHeader, ProducerRun};
+use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::read::Records;
+use crate::streams::batch::places_in;
+use crate::streams::error::StreamError;
+use crate::streams::operation::Operation;
+use crate::streams::replica_streams::ReplicaStreams;
+
+/// One call of [`ReplicaStreams::changes`] stops after this many bytes of batches.
+const SCAN_BYTES_MAX: usize = 16 << 20;
+
+/// A change that readers of a stream wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamChange<'a> {
+    /// Records were appended to the stream with this id.
+    Records(Lsn),
+    /// The stream with this name was closed or deleted.
+    Ended(&'a str),
+    /// The position of a consumer of this stream has changed.
+    Committed {
+        /// The name of the stream.
+        stream: &'a str,
+        /// The consumer.
+        consumer: &'a str,
+        /// The first record that the consumer has not processed.
+        next: u64,
+    },
+}
+
+impl ReplicaStreams {
+    /// Reports the changes that the committed records from `from_lsn` on have made. Returns the LSN
+    /// for the next call. It may be before the end of the log, because a call scans about 16 MiB.
+    ///
+    /// # Errors
+    /// The log cannot be read. After [`ReadError::Removed`], any stream may have changed.
+    pub fn changes(
+        &self,
+        from_lsn: Lsn,
+        mut report: impl FnMut(StreamChange<'_>),
+    ) -> Result<Lsn, StreamError> {
+        let view = self.streams.view();
+        let end_lsn = self.streams.committed_lsn();
+        if from_lsn >= end_lsn {
+            return Ok(from_lsn);
+        }
+
+        let mut records = Records::new(view, from_lsn..end_lsn)?;
+        let mut scanned_bytes = 0;
+        while scanned_bytes < SCAN_BYTES_MAX {
+            let Some((header, batch)) = records.next_batch()? else {
+                return Ok(end_lsn);
+            };
+            if header.is_compacted() {
+                // The batch may lack a deletion, which readers would then wait for in vain.
+                let range = header.base_lsn.max(from_lsn)..header.end_lsn();
+                return Err(ReadError::Removed { range }.into());
+            }
+            scanned_bytes += batch.len();
+            report_batch(&header, &batch, &mut report)?;
+        }
+        Ok(records.next_lsn())
+    }
+}
+
+/// Reports the changes of one batch: first the new records, then the operations.
+fn report_batch(
+    header: &BatchHeader,
+    batch: &[u8],
+    report: &mut impl FnMut(StreamChange<'_>),
+) -> Result<(), ReadError> {
+    let runs = stream_runs(header, batch);
+    for run in &runs {
+        if let Some(StreamRun::Records { stream_id, .. }) = StreamRun::of(run) {
+            report(StreamChange::Records(stream_id));
+        }
+    }
+    if !runs.iter().any(is_operation_run) {
+        return Ok(());
+    }
+
+    let places = places_in(header, batch)?;
+    for run in runs.iter().filter(|run| is_operation_run(run)) {
+        let record = &batch[places[run.first_record as usize].body()];
+        match &Operation::decode(record) {
+            Ok(Operation::Close { stream } | Operation::Delete { stream, .. }) => {
+                report(StreamChange::Ended(stream));
+            }
+            Ok(Operation::Commit { stream: Some(stream), consumer, next, .. }) => {
+                // A removed consumer (`next` is `None`) is reported at position 0.
+                report(StreamChange::Committed { stream, consumer, next: next.unwrap_or(0) });
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn is_operation_run(run: &ProducerRun) -> bool {
+    StreamRun::of(run) == Some(StreamRun::Operations)
+}

@@ -1,0 +1,460 @@
+//! Finds the records of one stream by sequence number, LSN or time. The index points to batches,
+//! which are then read to get the records.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *id* of a stream is the LSN of the record that created the stream.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - An *extent* is a range of a branch's records that were all appended to the same stream: to the
+//!   branch itself or to one of its ancestors.
+//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
+//!
+//! Invariants
+//!  LOOKUP-1. A search never leads past a record that may be in a hole of the index, so no reader
+//!     skips it, and retention does not trim it early. Test: `searches_stop_at_damaged_records`.
+//!
+//! Threads: any. These calls may read the disk, so the table must not be locked.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::StreamRecord;
+use super::missed::MissedRecord;
+use crate::error::{ReadError, is_file_content_error};
+use crate::format::batch::BatchHeader;
+use crate::read::{Records, View};
+use crate::record::BatchBytes;
+use crate::segment::batches::read_batch;
+use crate::streams::batch::for_each_record;
+use crate::streams::error::StreamError;
+use crate::streams::index::{BatchAddress, Entry, Hole, HoleCause, Key, Query};
+use crate::streams::shared::Streams;
+use crate::streams::shared::indexing::{
+    INDEX_WAIT_MS, can_rebuild, has_impatient_readers, index_error, lock_for_read, rebuilding_error,
+};
+use crate::streams::table::Stream;
+use crate::{Lsn, LsnRange};
+
+/// The result of [`Streams::search_index`].
+pub(in crate::streams) struct Found {
+    /// Consecutive batches of the stream: no unindexed one lies between them.
+    pub(in crate::streams) entries: Vec<Entry>,
+    /// Set if the queried record may be in a batch that cannot be read. `entries` then has at most
+    /// the last batch before that record.
+    pub(in crate::streams) damage: Option<ReadError>,
+    /// Whether the index has reached the end of the query.
+    pub(in crate::streams) is_complete: bool,
+}
+
+/// What the index has for a query at one moment.
+struct Candidates {
+    found: Found,
+    /// The holes that may have the queried record, unless the batch before them has it.
+    holes: Vec<Hole>,
+}
+
+/// The records of one stream in one batch.
+pub(in crate::streams) struct BatchRecords {
+    pub(in crate::streams) records: VecDeque<StreamRecord>,
+    /// The LSN after the last record of the batch.
+    pub(in crate::streams) end_lsn: Lsn,
+}
+
+impl BatchRecords {
+    pub(in crate::streams) fn of(
+        header: &BatchHeader,
+        batch: &BatchBytes,
+        stream_id: Lsn,
+    ) -> Result<BatchRecords, ReadError> {
+        let mut records = VecDeque::new();
+        for_each_record(
+            header,
+            batch,
+            |id| (id == stream_id).then_some(()),
+            |(), record| records.push_back(record),
+        )?;
+        Ok(BatchRecords { records, end_lsn: header.end_lsn() })
+    }
+}
+
+impl Streams {
+    /// Runs [`Index::find`](crate::streams::index::Index::find) on an index that is up to date. Rebuilds the
+    /// holes that may have the queried record, and no others.
+    pub(in crate::streams) fn search_index(&self, query: &Query) -> Result<Found, StreamError> {
+        let view = self.view();
+        let mut bad_files = Vec::new();
+        let mut deadline_ms = None;
+        // This search has already tried to read the batches of the holes before this LSN.
+        let mut tried_lsn = Lsn::NONE;
+        loop {
+            let Candidates { mut found, holes } = self.candidates(&view, query, &mut bad_files)?;
+            if holes.is_empty() {
+                return Ok(found);
+            }
+            if found.entries.first().is_some_and(|entry| self.has_queried_record(entry, query)) {
+                found.entries.truncate(1);
+                return Ok(found);
+            }
+
+            let untried = holes.iter().find(|hole| match hole.cause {
+                HoleCause::NoFile | HoleCause::Pending => true,
+                _ if hole.lsns.start < tried_lsn => false,
+                // A reader that needs the record does not rely on an earlier failure.
+                _ => matches!(query.key, Key::Sequence(_)) || can_rebuild(&view, hole),
+            });
+            let Some(hole) = untried else {
+                found.damage = holes.into_iter().find_map(|hole| match hole.cause {
+                    HoleCause::Damaged(error) => Some(error),
+                    _ => None,
+                });
+                if found.damage.is_some() {
+                    found.entries.retain(|entry| !query.key.is_before(entry));
+                }
+                return Ok(found);
+            };
+
+            let now_ms = view.disk().elapsed_ms();
+            let is_late = now_ms > *deadline_ms.get_or_insert(now_ms + INDEX_WAIT_MS);
+            if !is_late || !has_impatient_readers(&view) {
+                let start_lsn = hole.lsns.start.max(view.first_lsn());
+                tried_lsn = tried_lsn.max(self.rebuild_step(&view, start_lsn)?);
+            } else if can_rebuild(&view, hole) {
+                return Err(rebuilding_error());
+            } else {
+                tried_lsn = Lsn::MAX;
+            }
+        }
+    }
+
+    /// Searches the index once. Discards damaged files, and adds their names to `bad_files`.
+    fn candidates(
+        &self,
+        view: &View,
+        query: &Query,
+        bad_files: &mut Vec<String>,
+    ) -> Result<Candidates, StreamError> {
+        let mut index = lock_for_read(view, &self.index)?;
+        if index.end_lsn() < query.lsns.end {
+            // Extend the index to the commit LSN and not only to the end of the query, which may
+            // lie inside a batch. Only whole batches are indexed.
+            self.extend_index(&mut index, view, self.committed_lsn())?;
+        }
+        let mut entries = loop {
+            let bad = match index.find(query) {
+                Ok(entries) => break entries,
+                Err(bad) => bad,
+            };
+            // A file that is damaged again after its rebuild would be rebuilt without end.
+            if !is_file_content_error(&bad.error) || bad_files.contains(&bad.file.name) {
+                return Err(index_error(bad.error));
+            }
+            bad_files.push(bad.file.name.clone());
+            index.discard(view.disk(), &bad.file, &bad.error);
+        };
+
+        // The record lies between the last entry at or before it, and the next entry.
+        let mut lsns = query.lsns.start.max(view.first_lsn())..query.lsns.end;
+        if let Some(entry) = entries.first().filter(|entry| !query.key.is_before(entry)) {
+            lsns.start = lsns.start.max(Lsn::new(entry.lsn));
+        }
+        if let Key::Lsn(lsn) = query.key {
+            lsns.start = lsns.start.max(lsn);
+        }
+        if let Some(later) = entries.iter().find(|entry| query.key.is_before(entry)) {
+            let later_lsn = Lsn::new(later.lsn);
+            lsns.end = lsns.end.min(later_lsn);
+            // The search that continues after these entries examines the next hole.
+            if let Some(hole) = index.holes_in(&(later_lsn..Lsn::MAX)).first() {
+                entries.retain(|entry| entry.lsn <= hole.lsns.start.max(later_lsn).get());
+            }
+        }
+        let found = Found { entries, damage: None, is_complete: index.end_lsn() >= query.lsns.end };
+        Ok(Candidates { found, holes: index.holes_in(&lsns).to_vec() })
+    }
+
+    /// Whether the batch of an entry is known to have the record that a query asks for.
+    fn has_queried_record(&self, entry: &Entry, query: &Query) -> bool {
+        if query.key.is_before(entry) {
+            return false;
+        }
+        let last_record = || self.read_records(query.stream_id, entry).ok()?.records.pop_back();
+        match query.key {
+            Key::Sequence(sequence) => {
+                sequence == entry.sequence
+                    || last_record().is_some_and(|last| last.sequence >= sequence)
+            }
+            Key::Lsn(lsn) => {
+                lsn.get() == entry.lsn || last_record().is_some_and(|last| last.record.lsn >= lsn)
+            }
+        }
+    }
+
+    /// Reports something that a reader has found to the operator.
+    pub(in crate::streams) fn warn(&self, text: String) {
+        let view = self.view();
+        self.index.lock().warnings.add(view.disk(), text);
+    }
+
+    /// A copy of the stream's state, trimmed to the records that retention has not yet dropped.
+    pub(in crate::streams) fn retained(&self, stream: &Stream) -> Result<Stream, StreamError> {
+        let first_lsn = self.view().first_lsn();
+        let mut stream = stream.clone();
+        if stream.first_lsn < first_lsn && !stream.sequences().is_empty() {
+            let first_sequence = if stream.last_lsn < first_lsn {
+                stream.next_sequence
+            } else {
+                self.sequence_at(&stream, first_lsn)?
+            };
+            stream.trim(first_sequence, first_lsn);
+        }
+        Ok(stream)
+    }
+
+    /// The sequence number of the first record of a stream at or after `lsn`. If there is none,
+    /// the number that the next record gets.
+    ///
+    /// If damage hides where the records around `lsn` are, the result is the first hidden record.
+    /// So all records before the result are before `lsn`.
+    pub(in crate::streams) fn sequence_at(
+        &self,
+        stream: &Stream,
+        lsn: Lsn,
+    ) -> Result<u64, StreamError> {
+        let sequence = self.indexed_sequence_at(stream, lsn)?;
+        // The index has no records that are in flight. They follow the committed ones.
+        if sequence == stream.next_sequence
+            && stream.last_lsn >= lsn
+            && let Some(committed) = self.committed_streams(&[stream.id]).pop()
+        {
+            let committed_sequence = self.indexed_sequence_at(&committed, lsn)?;
+            return Ok(committed_sequence.min(sequence).max(stream.first_sequence));
+        }
+        Ok(sequence)
+    }
+
+    /// Like [`Streams::sequence_at`], but overlooks records that are not committed.
+    fn indexed_sequence_at(&self, stream: &Stream, lsn: Lsn) -> Result<u64, StreamError> {
+        let mut extent_start = stream.first_sequence;
+        for extent in stream.extents() {
+            // The record is in the last batch that begins at or before the LSN, or in the next one.
+            let Found { entries, damage, .. } = self.search_index(&Query {
+                stream_id: extent.stream_id,
+                key: Key::Lsn(lsn),
+                lsns: self.committed_range(stream),
+                entries_max: 2,
+            })?;
+            if damage.is_some() {
+                let hidden = entries.first().map_or(0, |entry| self.sequence_after(entry, lsn));
+                let hidden = hidden.max(extent_start);
+                if hidden < extent.end_sequence {
+                    return Ok(hidden.min(stream.next_sequence));
+                }
+            }
+            extent_start = extent_start.max(extent.end_sequence);
+
+            // The index may point to segments that retention has dropped.
+            let first_lsn = self.view().first_lsn().get();
+            for entry in entries.iter().filter(|entry| entry.lsn >= first_lsn) {
+                let Some(sequence) = self.first_sequence_from(entry, lsn)? else {
+                    continue;
+                };
+                if sequence < extent.end_sequence {
+                    return Ok(sequence.max(stream.first_sequence));
+                }
+                // The stream has branched off before this record, so try its next extent.
+                break;
+            }
+        }
+        Ok(stream.next_sequence)
+    }
+
+    /// A lower bound for the number that follows the records of an entry that are before `lsn`.
+    fn sequence_after(&self, entry: &Entry, lsn: Lsn) -> u64 {
+        let Ok(batch) = self.read_records(Lsn::new(entry.stream_id), entry) else {
+            return entry.sequence;
+        };
+        let last = batch.records.iter().rfind(|record| record.record.lsn < lsn);
+        last.map_or(entry.sequence, |record| record.sequence + 1)
+    }
+
+    /// Whether the batch of an entry is known to end at or before `lsn`, without reading it.
+    fn ends_before(&self, entry: &Entry, lsn: Lsn) -> bool {
+        let view = self.view();
+        // No batch spans two segments.
+        if view
+            .segments()
+            .find(lsn)
+            .is_some_and(|segment| entry.lsn < segment.header.base_lsn.get())
+        {
+            return true;
+        }
+        match Records::new(view, lsn..Lsn::MAX).and_then(|mut records| records.next_batch()) {
+            Ok(Some((header, _))) => entry.lsn < header.base_lsn.get(),
+            Ok(None) => true,
+            Err(_) => false,
+        }
+    }
+
+    /// Whether a stream is known to have no record in `lsns`, a range of whole batches that need
+    /// not be readable.
+    pub(in crate::streams) fn has_no_record_in(
+        &self,
+        stream: &Stream,
+        lsns: &LsnRange,
+    ) -> Result<bool, StreamError> {
+        let sequence = self.sequence_at(stream, lsns.start)?;
+        if sequence >= stream.next_sequence {
+            return Ok(true);
+        }
+        let found = self.search_record(stream, sequence)?;
+        Ok(found.entries.first().is_some_and(|entry| entry.lsn >= lsns.end.get()))
+    }
+
+    /// The number of the first record at or after `lsn` among those that an entry points to.
+    fn first_sequence_from(&self, entry: &Entry, lsn: Lsn) -> Result<Option<u64>, ReadError> {
+        if entry.lsn >= lsn.get() {
+            // The batch would not tell: compaction may have removed the record.
+            return Ok(Some(entry.sequence));
+        }
+        let records = match self.read_records(Lsn::new(entry.stream_id), entry) {
+            Ok(batch) => batch.records,
+            Err(error) if error.is_segment_damage() => {
+                return Ok((!self.ends_before(entry, lsn)).then_some(entry.sequence));
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(records.iter().find(|record| record.record.lsn >= lsn).map(|record| record.sequence))
+    }
+
+    /// Like [`Streams::sequence_at`], for a time in milliseconds since 1970.
+    pub(in crate::streams) fn sequence_at_time(
+        self: &Arc<Self>,
+        name: &str,
+        time_ms: u64,
+    ) -> Result<u64, StreamError> {
+        let stream = self.stream(name)?;
+        let view = self.view();
+        let lsn = view.lsn_at_time_or_damage(time_ms)?;
+        let sequence = self.sequence_at(&stream, lsn)?;
+        if sequence > stream.first_sequence && lsn < view.horizon_lsn()? {
+            // The search has stepped over any record that compaction has wrongly removed.
+            self.check_not_missing(name, sequence - 1)?;
+        }
+        Ok(sequence)
+    }
+
+    /// The LSN of a committed record. `None` if the stream does not have the record.
+    pub(in crate::streams) fn lsn_of_record(
+        &self,
+        stream: &Stream,
+        sequence: u64,
+    ) -> Result<Option<Lsn>, StreamError> {
+        if sequence.checked_add(1) == Some(stream.next_sequence) {
+            // This is the newest record, whose LSN the table stores, so no index lookup is needed.
+            return Ok((stream.last_lsn > Lsn::NONE).then_some(stream.last_lsn));
+        }
+        if !stream.sequences().contains(&sequence) {
+            return Ok(None);
+        }
+
+        let first_lsn = self.view().first_lsn().get();
+        let origin_id = stream.origin_id_of(sequence);
+        let lsn_in = |batch: BatchRecords| {
+            let record = batch.records.iter().find(|record| record.sequence == sequence);
+            record.map(|record| record.record.lsn)
+        };
+        let is_committed = stream.records_end() <= self.committed_lsn();
+        let found = self.search_record(stream, sequence)?;
+        if let Some(damage) = found.damage {
+            return Err(damage.into());
+        }
+        let lsn = match found.entries.first() {
+            Some(entry) if entry.lsn < first_lsn => return Ok(None),
+            Some(entry) => lsn_in(self.read_records(origin_id, entry)?),
+            None => None,
+        };
+        if lsn.is_some() || !is_committed {
+            return Ok(lsn);
+        }
+
+        let (name, lsns) = (&*stream.name, stream.first_lsn..stream.records_end());
+        let missed = MissedRecord { name, stream_id: stream.id, origin_id, sequence, lsns };
+        match self.find_missed(&missed) {
+            // The record was trimmed or deleted meanwhile.
+            Err(error) if error.is_refusal() => Ok(None),
+            found => Ok(found?.and_then(lsn_in)),
+        }
+    }
+
+    /// A lower bound for the LSN of a record: the start of its batch if the index has an entry for
+    /// it, and otherwise the start of an earlier batch or of the stream.
+    pub(in crate::streams) fn batch_lsn_of(
+        &self,
+        stream: &Stream,
+        sequence: u64,
+    ) -> Result<Lsn, StreamError> {
+        let found = self.search_record(stream, sequence)?;
+        Ok(found.entries.first().map_or(stream.first_lsn, |entry| Lsn::new(entry.lsn)))
+    }
+
+    /// Reads the records of a stream in the batch that an index entry points to.
+    pub(in crate::streams) fn read_records(
+        &self,
+        stream_id: Lsn,
+        entry: &Entry,
+    ) -> Result<BatchRecords, ReadError> {
+        let (header, batch) = self.read_batch(entry.into())?;
+        BatchRecords::of(&header, &batch, stream_id)
+    }
+
+    /// Searches for the batch that contains the record `sequence`.
+    fn search_record(&self, stream: &Stream, sequence: u64) -> Result<Found, StreamError> {
+        self.search_index(&Query {
+            stream_id: stream.origin_id_of(sequence),
+            key: Key::Sequence(sequence),
+            lsns: self.committed_range(stream),
+            // The second entry limits the holes that may have the record.
+            entries_max: 2,
+        })
+    }
+
+    /// The LSN range that contains the stream's committed records.
+    fn committed_range(&self, stream: &Stream) -> LsnRange {
+        stream.first_lsn..self.committed_lsn().min(stream.records_end())
+    }
+
+    /// Reads a batch from the cache of the newest batches, or else from its segment.
+    pub(in crate::streams) fn read_batch(
+        &self,
+        address: BatchAddress,
+    ) -> Result<(BatchHeader, BatchBytes), ReadError> {
+        let view = self.view();
+        let BatchAddress { lsn, offset } = address;
+        if let View::Live(shared) = &view
+            && let Some(cached) = shared.tail_cache.find(lsn)
+        {
+            let header = BatchHeader::decode(&cached.bytes).expect("a cached batch was verified");
+            return Ok((header, BatchBytes::Hot(cached.bytes)));
+        }
+
+        let segments = view.segments();
+        let Some(segment) = segments.find(lsn) else {
+            return Err(ReadError::OutOfRange { lsn, range: view.range() });
+        };
+        let load_index = || segments.index(&segment, view.disk()).ok().flatten();
+        let result = read_batch(view.disk(), &segment, view.read_mode(), load_index, lsn, offset);
+        if let Err(error) = &result
+            && let View::Live(shared) = &view
+            && segments.has(&segment)
+        {
+            // This reports the damage, and starts its repair.
+            shared.record_read_error(lsn, error);
+        }
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests;

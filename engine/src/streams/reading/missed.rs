@@ -1,0 +1,167 @@
+//! Decides what it means that a reader has missed a record of a stream in a compacted log. Either
+//! the record has died since the reader's table was built, or the index was wrong, or the log is
+//! damaged.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams. In another process it may be old.
+//! - The *horizon* is the LSN of the checkpoint by which compaction removes dead records.
+//!
+//! Invariants
+//!  MISSED-1. A record that compaction has rightly removed is never reported as damage.
+//!     Test: `an_old_reader_learns_what_was_removed`.
+//!  MISSED-2. A living record that compaction has removed never looks like retention, or like the
+//!     end of its stream. Test: `a_missing_living_record_is_damage`.
+//!
+//! Bounds: one batch. Reads the log from the last record that the reader has seen.
+
+use std::io::BufReader;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::StreamRecords;
+use super::lookup::BatchRecords;
+use crate::error::{Corruption, IoFailure, ReadError};
+use crate::format::checkpoint::Kind;
+use crate::format::version::Fault;
+use crate::read::{Records, View};
+use crate::streams::error::StreamError;
+use crate::streams::shared::Streams;
+use crate::streams::table::{Stream, StreamTable};
+use crate::{Lsn, LsnRange, checkpoint};
+
+/// A committed record that the index has not led to.
+pub(super) struct MissedRecord<'a> {
+    pub(super) name: &'a str,
+    pub(super) stream_id: Lsn,
+    /// The stream that the record was appended to. It differs from `stream_id` in a branch.
+    pub(super) origin_id: Lsn,
+    pub(super) sequence: u64,
+    /// The record is not outside of this range.
+    pub(super) lsns: LsnRange,
+}
+
+impl Streams {
+    /// Searches for a record without the index, and returns its batch. `None` if compaction is not
+    /// why it is missing: retention or a repair may have removed it.
+    ///
+    /// # Errors
+    /// [`StreamError::Deleted`] or [`StreamError::OutOfRange`] if the record is dead, and
+    /// [`ReadError::Corrupt`] if it lives.
+    pub(super) fn find_missed(
+        &self,
+        missed: &MissedRecord<'_>,
+    ) -> Result<Option<BatchRecords>, StreamError> {
+        let view = self.view();
+        if missed.lsns.start >= view.horizon_lsn()? {
+            return Ok(None);
+        }
+        self.check_alive(&view, missed)?;
+        let scanned = scan(&view, missed);
+        if scanned.is_err() {
+            // The record may have died during the scan (MISSED-1).
+            self.check_alive(&view, missed)?;
+        }
+        Ok(scanned?)
+    }
+
+    /// Fails if a record lives, but compaction has removed it (MISSED-2). Other reasons why it
+    /// cannot be read are left to those who read it.
+    pub(super) fn check_not_missing(
+        self: &Arc<Self>,
+        name: &str,
+        sequence: u64,
+    ) -> Result<(), StreamError> {
+        let records = StreamRecords::new(self, name, sequence);
+        match records.and_then(|mut records| records.next_record()) {
+            Err(StreamError::Read(ReadError::Corrupt(damage)))
+                if damage.fault == Fault::LivingRecord =>
+            {
+                Err(ReadError::Corrupt(damage).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the record is dead in a table that has reached the horizon.
+    fn check_alive(&self, view: &View, missed: &MissedRecord<'_>) -> Result<(), StreamError> {
+        let horizon_lsn = view.horizon_lsn()?;
+        let (mut sequences, table_lsn) = self.with_table_and_lsn(|table| {
+            table.find_by_id(missed.stream_id).and_then(living_sequences)
+        });
+        if table_lsn < horizon_lsn {
+            sequences = self.saved_sequences(view, missed.stream_id)?;
+        }
+        match sequences {
+            None => Err(StreamError::Deleted(missed.name.to_owned())),
+            Some(range) if missed.sequence < range.start => {
+                Err(StreamError::out_of_range(missed.name, missed.sequence, range))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// The records of a stream in the newest checkpoint. `None` if the stream is deleted there.
+    fn saved_sequences(
+        &self,
+        view: &View,
+        stream_id: Lsn,
+    ) -> Result<Option<Range<u64>>, StreamError> {
+        let unreadable = |error| IoFailure::new("read", "the checkpoint of the streams", error);
+        let horizon_lsn = view.horizon_lsn()?;
+        let mut lsns = checkpoint::list(view.disk(), Kind::State).map_err(unreadable)?;
+        lsns.retain(|lsn| *lsn >= horizon_lsn);
+        let (reader, _) = checkpoint::newest(view.disk(), Kind::State, &lsns, self.log_id, &|| ());
+        let reader = reader.ok_or(StreamError::NoTable { first_lsn: horizon_lsn })?;
+
+        let mut sequences = None;
+        let read = StreamTable::read_with(&mut BufReader::new(reader), |_, stream| {
+            if stream.id == stream_id {
+                sequences = living_sequences(&stream);
+            }
+            Ok(())
+        });
+        read.map_err(unreadable)?;
+        Ok(sequences)
+    }
+}
+
+fn living_sequences(stream: &Stream) -> Option<Range<u64>> {
+    (!stream.is_left_to_branches()).then(|| stream.sequences())
+}
+
+/// Reads all batches that may have a living record, until it is found.
+fn scan(view: &View, missed: &MissedRecord<'_>) -> Result<Option<BatchRecords>, ReadError> {
+    let first_lsn = view.current_range().start;
+    let mut may_be_discarded = missed.lsns.start < first_lsn;
+    let mut damage = None;
+    let mut records = Records::new(view.clone(), missed.lsns.start.max(first_lsn)..Lsn::MAX)?;
+    while records.next_lsn() < missed.lsns.end {
+        let (header, batch) = match records.next_batch() {
+            Ok(Some(batch)) => batch,
+            Ok(None) => break,
+            Err(ReadError::Lost { range }) => {
+                may_be_discarded = true;
+                records = Records::new(view.clone(), range.end..Lsn::MAX)?;
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        let found = BatchRecords::of(&header, &batch, missed.origin_id)?;
+        if found.records.iter().any(|record| record.sequence == missed.sequence) {
+            return Ok(Some(found));
+        }
+        if found.records.back().is_some_and(|record| record.sequence < missed.sequence) {
+            // The record follows this one, so no earlier batch has had it.
+            may_be_discarded = false;
+            damage = None;
+        }
+        if header.is_compacted() {
+            let (segment, offset, lsn) = (header.segment, header.offset, header.base_lsn);
+            damage.get_or_insert(Corruption { segment, offset, lsn, fault: Fault::LivingRecord });
+        }
+    }
+    match damage {
+        Some(damage) if !may_be_discarded => Err(damage.into()),
+        _ => Ok(None),
+    }
+}

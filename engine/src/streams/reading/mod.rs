@@ -1,0 +1,398 @@
+//! Reads the records of one stream in order, in this process or another.
+//!
+//! Terms:
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - The *id* of a stream is the LSN of the record that created the stream.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - An *extent* is a range of a branch's records that were all appended to the same stream: to the
+//!   branch itself or to one of its ancestors.
+//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
+//!
+//! Invariants
+//!  STREAMRECORDS-1. A reader returns no record after its deletion or trim was acknowledged, even
+//!     if the record is in memory. Test: `an_open_read_stops_at_a_removal`.
+//!
+//! Bounds: memory for [`ENTRIES_PER_SEARCH`] index entries, and one batch.
+
+pub(super) mod lookup;
+mod merged;
+mod missed;
+mod tail;
+pub(super) mod timestamp_search;
+
+use std::collections::VecDeque;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use self::lookup::BatchRecords;
+use self::missed::MissedRecord;
+use super::error::StreamError;
+use super::index::{Entry, Key, Query};
+use super::shared::Streams;
+use super::table::Extent;
+use crate::Lsn;
+use crate::log::shared::LogShared;
+use crate::read::View;
+use crate::record::Record;
+
+pub use merged::{MergeStep, read_merged};
+pub use tail::StreamTail;
+
+/// One search of the index returns at most this many entries.
+const ENTRIES_PER_SEARCH: usize = 64;
+
+/// A record of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamRecord<R = Record> {
+    /// The sequence number of the record in its stream.
+    pub sequence: u64,
+    /// The record of the log.
+    pub record: R,
+}
+
+impl<R> StreamRecord<R> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(sequence: u64, record: R) -> StreamRecord<R> {
+        StreamRecord { sequence, record }
+    }
+}
+
+impl<R: AsRef<[u8]>> Deref for StreamRecord<R> {
+    type Target = [u8];
+    fn deref(&self) -> &[u8] {
+        self.record.as_ref()
+    }
+}
+
+impl<R: AsRef<[u8]>> AsRef<[u8]> for StreamRecord<R> {
+    fn as_ref(&self) -> &[u8] {
+        self.record.as_ref()
+    }
+}
+
+/// The records of a stream in order, up to the newest durable one.
+#[derive(Debug)]
+pub struct StreamRecords {
+    streams: Arc<Streams>,
+    /// The log, if this process writes it. Its commit LSN can be read without a lock.
+    live_log: Option<Arc<LogShared>>,
+    name: String,
+    stream_id: Lsn,
+    /// A branch has several extents. Any other stream has one.
+    extents: Vec<Extent>,
+    next_sequence: u64,
+    /// A lower bound for the LSN of the next record.
+    next_lsn_min: Lsn,
+    /// The next search of the index begins at this LSN.
+    from_lsn: Lsn,
+    /// The last record that was searched for without the index.
+    missed_sequence: Option<u64>,
+    /// The end of the last batch that was read for the current extent.
+    last_batch_end: Lsn,
+    /// The committed end of the log when an async reader last found no next record.
+    searched_lsn: Lsn,
+    /// No operation before this LSN has removed the next record.
+    checked_lsn: Lsn,
+    /// The index entries of the next batches to read.
+    entries: VecDeque<Entry>,
+    /// Records that were read but not returned. The first ones may precede `next_sequence`.
+    buffer: VecDeque<StreamRecord>,
+    has_failed: bool,
+}
+
+/// The end of a stream that has unread records.
+#[derive(Clone, Copy)]
+struct StreamEnd {
+    /// The LSN after the newest record.
+    lsn: Lsn,
+    /// The sequence number after the newest record.
+    sequence: u64,
+}
+
+impl StreamRecords {
+    pub(super) fn new(
+        streams: &Arc<Streams>,
+        name: &str,
+        sequence: u64,
+    ) -> Result<StreamRecords, StreamError> {
+        let stream = streams.retained(&streams.stream(name)?)?;
+        let range = stream.sequences();
+        if sequence < range.start || sequence > range.end {
+            return Err(StreamError::out_of_range(name, sequence, range));
+        }
+        Ok(StreamRecords {
+            streams: Arc::clone(streams),
+            live_log: match streams.view() {
+                View::Live(shared) => Some(shared),
+                View::Snapshot(_) => None,
+            },
+            name: name.to_owned(),
+            stream_id: stream.id,
+            extents: stream.extents().collect(),
+            next_sequence: sequence,
+            next_lsn_min: stream.first_lsn,
+            from_lsn: stream.first_lsn,
+            missed_sequence: None,
+            last_batch_end: Lsn::NONE,
+            searched_lsn: Lsn::NONE,
+            checked_lsn: Lsn::NONE,
+            entries: VecDeque::new(),
+            buffer: VecDeque::new(),
+            has_failed: false,
+        })
+    }
+
+    pub(super) fn stream_id(&self) -> Lsn {
+        self.stream_id
+    }
+
+    /// The number of the next record.
+    #[must_use]
+    pub fn next_sequence(&self) -> u64 {
+        self.next_sequence
+    }
+
+    /// The next record; `None` at the end.
+    ///
+    /// # Errors
+    /// [`StreamError::Deleted`] or [`StreamError::OutOfRange`] if the record was removed meanwhile,
+    /// or [`StreamError::Read`]. No record follows after an error.
+    pub fn next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
+        if self.has_failed {
+            return Ok(None);
+        }
+        let next = self.read_next_record();
+        self.has_failed = next.is_err();
+        next
+    }
+
+    fn read_next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
+        self.check_not_removed()?;
+        if !self.load_next()? {
+            return Ok(None);
+        }
+        let record = self.buffer.pop_front().expect("the next record was loaded");
+        self.next_lsn_min = record.record.lsn.next();
+        self.advance_position();
+        Ok(Some(record))
+    }
+
+    /// Fails if a deletion, a trim or retention has removed the next record since it was located.
+    /// Locks the table only if the log has grown since the last check.
+    fn check_not_removed(&mut self) -> Result<(), StreamError> {
+        let committed_lsn = match &self.live_log {
+            Some(shared) => shared.commit_lsn(),
+            None => self.streams.committed_lsn(),
+        };
+        if committed_lsn <= self.checked_lsn {
+            return Ok(());
+        }
+        self.unread_end()?;
+        let first_lsn = self.streams.view().first_lsn();
+        if self.seek_in_buffer() && self.buffer[0].record.lsn < first_lsn {
+            return Err(self.gap_error(self.next_sequence));
+        }
+        Ok(())
+    }
+
+    /// Discards buffered records before `next_sequence`, and returns whether the next record is
+    /// then at the front of the buffer.
+    fn seek_in_buffer(&mut self) -> bool {
+        while self.buffer.front().is_some_and(|record| record.sequence < self.next_sequence) {
+            self.buffer.pop_front();
+        }
+        self.buffer.front().is_some_and(|record| record.sequence == self.next_sequence)
+    }
+
+    /// Reads batches until the next record is in memory. Returns false if there is none.
+    fn load_next(&mut self) -> Result<bool, StreamError> {
+        while !self.seek_in_buffer() {
+            if let Some(later) = self.buffer.front() {
+                let later_sequence = later.sequence;
+                if !self.search_without_index(later.record.lsn)? {
+                    return Err(self.gap_error(later_sequence));
+                }
+            } else if !self.read_next_batch()? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Handles a next record that is before `end_lsn`, but that the index has not led to. Returns
+    /// whether it is in the buffer now. See [`Streams::find_missed`].
+    fn search_without_index(&mut self, end_lsn: Lsn) -> Result<bool, StreamError> {
+        if self.missed_sequence.replace(self.next_sequence) == Some(self.next_sequence) {
+            return Ok(false);
+        }
+        let found = self.streams.find_missed(&MissedRecord {
+            name: &self.name,
+            stream_id: self.stream_id,
+            origin_id: self.current_extent().stream_id,
+            sequence: self.next_sequence,
+            lsns: self.next_lsn_min..end_lsn,
+        })?;
+        let Some(batch) = found else { return Ok(false) };
+        self.entries.clear();
+        self.fill_buffer(batch);
+        Ok(true)
+    }
+
+    fn fill_buffer(&mut self, batch: BatchRecords) {
+        self.buffer = batch.records;
+        self.last_batch_end = batch.end_lsn;
+        self.from_lsn = batch.end_lsn;
+    }
+
+    /// The extent that has the next record.
+    fn current_extent(&self) -> Extent {
+        let extent = self.extents.iter().find(|extent| self.next_sequence < extent.end_sequence);
+        *extent.expect("the last extent has no end")
+    }
+
+    /// Moves the position past the record that is being returned.
+    fn advance_position(&mut self) {
+        let extent = self.current_extent();
+        self.next_sequence += 1;
+        if self.next_sequence == extent.end_sequence {
+            // The next extent belongs to another stream, so the search starts over. That stream's
+            // id is the LSN of its creation, and thus a lower bound for its records.
+            self.buffer.clear();
+            self.entries.clear();
+            self.from_lsn = self.current_extent().stream_id;
+            self.last_batch_end = Lsn::NONE;
+        }
+    }
+
+    /// The error for when the next record has been removed. `first_available` is a lower bound for
+    /// the oldest sequence number that remains.
+    fn gap_error(&self, first_available: u64) -> StreamError {
+        let stream = self.streams.stream(&self.name);
+        let range = match stream.and_then(|stream| self.streams.retained(&stream)) {
+            Ok(stream) => {
+                let is_retained = stream.first_sequence <= self.next_sequence;
+                if is_retained && self.next_sequence < first_available {
+                    self.streams.warn(format!(
+                        "a reader of stream {:?} has reached the offsets {}..{first_available}, \
+                         which a repair has marked as lost: move the reader to offset \
+                         {first_available}",
+                        self.name, self.next_sequence
+                    ));
+                }
+                first_available.max(stream.first_sequence)..stream.next_sequence
+            }
+            Err(_) => first_available..first_available,
+        };
+        StreamError::out_of_range(&self.name, self.next_sequence, range)
+    }
+
+    /// Fills the buffer from the batch with the next record. Returns false if there is none.
+    fn read_next_batch(&mut self) -> Result<bool, StreamError> {
+        let committed_lsn = self.streams.committed_lsn();
+        if self.entries.is_empty() {
+            let Some(end) = self.unread_end()? else {
+                return Ok(false);
+            };
+            if end.lsn <= self.streams.view().first_lsn() {
+                // Retention has dropped all records, and the index may have forgotten them.
+                return Err(self.gap_error(self.next_sequence));
+            }
+            let is_complete = self.search_entries(committed_lsn.min(end.lsn))?;
+            if self.entries.is_empty() && end.lsn <= committed_lsn && is_complete {
+                if self.search_without_index(end.lsn)? {
+                    return Ok(true);
+                }
+                // The last records are lost. That must not look like the end of the stream.
+                return Err(self.gap_error(end.sequence.min(self.current_extent().end_sequence)));
+            }
+        }
+
+        let Some(entry) = self.pop_entry_before(committed_lsn) else {
+            return Ok(false);
+        };
+        let batch = match self.streams.read_records(self.current_extent().stream_id, &entry) {
+            Ok(batch) => batch,
+            // Retention has dropped the batch since the search.
+            Err(_) if entry.lsn < self.streams.view().first_lsn().get() => {
+                return Err(self.gap_error(self.next_sequence));
+            }
+            Err(error) => return Err(error.into()),
+        };
+        self.fill_buffer(batch);
+        Ok(true)
+    }
+
+    /// Looks up the next batches of the current extent below `end_lsn`. Returns whether the index
+    /// has reached that LSN.
+    fn search_entries(&mut self, end_lsn: Lsn) -> Result<bool, StreamError> {
+        let found = self.streams.search_index(&Query {
+            stream_id: self.current_extent().stream_id,
+            key: Key::Sequence(self.next_sequence),
+            lsns: self.from_lsn..end_lsn,
+            entries_max: ENTRIES_PER_SEARCH,
+        })?;
+        if let Some(damage) = found.damage {
+            // A record that is not committed is absent from the index for another reason.
+            let committed = self.streams.committed_stream(&self.name);
+            if committed.is_some_and(|stream| stream.next_sequence <= self.next_sequence) {
+                return Ok(false);
+            }
+            return Err(damage.into());
+        }
+        self.entries = found.entries.into();
+        // The search may return the batch that was just read. Skip that entry.
+        self.entries.retain(|entry| entry.lsn >= self.last_batch_end.get());
+        Ok(found.is_complete)
+    }
+
+    /// Removes and returns the next index entry, if its batch begins before `end_lsn`.
+    fn pop_entry_before(&mut self, end_lsn: Lsn) -> Option<Entry> {
+        if self.entries.front()?.lsn >= end_lsn.get() {
+            return None;
+        }
+        self.entries.pop_front()
+    }
+
+    /// The end of the stream. `None` if all records were read.
+    fn unread_end(&mut self) -> Result<Option<StreamEnd>, StreamError> {
+        let committed_lsn = self.streams.committed_lsn();
+        let live = self.streams.lock();
+        let stream = match live.table.find_by_id(self.stream_id) {
+            Some(stream) if !stream.is_left_to_branches() => stream,
+            _ => return Err(StreamError::Deleted(self.name.clone())),
+        };
+        let range = stream.sequences();
+        if self.next_sequence < range.start {
+            return Err(StreamError::out_of_range(&self.name, self.next_sequence, range));
+        }
+        self.checked_lsn = committed_lsn.min(live.table.end_lsn());
+        if self.next_sequence >= range.end {
+            // The next record comes later, so earlier damage does not concern this reader.
+            self.from_lsn = self.from_lsn.max(self.checked_lsn);
+            return Ok(None);
+        }
+        Ok(Some(StreamEnd { lsn: stream.records_end(), sequence: range.end }))
+    }
+
+    /// If the stream is closed and all its records were read, returns an LSN. The end of the stream
+    /// is final once all records below that LSN are committed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ended_at(&self) -> Option<Lsn> {
+        let live = self.streams.lock();
+        let stream = live.table.find_by_id(self.stream_id)?;
+        let is_at_end = stream.is_closed && stream.next_sequence == self.next_sequence;
+        is_at_end.then_some(live.table.end_lsn())
+    }
+}
+
+impl Iterator for StreamRecords {
+    type Item = Result<StreamRecord, StreamError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.next_record().transpose()
+    }
+}

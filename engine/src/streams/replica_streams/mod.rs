@@ -1,0 +1,480 @@
+//! The streams of a log that this process writes: the log of a replica, or a standalone log, which
+//! is treated as a cluster of one node.
+//!
+//! This file defines [`ReplicaStreams`], its transitions between follower and leader, and its
+//! queries. Its other methods are in `append`, `changes`, `checkpoint`, `expiry`, `prefix`,
+//! `ranking`, `reclaim` and `summary`.
+//!
+//! A follower applies only committed records to its table, so a truncation does not affect the
+//! table. A leader applies all records up to the end of the log, because the leader checks appends
+//! against it. Uncommitted records are rolled back when the replica stops leading.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
+//!   write, for example because the disk is full.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
+//!
+//! Invariants
+//!  STREAMS-1. The table never keeps a record that the log has lost.
+//!     Test: `no_promise_is_broken` in replication/tests/cluster.rs.
+//!  STREAMS-2. Readers get committed records only. Enforced by `Streams::committed_lsn`.
+//!
+//! Threads: any. No call waits for the disk while it holds the table, except
+//! [`ReplicaStreams::follow`] on a follower.
+
+mod stored_bytes;
+pub(super) mod summary;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering, Ordering::Relaxed};
+
+use self::stored_bytes::StoredBytes;
+use self::summary::SummaryState;
+use super::compaction::Compactor;
+use super::error::StreamError;
+use super::logs::LogList;
+use super::reading::StreamRecords;
+use super::reading::timestamp_search::sequence_at_timestamp;
+use super::replay::{Finality, StoredTable, replay};
+use super::retention::expiry::{ExpiryState, timeline_of};
+use super::retention::reclaim::ReclaimState;
+use super::shared::{LiveTable, Streams};
+use super::table::{ConsumerInfo, Expiry, StreamInfo, StreamPage};
+use crate::epoch::Epoch;
+use crate::error::{AppendError, ChangeError, IoFailure};
+use crate::format::version::{LEVEL_ENVELOPES, LEVEL_STREAMS};
+use crate::log::shared::LogShared;
+use crate::read::View;
+use crate::replica::Replica;
+use crate::sync::plain::{Mutex, MutexGuard};
+use crate::{Log, Lsn};
+
+/// The streams of a replica, as a server uses them.
+///
+/// A follower calls [`follow`](Self::follow) to apply committed records. A leader calls
+/// [`lead`](Self::lead) once in its epoch, and then [`submit`](Self::submit) for each append.
+/// Queries on a leader may see uncommitted records. They therefore also return an LSN: the result
+/// is final once all records below that LSN are committed.
+#[derive(Debug)]
+pub struct ReplicaStreams {
+    pub(super) log: Log,
+    pub(super) streams: Arc<Streams>,
+    /// Locked after the table, or alone.
+    pub(super) expiry: Mutex<ExpiryState>,
+    pub(super) summary: Mutex<SummaryState>,
+    /// Locked before the index.
+    pub(super) stored_bytes: Mutex<StoredBytes>,
+    pub(super) reclaim: Mutex<ReclaimState>,
+    pub(super) compactor: Arc<Compactor>,
+    /// Held while index files are written, merged or purged. Locked before the index.
+    index_turn: Mutex<()>,
+    /// Set by [`ReplicaStreams::expect_logs`].
+    expects_logs: AtomicBool,
+}
+
+/// When the index entries in memory are written to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IndexFlush {
+    /// When they fill a file.
+    WhenDue,
+    /// If there is any entry.
+    Now,
+}
+
+impl ReplicaStreams {
+    /// Reads the streams of a log from its newest checkpoint, and from the records since.
+    ///
+    /// # Errors
+    /// As for [`StreamLog::open`](super::StreamLog::open).
+    pub fn open(replica: &Replica) -> Result<ReplicaStreams, StreamError> {
+        ReplicaStreams::of(replica.log())
+    }
+
+    pub(super) fn of(log: &Log) -> Result<ReplicaStreams, StreamError> {
+        let view = View::Live(Arc::clone(log.shared()));
+        let stored =
+            StoredTable { checkpoint: log.newest_checkpoint()?, has_streams: log.has_streams() };
+        let streams = Streams::open(view, log.shared().log_id, stored)?;
+        let streams = ReplicaStreams {
+            log: log.clone(),
+            streams: Arc::new(streams),
+            expiry: Mutex::default(),
+            summary: Mutex::default(),
+            stored_bytes: Mutex::default(),
+            reclaim: Mutex::default(),
+            index_turn: Mutex::default(),
+            expects_logs: AtomicBool::new(false),
+            compactor: Compactor::new(log.shared()),
+        };
+        streams.feed_compaction();
+        Ok(streams)
+    }
+
+    fn shared(&self) -> &Arc<LogShared> {
+        self.log.shared()
+    }
+
+    /// Whether streams were ever enabled on the log. If so, its checkpoints begin with the table.
+    #[must_use]
+    pub fn are_on(replica: &Replica) -> bool {
+        replica.log().has_streams()
+    }
+
+    /// Whether records of the log may have envelopes: keys, headers and timestamps. Versions
+    /// without these can then neither open the log nor follow it.
+    #[must_use]
+    pub fn have_envelopes(replica: &Replica) -> bool {
+        replica.log().shared().level.load(Ordering::Acquire) >= LEVEL_ENVELOPES
+    }
+
+    /// The format level of the log: which features of the on-disk format it may use.
+    #[must_use]
+    pub fn format_level(replica: &Replica) -> u8 {
+        replica.log().shared().level.load(Ordering::Acquire)
+    }
+
+    /// Durably enables streams on the log. Versions that do not support streams can no longer open
+    /// it.
+    ///
+    /// # Errors
+    /// The superblock cannot be written.
+    pub fn switch_on(replica: &Replica) -> Result<(), ChangeError> {
+        replica.log().shared().raise_level(LEVEL_STREAMS)
+    }
+
+    /// Applies the committed records to the table.
+    ///
+    /// # Errors
+    /// The log cannot be read, or needs a newer version.
+    pub fn follow(&self) -> Result<(), StreamError> {
+        let mut live = self.streams.lock();
+        let committed_lsn = self.streams.committed_lsn();
+        // Check leadership after reading the LSN. If this replica still leads, no other leader can
+        // have written the committed records, so the table has already applied them.
+        if self.confirm_leadership(&mut live) {
+            live.table.advance(committed_lsn);
+            live.table.settle(committed_lsn);
+            return Ok(());
+        }
+        self.catch_up(&mut live, committed_lsn, Finality::Committed)
+    }
+
+    /// Whether this replica is the leader of `epoch` now.
+    pub(super) fn leads(&self, epoch: Epoch) -> bool {
+        if epoch == Epoch::NONE {
+            return false;
+        }
+        let shared = self.shared();
+        if !shared.config.is_replica {
+            // A standalone log has no other writer.
+            return true;
+        }
+        shared.epoch() == epoch && shared.lock_state().writer.leads()
+    }
+
+    /// Returns whether this replica still leads the epoch of its table. If it leads, the records
+    /// that the log has refused are rolled back. If it no longer leads, all uncommitted records are
+    /// rolled back.
+    pub(super) fn confirm_leadership(&self, live: &mut LiveTable) -> bool {
+        let leads = self.leads(live.leader_epoch());
+        if leads {
+            live.roll_back_refused(self.shared());
+        } else {
+            live.step_down();
+        }
+        leads
+    }
+
+    /// Applies the records below `end_lsn` that the table lacks.
+    fn catch_up(
+        &self,
+        live: &mut LiveTable,
+        end_lsn: Lsn,
+        finality: Finality,
+    ) -> Result<(), StreamError> {
+        let view = self.streams.view();
+        if live.table.end_lsn() < view.first_lsn().max(self.shared().horizon_lsn()) {
+            // Another replica has sent a snapshot or compacted records, so reload the table.
+            let checkpoint = self.log.newest_checkpoint()?;
+            live.table = StoredTable { checkpoint, has_streams: true }.load(&view)?;
+        }
+        replay(&view, &mut live.table, end_lsn, finality)
+    }
+
+    /// Extends the table to the end of the log, for appends in an epoch that this replica leads.
+    /// All earlier records must be durable or refused.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::follow`].
+    pub fn lead(&self, epoch: Epoch) -> Result<(), StreamError> {
+        self.expiry.lock().begin_leading();
+        // The replay below makes the cached summary stale.
+        self.summary.lock().invalidate();
+        // This may wait for the disk, so it is done before the table is locked.
+        let timeline = timeline_of(self.shared());
+
+        let mut live = self.streams.lock();
+        live.begin_leading(self.shared(), epoch);
+        let mut result =
+            self.catch_up(&mut live, self.streams.committed_lsn(), Finality::Committed);
+        if result.is_ok() {
+            result = self.catch_up(&mut live, self.log.durable_lsn(), Finality::Uncommitted);
+        }
+
+        live.table.set_lineage(&timeline);
+        let has_other_logs = live.table.logs().is_some() || self.expects_logs.load(Relaxed);
+        live.table.require_log_list_on(has_other_logs.then_some(timeline));
+
+        if result.is_err() {
+            live.step_down();
+        }
+        result
+    }
+
+    /// The committed list of logs, or [`LogList::default`] if there is only log 1.
+    #[must_use]
+    pub fn logs(&self) -> Arc<LogList> {
+        let committed_lsn = self.streams.committed_lsn();
+        match self.streams.lock().table.logs_at(committed_lsn) {
+            Some(logs) => Arc::clone(&logs.list),
+            None => Arc::default(),
+        }
+    }
+
+    /// Whether this log's copy of the list of logs is known to be current. After a restore,
+    /// truncation or promotion, the log rejects new streams until the newest list is stored again.
+    #[must_use]
+    pub fn has_newest_logs(&self) -> bool {
+        let list_timeline =
+            self.streams.with_table(|table| table.logs().map(|logs| logs.timeline.clone()));
+        match list_timeline {
+            // `timeline_of` may wait for the disk, so it is called after the table is unlocked.
+            Some(timeline) => timeline == timeline_of(self.shared()),
+            None => !self.expects_logs.load(Relaxed),
+        }
+    }
+
+    /// Declares that other logs exist, so that this log creates no stream before it has a list of
+    /// logs. Call it before [`ReplicaStreams::lead`].
+    pub fn expect_logs(&self) {
+        self.expects_logs.store(true, Relaxed);
+    }
+
+    /// Locks the table for appends in `epoch`. Fails unless this replica leads that epoch.
+    pub(super) fn lock_as_leader(
+        &self,
+        epoch: Epoch,
+    ) -> Result<MutexGuard<'_, LiveTable>, StreamError> {
+        let live = self.streams.lock();
+        if live.leader_epoch() != epoch {
+            return Err(AppendError::NotLeading.into());
+        }
+        Ok(live)
+    }
+
+    /// The epoch that this replica leads, or [`Epoch::NONE`] while the table has committed records
+    /// only.
+    #[must_use]
+    pub fn led(&self) -> Epoch {
+        self.streams.lock().leader_epoch()
+    }
+
+    /// Describes a stream. The result is final once all records below the LSN are committed.
+    ///
+    /// # Errors
+    /// [`StreamError::Unknown`] or [`StreamError::Deleted`].
+    pub fn info(&self, stream: &str) -> (Result<StreamInfo, StreamError>, Lsn) {
+        let (mut result, lsn) = self.streams.info(stream);
+        if let Ok(info) = &mut result {
+            info.overruled =
+                self.streams.with_table(|table| self.overruled(table.find(stream).ok()?));
+        }
+        (result, lsn)
+    }
+
+    /// Whether there is a stream of this name. Never waits for the disk.
+    #[must_use]
+    pub fn has(&self, stream: &str) -> bool {
+        self.streams.with_table(|table| table.find(stream).is_ok())
+    }
+
+    /// Lists streams like [`StreamLog::list`](super::StreamLog::list). Also returns the LSN, as
+    /// [`ReplicaStreams::info`] does.
+    ///
+    /// # Errors
+    /// The index of streams cannot be read.
+    pub fn list(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<(Vec<StreamInfo>, Lsn), StreamError> {
+        let (streams, lsn) = self.streams.list(prefix, after, max);
+        Ok((streams?, lsn))
+    }
+
+    /// Like [`ReplicaStreams::list`], but stops after about 2 MiB of descriptions. The last one may
+    /// add 1.1 MiB, so the JSON of a page is shorter than 20 MiB.
+    ///
+    /// # Errors
+    /// The index of streams cannot be read.
+    pub fn list_page(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<(StreamPage, Lsn), StreamError> {
+        const PAGE_BYTES: usize = 2 << 20;
+        let (page, lsn) = self.streams.list_page(prefix, after, max, PAGE_BYTES);
+        Ok((page?, lsn))
+    }
+
+    /// Describes up to `max` streams that have the note
+    /// [`TOPIC_NOTE`](crate::internals::TOPIC_NOTE) and whose names sort after `after`, in name
+    /// order. Leaves out their consumers, and what the log's own retention has removed.
+    #[must_use]
+    pub fn topics(&self, after: Option<&str>, max: usize) -> Vec<StreamInfo> {
+        let describe = |stream| StreamInfo { consumers: Vec::new(), ..StreamInfo::from(stream) };
+        let live = self.streams.lock();
+        live.table.topics(after).take(max).map(describe).collect()
+    }
+
+    /// The consumers of the whole log. Also returns an LSN, as [`ReplicaStreams::info`] does.
+    #[must_use]
+    pub fn log_consumers(&self) -> (Vec<ConsumerInfo>, Lsn) {
+        self.streams.log_consumers()
+    }
+
+    /// Whether expiry is in effect. Also returns an LSN, as [`ReplicaStreams::info`] does.
+    #[must_use]
+    pub fn expires(&self) -> (bool, Lsn) {
+        let timeline = timeline_of(self.shared());
+        self.streams.with_table_and_lsn(|table| table.expiry_on(&timeline) != Expiry::Paused)
+    }
+
+    /// Number of streams.
+    #[must_use]
+    pub fn stream_count(&self) -> usize {
+        self.streams.lock().table.len()
+    }
+
+    /// The LSN of the record that precedes `sequence`. It is [`Lsn::NONE`] for sequence number 0,
+    /// and `None` if the log does not have that record, or if it is damaged.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::info`], or the record cannot be read.
+    pub fn lsn_before(&self, stream: &str, sequence: u64) -> Result<Option<Lsn>, StreamError> {
+        let stream = self.streams.stream(stream)?;
+        match sequence.checked_sub(1) {
+            Some(previous) => match self.streams.lsn_of_record(&stream, previous) {
+                // The reader of the next record does not need this one.
+                Err(StreamError::Read(error)) if error.is_segment_damage() => Ok(None),
+                found => found,
+            },
+            None => Ok(Some(Lsn::NONE)),
+        }
+    }
+
+    /// Records below this LSN are committed.
+    #[must_use]
+    pub fn committed_lsn(&self) -> Lsn {
+        self.streams.committed_lsn()
+    }
+
+    /// Reads the committed records of a stream from a sequence number on.
+    ///
+    /// # Errors
+    /// As for [`StreamLog::read`](super::StreamLog::read).
+    pub fn read(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
+        StreamRecords::new(&self.streams, stream, sequence)
+    }
+
+    /// Like [`ReplicaStreams::read`], but only if the stream with this name has the id `id`.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::read`].
+    pub fn read_identified(
+        &self,
+        stream: &str,
+        id: Lsn,
+        sequence: u64,
+    ) -> Result<StreamRecords, StreamError> {
+        let records = self.read(stream, sequence)?;
+        if records.stream_id() != id {
+            return Err(StreamError::Deleted(stream.to_owned()));
+        }
+        Ok(records)
+    }
+
+    /// Finds a record by its time, like
+    /// [`StreamLog::sequence_at_time`](super::StreamLog::sequence_at_time).
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::read`].
+    pub fn sequence_at_time(&self, stream: &str, time_ms: u64) -> Result<u64, StreamError> {
+        self.streams.sequence_at_time(stream, time_ms)
+    }
+
+    /// Finds a record by its stream time, like
+    /// [`StreamLog::sequence_at_timestamp`](super::StreamLog::sequence_at_timestamp).
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::read`].
+    pub fn sequence_at_timestamp(&self, stream: &str, timestamp: u64) -> Result<u64, StreamError> {
+        if self.shared().level.load(Ordering::Acquire) < LEVEL_ENVELOPES {
+            // All records have the time of their arrival, for which there is a faster search.
+            return self.sequence_at_time(stream, timestamp);
+        }
+        sequence_at_timestamp(&self.streams, stream, timestamp)
+    }
+
+    /// Runs periodic maintenance: checks for a clock jump, updates the index and refreshes the
+    /// summary. Call it often, so that new batches are indexed while they are still cached.
+    ///
+    /// # Errors
+    /// The log or the index cannot be read or written. Call it again.
+    pub fn keep_index(&self) -> Result<(), StreamError> {
+        self.detect_clock_jump();
+        let result = self.update_index(IndexFlush::WhenDue);
+        self.summarize();
+        result
+    }
+
+    /// Writes all of the index to files, so that the next open need not read the log for it. Call
+    /// it before the log is closed.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::keep_index`].
+    pub fn save_index(&self) -> Result<(), StreamError> {
+        self.update_index(IndexFlush::Now)
+    }
+
+    /// Adds the newest batches to the index, and writes its entries to a file as `flush` requests.
+    pub(super) fn update_index(&self, flush: IndexFlush) -> Result<(), StreamError> {
+        self.streams.index_new_batches()?;
+
+        let _turn = self.index_turn.lock();
+        let rebuilt = self.streams.rebuild_holes();
+        let mut index = self.streams.index.lock();
+        if index.is_file_due() || (flush == IndexFlush::Now && index.has_recent_entries()) {
+            index.seal();
+        }
+        drop(index);
+        self.streams
+            .write_index()
+            .map_err(|error| IoFailure::new("write", "the stream index", error))?;
+
+        if let Some(living) = self.compactor.take_living_records() {
+            self.streams.begin_index_purge(living);
+        }
+        // Usually one file at a time, because the calling thread has other work.
+        while self.streams.purge_index_file() && flush == IndexFlush::Now {}
+        rebuilt
+    }
+}

@@ -1,0 +1,80 @@
+//! Counts the bytes of the stream records that are on the disk, living or dead.
+//!
+//! The index counts them when they are appended. That count is outdated for a compacted segment, so
+//! such a segment is read once after each compaction and each open.
+//!
+//! Bounds: 24 bytes for each compacted segment. One count stops reading segments after
+//! [`READ_BYTES_MAX`].
+
+use std::collections::BTreeMap;
+
+use crate::error::ReadError;
+use crate::format::stream_runs::stream_runs;
+use crate::read::{LogItem, View};
+use crate::segment::Segment;
+use crate::streams::batch::stream_bytes;
+use crate::streams::shared::Streams;
+use crate::{Lsn, LsnRange};
+
+const READ_BYTES_MAX: u64 = 16 << 20;
+
+/// The counts of the compacted segments, by their numbers.
+#[derive(Debug, Default)]
+pub(super) struct StoredBytes(BTreeMap<u64, Count>);
+
+#[derive(Clone, Copy, Debug)]
+struct Count {
+    /// The horizon of the segment when it was read. Each compaction raises it.
+    horizon_lsn: Lsn,
+    bytes: u64,
+}
+
+impl StoredBytes {
+    /// The total length of the stream records. A compacted segment is left out until it was read.
+    pub(super) fn count(&mut self, streams: &Streams) -> u64 {
+        let view = streams.view();
+        let known = std::mem::take(&mut self.0);
+        let mut uncompacted: Vec<LsnRange> = Vec::new();
+        let mut uncompacted_bytes_max = 0;
+        let mut read_bytes = 0;
+        for segment in view.segments().all() {
+            let extent = segment.extent();
+            if !extent.is_compacted() {
+                uncompacted_bytes_max += extent.end_offset;
+                match uncompacted.last_mut() {
+                    Some(lsns) if lsns.end == segment.header.base_lsn => lsns.end = extent.end_lsn,
+                    _ => uncompacted.push(segment.header.base_lsn..extent.end_lsn),
+                }
+                continue;
+            }
+            let mut count = known.get(&segment.number()).copied();
+            let is_current = count.is_some_and(|count| count.horizon_lsn == extent.horizon_lsn);
+            if !is_current && read_bytes < READ_BYTES_MAX {
+                count = Some(read_count(&view, &segment, &mut read_bytes));
+            }
+            self.0.extend(count.map(|count| (segment.number(), count)));
+        }
+
+        let index = streams.index.lock();
+        let indexed_bytes =
+            uncompacted.iter().map(|lsns| index.bytes_in(lsns)).fold(0, u64::saturating_add);
+        let compacted_bytes: u64 = self.0.values().map(|count| count.bytes).sum();
+        // The index's byte count may be an overestimate, so cap it at the size of the segments.
+        indexed_bytes.min(uncompacted_bytes_max) + compacted_bytes
+    }
+}
+
+/// Reads a compacted segment, and adds the length of its batches to `read_bytes`.
+fn read_count(view: &View, segment: &Segment, read_bytes: &mut u64) -> Count {
+    let extent = segment.extent();
+    let mut bytes = 0;
+    // The scrub reports damage. The records after it are not counted.
+    let _ = view.each_batch(segment.header.base_lsn..extent.end_lsn, |item| {
+        if let LogItem::Batch { header, bytes: batch } = item {
+            bytes += stream_bytes(header, batch, &stream_runs(header, batch));
+            *read_bytes += u64::from(header.length);
+        }
+        Ok::<(), ReadError>(())
+    });
+    Count { horizon_lsn: extent.horizon_lsn, bytes }
+}

@@ -1,0 +1,445 @@
+//! A periodic summary of all streams. Operators get three kinds of warning from it:
+//! - A consumer has missed records, because they were removed before it processed them.
+//! - The log's retention *overrules* a stream: it removes records that the stream would keep.
+//! - A *holder* (a stream, consumer or record) pins the oldest segment, and so keeps removed
+//!   records on the disk.
+//!
+//! Terms:
+//! - The *index* maps the records of each stream to the batches that contain them.
+//!
+//! Bounds: a consumer is reported each time it begins to miss records. At most [`OVERRULED_MAX`]
+//! streams are reported because their records are removed early.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
+
+use super::ReplicaStreams;
+use crate::segment_lengths::SegmentLengths;
+use crate::streams::compaction::CompactionWait;
+use crate::streams::table::{Positions, RESERVED_PREFIX, Stream};
+use crate::{Config, Lsn};
+
+/// The time between two summaries.
+const SUMMARY_INTERVAL_MS: u64 = 5000;
+/// A summary lists at most this many streams whose records the log removes early.
+const OVERRULED_MAX: usize = 10;
+/// A summary lists this many consumers with the greatest lag.
+const SLOWEST_MAX: usize = 10;
+/// A summary lists at most this many consumers that have missed records.
+const MISSING_MAX: usize = 100;
+/// A summary searches the index for the first retained record of at most this many streams.
+const INDEX_SEARCHES_MAX: usize = 100;
+/// A holder is reported only if the log has at least this many segments. In a shorter log, the
+/// oldest segment alone may contain half of all records.
+const HELD_SEGMENTS_MIN: usize = 4;
+/// Shortest time between two warnings about removed records that stay on the disk.
+const HELD_WARNING_INTERVAL_MS: u64 = 3600 * 1000;
+
+/// For each consumer, the records that were removed before it had processed them.
+type MissedRecords = BTreeMap<ConsumerKey, Range<u64>>;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ConsumerKey {
+    /// `None` for a consumer of the whole log.
+    stream: Option<String>,
+    consumer: String,
+}
+
+/// Totals over all streams, and the names of the streams and consumers that need attention.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamsSummary {
+    /// Number of streams, without those below [`RESERVED_PREFIX`].
+    pub streams: u64,
+    /// The approximate size of their records in bytes.
+    pub bytes: u64,
+    /// Length of deleted, expired and trimmed records that are still on the disk, because other
+    /// records need their segments, or compaction has not removed them yet.
+    pub dead_bytes: u64,
+    /// The stream with the oldest record, which keeps the most segments. `None` without records.
+    pub oldest: Option<String>,
+    /// Number of consumers, of all streams and of the log.
+    pub consumers: u64,
+    /// The total lag of all consumers, in records. Removed records do not count.
+    pub lag: u64,
+    /// The ten consumers with the greatest lag. Each entry has the stream, or `None` for the whole
+    /// log, the name of the consumer, and its lag.
+    pub slowest: Vec<(Option<String>, String, u64)>,
+    /// Whether expiry is paused, as it is after a restore: see
+    /// [`StreamLog::expires`](crate::streams::StreamLog::expires).
+    pub expiry_paused: bool,
+    /// Settings of the log that remove records which a stream would keep, for up to ten streams.
+    pub overruled: Vec<String>,
+    /// A warning that names what pins the oldest segment. Set only if at least half of the stored
+    /// bytes belong to removed records. With compaction on, only a consumer pins segments.
+    pub held_back: Option<String>,
+    holder: Option<Holder>,
+    missed: MissedRecords,
+}
+
+/// What prevents the oldest segment, and thus all newer segments, from being dropped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Holder {
+    Stream(String),
+    /// An empty stream that expires by the age of its last use.
+    LastUse(String),
+    LogConsumer(String),
+    PlainRecord(Lsn),
+}
+
+impl Holder {
+    fn describe(&self, dead_bytes: u64) -> String {
+        let effect = format!(
+            "still needs the oldest segment, so {dead_bytes} bytes of deleted records stay on disk"
+        );
+        match self {
+            Holder::Stream(name) => {
+                format!(
+                    "stream {name} {effect}. To free the space, trim or delete the stream, or set \
+                     compact = true"
+                )
+            }
+            Holder::LastUse(name) => format!(
+                "stream {name}, which expires by the time of its last use, {effect}. To free the \
+                 space, delete the stream, or set compact = true"
+            ),
+            Holder::LogConsumer(name) => format!(
+                "consumer {name}, which reads the whole log, {effect}. To free the space, commit \
+                 a later offset, or remove the consumer"
+            ),
+            Holder::PlainRecord(lsn) => format!(
+                "the log {effect}. That segment has a record that belongs to no stream (in the \
+                 batch at LSN {lsn}). To free the space, set retain_seconds, retain_bytes or \
+                 compact = true"
+            ),
+        }
+    }
+}
+
+/// The last summary, and which warnings [`ReplicaStreams::take_warnings`] has already returned.
+/// Times come from the monotonic clock, `Disk::elapsed_ms`.
+#[derive(Debug, Default)]
+pub(in crate::streams) struct SummaryState {
+    next_summary_ms: u64,
+    summary: StreamsSummary,
+    /// Whether the summary is newer than the last warnings.
+    is_unreported: bool,
+    reported_missed: MissedRecords,
+    reported_overruled: Vec<String>,
+    reported_holder: Option<Holder>,
+    /// No other holder is reported before this time.
+    next_holder_warning_ms: u64,
+}
+
+impl SummaryState {
+    /// Makes the next summary due at once.
+    pub(in crate::streams) fn invalidate(&mut self) {
+        self.next_summary_ms = 0;
+    }
+
+    fn warn_about_missed_records(&mut self, warnings: &mut Vec<String>) {
+        for (key, missed) in &self.summary.missed {
+            if self.reported_missed.contains_key(key) {
+                continue;
+            }
+            let source = match &key.stream {
+                Some(name) => format!("stream {name}"),
+                None => "the log".to_owned(),
+            };
+            let first = missed.start;
+            let last = missed.end - 1;
+            let consumer = &key.consumer;
+            warnings.push(format!(
+                "records {first} to {last} of {source} were removed before consumer {consumer} had \
+                 processed them"
+            ));
+        }
+        self.reported_missed.clone_from(&self.summary.missed);
+    }
+
+    fn warn_about_overruled_settings(&mut self, warnings: &mut Vec<String>) {
+        for warning in &self.summary.overruled {
+            if !self.reported_overruled.contains(warning) {
+                warnings.push(warning.clone());
+            }
+        }
+        self.reported_overruled.clone_from(&self.summary.overruled);
+    }
+
+    fn warn_about_holder(&mut self, now_ms: u64, warnings: &mut Vec<String>) {
+        if self.summary.holder.is_none() {
+            self.reported_holder = None;
+        } else if self.summary.holder != self.reported_holder
+            && now_ms >= self.next_holder_warning_ms
+        {
+            warnings.extend(self.summary.held_back.clone());
+            self.reported_holder.clone_from(&self.summary.holder);
+            self.next_holder_warning_ms = now_ms + HELD_WARNING_INTERVAL_MS;
+        }
+    }
+}
+
+impl StreamsSummary {
+    fn add_consumers_of(&mut self, stream: &Stream) {
+        self.add_consumers(Some(&stream.name), &stream.consumers, &stream.sequences());
+    }
+
+    /// Counts the consumers of a stream, or of the log. `retained` is the range of records that are
+    /// still stored.
+    fn add_consumers(
+        &mut self,
+        stream: Option<&str>,
+        positions: &Positions,
+        retained: &Range<u64>,
+    ) {
+        for consumer in positions.iter() {
+            let next = consumer.position.next;
+            if next < retained.start && self.missed.len() < MISSING_MAX {
+                let key = ConsumerKey {
+                    stream: stream.map(str::to_owned),
+                    consumer: consumer.name.to_string(),
+                };
+                self.missed.insert(key, next..retained.start);
+            }
+
+            let lag = consumer.position.lag(retained);
+            self.consumers += 1;
+            self.lag = self.lag.saturating_add(lag);
+
+            let rank = self.slowest.partition_point(|(_, _, other_lag)| *other_lag >= lag);
+            if lag > 0 && rank < SLOWEST_MAX {
+                self.slowest.truncate(SLOWEST_MAX - 1);
+                self.slowest
+                    .insert(rank, (stream.map(str::to_owned), consumer.name.to_string(), lag));
+            }
+        }
+    }
+}
+
+impl ReplicaStreams {
+    /// The last summary of all streams. It is at most a few seconds old.
+    #[must_use]
+    pub fn summary(&self) -> StreamsSummary {
+        self.summary.lock().summary.clone()
+    }
+
+    /// Makes a new summary, if the last one is older than [`SUMMARY_INTERVAL_MS`].
+    pub(in crate::streams) fn summarize(&self) {
+        let now_ms = self.log.shared().disk.elapsed_ms();
+        if self.summary.lock().next_summary_ms > now_ms {
+            return;
+        }
+
+        let first_lsn = self.log.first_lsn();
+        let mut summary = StreamsSummary::default();
+        self.streams.with_table(|table| {
+            let retained = first_lsn.get()..table.end_lsn().get();
+            summary.add_consumers(None, table.log_positions(), &retained);
+        });
+        let oldest_lsn = self.add_streams(&mut summary, first_lsn);
+
+        let stored_bytes = self.stored_bytes.lock().count(&self.streams);
+        summary.dead_bytes = stored_bytes.saturating_sub(summary.bytes);
+        // Report a holder only if removed bytes exceed live bytes even after allowing for the error
+        // of the index's estimate.
+        let uncertain_bytes = self.streams.index.lock().uncertain_bytes_from(first_lsn);
+        if summary.dead_bytes.saturating_sub(uncertain_bytes) > summary.bytes {
+            summary.holder = self.holder(summary.oldest.as_deref(), oldest_lsn);
+        }
+        summary.held_back =
+            summary.holder.as_ref().map(|holder| holder.describe(summary.dead_bytes));
+
+        let (expires, _) = self.expires();
+        summary.expiry_paused = !expires;
+        self.streams.scan_streams_with_limits(|stream| {
+            summary.overruled.extend(self.overruled(stream));
+            if summary.overruled.len() < OVERRULED_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+
+        let mut state = self.summary.lock();
+        state.next_summary_ms = now_ms + SUMMARY_INTERVAL_MS;
+        state.is_unreported = true;
+        state.summary = summary;
+    }
+
+    /// Adds all streams with their bytes and consumers to a summary, and names the oldest stream.
+    /// Returns the first LSN that this stream needs, or [`Lsn::MAX`] if no stream has records.
+    fn add_streams(&self, summary: &mut StreamsSummary, first_lsn: Lsn) -> Lsn {
+        // Streams whose oldest records were dropped with their segments. Their first retained
+        // record has to be looked up in the index, without the lock of the table.
+        let mut partly_dropped = Vec::new();
+        let mut oldest_lsn = Lsn::MAX;
+        self.streams.scan(|stream| {
+            if !stream.name.starts_with(RESERVED_PREFIX) {
+                summary.streams += 1;
+            }
+            summary.bytes += stream.own_bytes_from(first_lsn);
+
+            let needs_search = stream.first_lsn < first_lsn && !stream.consumers.is_empty();
+            if needs_search && partly_dropped.len() < INDEX_SEARCHES_MAX {
+                partly_dropped.push(stream.clone());
+            } else {
+                summary.add_consumers_of(stream);
+            }
+
+            if let Some(lsn) = stream.needed_lsn_from(first_lsn)
+                && lsn < oldest_lsn
+            {
+                oldest_lsn = lsn;
+                summary.oldest = Some(stream.name.to_string());
+            }
+            ControlFlow::Continue(())
+        });
+
+        for stream in partly_dropped {
+            summary.add_consumers_of(&self.streams.retained(&stream).unwrap_or(stream));
+        }
+        oldest_lsn
+    }
+
+    /// Finds what pins the oldest segment. `oldest` names the stream with the oldest retained
+    /// record, and `oldest_lsn` is the first LSN that this stream needs.
+    fn holder(&self, oldest: Option<&str>, oldest_lsn: Lsn) -> Option<Holder> {
+        let segments = &self.log.shared().segments;
+        let first = segments.first()?;
+        if segments.len() < HELD_SEGMENTS_MIN {
+            return None;
+        }
+        let lsns = first.header.base_lsn..first.extent().end_lsn;
+
+        // Compaction needs no segment to be dropped, but stops at a consumer anywhere in the log.
+        if self.log.shared().is_compaction_on() {
+            return match self.compaction().waits_for {
+                Some(CompactionWait::Consumer(name)) => Some(Holder::LogConsumer(name)),
+                _ => self.consumer_before(lsns.end),
+            };
+        }
+        if let Some(name) = oldest
+            && oldest_lsn < lsns.end
+        {
+            return Some(Holder::Stream(name.to_owned()));
+        }
+        let mut unused = None;
+        self.streams.scan_streams_with_limits(|stream| {
+            if stream.needed_use_lsn().is_some_and(|lsn| lsns.contains(&lsn)) {
+                unused = Some(Holder::LastUse(stream.name.to_string()));
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        });
+        if unused.is_some() {
+            return unused;
+        }
+        if let Some(consumer) = self.consumer_before(lsns.end) {
+            return Some(consumer);
+        }
+        let plain_lsn = self.reclaim.lock().plain_record_lsn()?;
+        lsns.contains(&plain_lsn).then_some(Holder::PlainRecord(plain_lsn))
+    }
+
+    /// A consumer of the whole log that has not read up to `lsn`.
+    fn consumer_before(&self, lsn: Lsn) -> Option<Holder> {
+        let (consumers, _) = self.streams.log_consumers();
+        let consumer = consumers.into_iter().find(|consumer| consumer.next < lsn.get())?;
+        Some(Holder::LogConsumer(consumer.name))
+    }
+
+    /// Warnings for operators since the last call.
+    #[must_use]
+    pub fn take_warnings(&self) -> Vec<String> {
+        let mut warnings = self.streams.index.lock().warnings.take();
+        let mut state = self.summary.lock();
+        if state.is_unreported {
+            state.is_unreported = false;
+            state.warn_about_missed_records(&mut warnings);
+            state.warn_about_overruled_settings(&mut warnings);
+            state.warn_about_holder(self.log.shared().disk.elapsed_ms(), &mut warnings);
+        }
+        warnings
+    }
+
+    /// A warning, if the log's retention removes records that this stream's settings would keep.
+    pub(in crate::streams) fn overruled(&self, stream: &Stream) -> Option<String> {
+        let shared = self.log.shared();
+        let first = shared.segments.first()?;
+        let last = shared.segments.last()?;
+        // `retain_bytes` can have removed records only if one more segment would exceed it. Hence
+        // `+ 2`: one to count the last segment, and one for the additional segment.
+        let lengths = SegmentLengths::of(&shared.config);
+        let bytes = lengths.bytes_before(last.number() + 2) - lengths.bytes_before(first.number());
+        let is_full = shared.config.retain_bytes.is_some_and(|retain_bytes| bytes > retain_bytes);
+        let size_cutoff = is_full.then(|| SizeCutoff {
+            lsn: first.header.base_lsn,
+            time_ms: first.extent().first_time_ms,
+        });
+        describe_overruling_setting(stream, &shared.config, size_cutoff, shared.now_ms())
+    }
+}
+
+/// The oldest remaining record of a log that has reached its `retain_bytes` limit.
+#[derive(Clone, Copy)]
+struct SizeCutoff {
+    lsn: Lsn,
+    time_ms: u64,
+}
+
+/// Describes the setting of the log that removes records which the stream's settings would keep.
+fn describe_overruling_setting(
+    stream: &Stream,
+    config: &Config,
+    size_cutoff: Option<SizeCutoff>,
+    now_ms: u64,
+) -> Option<String> {
+    let settings = stream.settings()?;
+    let name = &stream.name;
+
+    if let Some(stream_seconds) = settings.retain_seconds
+        && let Some(log_seconds) = config.retain_seconds
+        && log_seconds < stream_seconds
+    {
+        return Some(format!(
+            "the log's retain_seconds ({}) deletes records of stream {name}, although the stream's \
+             own retention is {}",
+            format_seconds(log_seconds),
+            format_seconds(stream_seconds)
+        ));
+    }
+
+    let log_bytes = config.retain_bytes?;
+    if let Some(stream_bytes) = settings.retain_bytes
+        && log_bytes < stream_bytes
+    {
+        return Some(format!(
+            "the log's retain_bytes ({log_bytes}) deletes records of stream {name}, although the \
+             stream's own limit is {stream_bytes} bytes"
+        ));
+    }
+
+    // The log may have dropped records of the stream before they reached its age limit.
+    let stream_seconds = settings.retain_seconds?;
+    let cutoff = size_cutoff?;
+    if stream.id < cutoff.lsn
+        && now_ms < cutoff.time_ms.saturating_add(stream_seconds.saturating_mul(1000))
+    {
+        return Some(format!(
+            "the log's retain_bytes ({log_bytes}) deletes records of stream {name}, although the \
+             stream's own retention is {}",
+            format_seconds(stream_seconds)
+        ));
+    }
+    None
+}
+
+/// Formats a duration in the largest unit that divides it.
+fn format_seconds(seconds: u64) -> String {
+    for (unit_seconds, unit) in [(86_400, "d"), (3600, "h"), (60, "min")] {
+        if seconds.is_multiple_of(unit_seconds) {
+            return format!("{} {unit}", seconds / unit_seconds);
+        }
+    }
+    format!("{seconds} s")
+}

@@ -1,0 +1,232 @@
+//! Enforces the settings of streams: trims records that are too old or over the size limit, and
+//! deletes streams that have expired. Also tracks when clients use streams.
+//!
+//! Only the writer of the log decides, and it appends each decision as an operation. So all readers
+//! and replicas agree, whatever their clocks show. `scan` finds the operations, `ages` tells what
+//! is old enough, and `due` checks each operation again and appends it.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - A *renewal* is an operation that restarts the idle timer of a stream.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//!
+//! Invariants
+//!  EXPIRY-1. If the clock jumps while the log is open, no record or stream expires more than an
+//!     hour early. Records and deadlines that are added after the jump still expire on time (see
+//!     `clock`).
+//!     Tests: `a_clock_that_jumps_empties_no_stream`, and tests/streams/deadlines.rs.
+//!  EXPIRY-2. A log that was restored or truncated removes nothing by age until an operator resumes
+//!     expiry. Test: `a_restored_log_keeps_expired_streams`.
+//!  EXPIRY-3. An outage does not count as idle time that deletes a stream.
+//!     Test: `an_outage_is_not_idleness`.
+
+mod ages;
+mod due;
+mod scan;
+
+use std::collections::HashMap;
+
+use serde::{Deserialize, Serialize};
+
+use self::ages::{RENEWALS_PER_IDLE_LIMIT, idle_limit_ms, is_past_limit};
+pub use self::due::DueOperation;
+use self::scan::Round;
+use super::clock::{ClockReading, TrustedClock};
+use crate::Lsn;
+use crate::epoch::Epoch;
+use crate::log::shared::LogShared;
+use crate::streams::append::admit_operation;
+use crate::streams::error::StreamError;
+use crate::streams::operation::Operation;
+use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::shared::LiveTable;
+use crate::streams::table::{Expiry, Stream, StreamTable};
+
+/// How a client uses a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StreamUse {
+    /// The client requests the state of the stream. That does not keep the stream from expiring.
+    Look,
+    /// The client reads records.
+    Read,
+    /// The client appends.
+    Append,
+}
+
+/// The leader's in-memory expiry state. Times come from the monotonic clock, `Disk::elapsed_ms`.
+#[derive(Debug, Default)]
+pub(in crate::streams) struct ExpiryState {
+    clock: TrustedClock,
+    /// The last use of each stream that has an idle limit, keyed by stream id. Covers only the time
+    /// since this replica became the leader.
+    uses: HashMap<Lsn, LastUse>,
+    /// The timeline of the log when the last round of scans began. `None` before the first round.
+    timeline: Option<String>,
+    /// The round that the next scan continues, unless the last scan has finished it.
+    round: Option<Round>,
+    next_scan_ms: u64,
+    /// The operations of the last scan for which the log had no capacity. They go first.
+    deferred: Vec<DueOperation>,
+}
+
+/// When a stream was last used.
+#[derive(Clone, Copy, Debug, Default)]
+struct LastUse {
+    used_ms: u64,
+    /// The last use that has left a record in the log, if this leader has appended one.
+    logged: Option<LoggedUse>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LoggedUse {
+    /// Differs from [`Stream::used_lsn`] if the log has refused the record.
+    lsn: Lsn,
+    time_ms: u64,
+}
+
+impl ExpiryState {
+    /// Resets the state for a new leader. Earlier jumps of the clock still count.
+    pub(in crate::streams) fn begin_leading(&mut self) {
+        let mut clock = std::mem::take(&mut self.clock);
+        clock.begin_serving();
+        *self = ExpiryState { clock, ..ExpiryState::default() };
+    }
+
+    /// The time since a stream was used. `None` if it has not been used since this replica became
+    /// the leader.
+    fn idle_ms(&self, stream_id: Lsn, now_ms: u64) -> Option<u64> {
+        self.uses.get(&stream_id).map(|last_use| now_ms.saturating_sub(last_use.used_ms))
+    }
+
+    /// Records the use of a stream, and returns the operation to append for it: a deletion if the
+    /// stream has expired, or a renewal if the last logged use is too old.
+    fn handle_use(
+        &mut self,
+        table: &StreamTable,
+        stream: &Stream,
+        kind: StreamUse,
+        reading: ClockReading,
+    ) -> Option<Operation> {
+        self.clock.handle_reading(reading);
+        let now_ms = reading.elapsed_ms;
+        let expiry = self.timeline.as_ref().map(|timeline| table.expiry_on(timeline));
+        if expiry == Some(Expiry::Active)
+            && is_past_limit(stream, &self.clock, self.idle_ms(stream.id, now_ms))
+        {
+            return Some(Operation::Delete { stream: stream.name.to_string(), is_expired: true });
+        }
+        if kind == StreamUse::Look {
+            return None;
+        }
+
+        let renewal_interval_ms = idle_limit_ms(stream)? / RENEWALS_PER_IDLE_LIMIT;
+        let is_logged = self.mark_used(stream.id, now_ms).logged.is_some_and(|logged| {
+            logged.lsn == stream.used_lsn() && now_ms < logged.time_ms + renewal_interval_ms
+        });
+        (!is_logged).then(|| Operation::Renew { stream: stream.name.to_string() })
+    }
+
+    fn mark_used(&mut self, stream_id: Lsn, now_ms: u64) -> &mut LastUse {
+        let last_use = self.uses.entry(stream_id).or_default();
+        last_use.used_ms = now_ms;
+        last_use
+    }
+}
+
+/// Identifies the *timeline* of a log. As in PostgreSQL, the timeline changes when the history of
+/// the log is rewritten: when the log is restored, truncated, or continued without its other
+/// replicas. Stored operations call it `line`.
+pub(in crate::streams) fn timeline_of(shared: &LogShared) -> String {
+    let maintenance = shared.lock_maintenance();
+    let superblock = maintenance.superblock.current();
+    // Replicas routinely truncate uncommitted records after a leader change. That does not rewrite
+    // committed history, so it does not start a new timeline.
+    let truncations = if shared.config.is_replica { 0 } else { superblock.truncations.count };
+    format!("{:032x}-{truncations}", superblock.lineage_id)
+}
+
+impl ReplicaStreams {
+    fn read_clocks(&self) -> ClockReading {
+        let shared = self.log.shared();
+        ClockReading {
+            end_lsn: shared.commit_lsn(),
+            newest_ms: self.log.newest_time_ms(),
+            wall_ms: shared.now_ms(),
+            elapsed_ms: shared.disk.elapsed_ms(),
+        }
+    }
+
+    /// Checks for a jump of the clock. Followers do so too, because they may lead later.
+    pub(in crate::streams) fn detect_clock_jump(&self) {
+        let reading = self.read_clocks();
+        self.expiry.lock().clock.handle_reading(reading);
+    }
+
+    /// On a leader, records that a client uses a stream. Deletes the stream if it has expired, and
+    /// renews it in the log if that is due. Returns whether an operation was appended.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::submit`].
+    pub fn note_use(
+        &self,
+        epoch: Epoch,
+        stream: &str,
+        kind: StreamUse,
+    ) -> Result<bool, StreamError> {
+        let mut live = self.lock_as_leader(epoch)?;
+        self.expire_or_renew(&mut live, stream, kind)
+    }
+
+    /// Like [`ReplicaStreams::note_use`], for a caller that has locked the table.
+    pub(in crate::streams) fn expire_or_renew(
+        &self,
+        live: &mut LiveTable,
+        name: &str,
+        kind: StreamUse,
+    ) -> Result<bool, StreamError> {
+        let Ok(stream) = live.table.find(name) else {
+            return Ok(false);
+        };
+        let has_deadline =
+            stream.settings().is_some_and(|settings| settings.expire_at_ms.is_some());
+        if !has_deadline && !stream.expires_when_idle() {
+            return Ok(false);
+        }
+
+        let reading = self.read_clocks();
+        let operation = self.expiry.lock().handle_use(&live.table, stream, kind, reading);
+        let Some(operation) = operation else { return Ok(false) };
+        let first_lsn = live.table.end_lsn();
+        let is_appended = admit_operation(live, self.log.shared(), &operation)?;
+        if is_appended {
+            self.restart_idle_timer(live, name, first_lsn);
+        }
+        Ok(is_appended)
+    }
+
+    /// Restarts the idle timer of a stream, after the log has accepted an append to it at or after
+    /// `first_lsn`.
+    pub(in crate::streams) fn restart_idle_timer(
+        &self,
+        live: &LiveTable,
+        name: &str,
+        first_lsn: Lsn,
+    ) {
+        if let Ok(stream) = live.table.find(name)
+            && stream.expires_when_idle()
+        {
+            let now_ms = self.log.shared().disk.elapsed_ms();
+            let mut state = self.expiry.lock();
+            let last_use = state.mark_used(stream.id, now_ms);
+            // The next leader does not see the commit of a consumer, for example, as a use.
+            if stream.used_lsn() >= first_lsn {
+                last_use.logged = Some(LoggedUse { lsn: stream.used_lsn(), time_ms: now_ms });
+            }
+        }
+    }
+}

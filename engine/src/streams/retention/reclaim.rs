@@ -1,0 +1,348 @@
+//! Reclaims disk space: drops the oldest segments of a log when all their records are *dead*, that
+//! is, deleted, expired or trimmed in their streams.
+//!
+//! The work is done in periodic *passes*. A *plain* record is one that belongs to no stream. A
+//! deletion can be undone for [`Config::undo_seconds`](crate::Config::undo_seconds), so a record
+//! counts as dead only if a checkpoint older than that shows it as removed. If the disk is full,
+//! the newest checkpoint is used instead. Consumers of the log, other replicas and the backup keep
+//! the records that they need.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//!
+//! Invariants, with tests in tests/streams/dead_front.rs
+//!  RECLAIM-1. A truncation to any moment within `undo_seconds` brings back all streams of that
+//!     moment, with their records. Test: `a_rollback_brings_deleted_streams_back`.
+//!  RECLAIM-2. A branch keeps the records that it inherits from a deleted stream.
+//!     Test: `a_branch_keeps_its_source`.
+//!  RECLAIM-3. A record that belongs to no stream keeps its segment. Test: `plain_records_stay`.
+//!  RECLAIM-4. Dead records stay as long as another replica or the backup needs them, unless the
+//!     disk is full. Test: `dead_records_wait_for_others` in tests/replica/keeping.rs.
+//!  RECLAIM-5. A stream that expires when it is unused keeps the segment of its last use, unless
+//!     the disk is full. Test: `an_empty_stream_keeps_its_last_use`.
+//!
+//! Bounds: one pass reads [`SCAN_BYTES_MAX`] of the log. Passes take at most
+//! 1/[`PAUSE_FACTOR`] of the time. A saved table is read without keeping it in memory.
+//! Crash: nothing is stored. The next open starts again.
+
+use std::io::{self, BufReader};
+use std::sync::atomic::Ordering;
+
+use crate::Lsn;
+use crate::checkpoint::CheckpointReader;
+use crate::error::{IoFailure, ReadError};
+use crate::format::batch::{BatchHeader, RecordPlace, record_places};
+use crate::format::checkpoint::Kind;
+use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::jobs::Job;
+use crate::log::DropReason;
+use crate::log::shared::LogShared;
+use crate::read::LogItem;
+use crate::streams::error::StreamError;
+use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::table::StreamTable;
+
+/// The shortest time between two passes that find nothing to read, and between two checkpoints.
+const INTERVAL_MIN_MS: u64 = 1000;
+/// The longest time between two passes.
+const INTERVAL_MAX_MS: u64 = 60_000;
+/// One pass reads this many bytes of batches.
+const SCAN_BYTES_MAX: u64 = 16 << 20;
+/// The pause after a pass is at least this many times as long as the pass.
+const PAUSE_FACTOR: u64 = 20;
+/// The number of checkpoints within `undo_seconds`, while the log grows. Records count as dead only
+/// once a checkpoint shows it.
+const CHECKPOINTS_PER_UNDO_WINDOW: u64 = 24;
+
+/// The state carried from one pass to the next. Times come from the monotonic clock,
+/// `Disk::elapsed_ms`.
+#[derive(Debug, Default)]
+pub(in crate::streams) struct ReclaimState {
+    last_pass: LastPass,
+    /// Measures `undo_seconds` without the wall clock, which may have been wrong for old records.
+    sample: EndSample,
+    /// Deletions before this LSN can no longer be undone, whatever their timestamps are: the disk
+    /// was full, or a sample has become old enough.
+    irreversible_lsn: Lsn,
+    /// A checkpoint is needed that reaches this LSN; 0 if none is.
+    unsaved_lsn: Lsn,
+    /// Caches the first needed LSN of the checkpoint that was read last.
+    needed_lsn: Lsn,
+    needed_key: NeededKey,
+    /// All records before this LSN belong to streams.
+    scanned_lsn: Lsn,
+    /// The batch at this LSN has a record that belongs to no stream.
+    plain_record_lsn: Option<Lsn>,
+    /// The last LSN at which `earlier_checkpoint` found no checkpoint with names of deleted
+    /// streams. Avoids repeating that check.
+    pub(in crate::streams) names_checked_lsn: Lsn,
+}
+
+impl ReclaimState {
+    /// The LSN of the batch at which the last scan stopped because it found a plain record.
+    pub(in crate::streams) fn plain_record_lsn(&self) -> Option<Lsn> {
+        self.plain_record_lsn
+    }
+}
+
+#[derive(Debug, Default)]
+struct LastPass {
+    ended_ms: u64,
+    duration_ms: u64,
+    /// Whether the pass advanced `scanned_lsn`. The next pass then continues without a fixed pause.
+    made_progress: bool,
+}
+
+/// The committed end of the log at some time.
+#[derive(Debug, Default)]
+struct EndSample {
+    end_lsn: Lsn,
+    time_ms: u64,
+}
+
+/// All that the first LSN which the streams of a checkpoint need depends on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct NeededKey {
+    checkpoint_lsn: Lsn,
+    /// The start of the log when the checkpoint was read.
+    first_lsn: Lsn,
+    is_disk_full: bool,
+}
+
+/// The inputs of one pass.
+struct Pass {
+    undo_ms: u64,
+    now_ms: u64,
+    is_disk_full: bool,
+}
+
+/// Ends a scan early.
+enum ScanStopped {
+    /// The scan has found a plain record, or has read enough for one pass.
+    Done,
+    /// The batch keeps its segment: it may have plain records, and may still be repaired.
+    Unreadable(ReadError),
+}
+
+impl From<ReadError> for ScanStopped {
+    fn from(error: ReadError) -> ScanStopped {
+        ScanStopped::Unreadable(error)
+    }
+}
+
+impl ReplicaStreams {
+    /// Drops the oldest segments if all their records were removed from their streams at least
+    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago, and keeps compaction going. Call
+    /// it often.
+    ///
+    /// Returns the interval in milliseconds at which checkpoints are needed while the log grows, or
+    /// `None` if `undo_seconds` is not set and compaction is off.
+    pub fn drop_dead(&self) -> Option<u64> {
+        let shared = self.log.shared();
+        let erasure_lsn = self.feed_compaction();
+        let Some(undo_ms) = shared.undo_seconds().map(|seconds| seconds.saturating_mul(1000))
+        else {
+            self.compact_if_threadless();
+            return None;
+        };
+        let is_disk_full = shared.lacks_space.load(Ordering::Acquire);
+        // On a full disk, checkpoint as soon as possible, because only that can free space.
+        let checkpoint_interval_ms = if is_disk_full {
+            0
+        } else {
+            (undo_ms / CHECKPOINTS_PER_UNDO_WINDOW).max(INTERVAL_MIN_MS)
+        };
+
+        let mut state = self.reclaim.lock();
+        let now_ms = shared.disk.elapsed_ms();
+        let fixed_pause_ms = if state.last_pass.made_progress {
+            0
+        } else {
+            checkpoint_interval_ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS)
+        };
+        let pause_ms = fixed_pause_ms.max(PAUSE_FACTOR * state.last_pass.duration_ms);
+        if now_ms >= state.last_pass.ended_ms + pause_ms {
+            let scanned_lsn = state.scanned_lsn;
+            let result = self.run_pass(&mut state, &Pass { undo_ms, now_ms, is_disk_full });
+            shared.jobs.record_round(Job::Reclaim, &result);
+            let ended_ms = shared.disk.elapsed_ms();
+            state.last_pass = LastPass {
+                ended_ms,
+                duration_ms: ended_ms - now_ms,
+                made_progress: state.scanned_lsn > scanned_lsn,
+            };
+        }
+        // The checkpoint for an erasure must not wait for the next pass.
+        shared
+            .checkpoints
+            .unsaved_lsn
+            .store(state.unsaved_lsn.max(erasure_lsn).get(), Ordering::Release);
+        drop(state);
+        self.compact_if_threadless();
+        Some(checkpoint_interval_ms)
+    }
+
+    /// Runs a pass now, whether it is due or not. Returns the LSN from which deletions can still be
+    /// undone.
+    pub(in crate::streams) fn reclaim_now(&self) -> Result<Lsn, StreamError> {
+        let shared = self.log.shared();
+        self.feed_compaction();
+        let Some(undo_seconds) = shared.undo_seconds() else { return Ok(Lsn::NONE) };
+        let mut state = self.reclaim.lock();
+        let pass = Pass {
+            undo_ms: undo_seconds.saturating_mul(1000),
+            now_ms: shared.disk.elapsed_ms(),
+            is_disk_full: shared.lacks_space.load(Ordering::Acquire),
+        };
+        self.run_pass(&mut state, &pass)?;
+        Ok(Lsn::new(shared.checkpoints.undo_lsn.load(Ordering::SeqCst)))
+    }
+
+    fn run_pass(&self, state: &mut ReclaimState, pass: &Pass) -> Result<(), StreamError> {
+        let shared = self.log.shared();
+        let checkpoint_lsn = self.update_undo_boundary(state, pass)?;
+        self.set_undo_checkpoint(checkpoint_lsn, pass.is_disk_full);
+        let Some(checkpoint_lsn) = checkpoint_lsn else {
+            return Ok(());
+        };
+        if shared.progress.durable_lsn() < shared.horizon_lsn() {
+            // This replica may yet have to go back to its own checkpoints.
+            return Ok(());
+        }
+        let Some(first_segment) = shared.segments.first() else {
+            return Ok(());
+        };
+
+        let first_lsn = first_segment.header.base_lsn;
+        let key = NeededKey { checkpoint_lsn, first_lsn, is_disk_full: pass.is_disk_full };
+        if state.needed_key != key {
+            state.needed_lsn = read_needed_lsn(shared, key)
+                // If the checkpoint is damaged, the next pass has to use another one.
+                .inspect_err(|_| shared.scrub_checkpoint(checkpoint_lsn))
+                .map_err(|error| IoFailure::new("read", "the checkpoint of the streams", error))?;
+            state.needed_key = key;
+        }
+        // A consumer of the log may have moved backward since the checkpoint.
+        let needed_lsn = state.needed_lsn.min(self.streams.with_table(StreamTable::consumed_lsn));
+
+        let segments = shared.segments.all();
+        let dead_segments = segments.iter().take_while(|segment| {
+            segment.is_sealed()
+                && segment.extent().end_lsn <= needed_lsn
+                && (pass.is_disk_full || !shared.retention.keeps_dead_segment(segment))
+        });
+        let Some(last_dead) = dead_segments.last() else {
+            return Ok(());
+        };
+
+        self.scan_for_plain_records(state, last_dead.extent().end_lsn);
+        if state.scanned_lsn < first_segment.extent().end_lsn {
+            return Ok(());
+        }
+        // The scan takes time, in which a consumer of the log may have moved backward again.
+        let consumed_lsn = self.streams.with_table(StreamTable::consumed_lsn);
+        let dead_lsn = state.scanned_lsn.min(last_dead.extent().end_lsn).min(consumed_lsn);
+        shared.trim_with_reason(dead_lsn, DropReason::Dead)?;
+        if let Some(remaining) = shared.segments.first()
+            && remaining.extent().end_lsn <= dead_lsn
+        {
+            // A dead segment remains, because it cannot be dropped until another checkpoint is
+            // taken.
+            shared.record_undroppable_segment(remaining.extent().end_lsn);
+        }
+        Ok(())
+    }
+
+    /// Computes the undo boundary, the LSN from which deletions can still be undone, and publishes
+    /// it to the log. Requests a checkpoint if none reaches the boundary. Returns the LSN of the
+    /// newest checkpoint at or before the boundary.
+    fn update_undo_boundary(
+        &self,
+        state: &mut ReclaimState,
+        pass: &Pass,
+    ) -> Result<Option<Lsn>, StreamError> {
+        let shared = self.log.shared();
+        let view = self.streams.view();
+        // Newest first.
+        let checkpoints: Vec<Lsn> = shared.lock_maintenance().intact_checkpoints().collect();
+        let newest_checkpoint = checkpoints.first().copied();
+
+        if pass.now_ms - state.sample.time_ms >= pass.undo_ms {
+            state.irreversible_lsn = state.irreversible_lsn.max(state.sample.end_lsn);
+            state.sample =
+                EndSample { end_lsn: self.streams.committed_lsn(), time_ms: pass.now_ms };
+        }
+        if pass.is_disk_full
+            && let Some(checkpoint_lsn) = newest_checkpoint
+        {
+            state.irreversible_lsn = state.irreversible_lsn.max(checkpoint_lsn);
+        }
+        let window_start_lsn =
+            view.lsn_at_time_or_damage(shared.trusted_time_ms().saturating_sub(pass.undo_ms))?;
+        let undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon_lsn());
+        shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
+
+        // Request the checkpoint that covers the last deletion. Otherwise an idle log would never
+        // take that checkpoint.
+        let due_lsn = if pass.is_disk_full { self.streams.committed_lsn() } else { undo_lsn };
+        let is_saved = newest_checkpoint.is_some_and(|checkpoint_lsn| checkpoint_lsn >= due_lsn);
+        state.unsaved_lsn = if is_saved { Lsn::NONE } else { due_lsn };
+
+        Ok(checkpoints.into_iter().find(|lsn| *lsn <= undo_lsn))
+    }
+
+    /// Advances `scanned_lsn` toward `end_lsn`. Stops at the first batch that cannot be read or has
+    /// a record without a stream, and after [`SCAN_BYTES_MAX`].
+    fn scan_for_plain_records(&self, state: &mut ReclaimState, end_lsn: Lsn) {
+        let view = self.streams.view();
+        let from_lsn = state.scanned_lsn.max(view.first_lsn());
+        let mut scanned_bytes = 0;
+        let scanned = view.each_batch(from_lsn..end_lsn, |item| {
+            match item {
+                LogItem::Batch { header, bytes } => {
+                    if has_plain_record(header, bytes) {
+                        state.plain_record_lsn = Some(header.base_lsn);
+                        return Err(ScanStopped::Done);
+                    }
+                    scanned_bytes += u64::from(header.length);
+                    state.scanned_lsn = header.end_lsn();
+                }
+                // An operator has accepted this loss. Otherwise the checkpoint would need all
+                // records, and no segment would be dead.
+                LogItem::Lost(lost) => state.scanned_lsn = lost.end,
+            }
+            if scanned_bytes < SCAN_BYTES_MAX { Ok(()) } else { Err(ScanStopped::Done) }
+        });
+        if let Err(ScanStopped::Unreadable(error)) = scanned {
+            self.log.shared().jobs.record_error(Job::Reclaim, error);
+        }
+    }
+}
+
+/// Whether a batch has a record that is neither in a stream nor an operation on streams.
+fn has_plain_record(header: &BatchHeader, batch: &[u8]) -> bool {
+    let mut runs = stream_runs(header, batch);
+    runs.retain(|run| StreamRun::of(run) != Some(StreamRun::Append));
+    if !header.is_compacted() {
+        return runs.iter().map(|run| run.record_count).sum::<u32>() < header.record_count;
+    }
+    // A removed record may have lost its run.
+    let Ok(places) = record_places(header, batch) else { return true };
+    let count_stored = |places: &[RecordPlace]| places.iter().filter(|p| !p.is_removed()).count();
+    let covered = runs
+        .iter()
+        .map(|run| count_stored(&places[run.first_record as usize..][..run.record_count as usize]));
+    covered.sum::<usize>() < count_stored(&places)
+}
+
+/// Reads [`StreamTable::needed_lsn`] from a checkpoint.
+fn read_needed_lsn(shared: &LogShared, key: NeededKey) -> io::Result<Lsn> {
+    let NeededKey { checkpoint_lsn, first_lsn, is_disk_full } = key;
+    let reader = CheckpointReader::open(&*shared.disk, Kind::State, checkpoint_lsn, shared.log_id)?;
+    StreamTable::needed_lsn(&mut BufReader::new(reader), first_lsn, is_disk_full)
+}

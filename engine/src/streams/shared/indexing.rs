@@ -1,0 +1,325 @@
+//! Keeps the index of streams up to date: adds new batches, rebuilds holes, and writes, merges and
+//! purges files.
+//!
+//! Terms:
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//!
+//! Threads: any thread extends the index, under its lock, and rebuilds holes, without it. Only the
+//! background work calls [`Streams::write_index`], which also works without that lock.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Streams;
+use crate::Lsn;
+use crate::directory::files::remove_if_exists;
+use crate::disk::Disk;
+use crate::error::{IoFailure, ReadError, is_file_content_error};
+use crate::format::living::LivingRecords;
+use crate::format::stream_runs::stream_runs;
+use crate::jobs::Job;
+use crate::read::{Records, View};
+use crate::streams::batch::stream_bytes;
+use crate::streams::error::StreamError;
+use crate::streams::index::{Hole, HoleCause, Index, IndexFile, Purge, merge};
+use crate::sync::plain::{Mutex, MutexGuard};
+
+/// How long a client of a replica waits for the index, and how long the background work rebuilds
+/// holes before it does its other work.
+pub(in crate::streams) const INDEX_WAIT_MS: u64 = 1000;
+/// If whole segments of this total size are not indexed, as after a restore, they become a hole.
+/// Reads of newer records then need not wait for them.
+const BACKLOG_BYTES_MAX: u64 = 32 << 20;
+/// An extension that fills this many files writes them itself, to limit its memory.
+const UNWRITTEN_FILES_MAX: usize = 4;
+
+impl Streams {
+    /// Adds the newly committed batches to the index. This is cheap while they are still in memory.
+    pub(in crate::streams) fn index_new_batches(&self) -> Result<(), ReadError> {
+        let view = self.view();
+        let mut index = self.index.lock();
+        index.drop_before(view.first_lsn());
+        self.extend_index(&mut index, &view, self.committed_lsn())
+    }
+
+    /// Adds the batches from the end of the index up to `end_lsn`.
+    pub(in crate::streams) fn extend_index(
+        &self,
+        index: &mut Index,
+        view: &View,
+        end_lsn: Lsn,
+    ) -> Result<(), ReadError> {
+        if index.end_lsn() < view.first_lsn() {
+            // The log has dropped batches before they were indexed.
+            index.restart(view.first_lsn());
+        }
+
+        if let Some(lsn) = end_of_backlog(view, index.end_lsn(), end_lsn) {
+            index.defer_to(lsn);
+        }
+
+        let from_lsn = index.recent_lsn();
+        let mut sealed_count = 0;
+        while index.end_lsn() < end_lsn && scan(index, view, Lsn::MAX, end_lsn)? == ScanEnd::FileDue
+        {
+            index.seal();
+            sealed_count += 1;
+            if sealed_count >= UNWRITTEN_FILES_MAX {
+                self.try_write_files(index, view, from_lsn);
+            }
+        }
+        Ok(())
+    }
+
+    /// Tries to write the files in memory from `from_lsn` on.
+    fn try_write_files(&self, index: &mut Index, view: &View, from_lsn: Lsn) {
+        // Only the process that writes the log may write index files.
+        if matches!(view, View::Live(_)) {
+            remove_files(view.disk(), index.take_obsolete_files());
+            for file in index.unwritten_files(from_lsn) {
+                // After an error, the background work writes the file or reports why it cannot.
+                let Ok(written) = file.save(view.disk(), self.log_id) else { return };
+                index.replace_written(&file, written);
+            }
+        }
+    }
+
+    /// Rebuilds the holes whose batches are readable, for about [`INDEX_WAIT_MS`].
+    pub(in crate::streams) fn rebuild_holes(&self) -> Result<(), StreamError> {
+        let view = self.view();
+        let mut from_lsn = Lsn::NONE;
+        let mut deadline_ms = None;
+        loop {
+            let index = self.index.lock();
+            let holes = index.holes_in(&(from_lsn..Lsn::MAX));
+            let Some(hole) = holes.iter().find(|hole| can_rebuild(&view, hole)) else {
+                return Ok(());
+            };
+            let start_lsn = hole.lsns.start.max(from_lsn);
+            drop(index);
+
+            let now_ms = view.disk().elapsed_ms();
+            if now_ms > *deadline_ms.get_or_insert(now_ms + INDEX_WAIT_MS) {
+                return Ok(());
+            }
+            from_lsn = self.rebuild_step(&view, start_lsn)?;
+        }
+    }
+
+    /// Rebuilds about one file of the hole that begins at `start_lsn`. Returns the LSN at which the
+    /// next step continues. Batches that cannot be read remain holes.
+    pub(in crate::streams) fn rebuild_step(
+        &self,
+        view: &View,
+        start_lsn: Lsn,
+    ) -> Result<Lsn, StreamError> {
+        let turn = Arc::clone(&lock_for_read(view, &self.index)?.rebuild_turn);
+        let _turn = lock_for_read(view, &turn)?;
+        let hole = self.index.lock().holes_in(&(start_lsn..start_lsn.next())).first().cloned();
+        // Another thread may have done this step meanwhile.
+        let Some(hole) = hole else { return Ok(start_lsn) };
+
+        let mut rebuilt = Index::default();
+        rebuilt.restart(start_lsn);
+        match scan(&mut rebuilt, view, hole.lsns.end, view.end_lsn()) {
+            Err(_) if start_lsn < view.first_lsn() => return Ok(view.first_lsn()),
+            Err(error) => return Err(error.into()),
+            Ok(_) if rebuilt.end_lsn() == start_lsn => {
+                return Err(ReadError::OutOfRange { lsn: start_lsn, range: view.range() }.into());
+            }
+            Ok(_) => {}
+        }
+
+        if matches!(view, View::Live(_)) {
+            // The new file may reuse the name of the damaged one.
+            self.remove_obsolete_files(view.disk());
+        }
+        rebuilt.seal();
+        self.try_write_files(&mut rebuilt, view, start_lsn);
+        let end_lsn = rebuilt.end_lsn();
+        self.index.lock().fill_hole(view.disk(), start_lsn, rebuilt);
+        Ok(end_lsn)
+    }
+
+    /// Writes the sealed files that are in memory, and merges files.
+    pub(in crate::streams) fn write_index(&self) -> io::Result<()> {
+        let view = self.view();
+        let disk = view.disk();
+        // Remove obsolete files first, because a new file may reuse the name of one of them.
+        self.remove_obsolete_files(disk);
+
+        let unwritten = self.index.lock().unwritten_files(Lsn::NONE);
+        for file in unwritten {
+            let written = file.save(disk, self.log_id)?;
+            self.index.lock().replace_written(&file, written);
+        }
+
+        // At most one merge, because the calling thread has other work.
+        let sources = self.index.lock().merge_candidates();
+        if let Some(sources) = sources {
+            match merge(disk, self.log_id, &sources, view.first_lsn()) {
+                Ok(merged) => self.index.lock().replace(&sources, merged),
+                Err(_) if self.discard_damaged(disk, &sources) => {}
+                Err(error) => {
+                    self.index.lock().postpone_merge();
+                    if let View::Live(shared) = &view {
+                        shared
+                            .jobs
+                            .record_error(Job::Index, format_args!("cannot merge files: {error}"));
+                    }
+                }
+            }
+        }
+
+        self.remove_obsolete_files(disk);
+        Ok(())
+    }
+
+    /// Reads `files`, and discards the damaged ones. Returns whether there was one.
+    fn discard_damaged(&self, disk: &dyn Disk, files: &[Arc<IndexFile>]) -> bool {
+        let mut has_discarded = false;
+        for file in files {
+            if let Err(error) = file.verify()
+                && is_file_content_error(&error)
+            {
+                self.index.lock().discard(disk, file, &error);
+                has_discarded = true;
+            }
+        }
+        has_discarded
+    }
+
+    /// Starts removing the entries of dead records. The checkpoint of `living` must be the horizon
+    /// of compaction, or before it.
+    pub(in crate::streams) fn begin_index_purge(&self, living: LivingRecords) {
+        // The horizon may lie inside a batch, but no batch spans two segments.
+        if let Some(segment) = self.view().segments().find(living.horizon_lsn()) {
+            *self.index_purge.lock() = Some(Purge::new(living, segment.header.base_lsn));
+        }
+    }
+
+    /// Removes the dead entries of the next file. Returns false if no file was left.
+    pub(in crate::streams) fn purge_index_file(&self) -> bool {
+        let mut pending = self.index_purge.lock();
+        let Some(purge) = &mut *pending else { return false };
+        let Some(file) = purge.next_file(&self.index.lock()) else {
+            *pending = None;
+            return false;
+        };
+        let view = self.view();
+        match purge.rewrite(view.disk(), self.log_id, &file) {
+            Ok(Some(purged)) => self.index.lock().replace_written(&file, purged),
+            Ok(None) => {}
+            // The next round of compaction tries again.
+            Err(_) => {
+                self.discard_damaged(view.disk(), &[file]);
+            }
+        }
+        true
+    }
+
+    fn remove_obsolete_files(&self, disk: &dyn Disk) {
+        // The index is unlocked before the files are removed.
+        let names = self.index.lock().take_obsolete_files();
+        remove_files(disk, names);
+    }
+}
+
+/// Why [`scan`] has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ScanEnd {
+    Complete,
+    /// The newest entries fill a file, and more batches follow.
+    FileDue,
+}
+
+/// Adds the next batches that begin before `stop_lsn`, and do not reach past `readable_lsn`.
+/// Damaged and lost records become holes.
+fn scan(
+    index: &mut Index,
+    view: &View,
+    stop_lsn: Lsn,
+    readable_lsn: Lsn,
+) -> Result<ScanEnd, ReadError> {
+    let mut records = Records::new(view.clone(), index.end_lsn()..readable_lsn)?;
+    while index.end_lsn() < stop_lsn.min(readable_lsn) {
+        if index.is_file_due() {
+            return Ok(ScanEnd::FileDue);
+        }
+        match records.next_batch() {
+            Ok(Some((header, bytes))) => {
+                let runs = stream_runs(&header, &bytes);
+                index.add(&header, &runs, stream_bytes(&header, &bytes, &runs));
+                continue;
+            }
+            Ok(None) => break,
+            Err(ReadError::Lost { range }) => {
+                index.skip_to(range.end.min(stop_lsn), HoleCause::Lost)
+            }
+            Err(error) => match records.end_of_damage(&error).map(|lsn| lsn.min(stop_lsn)) {
+                Some(lsn) if lsn <= readable_lsn => index.skip_to(lsn, HoleCause::Damaged(error)),
+                _ => return Err(error),
+            },
+        }
+        // An error ends a reader, so a new one continues after the hole.
+        records = Records::new(view.clone(), index.end_lsn()..readable_lsn)?;
+    }
+    Ok(ScanEnd::Complete)
+}
+
+/// The start of the segment with `end_lsn`, if more than [`BACKLOG_BYTES_MAX`] lie between that
+/// segment and the one with `indexed_lsn`.
+fn end_of_backlog(view: &View, indexed_lsn: Lsn, end_lsn: Lsn) -> Option<Lsn> {
+    let segments = view.segments();
+    let first = segments.find(indexed_lsn)?;
+    let last = segments.find(end_lsn)?;
+    let between = (first.number() + 1..last.number()).filter_map(|number| segments.get(number));
+    let bytes: u64 = between.map(|segment| segment.extent().end_offset).sum();
+    (bytes > BACKLOG_BYTES_MAX).then_some(last.header.base_lsn)
+}
+
+/// Whether the batches of a hole are expected to be readable.
+pub(in crate::streams) fn can_rebuild(view: &View, hole: &Hole) -> bool {
+    match hole.cause {
+        HoleCause::NoFile | HoleCause::Pending => true,
+        HoleCause::Damaged(_) => view.is_believed_intact(hole.lsns.start),
+        HoleCause::Lost => false,
+    }
+}
+
+/// Whether reads time out instead of blocking. The client of a server retries, and meanwhile its
+/// memory budget is free for other clients.
+pub(in crate::streams) fn has_impatient_readers(view: &View) -> bool {
+    matches!(view, View::Live(shared) if shared.config.is_replica)
+}
+
+/// Takes a lock that is held while batches are indexed.
+pub(in crate::streams) fn lock_for_read<'a, T>(
+    view: &View,
+    mutex: &'a Mutex<T>,
+) -> Result<MutexGuard<'a, T>, StreamError> {
+    if !has_impatient_readers(view) {
+        return Ok(mutex.lock());
+    }
+    mutex.try_lock_for(Duration::from_millis(INDEX_WAIT_MS)).ok_or_else(rebuilding_error)
+}
+
+pub(in crate::streams) fn rebuilding_error() -> StreamError {
+    let reason = "the index is being rebuilt from the log: try again";
+    index_error(io::Error::new(ErrorKind::TimedOut, reason))
+}
+
+pub(in crate::streams) fn index_error(error: io::Error) -> StreamError {
+    IoFailure::new("read", "the stream index", error).into()
+}
+
+fn remove_files(disk: &dyn Disk, names: Vec<String>) {
+    for name in names {
+        // A leftover file does no harm: it is replaced later, or the next open ignores it.
+        let _ = remove_if_exists(disk, &name);
+    }
+}

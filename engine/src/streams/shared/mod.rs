@@ -1,0 +1,298 @@
+//! The state shared by appenders, readers and background work: the table of streams, the index, and
+//! the view of the log.
+//!
+//! This file contains the locks and the queries of the table. `lookup` finds records with the
+//! index, and `indexing` keeps the index up to date.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
+//! - A *slot* is the position of a stream in the table's vector of streams.
+//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
+//!   write, for example because the disk is full.
+//!
+//! Threads: any. The table is locked while records get their LSNs, and never while an appender
+//! waits for the disk. The table's lock is not held when the index is locked.
+
+pub(super) mod indexing;
+pub(super) mod last_times;
+
+use std::ops::ControlFlow;
+
+use self::last_times::LastTimes;
+use super::error::StreamError;
+use super::index::{Index, Purge};
+use super::replay::{Finality, StoredTable, replay};
+use super::table::{ConsumerInfo, Stream, StreamInfo, StreamPage, StreamTable};
+use crate::Lsn;
+use crate::epoch::Epoch;
+use crate::error::IoFailure;
+use crate::log::shared::LogShared;
+use crate::read::View;
+use crate::replica::RawReader;
+use crate::sync::plain::{Mutex, MutexGuard};
+
+/// A scan of all streams locks the table for about this many streams and consumers at a time.
+const ENTRIES_PER_LOCK: usize = 8192;
+
+/// The table and the index of the streams in one log.
+#[derive(Debug)]
+pub(super) struct Streams {
+    view: Mutex<View>,
+    pub(super) log_id: u128,
+    live: Mutex<LiveTable>,
+    pub(super) index: Mutex<Index>,
+    /// The unfinished removal of dead entries from the index. Locked before `index`.
+    pub(super) index_purge: Mutex<Option<Purge>>,
+}
+
+/// The table, with the state that keeps it consistent with a log that can lose its newest records.
+#[derive(Debug)]
+pub(super) struct LiveTable {
+    pub(super) table: StreamTable,
+    /// Empty on a follower.
+    pub(super) last_times: LastTimes,
+    /// The number of the log's refusals that the table reflects. If the log's count is higher, the
+    /// table has to roll records back.
+    refusals: u64,
+    /// On a leader, whose table includes uncommitted records, the epoch that it leads.
+    /// [`Epoch::NONE`] on a follower, whose table reflects only committed records.
+    leader_epoch: Epoch,
+}
+
+impl LiveTable {
+    /// The number of the log's refusals that the table reflects. An append passes it to the log,
+    /// which rejects the append if there were further refusals.
+    pub(super) fn refusals(&self) -> u64 {
+        self.refusals
+    }
+
+    pub(super) fn leader_epoch(&self) -> Epoch {
+        self.leader_epoch
+    }
+
+    /// Makes this the table of the leader of `epoch`. The caller then replays the log to its end.
+    pub(super) fn begin_leading(&mut self, shared: &LogShared, epoch: Epoch) {
+        self.step_down();
+        let mut state = shared.lock_state();
+        // Discard earlier refusals: they concern records that were never applied to this table.
+        state.take_lowest_refused_lsn();
+        self.refusals = state.refusal_count();
+        self.leader_epoch = epoch;
+    }
+
+    /// Rolls back the uncommitted records, because this replica no longer leads.
+    pub(super) fn step_down(&mut self) {
+        if self.leader_epoch != Epoch::NONE {
+            self.table.roll_back_unsettled();
+            self.last_times = LastTimes::default();
+            self.leader_epoch = Epoch::NONE;
+        }
+    }
+
+    /// Rolls back the records that the log has refused since the last call. Returns whether there
+    /// was a refusal.
+    pub(super) fn roll_back_refused(&mut self, shared: &LogShared) -> bool {
+        let mut state = shared.lock_state();
+        if state.refusal_count() == self.refusals {
+            return false;
+        }
+        let refused_lsn = state.take_lowest_refused_lsn();
+        self.refusals = state.refusal_count();
+        drop(state);
+
+        self.table.roll_back(refused_lsn);
+        self.last_times.roll_back(refused_lsn);
+        true
+    }
+}
+
+impl Streams {
+    /// Loads the table from the newest checkpoint and the records since, and opens the index.
+    pub(super) fn open(
+        view: View,
+        log_id: u128,
+        stored: StoredTable,
+    ) -> Result<Streams, StreamError> {
+        let mut table = stored.load(&view)?;
+        replay(&view, &mut table, committed_lsn(&view), Finality::Committed)?;
+
+        // The sequence numbers of lost records may be assigned again. Entries for both the lost and
+        // the new records would break the order in an index file, so the index is rebuilt from the
+        // loss on.
+        let lost_lsn = table.first_lost_lsn().unwrap_or(Lsn::MAX);
+        // The closure detects stale index files: a raw reader can start only at a position that the
+        // log still contains.
+        let index = Index::open(view.disk(), log_id, view.first_lsn(), |position| {
+            position.lsn <= lost_lsn
+                && matches!(RawReader::over(view.clone(), position), Ok(Some(_)))
+        })
+        .map_err(|error| IoFailure::new("read", "the stream index", error))?;
+
+        Ok(Streams {
+            view: Mutex::new(view),
+            log_id,
+            live: Mutex::new(LiveTable {
+                table,
+                last_times: LastTimes::default(),
+                refusals: 0,
+                leader_epoch: Epoch::NONE,
+            }),
+            index: Mutex::new(index),
+            index_purge: Mutex::default(),
+        })
+    }
+
+    /// Locks the table.
+    pub(super) fn lock(&self) -> MutexGuard<'_, LiveTable> {
+        self.live.lock()
+    }
+
+    pub(super) fn view(&self) -> View {
+        self.view.lock().clone()
+    }
+
+    /// The records below this LSN are committed and readable.
+    pub(super) fn committed_lsn(&self) -> Lsn {
+        committed_lsn(&self.view.lock())
+    }
+
+    /// Switches to a newer view of the same directory, after applying its new records to the table.
+    pub(super) fn set_view(&self, view: View) -> Result<(), StreamError> {
+        replay(&view, &mut self.lock().table, committed_lsn(&view), Finality::Committed)?;
+        *self.view.lock() = view;
+        Ok(())
+    }
+
+    /// Runs a query while the table is locked.
+    pub(super) fn with_table<T>(&self, query: impl FnOnce(&StreamTable) -> T) -> T {
+        query(&self.lock().table)
+    }
+
+    /// Like [`Streams::with_table`], but also returns the table's end LSN. The result of the query
+    /// is final once all records below that LSN are committed.
+    pub(super) fn with_table_and_lsn<T>(&self, query: impl FnOnce(&StreamTable) -> T) -> (T, Lsn) {
+        let live = self.lock();
+        (query(&live.table), live.table.end_lsn())
+    }
+
+    /// A copy of the stream with this name, for use without the lock of the table.
+    pub(super) fn stream(&self, name: &str) -> Result<Stream, StreamError> {
+        self.lock().table.find(name).cloned()
+    }
+
+    /// Copies the streams with these ids, without their uncommitted records and settings. The index
+    /// has all records of such a copy, and no rollback can invalidate what is derived from it.
+    pub(super) fn committed_streams(&self, ids: &[Lsn]) -> Vec<Stream> {
+        let live = self.lock();
+        // Read under the lock, so that the table has not settled a later record.
+        let committed_lsn = self.committed_lsn();
+        live.table.streams_before(ids, committed_lsn)
+    }
+
+    /// Like [`Streams::committed_streams`], for the stream with this name.
+    pub(super) fn committed_stream(&self, name: &str) -> Option<Stream> {
+        let id = self.lock().table.find(name).ok()?.id;
+        self.committed_streams(&[id]).pop()
+    }
+
+    /// Describes a stream. Also returns the table's end LSN.
+    pub(super) fn info(&self, name: &str) -> (Result<StreamInfo, StreamError>, Lsn) {
+        let (stream, lsn) = self.with_table_and_lsn(|table| table.find(name).cloned());
+        (stream.and_then(|stream| self.describe(&stream)), lsn)
+    }
+
+    /// Describes the streams of [`StreamTable::list`]. Also returns the table's end LSN.
+    pub(super) fn list(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> (Result<Vec<StreamInfo>, StreamError>, Lsn) {
+        let (page, lsn) = self.list_page(prefix, after, max, usize::MAX);
+        (page.map(|page| page.streams), lsn)
+    }
+
+    /// Like [`Streams::list`], but stops at the stream that reaches `bytes_max`.
+    pub(super) fn list_page(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+        bytes_max: usize,
+    ) -> (Result<StreamPage, StreamError>, Lsn) {
+        let mut copies = Vec::new();
+        let (is_partial, lsn) = self.with_table_and_lsn(|table| {
+            let mut bytes = 0;
+            for stream in table.list(prefix, after, max) {
+                if bytes >= bytes_max {
+                    return true;
+                }
+                bytes += stream.listing_bytes();
+                copies.push(stream.clone());
+            }
+            false
+        });
+        let streams: Result<_, _> = copies.iter().map(|stream| self.describe(stream)).collect();
+        (streams.map(|streams| StreamPage { streams, is_partial }), lsn)
+    }
+
+    /// Describes the consumers of the whole log. Also returns the table's end LSN.
+    pub(super) fn log_consumers(&self) -> (Vec<ConsumerInfo>, Lsn) {
+        let first_lsn = self.view().first_lsn();
+        self.with_table_and_lsn(|table| table.log_consumers(first_lsn))
+    }
+
+    /// Visits all streams until `visit` breaks. The table is locked during each visit, but is
+    /// unlocked after [`ENTRIES_PER_LOCK`] entries, so the scan is not a consistent snapshot.
+    pub(super) fn scan(&self, visit: impl FnMut(&Stream) -> ControlFlow<()>) {
+        self.scan_from(Lsn::NONE, visit);
+    }
+
+    /// Like [`Streams::scan`], for the streams from this id on, in the order of their ids.
+    pub(super) fn scan_from(
+        &self,
+        mut first_id: Lsn,
+        mut visit: impl FnMut(&Stream) -> ControlFlow<()>,
+    ) {
+        loop {
+            let live = self.lock();
+            // The slots may have been renumbered while the table was unlocked.
+            let first_slot = live.table.count_slots_before(first_id);
+            let slots = live.table.slots_from(first_slot, ENTRIES_PER_LOCK);
+            let Some(last) = slots.last() else { return };
+            first_id = last.id.next();
+            for stream in slots {
+                if !stream.is_deleted && visit(stream).is_break() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Like [`Streams::scan`], but only for the streams with retention or expiry settings.
+    pub(super) fn scan_streams_with_limits(
+        &self,
+        mut visit: impl FnMut(&Stream) -> ControlFlow<()>,
+    ) {
+        self.scan(
+            |stream| {
+                if stream.has_limits() { visit(stream) } else { ControlFlow::Continue(()) }
+            },
+        );
+    }
+
+    fn describe(&self, stream: &Stream) -> Result<StreamInfo, StreamError> {
+        Ok(StreamInfo::from(&self.retained(stream)?))
+    }
+}
+
+/// The records of the view below this LSN are never rolled back.
+fn committed_lsn(view: &View) -> Lsn {
+    match view {
+        View::Live(shared) => shared.commit_lsn().min(view.end_lsn()),
+        View::Snapshot(_) => view.end_lsn(),
+    }
+}

@@ -1,0 +1,267 @@
+//! The background work of a standalone (not replicated) log with streams: writes the index, removes
+//! what has expired, and takes checkpoints of the table.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
+//!   write, for example because the disk is full.
+//!
+//! Crash: the next open replays the log from the last checkpoint, and indexes it from the end of
+//! the last index file.
+//! Bounds: one checkpoint for each [`CHECKPOINT_BYTES`] of the log. Checkpoints take at most
+//! 1/[`PAUSE_FACTOR`] of the time.
+//! Threads: one background thread, if the log has threads. Otherwise the thread that appends does
+//! the work.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::checkpoint::CheckpointSchedule;
+use crate::error::{ChangeError, IoFailure};
+use crate::jobs::{Job, Jobs};
+use crate::log::Placement;
+use crate::log::signals::Signal;
+use crate::streams::checkpoint::saving::SavedStreams;
+use crate::streams::error::StreamError;
+use crate::streams::replica_streams::{IndexFlush, ReplicaStreams};
+use crate::sync::plain::Mutex;
+use crate::sync::thread::{self, JoinHandle};
+
+/// A checkpoint is due after this many bytes of batches. An open replays at most that much.
+const CHECKPOINT_BYTES: u64 = 16 << 20;
+/// The pause after a checkpoint is this many times as long as the checkpoint took.
+const PAUSE_FACTOR: u64 = 20;
+/// The minimum pause before an extra checkpoint, which is taken because retention cannot drop a
+/// segment without it.
+const EXTRA_CHECKPOINT_PAUSE_MS: u64 = 1000;
+/// The time between two rounds of work. It is short, so that new batches are still in memory.
+const ROUND_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The handle of the background work. Dropping it stops the work.
+#[derive(Debug)]
+pub(super) struct Background {
+    work: Arc<Work>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+/// The state that the handle shares with the background thread.
+#[derive(Debug)]
+struct Work {
+    streams: Arc<ReplicaStreams>,
+    schedule: Mutex<CheckpointSchedule>,
+    /// Paces the checkpoints that are written for an LSN before the newest checkpoint (see
+    /// `earlier_checkpoint`). Locked only while `schedule` is locked.
+    earlier_schedule: Mutex<CheckpointSchedule>,
+    signal: Signal,
+    is_stopping: AtomicBool,
+}
+
+impl Background {
+    pub(super) fn start(streams: &Arc<ReplicaStreams>) -> Result<Background, IoFailure> {
+        let work = Arc::new(Work {
+            streams: Arc::clone(streams),
+            schedule: Mutex::new(CheckpointSchedule::by_bytes(CHECKPOINT_BYTES, PAUSE_FACTOR)),
+            earlier_schedule: Mutex::new(CheckpointSchedule::by_bytes(u64::MAX, PAUSE_FACTOR)),
+            signal: Signal::default(),
+            is_stopping: AtomicBool::new(false),
+        });
+        let mut handle = None;
+        if work.has_thread() {
+            let background = Arc::clone(&work);
+            let spawned = thread::Builder::new()
+                .name("cairnlog-streams".to_owned())
+                .spawn(move || background.run());
+            handle = Some(spawned.map_err(|error| IoFailure::new("start", "a thread", error))?);
+        }
+        Ok(Background { work, thread: Mutex::new(handle) })
+    }
+
+    /// In a log without threads, runs one round of work in the calling thread.
+    pub(super) fn run_inline_if_threadless(&self) {
+        if !self.work.has_thread() {
+            self.work.run_round();
+        }
+    }
+
+    /// Takes a checkpoint now.
+    pub(super) fn checkpoint(&self) -> Result<(), StreamError> {
+        self.work.streams.log.shared().check_process().map_err(ChangeError::Poisoned)?;
+        self.work.checkpoint(&mut self.work.schedule.lock())
+    }
+
+    /// Stops the work, after a last index file and checkpoint. Later calls do nothing.
+    pub(super) fn stop(&self) {
+        if !self.work.streams.log.shared().process.is_current() {
+            // The thread does not exist in a child process after `fork()`, so the child must
+            // neither join nor drop the handle.
+            if let Some(mut thread) = self.thread.try_lock() {
+                std::mem::forget(thread.take());
+            }
+            return;
+        }
+        let mut thread = self.thread.lock();
+        let was_stopping = self.work.is_stopping.swap(true, Ordering::SeqCst);
+        self.work.signal.raise();
+        match thread.take() {
+            // This is the background thread itself: a waker that it called has dropped the last
+            // clone of the log. A thread cannot join itself.
+            Some(thread) if thread.thread().id() == thread::current().id() => {}
+            // A panic of the thread was already reported, and the next open repeats its work.
+            Some(thread) => drop(thread.join()),
+            // An earlier call has already done the final work.
+            None if was_stopping || self.work.has_thread() => {}
+            // The log has no threads, so do the final work here.
+            None => self.work.finish(),
+        }
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl Work {
+    fn has_thread(&self) -> bool {
+        self.streams.log.shared().has_threads
+    }
+
+    fn jobs(&self) -> &Jobs {
+        &self.streams.log.shared().jobs
+    }
+
+    fn run(&self) {
+        self.jobs().turn_on(Job::StreamRetention);
+        while !self.is_stopping.load(Ordering::SeqCst) {
+            self.run_round();
+            self.signal.wait_timeout(ROUND_INTERVAL);
+            self.signal.take();
+        }
+        self.finish();
+    }
+
+    /// Writes the index and a checkpoint. If that fails, the next open only replays more of the
+    /// log.
+    fn finish(&self) {
+        let _ = self.streams.update_index(IndexFlush::Now);
+        let _ = self.checkpoint(&mut self.schedule.lock());
+    }
+
+    /// Does the work that is due. A job that fails reports its error, and does not stop the others.
+    fn run_round(&self) {
+        self.jobs().record_round(Job::Index, &self.streams.update_index(IndexFlush::WhenDue));
+        self.checkpoint_if_due();
+        if let Err(error) = self.enforce_stream_limits() {
+            self.jobs().record_error(Job::StreamRetention, error);
+        }
+    }
+
+    /// Takes a checkpoint if the log has grown enough, or if retention needs one.
+    fn checkpoint_if_due(&self) {
+        let jobs = self.jobs();
+        jobs.record_progress(Job::Checkpoint);
+        jobs.record_progress(Job::RetentionCheckpoint);
+        let bytes = self.batch_bytes();
+        let now_ms = self.elapsed_ms();
+        let mut schedule = self.schedule.lock();
+        schedule.set_interval(self.streams.drop_dead());
+        if schedule.due_in_ms(bytes, now_ms) == Some(0) {
+            jobs.record_round(Job::Checkpoint, &self.checkpoint(&mut schedule));
+            return;
+        }
+        if schedule.pause_ms(EXTRA_CHECKPOINT_PAUSE_MS, now_ms) > 0 {
+            return;
+        }
+        if self.streams.log.needs_checkpoint() {
+            // Records that belong to no stream bypass the table, so advance the table past them
+            // first.
+            let result = self.streams.follow().and_then(|()| self.checkpoint(&mut schedule));
+            jobs.record_round(Job::Checkpoint, &result);
+        } else {
+            jobs.finish_round(Job::Checkpoint);
+            self.checkpoint_earlier_if_needed();
+        }
+    }
+
+    /// Takes a checkpoint before the newest one, if retention cannot drop a segment without it.
+    fn checkpoint_earlier_if_needed(&self) {
+        let shared = self.streams.log.shared();
+        let started_ms = shared.disk.elapsed_ms();
+        let mut earlier_schedule = self.earlier_schedule.lock();
+        if earlier_schedule.pause_ms(EXTRA_CHECKPOINT_PAUSE_MS, started_ms) > 0 {
+            return;
+        }
+        let Some(lsn) = self.streams.needs_earlier_checkpoint() else {
+            self.jobs().finish_round(Job::RetentionCheckpoint);
+            return;
+        };
+        let result = self.streams.table_at(lsn).and_then(|table| {
+            Ok(shared.checkpoint(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?)
+        });
+        earlier_schedule.note(0, started_ms, shared.disk.elapsed_ms(), result.is_ok());
+        self.jobs().record_round(Job::RetentionCheckpoint, &result);
+    }
+
+    /// Appends the trims and deletions that the settings of streams require. The scan reports its
+    /// own rounds.
+    fn enforce_stream_limits(&self) -> Result<(), StreamError> {
+        let refusals = self.refusals();
+        let operations = self.streams.due()?;
+        for operation in &operations {
+            if let Err(error) = self.streams.submit_due(self.streams.led(), operation) {
+                self.jobs().record_error(Job::StreamRetention, error);
+            }
+        }
+        if !operations.is_empty() {
+            self.streams.log.shared().sync(Some(refusals))?;
+            self.streams.follow()?;
+        }
+        Ok(())
+    }
+
+    /// The log's current refusal count. A sync that is passed this count fails if there was a later
+    /// refusal. Unlike a plain sync, it leaves the "records discarded" error pending, so that the
+    /// user's own sync still reports that error.
+    fn refusals(&self) -> u64 {
+        self.streams.log.shared().lock_state().refusal_count()
+    }
+
+    /// The bytes of all batches that the log has written since it was opened.
+    fn batch_bytes(&self) -> u64 {
+        self.streams.log.shared().counters.lock().batch_bytes
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        self.streams.log.shared().disk.elapsed_ms()
+    }
+
+    /// Saves the table as it is now, while appends continue.
+    fn checkpoint(&self, schedule: &mut CheckpointSchedule) -> Result<(), StreamError> {
+        let bytes = self.batch_bytes();
+        let started_ms = self.elapsed_ms();
+        let refusals = self.refusals();
+        let snapshot = self.streams.begin_saving();
+        let result = self.write_checkpoint(&snapshot, refusals);
+        schedule.note(bytes, started_ms, self.elapsed_ms(), result.is_ok());
+        result
+    }
+
+    fn write_checkpoint(
+        &self,
+        snapshot: &SavedStreams<'_>,
+        refusals: u64,
+    ) -> Result<(), StreamError> {
+        let log = &self.streams.log;
+        // A checkpoint covers durable records only.
+        log.shared().sync(Some(refusals))?;
+        match log.checkpoint_unless_taken(snapshot.lsn(), |out| snapshot.write(out)) {
+            // `Outdated` means that nothing has changed since the last checkpoint.
+            Ok(()) | Err(ChangeError::Outdated { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
