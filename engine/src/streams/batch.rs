@@ -7,7 +7,8 @@
 //!   deleting it.
 //! - The *id* of a stream is the LSN of the record that created the stream.
 
-use super::reading::StreamRecord;
+use std::ops::Deref;
+
 use crate::Lsn;
 use crate::error::{Corruption, ReadError};
 use crate::format::batch::{
@@ -15,7 +16,38 @@ use crate::format::batch::{
 };
 use crate::format::bytes::to_u64;
 use crate::format::stream_runs::{StreamRun, stream_runs};
-use crate::record::{BatchBytes, KeptBytes};
+use crate::record::{BatchBytes, KeptBytes, Record};
+
+/// A record of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamRecord<R = Record> {
+    /// The sequence number of the record in its stream.
+    pub sequence: u64,
+    /// The record of the log.
+    pub record: R,
+}
+
+impl<R> StreamRecord<R> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(sequence: u64, record: R) -> StreamRecord<R> {
+        StreamRecord { sequence, record }
+    }
+}
+
+impl<R: AsRef<[u8]>> Deref for StreamRecord<R> {
+    type Target = [u8];
+    fn deref(&self) -> &[u8] {
+        self.record.as_ref()
+    }
+}
+
+impl<R: AsRef<[u8]>> AsRef<[u8]> for StreamRecord<R> {
+    fn as_ref(&self) -> &[u8] {
+        self.record.as_ref()
+    }
+}
 
 /// The place of each record in a batch.
 pub(super) fn places_in(header: &BatchHeader, batch: &[u8]) -> Result<Vec<RecordPlace>, ReadError> {

@@ -47,6 +47,7 @@ mod compaction;
 mod error;
 mod index;
 mod logs;
+mod names;
 mod operation;
 mod queries;
 mod reading;
@@ -60,20 +61,22 @@ mod table;
 
 pub use append::new_record::NewRecord;
 pub use append::{StreamAppend, StreamPlace};
+pub use batch::StreamRecord;
 pub(crate) use checkpoint::audit as checkpoint_audit;
 pub(crate) use compaction::living_check;
 pub use compaction::{CompactionStatus, CompactionWait, Erasure};
 pub use error::StreamError;
 pub use logs::{LogEntry, LogList};
-pub use operation::is_operation;
+pub use names::RESERVED_PREFIX;
 pub use operation::options::{OptionsChange, StreamOptions, TimestampMode};
 pub use operation::settings::StreamSettings;
+pub use operation::{ProducerBatch, is_operation};
 pub use queries::ranking::{ConsumerPage, ConsumerQuery, ConsumerRank, RankedConsumer};
-pub use reading::{StreamRecord, StreamRecords, StreamTail};
+pub use reading::{StreamRecords, StreamTail};
 pub use replica_streams::summary::StreamsSummary;
 pub use stream_log::{StreamLog, StreamTicket};
 pub use stream_reader::StreamReader;
-pub use table::{BranchInfo, ConsumerInfo, ProducerBatch, RESERVED_PREFIX, StreamInfo};
+pub use table::{BranchInfo, ConsumerInfo, StreamInfo};
 
 pub use crate::format::envelope::{Command, Envelope, EnvelopeError, Header, Headers};
 
@@ -85,13 +88,14 @@ pub(crate) mod server {
     pub use super::compaction::living_check::{LivingCheck, MissingRecords};
     pub use super::compaction::replayed_table::ReplayedTable;
     pub use super::error::Prerequisite;
+    pub use super::names::is_server_stream;
     pub use super::queries::changes::StreamChange;
     pub use super::queries::deletions::has_deletion;
     pub use super::queries::prefix::FolderRecord;
     pub use super::reading::{MergeStep, read_merged};
     pub use super::replica_streams::ReplicaStreams;
     pub use super::retention::expiry::{DueOperation, StreamUse};
-    pub use super::table::{StreamPage, TOPIC_NOTE, is_server_stream};
+    pub use super::table::{StreamPage, TOPIC_NOTE};
     pub use crate::format::envelope::StreamTime;
 }
 

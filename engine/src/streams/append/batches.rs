@@ -8,7 +8,8 @@ use std::collections::HashMap;
 use super::{Change, StreamAppend, StreamPlace};
 use crate::Lsn;
 use crate::streams::error::StreamError;
-use crate::streams::table::{BatchProducers, ProducerBatch, StreamTable};
+use crate::streams::operation::ProducerBatch;
+use crate::streams::table::{BatchProducers, StreamTable};
 
 impl<'a> StreamAppend<'a> {
     /// Declares that the next `batch.records` records of this part are a batch of an idempotent

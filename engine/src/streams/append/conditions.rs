@@ -18,10 +18,10 @@ use crate::Lsn;
 use crate::format::consumer::NAME_BYTES_MAX;
 use crate::format::envelope::Envelope;
 use crate::streams::error::StreamError;
+use crate::streams::names::is_server_stream;
 use crate::streams::operation::Branch;
 use crate::streams::operation::options::StreamOptions;
 use crate::streams::operation::settings::{StreamSettings, UNKNOWN_TYPE};
-use crate::streams::table::is_server_stream;
 use crate::streams::table::{Stream, StreamTable};
 
 /// The maximum length of a mark.

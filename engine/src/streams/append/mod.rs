@@ -28,6 +28,7 @@
 mod batches;
 mod conditions;
 mod duplicates;
+mod expiring;
 pub(super) mod new_record;
 mod outcome;
 mod plan;
@@ -44,9 +45,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::logs::{KnownLogs, LogList};
+use super::operation::ProducerBatch;
 use super::operation::options::OptionsChange;
 use super::operation::settings::StreamSettings;
-use super::table::{ProducerBatch, Request};
+use super::table::Request;
 use crate::Lsn;
 use crate::format::envelope::StreamTime;
 
@@ -54,7 +56,7 @@ pub(super) use self::conditions::check_json;
 #[cfg(test)]
 pub(super) use self::plan::Plan;
 pub use self::submit::StreamSubmission;
-pub(super) use self::submit::{Admitted, Enqueue, admit_append, admit_operation};
+pub(super) use self::submit::{Admitted, Enqueue, admit_append};
 
 /// The part of an atomic append that addresses one stream.
 ///

@@ -21,8 +21,7 @@ use crate::format::version::LEVEL_LOGS;
 use crate::log::shared::LogShared;
 use crate::streams::error::{Prerequisite, StreamError};
 use crate::streams::replica_streams::ReplicaStreams;
-use crate::streams::retention::expiry::timeline_of;
-use crate::streams::shared::Streams;
+use crate::streams::shared::{Streams, timeline_of};
 
 impl StreamAppend<'_> {
     /// Whether something has to be looked up before the append, perhaps on the disk.

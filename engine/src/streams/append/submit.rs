@@ -111,7 +111,7 @@ impl ReplicaStreams {
             Ok(Some(Admitted::Appended { ticket, positions })) => {
                 // Only an accepted append counts as a use of its streams.
                 for name in appends.iter().filter_map(StreamAppend::stream_name) {
-                    self.restart_idle_timer(&live, name, first_lsn);
+                    self.retention.restart_idle_timer(&live, name, first_lsn);
                 }
                 Ok(StreamSubmission::New(ticket, positions))
             }
@@ -193,7 +193,7 @@ fn check_level(shared: &LogShared, plan: &Plan<'_>) -> Result<(), StreamError> {
 
 /// Checks one operation, appends it and applies it to the table. Returns false if the log has no
 /// capacity.
-pub(in crate::streams) fn admit_operation(
+pub(super) fn admit_operation(
     live: &mut LiveTable,
     shared: &LogShared,
     operation: &Operation,

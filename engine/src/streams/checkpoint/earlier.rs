@@ -59,7 +59,7 @@ impl ReplicaStreams {
     fn checkpoint_with_dropped_names(&self) -> Option<Lsn> {
         let shared = self.log.shared();
         let first_lsn = self.streams.view().first_lsn();
-        let mut reclaim = self.reclaim.lock();
+        let mut reclaim = self.retention.reclaim.lock();
         if reclaim.names_checked_lsn == first_lsn || first_lsn == Lsn::FIRST {
             return None;
         }

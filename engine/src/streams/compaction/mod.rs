@@ -30,6 +30,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use self::planning::{History, ROUND_INTERVAL_MS};
+pub(super) use self::requests::TableInputs;
 use self::round::{Purpose, Round};
 pub use self::status::{CompactionStatus, CompactionWait, Erasure};
 use crate::Lsn;
@@ -142,7 +143,7 @@ impl Compactor {
         self.inputs.lock().erase_lsn.filter(|end_lsn| *end_lsn > self.shared.erased_lsn())
     }
 
-    fn status(&self) -> CompactionStatus {
+    pub(super) fn status(&self) -> CompactionStatus {
         let erase_lsn = self.inputs.lock().erase_lsn;
         CompactionStatus {
             is_on: erase_lsn.is_some(),

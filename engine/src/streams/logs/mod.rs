@@ -28,7 +28,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::error::StreamError;
-use super::table::RESERVED_PREFIX;
+use super::names::RESERVED_PREFIX;
 use crate::format::consumer::is_name;
 
 /// The maximum number of logs. It includes log 1, and lost logs that are being replaced.

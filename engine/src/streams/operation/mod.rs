@@ -22,7 +22,6 @@ use serde::{Deserialize, Serialize};
 use self::options::OptionsChange;
 use self::settings::StreamSettings;
 use super::logs::KnownLogs;
-use super::table::ProducerBatch;
 use crate::Lsn;
 
 /// An operation. Decoding fails for a field or an operation that this version does not support. The
@@ -103,6 +102,30 @@ pub(crate) enum Operation {
     /// The records from `first_sequence` on are this batch of a producer. They are in the same
     /// append as this operation.
     ProduceBatch { stream: String, batch: ProducerBatch, first_sequence: u64, time_ms: u64 },
+}
+
+/// Consecutive records of a producer that numbers its records from 0 in each of its epochs. See
+/// [`StreamAppend::with_batch`](crate::streams::StreamAppend::with_batch).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ProducerBatch {
+    /// The id of the producer.
+    pub producer: u64,
+    /// Its epoch. A later epoch fences the earlier ones.
+    pub epoch: u16,
+    /// The producer's number for the first record, modulo 2³¹.
+    pub number: u32,
+    /// How many records the batch has.
+    pub records: u32,
+}
+
+impl ProducerBatch {
+    /// The batch with this many `records`, of which the first has this `number`.
+    #[must_use]
+    pub const fn new(producer: u64, epoch: u16, number: u32, records: u32) -> ProducerBatch {
+        ProducerBatch { producer, epoch, number, records }
+    }
 }
 
 /// The point at which a branch leaves its source. The branch inherits the records before

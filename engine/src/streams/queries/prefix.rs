@@ -20,8 +20,8 @@ use crate::format::batch::RecordPlace;
 use crate::format::consumer::is_name;
 use crate::format::envelope::Envelope;
 use crate::record::{BatchBytes, Record};
+use crate::streams::batch::StreamRecord;
 use crate::streams::error::StreamError;
-use crate::streams::reading::StreamRecord;
 use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::table::StreamTable;
 

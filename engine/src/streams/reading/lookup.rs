@@ -20,14 +20,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::StreamRecord;
 use super::missed::MissedRecord;
 use crate::error::{ReadError, is_file_content_error};
 use crate::format::batch::BatchHeader;
 use crate::read::{Records, View};
 use crate::record::BatchBytes;
 use crate::segment::batches::read_batch;
-use crate::streams::batch::for_each_record;
+use crate::streams::batch::{StreamRecord, for_each_record};
 use crate::streams::error::StreamError;
 use crate::streams::index::{BatchAddress, Entry, Hole, HoleCause, Key, Query};
 use crate::streams::shared::Streams;

@@ -8,10 +8,10 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 
+use super::StreamRecords;
 use super::lookup::BatchRecords;
-use super::{StreamRecord, StreamRecords};
 use crate::Lsn;
-use crate::streams::batch::for_each_record;
+use crate::streams::batch::{StreamRecord, for_each_record};
 use crate::streams::error::StreamError;
 use crate::streams::index::Entry;
 

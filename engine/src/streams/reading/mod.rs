@@ -22,11 +22,11 @@ mod tail;
 pub(super) mod timestamp_search;
 
 use std::collections::VecDeque;
-use std::ops::Deref;
 use std::sync::Arc;
 
 use self::lookup::BatchRecords;
 use self::missed::MissedRecord;
+use super::batch::StreamRecord;
 use super::error::StreamError;
 use super::index::{Entry, Key, Query};
 use super::shared::Streams;
@@ -34,44 +34,12 @@ use super::table::Extent;
 use crate::Lsn;
 use crate::log::shared::LogShared;
 use crate::read::View;
-use crate::record::Record;
 
 pub use merged::{MergeStep, read_merged};
 pub use tail::StreamTail;
 
 /// One search of the index returns at most this many entries.
 const ENTRIES_PER_SEARCH: usize = 64;
-
-/// A record of a stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct StreamRecord<R = Record> {
-    /// The sequence number of the record in its stream.
-    pub sequence: u64,
-    /// The record of the log.
-    pub record: R,
-}
-
-impl<R> StreamRecord<R> {
-    #[doc(hidden)]
-    #[must_use]
-    pub fn new(sequence: u64, record: R) -> StreamRecord<R> {
-        StreamRecord { sequence, record }
-    }
-}
-
-impl<R: AsRef<[u8]>> Deref for StreamRecord<R> {
-    type Target = [u8];
-    fn deref(&self) -> &[u8] {
-        self.record.as_ref()
-    }
-}
-
-impl<R: AsRef<[u8]>> AsRef<[u8]> for StreamRecord<R> {
-    fn as_ref(&self) -> &[u8] {
-        self.record.as_ref()
-    }
-}
 
 /// The records of a stream in order, up to the newest durable one.
 #[derive(Debug)]

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use futures_core::Stream;
 
-use super::{StreamRecord, StreamRecords};
+use super::StreamRecords;
 use crate::read::{NextRecord, READ_AHEAD_BYTES, Reader, Waiter};
+use crate::streams::batch::StreamRecord;
 use crate::streams::error::StreamError;
 use crate::sync::Instant;
 

@@ -8,7 +8,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{StreamRecord, StreamRecords};
+use super::StreamRecords;
+use crate::streams::batch::StreamRecord;
 use crate::streams::error::StreamError;
 use crate::streams::shared::Streams;
 

@@ -2,8 +2,7 @@
 //! is treated as a cluster of one node.
 //!
 //! This file defines [`ReplicaStreams`], its transitions between follower and leader, and its
-//! queries. Its other methods are in `append`, `changes`, `checkpoint`, `expiry`, `prefix`,
-//! `ranking`, `reclaim` and `summary`.
+//! queries. Its other methods are in this folder, and in `append`, `checkpoint` and `queries`.
 //!
 //! A follower applies only committed records to its table, so a truncation does not affect the
 //! table. A leader applies all records up to the end of the log, because the leader checks appends
@@ -28,6 +27,7 @@
 //! Threads: any. No call waits for the disk while it holds the table, except
 //! [`ReplicaStreams::follow`] on a follower.
 
+mod removing;
 mod stored_bytes;
 pub(super) mod summary;
 
@@ -42,9 +42,8 @@ use super::logs::LogList;
 use super::reading::StreamRecords;
 use super::reading::timestamp_search::sequence_at_timestamp;
 use super::replay::{Finality, StoredTable, replay};
-use super::retention::expiry::{ExpiryState, timeline_of};
-use super::retention::reclaim::ReclaimState;
-use super::shared::{LiveTable, Streams};
+use super::retention::StreamRetention;
+use super::shared::{LiveTable, Streams, timeline_of};
 use super::table::{ConsumerInfo, Expiry, StreamInfo, StreamPage};
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, IoFailure};
@@ -65,12 +64,10 @@ use crate::{Log, Lsn};
 pub struct ReplicaStreams {
     pub(super) log: Log,
     pub(super) streams: Arc<Streams>,
-    /// Locked after the table, or alone.
-    pub(super) expiry: Mutex<ExpiryState>,
+    pub(super) retention: StreamRetention,
     pub(super) summary: Mutex<SummaryState>,
     /// Locked before the index.
-    pub(super) stored_bytes: Mutex<StoredBytes>,
-    pub(super) reclaim: Mutex<ReclaimState>,
+    stored_bytes: Mutex<StoredBytes>,
     pub(super) compactor: Arc<Compactor>,
     /// Held while index files are written, merged or purged. Locked before the index.
     index_turn: Mutex<()>,
@@ -100,17 +97,17 @@ impl ReplicaStreams {
         let view = View::Live(Arc::clone(log.shared()));
         let stored =
             StoredTable { checkpoint: log.newest_checkpoint()?, has_streams: log.has_streams() };
-        let streams = Streams::open(view, log.shared().log_id, stored)?;
+        let streams = Arc::new(Streams::open(view, log.shared().log_id, stored)?);
+        let compactor = Compactor::new(log.shared());
         let streams = ReplicaStreams {
             log: log.clone(),
-            streams: Arc::new(streams),
-            expiry: Mutex::default(),
+            retention: StreamRetention::new(log, &streams, &compactor),
+            streams,
             summary: Mutex::default(),
             stored_bytes: Mutex::default(),
-            reclaim: Mutex::default(),
             index_turn: Mutex::default(),
             expects_logs: AtomicBool::new(false),
-            compactor: Compactor::new(log.shared()),
+            compactor,
         };
         streams.feed_compaction();
         Ok(streams)
@@ -213,7 +210,7 @@ impl ReplicaStreams {
     /// # Errors
     /// As for [`ReplicaStreams::follow`].
     pub fn lead(&self, epoch: Epoch) -> Result<(), StreamError> {
-        self.expiry.lock().begin_leading();
+        self.retention.expiry.lock().begin_leading();
         // The replay below makes the cached summary stale.
         self.summary.lock().invalidate();
         // This may wait for the disk, so it is done before the table is locked.
@@ -440,7 +437,7 @@ impl ReplicaStreams {
     /// # Errors
     /// The log or the index cannot be read or written. Call it again.
     pub fn keep_index(&self) -> Result<(), StreamError> {
-        self.detect_clock_jump();
+        self.retention.detect_clock_jump();
         let result = self.update_index(IndexFlush::WhenDue);
         self.summarize();
         result

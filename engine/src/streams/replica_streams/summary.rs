@@ -16,7 +16,8 @@ use std::ops::{ControlFlow, Range};
 use super::ReplicaStreams;
 use crate::segment_lengths::SegmentLengths;
 use crate::streams::compaction::CompactionWait;
-use crate::streams::table::{Positions, RESERVED_PREFIX, Stream};
+use crate::streams::names::RESERVED_PREFIX;
+use crate::streams::table::{Positions, Stream};
 use crate::{Config, Lsn};
 
 /// The time between two summaries.
@@ -337,7 +338,7 @@ impl ReplicaStreams {
         if let Some(consumer) = self.consumer_before(lsns.end) {
             return Some(consumer);
         }
-        let plain_lsn = self.reclaim.lock().plain_record_lsn()?;
+        let plain_lsn = self.retention.reclaim.lock().plain_record_lsn()?;
         lsns.contains(&plain_lsn).then_some(Holder::PlainRecord(plain_lsn))
     }
 

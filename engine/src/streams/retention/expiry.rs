@@ -3,7 +3,7 @@
 //!
 //! Only the writer of the log decides, and it appends each decision as an operation. So all readers
 //! and replicas agree, whatever their clocks show. `scan` finds the operations, `ages` tells what
-//! is old enough, and `due` checks each operation again and appends it.
+//! is old enough, and `due` checks each operation again before it is appended.
 //!
 //! Terms:
 //! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
@@ -29,20 +29,17 @@ mod due;
 mod scan;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use self::ages::{RENEWALS_PER_IDLE_LIMIT, idle_limit_ms, is_past_limit};
 pub use self::due::DueOperation;
 use self::scan::Round;
+use super::StreamRetention;
 use super::clock::{ClockReading, TrustedClock};
 use crate::Lsn;
-use crate::epoch::Epoch;
-use crate::log::shared::LogShared;
-use crate::streams::append::admit_operation;
-use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
-use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::shared::LiveTable;
 use crate::streams::table::{Expiry, Stream, StreamTable};
 
@@ -97,6 +94,11 @@ impl ExpiryState {
         *self = ExpiryState { clock, ..ExpiryState::default() };
     }
 
+    /// Keeps an operation for which the log had no capacity, so that the next scan returns it.
+    pub(in crate::streams) fn defer(&mut self, due: &DueOperation) {
+        self.deferred.push(DueOperation { basis: Arc::clone(&due.basis), decision: due.decision });
+    }
+
     /// The time since a stream was used. `None` if it has not been used since this replica became
     /// the leader.
     fn idle_ms(&self, stream_id: Lsn, now_ms: u64) -> Option<u64> {
@@ -105,7 +107,7 @@ impl ExpiryState {
 
     /// Records the use of a stream, and returns the operation to append for it: a deletion if the
     /// stream has expired, or a renewal if the last logged use is too old.
-    fn handle_use(
+    pub(in crate::streams) fn handle_use(
         &mut self,
         table: &StreamTable,
         stream: &Stream,
@@ -138,20 +140,8 @@ impl ExpiryState {
     }
 }
 
-/// Identifies the *timeline* of a log. As in PostgreSQL, the timeline changes when the history of
-/// the log is rewritten: when the log is restored, truncated, or continued without its other
-/// replicas. Stored operations call it `line`.
-pub(in crate::streams) fn timeline_of(shared: &LogShared) -> String {
-    let maintenance = shared.lock_maintenance();
-    let superblock = maintenance.superblock.current();
-    // Replicas routinely truncate uncommitted records after a leader change. That does not rewrite
-    // committed history, so it does not start a new timeline.
-    let truncations = if shared.config.is_replica { 0 } else { superblock.truncations.count };
-    format!("{:032x}-{truncations}", superblock.lineage_id)
-}
-
-impl ReplicaStreams {
-    fn read_clocks(&self) -> ClockReading {
+impl StreamRetention {
+    pub(in crate::streams) fn read_clocks(&self) -> ClockReading {
         let shared = self.log.shared();
         ClockReading {
             end_lsn: shared.commit_lsn(),
@@ -165,48 +155,6 @@ impl ReplicaStreams {
     pub(in crate::streams) fn detect_clock_jump(&self) {
         let reading = self.read_clocks();
         self.expiry.lock().clock.handle_reading(reading);
-    }
-
-    /// On a leader, records that a client uses a stream. Deletes the stream if it has expired, and
-    /// renews it in the log if that is due. Returns whether an operation was appended.
-    ///
-    /// # Errors
-    /// As for [`ReplicaStreams::submit`].
-    pub fn note_use(
-        &self,
-        epoch: Epoch,
-        stream: &str,
-        kind: StreamUse,
-    ) -> Result<bool, StreamError> {
-        let mut live = self.lock_as_leader(epoch)?;
-        self.expire_or_renew(&mut live, stream, kind)
-    }
-
-    /// Like [`ReplicaStreams::note_use`], for a caller that has locked the table.
-    pub(in crate::streams) fn expire_or_renew(
-        &self,
-        live: &mut LiveTable,
-        name: &str,
-        kind: StreamUse,
-    ) -> Result<bool, StreamError> {
-        let Ok(stream) = live.table.find(name) else {
-            return Ok(false);
-        };
-        let has_deadline =
-            stream.settings().is_some_and(|settings| settings.expire_at_ms.is_some());
-        if !has_deadline && !stream.expires_when_idle() {
-            return Ok(false);
-        }
-
-        let reading = self.read_clocks();
-        let operation = self.expiry.lock().handle_use(&live.table, stream, kind, reading);
-        let Some(operation) = operation else { return Ok(false) };
-        let first_lsn = live.table.end_lsn();
-        let is_appended = admit_operation(live, self.log.shared(), &operation)?;
-        if is_appended {
-            self.restart_idle_timer(live, name, first_lsn);
-        }
-        Ok(is_appended)
     }
 
     /// Restarts the idle timer of a stream, after the log has accepted an append to it at or after

@@ -6,3 +6,40 @@
 pub(super) mod clock;
 pub(super) mod expiry;
 pub(super) mod reclaim;
+
+use std::sync::Arc;
+
+use self::expiry::ExpiryState;
+use self::reclaim::ReclaimState;
+use super::compaction::Compactor;
+use super::shared::Streams;
+use crate::Log;
+use crate::sync::plain::Mutex;
+
+/// The retention of the streams in one open log. It appends nothing: `append::expiring` does.
+#[derive(Debug)]
+pub(super) struct StreamRetention {
+    log: Log,
+    streams: Arc<Streams>,
+    compactor: Arc<Compactor>,
+    /// Locked after the table, or alone.
+    pub(super) expiry: Mutex<ExpiryState>,
+    /// Locked before the table.
+    pub(super) reclaim: Mutex<ReclaimState>,
+}
+
+impl StreamRetention {
+    pub(super) fn new(
+        log: &Log,
+        streams: &Arc<Streams>,
+        compactor: &Arc<Compactor>,
+    ) -> StreamRetention {
+        StreamRetention {
+            log: log.clone(),
+            streams: Arc::clone(streams),
+            compactor: Arc::clone(compactor),
+            expiry: Mutex::default(),
+            reclaim: Mutex::default(),
+        }
+    }
+}

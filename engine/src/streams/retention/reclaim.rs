@@ -33,6 +33,7 @@
 use std::io::{self, BufReader};
 use std::sync::atomic::Ordering;
 
+use super::StreamRetention;
 use crate::Lsn;
 use crate::checkpoint::CheckpointReader;
 use crate::error::{IoFailure, ReadError};
@@ -44,7 +45,6 @@ use crate::log::DropReason;
 use crate::log::shared::LogShared;
 use crate::read::LogItem;
 use crate::streams::error::StreamError;
-use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::table::StreamTable;
 
 /// The shortest time between two passes that find nothing to read, and between two checkpoints.
@@ -78,7 +78,7 @@ pub(in crate::streams) struct ReclaimState {
     scanned_lsn: Lsn,
     /// The batch at this LSN has a record that belongs to no stream.
     plain_record_lsn: Option<Lsn>,
-    /// The last LSN at which `earlier_checkpoint` found no checkpoint with names of deleted
+    /// The last LSN at which `checkpoint::earlier` found no checkpoint with names of deleted
     /// streams. Avoids repeating that check.
     pub(in crate::streams) names_checked_lsn: Lsn,
 }
@@ -135,21 +135,12 @@ impl From<ReadError> for ScanStopped {
     }
 }
 
-impl ReplicaStreams {
-    /// Drops the oldest segments if all their records were removed from their streams at least
-    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago, and keeps compaction going. Call
-    /// it often.
-    ///
-    /// Returns the interval in milliseconds at which checkpoints are needed while the log grows, or
-    /// `None` if `undo_seconds` is not set and compaction is off.
-    pub fn drop_dead(&self) -> Option<u64> {
+impl StreamRetention {
+    /// Runs a pass if one is due, and returns the interval at which checkpoints are needed.
+    /// `erasure_lsn` is the LSN that a checkpoint has to reach for an erasure, or 0.
+    pub(in crate::streams) fn drop_dead(&self, erasure_lsn: Lsn) -> Option<u64> {
         let shared = self.log.shared();
-        let erasure_lsn = self.feed_compaction();
-        let Some(undo_ms) = shared.undo_seconds().map(|seconds| seconds.saturating_mul(1000))
-        else {
-            self.compact_if_threadless();
-            return None;
-        };
+        let undo_ms = shared.undo_seconds()?.saturating_mul(1000);
         let is_disk_full = shared.lacks_space.load(Ordering::Acquire);
         // On a full disk, checkpoint as soon as possible, because only that can free space.
         let checkpoint_interval_ms = if is_disk_full {
@@ -182,8 +173,6 @@ impl ReplicaStreams {
             .checkpoints
             .unsaved_lsn
             .store(state.unsaved_lsn.max(erasure_lsn).get(), Ordering::Release);
-        drop(state);
-        self.compact_if_threadless();
         Some(checkpoint_interval_ms)
     }
 
@@ -191,7 +180,6 @@ impl ReplicaStreams {
     /// undone.
     pub(in crate::streams) fn reclaim_now(&self) -> Result<Lsn, StreamError> {
         let shared = self.log.shared();
-        self.feed_compaction();
         let Some(undo_seconds) = shared.undo_seconds() else { return Ok(Lsn::NONE) };
         let mut state = self.reclaim.lock();
         let pass = Pass {
@@ -206,7 +194,7 @@ impl ReplicaStreams {
     fn run_pass(&self, state: &mut ReclaimState, pass: &Pass) -> Result<(), StreamError> {
         let shared = self.log.shared();
         let checkpoint_lsn = self.update_undo_boundary(state, pass)?;
-        self.set_undo_checkpoint(checkpoint_lsn, pass.is_disk_full);
+        self.compactor.set_undo_checkpoint(checkpoint_lsn, pass.is_disk_full);
         let Some(checkpoint_lsn) = checkpoint_lsn else {
             return Ok(());
         };

@@ -296,3 +296,15 @@ fn committed_lsn(view: &View) -> Lsn {
         View::Snapshot(_) => view.end_lsn(),
     }
 }
+
+/// Identifies the *timeline* of a log. As in PostgreSQL, the timeline changes when the history of
+/// the log is rewritten: when the log is restored, truncated, or continued without its other
+/// replicas. Stored operations call it `line`.
+pub(super) fn timeline_of(shared: &LogShared) -> String {
+    let maintenance = shared.lock_maintenance();
+    let superblock = maintenance.superblock.current();
+    // Replicas routinely truncate uncommitted records after a leader change. That does not rewrite
+    // committed history, so it does not start a new timeline.
+    let truncations = if shared.config.is_replica { 0 } else { superblock.truncations.count };
+    format!("{:032x}-{truncations}", superblock.lineage_id)
+}

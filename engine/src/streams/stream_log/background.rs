@@ -53,7 +53,7 @@ struct Work {
     streams: Arc<ReplicaStreams>,
     schedule: Mutex<CheckpointSchedule>,
     /// Paces the checkpoints that are written for an LSN before the newest checkpoint (see
-    /// `earlier_checkpoint`). Locked only while `schedule` is locked.
+    /// `checkpoint::earlier`). Locked only while `schedule` is locked.
     earlier_schedule: Mutex<CheckpointSchedule>,
     signal: Signal,
     is_stopping: AtomicBool,

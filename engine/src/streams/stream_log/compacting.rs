@@ -35,7 +35,7 @@ impl StreamLog {
         let undo_lsn = self.streams.reclaim_now()?;
         self.checkpoint_segments_before(undo_lsn)?;
         self.streams.reclaim_now()?;
-        self.streams.compact_now();
+        self.streams.compactor.compact_now();
         Ok(self.compaction())
     }
 
@@ -126,7 +126,7 @@ impl StreamLog {
             shared.seal_now()?;
             self.checkpoint_with_reserve()?;
             self.streams.reclaim_now()?;
-            self.streams.compact_now();
+            self.streams.compactor.compact_now();
             if self.compaction().waits_for != Some(CompactionWait::ActiveSegment) {
                 break;
             }

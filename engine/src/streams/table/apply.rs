@@ -23,11 +23,11 @@ use super::consumers::Position;
 use super::metadata::{DeletedName, LostRange, Metadata};
 use super::producers::StoredRequest;
 use super::undo::Undo;
-use super::{ProducerBatch, Stream, StreamTable};
+use super::{Stream, StreamTable};
 use crate::streams::logs::KnownLogs;
 use crate::streams::operation::options::OptionsChange;
 use crate::streams::operation::settings::StreamSettings;
-use crate::streams::operation::{Branch, Operation};
+use crate::streams::operation::{Branch, Operation, ProducerBatch};
 use crate::{Lsn, LsnRange};
 
 /// The table remembers the names of this many deleted streams, to report a better error.

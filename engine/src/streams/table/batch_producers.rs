@@ -18,6 +18,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::streams::error::StreamError;
+use crate::streams::operation::ProducerBatch;
 
 const PRODUCERS_MAX: usize = 1000;
 const BATCHES_KEPT: usize = 5;
@@ -26,29 +27,7 @@ const IDLE_MS: u64 = 15 * 60 * 1000;
 /// The numbers of a producer's records start again at 0 after 2³¹ - 1.
 const NUMBER_MASK: u32 = (1 << 31) - 1;
 
-/// Consecutive records of a producer that numbers its records from 0 in each of its epochs. See
-/// [`StreamAppend::with_batch`](crate::streams::StreamAppend::with_batch).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct ProducerBatch {
-    /// The id of the producer.
-    pub producer: u64,
-    /// Its epoch. A later epoch fences the earlier ones.
-    pub epoch: u16,
-    /// The producer's number for the first record, modulo 2³¹.
-    pub number: u32,
-    /// How many records the batch has.
-    pub records: u32,
-}
-
 impl ProducerBatch {
-    /// The batch with this many `records`, of which the first has this `number`.
-    #[must_use]
-    pub const fn new(producer: u64, epoch: u16, number: u32, records: u32) -> ProducerBatch {
-        ProducerBatch { producer, epoch, number, records }
-    }
-
     /// The number with which the producer's next batch begins.
     fn next_number(&self) -> u32 {
         self.number.wrapping_add(self.records) & NUMBER_MASK

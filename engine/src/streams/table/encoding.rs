@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use super::consumers::Positions;
 use super::metadata::Metadata;
 use super::stream::Extras;
-use super::{RESERVED_PREFIX, STREAMS_MAX, Stream, StreamTable};
+use super::{STREAMS_MAX, Stream, StreamTable};
 use crate::format::COUNT_MAX;
 use crate::format::bytes::to_u32;
 use crate::format::consumer::is_name;
@@ -30,6 +30,7 @@ use crate::format::layout::{Decoder, Layout, put};
 use crate::format::version::{
     LEVEL_COMPACTION, LEVEL_ENVELOPES, LEVEL_LOGS, LEVEL_MIN, LEVEL_PRODUCER_BATCHES, LEVEL_STREAMS,
 };
+use crate::streams::names::RESERVED_PREFIX;
 use crate::{Lsn, layout};
 
 /// The start of a saved table. The last byte is the version.

@@ -50,7 +50,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 pub(super) use self::batch_producers::BatchProducers;
-pub use self::batch_producers::ProducerBatch;
 pub(super) use self::branches::Extent;
 pub(super) use self::consumers::Positions;
 use self::consumers::{CONSUMERS_MAX, NameCache};
@@ -65,31 +64,18 @@ pub use self::topics::TOPIC_NOTE;
 use self::undo::{Undo, UndoEntry};
 use super::error::StreamError;
 use super::logs::KnownLogs;
+use super::names::RESERVED_PREFIX;
 use super::operation::Operation;
 use crate::Lsn;
 use crate::format::consumer::is_name;
 
 /// The maximum number of streams in a log.
 pub(super) const STREAMS_MAX: usize = 1_000_000;
-/// Servers keep their own state in streams whose names begin with this prefix. Programs cannot
-/// create such streams, and a list leaves them out unless its prefix begins with this
-/// one.
-pub const RESERVED_PREFIX: &str = "__cairnlog/";
-/// The folders in which servers keep their state. Other names below [`RESERVED_PREFIX`] may belong
-/// to streams of users, from before the prefix was reserved.
-const SERVER_FOLDERS: [&str; 2] = ["basins/", "tokens/"];
 /// The maximum number of streams in each folder below [`RESERVED_PREFIX`], so that the server's own
 /// state leaves room for the streams of its users.
 const RESERVED_FOLDER_STREAMS_MAX: usize = 100_000;
 /// A claim id starts with this many characters of the timeline, which identify the lineage.
 const LINEAGE_CHARS: usize = 8;
-
-/// Whether this is the name of a stream with the state of a server, which users cannot reach.
-#[must_use]
-pub fn is_server_stream(name: &str) -> bool {
-    name.strip_prefix(RESERVED_PREFIX)
-        .is_some_and(|below| SERVER_FOLDERS.iter().any(|folder| below.starts_with(folder)))
-}
 
 /// The state of all streams of a log after the records below [`StreamTable::end_lsn`].
 ///

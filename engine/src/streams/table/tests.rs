@@ -4,8 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::streams::append::{Plan, StreamAppend};
-use crate::streams::operation::Branch;
 use crate::streams::operation::settings::StreamSettings;
+use crate::streams::operation::{Branch, ProducerBatch};
 
 impl PartialEq for StreamTable {
     /// Compares what checkpoints contain.

@@ -1,4 +1,4 @@
-//! Appends the trims and deletions that a scan has found, unless their reason is gone.
+//! Turns the decisions of a scan into operations, unless their reason is gone.
 //!
 //! Invariant EXPIRY-4. An operation is appended only in the epoch and on the timeline of its scan,
 //! only for the stream that was scanned, and only if the present settings still demand it. All of
@@ -10,11 +10,7 @@ use super::ExpiryState;
 use super::ages::Ages;
 use crate::Lsn;
 use crate::epoch::Epoch;
-use crate::jobs::Job;
-use crate::streams::append::admit_operation;
-use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
-use crate::streams::replica_streams::ReplicaStreams;
 use crate::streams::shared::LiveTable;
 use crate::streams::table::{Expiry, Stream};
 
@@ -90,7 +86,11 @@ impl Limit {
 
 impl DueOperation {
     /// The operation to append, or `None` if the decision is obsolete (EXPIRY-4).
-    fn confirm(&self, live: &LiveTable, state: &ExpiryState) -> Option<Operation> {
+    pub(in crate::streams) fn confirm(
+        &self,
+        live: &LiveTable,
+        state: &ExpiryState,
+    ) -> Option<Operation> {
         let Basis { epoch, timeline, .. } = &*self.basis;
         if live.leader_epoch() != *epoch || state.timeline.as_ref() != Some(timeline) {
             return None;
@@ -114,42 +114,6 @@ impl DueOperation {
                 let stream = stream.name.to_string();
                 Some(Operation::Trim { stream, first_sequence, first_lsn: first_lsn.get() })
             }
-        }
-    }
-}
-
-impl ReplicaStreams {
-    /// Appends an operation from [`ReplicaStreams::due`], unless it has become obsolete. If the log
-    /// has no capacity, the next call of `due` returns the operation again.
-    ///
-    /// # Errors
-    /// As for [`ReplicaStreams::submit`].
-    pub fn submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<(), StreamError> {
-        if !self.try_submit_due(epoch, due)? {
-            let due = DueOperation { basis: Arc::clone(&due.basis), decision: due.decision };
-            self.expiry.lock().deferred.push(due);
-        }
-        Ok(())
-    }
-
-    /// Like [`ReplicaStreams::submit_due`], but returns false if the log has no capacity.
-    ///
-    /// # Errors
-    /// As for [`ReplicaStreams::submit`].
-    pub fn try_submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<bool, StreamError> {
-        let mut live = self.lock_as_leader(epoch)?;
-        live.roll_back_refused(self.log.shared());
-        let operation = due.confirm(&live, &self.expiry.lock());
-        let Some(operation) = operation else { return Ok(true) };
-        match admit_operation(&mut live, self.log.shared(), &operation) {
-            // An operator has to accept the loss first.
-            Err(error @ StreamError::Lost(_)) => {
-                self.log.shared().jobs.record_error(Job::StreamRetention, error);
-                Ok(true)
-            }
-            // A client has deleted the stream, which stays in the table only for its branches.
-            Err(error) if error.is_refusal() => Ok(true),
-            result => result,
         }
     }
 }

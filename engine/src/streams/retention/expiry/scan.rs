@@ -12,11 +12,11 @@ use std::sync::Arc;
 
 use super::ages::Ages;
 use super::due::{Basis, Decision, DueOperation, Limit};
-use super::timeline_of;
 use crate::Lsn;
 use crate::jobs::Job;
 use crate::streams::error::StreamError;
-use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::retention::StreamRetention;
+use crate::streams::shared::timeline_of;
 use crate::streams::table::{Expiry, Stream};
 
 /// The time from the last scan of a round to the next round, and the longest pause within a round.
@@ -49,24 +49,19 @@ impl Round {
     }
 }
 
-impl ReplicaStreams {
-    /// Finds the next operations that the settings of streams require. A leader appends them with
-    /// [`ReplicaStreams::submit_due`]. Call it often: it returns nothing unless a scan is due.
-    ///
-    /// # Errors
-    /// None. A stream that cannot be read is left out, and reported in
-    /// [`Log::jobs`](crate::Log::jobs).
-    pub fn due(&self) -> Result<Vec<DueOperation>, StreamError> {
-        let epoch = self.led();
+impl StreamRetention {
+    /// Runs the next scan if it is due, and returns its operations.
+    pub(in crate::streams) fn due(&self) -> Vec<DueOperation> {
+        let epoch = self.streams.lock().leader_epoch();
         let reading = self.read_clocks();
         let mut state = self.expiry.lock();
         state.clock.handle_reading(reading);
         if !state.deferred.is_empty() {
             // This is no progress, so the job becomes overdue if the log never has capacity.
-            return Ok(std::mem::take(&mut state.deferred));
+            return std::mem::take(&mut state.deferred);
         }
         if reading.elapsed_ms < state.next_scan_ms {
-            return Ok(Vec::new());
+            return Vec::new();
         }
         // Keeps other threads from scanning at the same time.
         state.next_scan_ms = reading.elapsed_ms + ROUND_INTERVAL_MS;
@@ -91,13 +86,11 @@ impl ReplicaStreams {
             state.next_scan_ms = ended_ms + pause_ms.min(ROUND_INTERVAL_MS);
             state.round = Some(round);
         }
-        Ok(operations)
+        operations
     }
 
-    /// Finds all operations that the settings of streams require now. A stream that cannot be read
-    /// is left out, and the last such error is returned too.
-    #[must_use]
-    pub fn all_due(&self) -> (Vec<DueOperation>, Option<StreamError>) {
+    /// Runs a whole round now.
+    pub(in crate::streams) fn all_due(&self) -> (Vec<DueOperation>, Option<StreamError>) {
         let mut round = self.begin_round();
         while round.next_id.is_some() {
             self.scan(&mut round);

@@ -1,0 +1,86 @@
+//! Appends the trims, deletions and renewals that `retention::expiry` has decided on.
+
+use super::submit::admit_operation;
+use crate::epoch::Epoch;
+use crate::jobs::Job;
+use crate::streams::error::StreamError;
+use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::retention::expiry::{DueOperation, StreamUse};
+use crate::streams::shared::LiveTable;
+
+impl ReplicaStreams {
+    /// Appends an operation from [`ReplicaStreams::due`], unless it has become obsolete. If the log
+    /// has no capacity, the next call of `due` returns the operation again.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::submit`].
+    pub fn submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<(), StreamError> {
+        if !self.try_submit_due(epoch, due)? {
+            self.retention.expiry.lock().defer(due);
+        }
+        Ok(())
+    }
+
+    /// Like [`ReplicaStreams::submit_due`], but returns false if the log has no capacity.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::submit`].
+    pub fn try_submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<bool, StreamError> {
+        let mut live = self.lock_as_leader(epoch)?;
+        live.roll_back_refused(self.log.shared());
+        let operation = due.confirm(&live, &self.retention.expiry.lock());
+        let Some(operation) = operation else { return Ok(true) };
+        match admit_operation(&mut live, self.log.shared(), &operation) {
+            // An operator has to accept the loss first.
+            Err(error @ StreamError::Lost(_)) => {
+                self.log.shared().jobs.record_error(Job::StreamRetention, error);
+                Ok(true)
+            }
+            // A client has deleted the stream, which stays in the table only for its branches.
+            Err(error) if error.is_refusal() => Ok(true),
+            result => result,
+        }
+    }
+
+    /// On a leader, records that a client uses a stream. Deletes the stream if it has expired, and
+    /// renews it in the log if that is due. Returns whether an operation was appended.
+    ///
+    /// # Errors
+    /// As for [`ReplicaStreams::submit`].
+    pub fn note_use(
+        &self,
+        epoch: Epoch,
+        stream: &str,
+        kind: StreamUse,
+    ) -> Result<bool, StreamError> {
+        let mut live = self.lock_as_leader(epoch)?;
+        self.expire_or_renew(&mut live, stream, kind)
+    }
+
+    /// Like [`ReplicaStreams::note_use`], for a caller that has locked the table.
+    pub(super) fn expire_or_renew(
+        &self,
+        live: &mut LiveTable,
+        name: &str,
+        kind: StreamUse,
+    ) -> Result<bool, StreamError> {
+        let Ok(stream) = live.table.find(name) else {
+            return Ok(false);
+        };
+        let has_deadline =
+            stream.settings().is_some_and(|settings| settings.expire_at_ms.is_some());
+        if !has_deadline && !stream.expires_when_idle() {
+            return Ok(false);
+        }
+
+        let reading = self.retention.read_clocks();
+        let operation = self.retention.expiry.lock().handle_use(&live.table, stream, kind, reading);
+        let Some(operation) = operation else { return Ok(false) };
+        let first_lsn = live.table.end_lsn();
+        let is_appended = admit_operation(live, self.log.shared(), &operation)?;
+        if is_appended {
+            self.retention.restart_idle_timer(live, name, first_lsn);
+        }
+        Ok(is_appended)
+    }
+}

@@ -1,0 +1,17 @@
+//! The names of streams that servers reserve for their own state.
+
+/// Servers keep their own state in streams whose names begin with this prefix. Programs cannot
+/// create such streams, and a list leaves them out unless its prefix begins with this
+/// one.
+pub const RESERVED_PREFIX: &str = "__cairnlog/";
+
+/// The folders in which servers keep their state. Other names below [`RESERVED_PREFIX`] may belong
+/// to streams of users, from before the prefix was reserved.
+const SERVER_FOLDERS: [&str; 2] = ["basins/", "tokens/"];
+
+/// Whether this is the name of a stream with the state of a server, which users cannot reach.
+#[must_use]
+pub fn is_server_stream(name: &str) -> bool {
+    name.strip_prefix(RESERVED_PREFIX)
+        .is_some_and(|below| SERVER_FOLDERS.iter().any(|folder| below.starts_with(folder)))
+}

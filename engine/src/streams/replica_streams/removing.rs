@@ -1,0 +1,113 @@
+//! The calls by which the owner of a log drives retention and compaction, and gets their results.
+
+use super::ReplicaStreams;
+use crate::Lsn;
+use crate::error::IoFailure;
+use crate::streams::compaction::{CompactionStatus, Erasure, TableInputs};
+use crate::streams::error::StreamError;
+use crate::streams::retention::expiry::DueOperation;
+
+impl ReplicaStreams {
+    /// Finds the next operations that the settings of streams require. A leader appends them with
+    /// [`ReplicaStreams::submit_due`]. Call it often: it returns nothing unless a scan is due.
+    ///
+    /// # Errors
+    /// None. A stream that cannot be read is left out, and reported in
+    /// [`Log::jobs`](crate::Log::jobs).
+    pub fn due(&self) -> Result<Vec<DueOperation>, StreamError> {
+        Ok(self.retention.due())
+    }
+
+    /// Finds all operations that the settings of streams require now. A stream that cannot be read
+    /// is left out, and the last such error is returned too.
+    #[must_use]
+    pub fn all_due(&self) -> (Vec<DueOperation>, Option<StreamError>) {
+        self.retention.all_due()
+    }
+
+    /// Drops the oldest segments if all their records were removed from their streams at least
+    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago, and keeps compaction going. Call
+    /// it often.
+    ///
+    /// Returns the interval in milliseconds at which checkpoints are needed while the log grows, or
+    /// `None` if `undo_seconds` is not set and compaction is off.
+    pub fn drop_dead(&self) -> Option<u64> {
+        let erasure_lsn = self.feed_compaction();
+        let checkpoint_interval_ms = self.retention.drop_dead(erasure_lsn);
+        self.compactor.compact_if_threadless();
+        checkpoint_interval_ms
+    }
+
+    /// Drops the dead segments now. Returns the LSN from which deletions can still be undone.
+    pub(in crate::streams) fn reclaim_now(&self) -> Result<Lsn, StreamError> {
+        self.feed_compaction();
+        self.retention.reclaim_now()
+    }
+
+    /// The state of compaction in this directory. Does not wait for the disk.
+    #[must_use]
+    pub fn compaction(&self) -> CompactionStatus {
+        self.compactor.status()
+    }
+
+    /// Whether [`Config::compact`](crate::Config::compact) asks for compaction, and the log does
+    /// not have it yet. A leader then appends
+    /// [`StreamAppend::compacting`](crate::streams::StreamAppend::compacting).
+    #[must_use]
+    pub fn needs_compaction_turned_on(&self) -> bool {
+        self.log.shared().config.compact == Some(true)
+            && self.streams.with_table(|table| table.erase_lsn().is_none())
+    }
+
+    /// How far this directory has erased what was dead at `end_lsn`. The erasure itself is
+    /// requested with [`StreamAppend::erasing`](crate::streams::StreamAppend::erasing).
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn erasure(&self, end_lsn: Lsn) -> Result<Erasure, StreamError> {
+        let status = self.compaction();
+        let copies = self.log.shared().copies_before(end_lsn);
+        let copies = copies.map_err(|error| IoFailure::new("list", "the directory", error))?;
+        Ok(Erasure { end_lsn, status, copies })
+    }
+
+    /// Deletes the [copies](Erasure::copies) that may have records below `end_lsn`.
+    ///
+    /// # Errors
+    /// A file cannot be deleted.
+    pub fn delete_copies(&self, end_lsn: Lsn) -> Result<(), StreamError> {
+        let deleted = self.log.shared().delete_copies_before(end_lsn);
+        Ok(deleted.map_err(|error| IoFailure::new("delete", "a copy of records", error))?)
+    }
+
+    /// Like [`StreamLog::branches_keeping`](crate::streams::StreamLog::branches_keeping). Also
+    /// returns an LSN, as [`ReplicaStreams::info`] does.
+    #[must_use]
+    pub fn branches_keeping(&self, stream: &str, max: usize) -> (Vec<String>, Lsn) {
+        self.streams.with_table_and_lsn(|table| table.branches_keeping(stream, max))
+    }
+
+    /// Like [`ReplicaStreams::branches_keeping`], for all deleted streams.
+    #[must_use]
+    pub fn branches_keeping_any(&self, max: usize) -> (Vec<String>, Lsn) {
+        self.streams.with_table_and_lsn(|table| table.branches_keeping_any(max))
+    }
+
+    /// Tells compaction what the table says now. Returns the LSN that a checkpoint has to reach for
+    /// an erasure, or 0.
+    pub(super) fn feed_compaction(&self) -> Lsn {
+        let mut live = self.streams.lock();
+        if live.table.erase_lsn().is_none() {
+            return Lsn::NONE;
+        }
+        // As in `follow`: a former leader must not take its own records for committed ones.
+        let committed_lsn = self.streams.committed_lsn();
+        self.confirm_leadership(&mut live);
+        let erase_lsn = live.table.erase_lsn_at(committed_lsn);
+        let slowest_consumer = live.table.slowest_log_consumer();
+        let has_loss = live.table.first_lost_lsn().is_some();
+        drop(live);
+
+        self.compactor.feed(TableInputs { erase_lsn, has_loss, slowest_consumer })
+    }
+}
