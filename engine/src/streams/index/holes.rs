@@ -55,7 +55,7 @@ impl Index {
 
     /// Advances the index to `lsn`, and leaves the batches before it to a rebuild.
     pub(in crate::streams) fn defer_to(&mut self, lsn: Lsn) {
-        let has_added_batches = self.tallies.back().is_some_and(|tally| tally.segment.is_some());
+        let has_added_batches = self.tallies.ends_with_batches();
         self.skip_to(lsn, if has_added_batches { HoleCause::Pending } else { HoleCause::NoFile });
     }
 
@@ -107,13 +107,7 @@ impl Index {
         let covered = self.files.splice(start..end, rebuilt.files);
         self.obsolete_files.extend(covered.map(|file| file.name.clone()));
 
-        for tally in rebuilt.tallies {
-            // The tallies of a discarded file have stayed.
-            let position = self.tallies.partition_point(|other| other.lsns.end <= tally.lsns.start);
-            if self.tallies.get(position).is_none_or(|next| next.lsns.start >= tally.lsns.end) {
-                self.tallies.insert(position, tally);
-            }
-        }
+        self.tallies.fill_from(rebuilt.tallies);
     }
 
     /// Whether holes adjoin a file on both sides.

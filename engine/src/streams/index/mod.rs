@@ -25,9 +25,9 @@ mod file;
 mod holes;
 mod purge;
 mod search;
+mod tallies;
 mod warnings;
 
-use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -37,10 +37,12 @@ pub(super) use self::file::{IndexFile, merge};
 pub(super) use self::holes::{Hole, HoleCause};
 pub(super) use self::purge::Purge;
 pub(super) use self::search::{BatchAddress, Batches, WantedStream};
+use self::tallies::Tallies;
+pub(super) use self::tallies::prorate_from;
 use self::warnings::Warnings;
 use crate::directory::file_names::{Name, classify};
 use crate::disk::Disk;
-use crate::format::batch::{BatchHeader, ProducerRun, RECORD_PREFIX_BYTES};
+use crate::format::batch::{BatchHeader, ProducerRun};
 use crate::format::bytes::to_u64;
 use crate::format::stream_runs::StreamRun;
 use crate::sync::plain::Mutex;
@@ -56,11 +58,6 @@ const FILES_MERGED: usize = 8;
 /// A file of this level covers about 8 GiB of batches. Such files are merged only if they are
 /// nearly empty, as after compaction. This limits the cost of a merge, and of a rebuild.
 const LEVEL_MAX: u32 = 3;
-/// The byte count in an index file overstates the size of the stream records, because it includes
-/// runs and a share of the operation records. This is roughly the largest excess per record.
-const OVERHEAD_BYTES_MAX: u64 = 128;
-/// Most appends have one run for their stream, and one for their producer.
-const RUN_BYTES_PER_ENTRY: u64 = 2 * ProducerRun::BYTES as u64;
 
 layout! {
     /// Points to a batch with records of a stream. `sequence` is the first of those records.
@@ -109,26 +106,6 @@ pub(super) struct BadFile {
     pub(super) error: io::Error,
 }
 
-/// The total size of the stream records in one range of the log.
-#[derive(Debug)]
-struct Tally {
-    lsns: LsnRange,
-    /// The segment that contains the range. `None` if the count comes from an index file.
-    segment: Option<u64>,
-    bytes: u64,
-}
-
-impl Tally {
-    /// Estimates the bytes of the records that a file covers, without their prefixes and runs.
-    fn of_file(file: &IndexFile) -> Tally {
-        let lsns = file.start_lsn..file.end.lsn;
-        let prefix_bytes = lsns.end.since(lsns.start).saturating_mul(to_u64(RECORD_PREFIX_BYTES));
-        let run_bytes = file.entries.saturating_mul(RUN_BYTES_PER_ENTRY);
-        let bytes = file.bytes.saturating_sub(prefix_bytes).saturating_sub(run_bytes);
-        Tally { lsns, segment: None, bytes }
-    }
-}
-
 /// Removes and returns the file that covers `lsn` and extends furthest. Several files may cover the
 /// LSN, because a merged file and its sources can both exist after a crash.
 fn take_longest_covering(files: &mut Vec<IndexFile>, lsn: Lsn) -> Option<IndexFile> {
@@ -138,19 +115,6 @@ fn take_longest_covering(files: &mut Vec<IndexFile>, lsn: Lsn) -> Option<IndexFi
         .filter(|(_, file)| (file.start_lsn..file.end.lsn).contains(&lsn))
         .max_by_key(|(_, file)| file.end.lsn)?;
     Some(files.swap_remove(index))
-}
-
-/// The share of `bytes`, spread evenly over `lsns`, that is at or after `first_lsn`.
-pub(super) fn prorate_from(first_lsn: Lsn, lsns: &LsnRange, bytes: u64) -> u64 {
-    if first_lsn <= lsns.start {
-        return bytes;
-    }
-    if first_lsn >= lsns.end {
-        return 0;
-    }
-    let all_records = u128::from(lsns.end.since(lsns.start));
-    let later_records = u128::from(lsns.end.since(first_lsn));
-    u64::try_from(u128::from(bytes) * later_records / all_records).unwrap_or(bytes)
 }
 
 /// The index files of one log, and the entries that are not in a file yet.
@@ -169,9 +133,7 @@ pub(super) struct Index {
     recent_bytes: u64,
     /// The length of the batches that `recent` covers.
     recent_batch_bytes: u64,
-    /// The byte counts for all batches that the index covers, oldest first. The log drops whole
-    /// segments, so each segment has its own tally.
-    tallies: VecDeque<Tally>,
+    pub(super) tallies: Tallies,
     /// The end of the batches that the index covers.
     end: LogPosition,
     /// The names of files that are no longer used, and should be removed.
@@ -220,7 +182,7 @@ impl Index {
             while let Some(file) = take_longest_covering(&mut candidates, index.end.lsn) {
                 index.end = file.end;
                 index.recent_lsn = file.end.lsn;
-                index.tallies.push_back(Tally::of_file(&file));
+                index.tallies.add_file(&file);
                 index.files.push(Arc::new(file));
             }
             let starts = candidates.iter().map(|file| file.start_lsn);
@@ -248,7 +210,7 @@ impl Index {
     /// Discards all entries and files. The index is then rebuilt from this LSN on.
     pub(super) fn restart(&mut self, lsn: Lsn) {
         self.recent.clear();
-        self.tallies.clear();
+        self.tallies = Tallies::default();
         self.holes.clear();
         self.recent_bytes = 0;
         self.recent_batch_bytes = 0;
@@ -284,47 +246,15 @@ impl Index {
         self.recent_bytes += payload_bytes / u64::from(header.record_count.max(1));
         self.recent_batch_bytes += u64::from(header.length);
 
-        let segment = Some(header.segment);
-        match self.tallies.back_mut() {
-            Some(tally) if tally.segment == segment && tally.lsns.end >= header.base_lsn => {
-                tally.lsns.end = header.end_lsn();
-                tally.bytes += bytes;
-            }
-            _ => {
-                let lsns = header.base_lsn..header.end_lsn();
-                self.tallies.push_back(Tally { lsns, segment, bytes });
-            }
-        }
+        self.tallies.add_batch(header, bytes);
         self.end = LogPosition::after(header);
-    }
-
-    /// The total size of the stream records in some segments, including deleted streams. This is an
-    /// estimate for the files that existed when the index was opened.
-    pub(super) fn bytes_in(&self, lsns: &LsnRange) -> u64 {
-        let first = self.tallies.partition_point(|tally| tally.lsns.end <= lsns.start);
-        let bytes_from = |lsn, tally: &Tally| prorate_from(lsn, &tally.lsns, tally.bytes);
-        self.tallies
-            .range(first..)
-            .take_while(|tally| tally.lsns.start < lsns.end)
-            .map(|tally| bytes_from(lsns.start, tally) - bytes_from(lsns.end, tally))
-            .fold(0, u64::saturating_add)
-    }
-
-    /// An upper bound for the error of [`Index::bytes_in`]. See [`OVERHEAD_BYTES_MAX`].
-    pub(super) fn uncertain_bytes_from(&self, first_lsn: Lsn) -> u64 {
-        let mut records = 0_u64;
-        for tally in self.tallies.iter().filter(|tally| tally.segment.is_none()) {
-            records += prorate_from(first_lsn, &tally.lsns, tally.lsns.end.since(tally.lsns.start));
-        }
-        records.saturating_mul(OVERHEAD_BYTES_MAX)
     }
 
     /// Drops the files, tallies and holes that lie entirely below `first_lsn`.
     pub(super) fn drop_before(&mut self, first_lsn: Lsn) {
         let dropped = self.files.partition_point(|file| file.end.lsn <= first_lsn);
         self.obsolete_files.extend(self.files.drain(..dropped).map(|file| file.name.clone()));
-        let dropped = self.tallies.partition_point(|tally| tally.lsns.end <= first_lsn);
-        self.tallies.drain(..dropped);
+        self.tallies.drop_before(first_lsn);
         self.remove_holes_in(&(Lsn::NONE..first_lsn));
     }
 

@@ -14,7 +14,8 @@ use std::iter::from_fn;
 use std::sync::Arc;
 
 use super::file::{Coverage, IndexFile};
-use super::{Entry, Index, RUN_BYTES_PER_ENTRY};
+use super::tallies::RUN_BYTES_PER_ENTRY;
+use super::{Entry, Index};
 use crate::Lsn;
 use crate::disk::Disk;
 use crate::format::living::LivingRecords;

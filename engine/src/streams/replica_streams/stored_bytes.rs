@@ -56,8 +56,10 @@ impl StoredBytes {
         }
 
         let index = streams.index.lock();
-        let indexed_bytes =
-            uncompacted.iter().map(|lsns| index.bytes_in(lsns)).fold(0, u64::saturating_add);
+        let indexed_bytes = uncompacted
+            .iter()
+            .map(|lsns| index.tallies.bytes_in(lsns))
+            .fold(0, u64::saturating_add);
         let compacted_bytes: u64 = self.0.values().map(|count| count.bytes).sum();
         // The index's byte count may be an overestimate, so cap it at the size of the segments.
         indexed_bytes.min(uncompacted_bytes_max) + compacted_bytes

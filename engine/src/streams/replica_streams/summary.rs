@@ -243,7 +243,7 @@ impl ReplicaStreams {
         summary.dead_bytes = stored_bytes.saturating_sub(summary.bytes);
         // Report a holder only if removed bytes exceed live bytes even after allowing for the error
         // of the index's estimate.
-        let uncertain_bytes = self.streams.index.lock().uncertain_bytes_from(first_lsn);
+        let uncertain_bytes = self.streams.index.lock().tallies.uncertain_bytes_from(first_lsn);
         if summary.dead_bytes.saturating_sub(uncertain_bytes) > summary.bytes {
             summary.holder = self.holder(summary.oldest.as_deref(), oldest_lsn);
         }
