@@ -1,16 +1,4 @@
 //! Why an operation on streams failed.
-//!
-//! Terms:
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
-//! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
-//!   the name is reused or the log is restored.
-//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
-//!   previous one, which fences stale writers.
-//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
-//!   logs.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
 
 use std::fmt;
 use std::ops::Range;

@@ -40,6 +40,14 @@
 //! (`operation`). The state of all streams is a function of the log up to an LSN (`table`). An
 //! index finds the records of one stream (`index`). It is derived from the log.
 
+// The modules import downward, in this order (`cli/tests/tidy.rs` checks it):
+// - `error`, `names`, `logs`, `operation`, `batch`: plain data, and its form in the log.
+// - `index`, `table`, `replay`: what is derived from the log. `shared` has their locks.
+// - `reading`: the records of one stream.
+// - `compaction`, `retention`: which records are removed.
+// - `replica_streams` owns all of these. `append`, `checkpoint` and `queries` extend it.
+// - `stream_log`, `stream_reader`: the API for embedders.
+
 mod append;
 mod batch;
 mod checkpoint;

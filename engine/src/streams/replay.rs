@@ -1,14 +1,4 @@
 //! Builds the table of streams from a checkpoint and the records after it.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
-//! - A change of the table is *settled* once its record can no longer be rolled back.
-//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
 
 use std::io::BufReader;
 

@@ -1,13 +1,4 @@
 //! Reads the streams of a log that another process writes, or that is closed.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
-//! - The *format level* records which features a log uses, so that older versions refuse to open
-//!   it.
-//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
-//!   logs.
 
 use std::ops::ControlFlow;
 use std::path::Path;

@@ -1,7 +1,4 @@
 //! Checks the batches of producers that number their records, and recognizes their retries.
-//!
-//! A *part* is the portion of an atomic append that addresses one stream. The *table* is the
-//! in-memory state of all streams.
 
 use std::collections::HashMap;
 

@@ -1,15 +1,4 @@
 //! The conditions under which a stream accepts a part of an append. `planner` calls these checks.
-//!
-//! Terms:
-//! - A *part* is the portion of an atomic append that addresses one stream.
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
-//! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
-//!   the name is reused or the log is restored.
-//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
-//!   previous one, which fences stale writers.
 
 use serde::de::IgnoredAny;
 

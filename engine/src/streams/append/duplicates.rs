@@ -3,11 +3,6 @@
 //!
 //! This check precedes the conditions of the append, because the first attempt may have changed
 //! what they test: it has advanced the stream, and may have closed it.
-//!
-//! Terms:
-//! - A *part* is the portion of an atomic append that addresses one stream.
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
 
 use super::{Change, StreamAppend, StreamPlace};
 use crate::Lsn;

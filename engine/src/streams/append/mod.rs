@@ -1,6 +1,7 @@
 //! Atomic appends to one stream or several.
 //!
-//! [`StreamAppend`] is the caller's request for one stream. An append passes through these modules:
+//! [`StreamAppend`] is the caller's request for one stream: one part of the append. An append
+//! passes through these modules:
 //!
 //! 1. `prepare` does the lookups that need disk I/O, before the table of streams is locked.
 //! 2. `duplicates` and `batches` recognize the retry of an idempotent append.
@@ -9,21 +10,7 @@
 //! 4. `submit` assigns LSNs to those records, and applies the plan to the table.
 //! 5. `outcome` reconstructs the response from the log, if the client retries later.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *part* is the portion of an atomic append that addresses one stream.
-//! - The *id* of a stream is the LSN of the record that created the stream.
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
-//! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
-//!   the name is reused or the log is restored.
-//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
-//!   previous one, which fences stale writers.
-//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
-//!   as in PostgreSQL.
-//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
-//!   logs.
+//! `expiring` appends the operations that no client has requested.
 
 mod batches;
 mod conditions;

@@ -1,13 +1,5 @@
 //! Reconstructs what a stored append did. A leader needs this to respond to a retry as it would
 //! have responded to the first attempt.
-//!
-//! Terms:
-//! - A *part* is the portion of an atomic append that addresses one stream.
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
-//! - The *index* maps the records of each stream to the batches that contain them.
 
 use super::{Change, StreamAppend, StreamPlace};
 use crate::error::ReadError;

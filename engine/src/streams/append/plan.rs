@@ -2,16 +2,6 @@
 //!
 //! `planner` builds a plan without changing the table. The table changes only in [`Plan::apply`],
 //! after the log has accepted the records.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *part* is the portion of an atomic append that addresses one stream.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
-//! - The *id* of a stream is the LSN of the record that created the stream.
 
 use std::borrow::Cow;
 

@@ -2,19 +2,6 @@
 //!
 //! Changes nothing and performs no I/O. If several conditions fail, the client gets the error of
 //! the first one, so the order of the checks is part of the interface.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *part* is the portion of an atomic append that addresses one stream.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
-//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
-//!   previous one, which fences stale writers.
-//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
-//!   logs.
 
 use std::borrow::Cow;
 use std::collections::HashSet;

@@ -1,12 +1,6 @@
 //! Validates the envelopes of a part, gives its records their stream times, and finds its commands.
 //! Changes nothing and performs no I/O.
 //!
-//! Terms:
-//! - An *envelope* holds the key, the headers and the client's timestamp of a record.
-//! - The *stream time* of a record is derived from that timestamp, and never decreases within a
-//!   stream. A record without a timestamp has the time of its batch.
-//! - A *command* is a record that sets the fencing token of its stream, or trims the stream.
-//!
 //! Invariants
 //!  STAMPING-1. Stream time never decreases within a stream. Test: `stream_time_never_goes_back` in
 //!     tests/streams.

@@ -2,18 +2,6 @@
 //!
 //! The conditions are checked, the LSNs are assigned and the table is changed while the table stays
 //! locked. Callers wait for capacity and for the disk without that lock.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *part* is the portion of an atomic append that addresses one stream.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
-//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
-//!   write, for example because the disk is full.
-//! - A *ticket* is a handle that completes when the submitted records are durable.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

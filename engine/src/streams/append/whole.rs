@@ -1,6 +1,4 @@
 //! The methods of [`StreamAppend`] for records with envelopes, commands, fencing and options.
-//!
-//! An *envelope* holds the key, the headers and the client's timestamp of a record.
 
 use std::borrow::Cow;
 

@@ -1,10 +1,6 @@
 //! Raises the format level of a log for a checkpoint that was copied from another log. No batch of
 //! the log may have that level yet, and an older version must not open the log.
 //!
-//! Terms:
-//! - The *format level* of a log specifies which features of the on-disk format it may use.
-//! - A *transfer* is a checkpoint that was received from another replica, and is not installed yet.
-//!
 //! Invariant COPIED-1. The superblock has the level that a transfer needs before it refers to the
 //! transfer. Test: `a_snapshot_raises_the_level_before_it_is_installed`.
 

@@ -2,10 +2,6 @@
 //! precedes the newest one. `log::retention::needed_checkpoints` explains why a log with few
 //! appends needs such checkpoints.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//!
 //! Invariants, with tests in tests/streams/quiet.rs
 //!  EARLIER-1. Such a checkpoint equals one that was taken at that moment.
 //!     Test: `an_earlier_checkpoint_has_the_earlier_streams`.

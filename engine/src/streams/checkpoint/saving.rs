@@ -1,12 +1,6 @@
 //! Saves the current table of streams to a checkpoint, while appends continue.
 //!
 //! `table::encoding` defines the format. The caller creates the checkpoint file.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
-//!   write, for example because the disk is full.
 
 use std::io::{self, BufRead, Write};
 

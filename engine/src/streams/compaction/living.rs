@@ -1,8 +1,7 @@
 //! Finds out from a checkpoint which records are alive.
 //!
 //! A record is *alive* if a stream that is not deleted has its sequence number: as its own record,
-//! or through any chain of branches. A *branch* is a stream that starts with the records of another
-//! stream, without copying them.
+//! or through any chain of branches.
 //!
 //! Bounds: those of [`LivingRecords`]. The table of streams is not kept in memory.
 

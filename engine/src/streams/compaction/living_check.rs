@@ -39,11 +39,16 @@ struct Expected {
 }
 
 impl Expected {
-    /// Moves on to the record `sequence`. The unseen ones before it are missing, unless they may
-    /// have been before `excused_lsn`.
-    fn skip_to(&mut self, sequence: u64, excused_lsn: Lsn) {
-        if self.unseen.start < sequence && self.lsn_min >= excused_lsn && self.missing.is_none() {
-            let (stream, sequences) = (self.name.to_string(), self.unseen.start..sequence);
+    /// Stops expecting the records before `sequence`, because the log has passed their place.
+    /// Reports those that were not seen as missing, but only if the check has had every batch
+    /// that could hold them: it has had all batches from `complete_from_lsn` on.
+    fn skip_to(&mut self, sequence: u64, complete_from_lsn: Lsn) {
+        if self.unseen.start < sequence
+            && self.lsn_min >= complete_from_lsn
+            && self.missing.is_none()
+        {
+            let stream = self.name.to_string();
+            let sequences = self.unseen.start..sequence;
             self.missing = Some(Box::new(MissingRecords { stream, sequences, lsn: self.lsn_min }));
         }
         self.unseen.start = self.unseen.start.max(sequence);
@@ -58,8 +63,8 @@ pub struct LivingCheck {
     expected: Vec<Expected>,
     /// The end of the last batch.
     end_lsn: Lsn,
-    /// The end of the last part of the log that was dropped, lost or not given to the check.
-    excused_lsn: Lsn,
+    /// The check has had every batch from this LSN on. An earlier one was dropped, lost or damaged.
+    complete_from_lsn: Lsn,
 }
 
 impl LivingCheck {
@@ -100,7 +105,7 @@ impl LivingCheck {
             checkpoint_lsn: table.end_lsn(),
             expected,
             end_lsn: Lsn::FIRST,
-            excused_lsn: Lsn::NONE,
+            complete_from_lsn: Lsn::NONE,
         }))
     }
 
@@ -114,7 +119,7 @@ impl LivingCheck {
             return Ok(());
         }
         if header.base_lsn > self.end_lsn {
-            self.excused_lsn = header.base_lsn;
+            self.complete_from_lsn = header.base_lsn;
         }
         self.end_lsn = header.end_lsn();
 
@@ -143,7 +148,7 @@ impl LivingCheck {
             && range.origin_id == origin_id
             && range.unseen.contains(&sequence)
         {
-            range.skip_to(sequence, self.excused_lsn);
+            range.skip_to(sequence, self.complete_from_lsn);
             range.unseen.start = sequence + 1;
             range.lsn_min = lsn.next();
         }
@@ -154,7 +159,7 @@ impl LivingCheck {
     pub fn finish(mut self) -> Vec<MissingRecords> {
         if self.end_lsn >= self.checkpoint_lsn {
             for range in &mut self.expected {
-                range.skip_to(range.unseen.end, self.excused_lsn);
+                range.skip_to(range.unseen.end, self.complete_from_lsn);
             }
         }
         self.expected.into_iter().filter_map(|range| range.missing.map(|found| *found)).collect()

@@ -1,10 +1,10 @@
 //! Compaction: rewrites old segments with only their living records. It frees space in the middle
 //! of the log, and erases what was deleted. COMPACTION.md describes it for users.
 //!
-//! Each directory judges by its own checkpoint, the *horizon*, so replicas need not agree on what
-//! goes. The work is done in *rounds* (`round`), which `planning` starts. `check` verifies a
-//! checkpoint before it becomes the horizon, `living` reads it, and `scrub::compacting` replaces
-//! the file of one segment.
+//! Each directory judges by its own horizon, so replicas need not agree on what goes. The work is
+//! done in rounds (`round`), which `planning` starts. `check` verifies a checkpoint before it
+//! becomes the horizon, `living` reads it, and `scrub::compacting` replaces the file of one
+//! segment.
 //!
 //! Invariants
 //!  COMPACTION-1. Only what is dead in a checkpoint of committed records is removed.

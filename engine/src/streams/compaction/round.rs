@@ -73,7 +73,7 @@ impl Round {
         (self.unread.len() + self.chosen.len()) as u64
     }
 
-    /// Does the next piece of work. Returns false if there was none left.
+    /// Does the next step. Returns false if there was none left.
     ///
     /// # Errors
     /// The round cannot go on.

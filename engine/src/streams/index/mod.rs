@@ -2,16 +2,11 @@
 //!
 //! The index is derived from the batches, and is only a hint: a reader looks for the stream in the
 //! batch that an entry points to. Background work writes the index files into the log's directory.
-//! A missing or damaged file leaves a *hole*, which is rebuilt from its range of the log.
+//! A missing or damaged file leaves a hole, which is rebuilt from its range of the log.
 //!
 //! As in an LSM tree, new entries are kept in memory in the order of the log, and are written to a
 //! file sorted by stream, [`ENTRIES_IN_MEMORY`] at a time. [`FILES_MERGED`] files of one level are
 //! merged into one, up to [`LEVEL_MAX`], so a reader searches few files.
-//!
-//! Terms:
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
-//! - The *id* of a stream is the LSN of the record that created the stream.
 //!
 //! Invariants
 //!  INDEX-1. Every living record of a stream below [`Index::end_lsn`] has an entry that points to

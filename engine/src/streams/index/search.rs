@@ -3,9 +3,6 @@
 //! One search covers one *part* of the index: a file, or some of the entries in memory. The caller
 //! searches again where the result ends.
 //!
-//! Terms:
-//! - The *id* of a stream is the LSN of the record that created the stream.
-//!
 //! Invariants
 //!  SEARCH-1. A result has every batch with records of the wanted streams from the start of the
 //!     search up to [`Batches::end_lsn`]. Test: `a_prefix_read_equals_a_scan`.

@@ -6,12 +6,6 @@
 //! the prefix, selects the log. Log 1 stores all other streams. Each log has a copy of the list in
 //! its table, and creates only the streams that the list assigns to it.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
-//!   as in PostgreSQL.
-//!
 //! Invariants
 //!  LOGS-1. The name of a new stream decides its log. The longest prefix wins, and among equal
 //!     prefixes the newest group. Test: `the_name_decides`.

@@ -2,17 +2,6 @@
 //!
 //! An operation is one record: a line of JSON, so that plain readers of the log can show it.
 //! Layout: FORMAT.md, "Streams".
-//!
-//! Terms:
-//! - The *id* of a stream is the LSN of the record that created the stream.
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
-//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
-//!   previous one, which fences stale writers.
-//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
-//!   as in PostgreSQL.
-//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
-//!   logs.
 
 pub(super) mod options;
 pub(super) mod settings;

@@ -1,7 +1,7 @@
 //! The options of a stream, and changes of them.
 //!
-//! Options are separate from [`StreamSettings`](crate::streams::StreamSettings), because released clients
-//! refuse unknown fields there, and replace all settings at once.
+//! Options are separate from [`StreamSettings`](crate::streams::StreamSettings), because released
+//! clients refuse unknown fields there, and replace all settings at once.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,5 @@
 //! Reports which streams the committed records have changed, so that a server can wake the readers
 //! that wait for them.
-//!
-//! Terms:
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
-//! - The *id* of a stream is the LSN of the record that created the stream.
 
 use crate::Lsn;
 use crate::error::ReadError;

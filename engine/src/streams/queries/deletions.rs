@@ -1,14 +1,6 @@
 //! Finds the deletion of a stream in the records of a log. The table remembers only the most recent
 //! deletions, so older ones have to be searched for in the log.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
-//!
 //! Bounds: reads the whole log, one batch at a time.
 
 use std::sync::Arc;

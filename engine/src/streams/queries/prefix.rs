@@ -1,13 +1,6 @@
 //! Queries over all streams whose names begin with a prefix: finding the streams with records that
 //! a consumer has not processed, and reading the records of all these streams in log order.
 //! Released names call such a prefix a *folder*.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - The *id* of a stream is the LSN of the record that created the stream.
-//! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
-//!   the name is reused or the log is restored.
 
 mod read;
 
@@ -103,8 +96,8 @@ impl ReplicaStreams {
         self.streams.with_table(|table| table.find_by_id(id).map(|stream| Arc::clone(&stream.name)))
     }
 
-    /// The claim id that [`StreamAppend::claimed`](crate::streams::StreamAppend::claimed) expects for the
-    /// stream with this id.
+    /// The claim id that [`StreamAppend::claimed`](crate::streams::StreamAppend::claimed) expects
+    /// for the stream with this id.
     #[must_use]
     pub fn claim_id(&self, id: Lsn) -> String {
         self.streams.with_table(|table| table.claim_id(id))

@@ -1,16 +1,6 @@
 //! Finds the records of one stream by sequence number, LSN or time. The index points to batches,
 //! which are then read to get the records.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - The *id* of a stream is the LSN of the record that created the stream.
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
-//! - An *extent* is a range of a branch's records that were all appended to the same stream: to the
-//!   branch itself or to one of its ancestors.
-//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
-//!
 //! Invariants
 //!  LOOKUP-1. A search never leads past a record that may be in a hole of the index, so no reader
 //!     skips it, and retention does not trim it early. Test: `searches_stop_at_damaged_records`.
@@ -79,8 +69,8 @@ impl BatchRecords {
 }
 
 impl Streams {
-    /// Runs [`Index::find`](crate::streams::index::Index::find) on an index that is up to date. Rebuilds the
-    /// holes that may have the queried record, and no others.
+    /// Runs [`Index::find`](crate::streams::index::Index::find) on an index that is up to date.
+    /// Rebuilds the holes that may have the queried record, and no others.
     pub(in crate::streams) fn search_index(&self, query: &Query) -> Result<Found, StreamError> {
         let view = self.view();
         let mut bad_files = Vec::new();
@@ -196,7 +186,7 @@ impl Streams {
         self.index.lock().warnings.add(view.disk(), text);
     }
 
-    /// A copy of the stream's state, trimmed to the records that retention has not yet dropped.
+    /// A clone of the stream's state, trimmed to the records that retention has not yet dropped.
     pub(in crate::streams) fn retained(&self, stream: &Stream) -> Result<Stream, StreamError> {
         let first_lsn = self.view().first_lsn();
         let mut stream = stream.clone();

@@ -2,10 +2,6 @@
 //! the record has died since the reader's table was built, or the index was wrong, or the log is
 //! damaged.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams. In another process it may be old.
-//! - The *horizon* is the LSN of the checkpoint by which compaction removes dead records.
-//!
 //! Invariants
 //!  MISSED-1. A record that compaction has rightly removed is never reported as damage.
 //!     Test: `an_old_reader_learns_what_was_removed`.

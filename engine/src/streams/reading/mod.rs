@@ -1,14 +1,5 @@
 //! Reads the records of one stream in order, in this process or another.
 //!
-//! Terms:
-//! - The *index* maps the records of each stream to the batches that contain them.
-//! - The *id* of a stream is the LSN of the record that created the stream.
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
-//! - An *extent* is a range of a branch's records that were all appended to the same stream: to the
-//!   branch itself or to one of its ancestors.
-//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
-//!
 //! Invariants
 //!  STREAMRECORDS-1. A reader returns no record after its deletion or trim was acknowledged, even
 //!     if the record is in memory. Test: `an_open_read_stops_at_a_removal`.

@@ -1,9 +1,4 @@
 //! The tail of a stream: a reader that waits for new records, in a thread or an async task.
-//!
-//! Terms:
-//! - The *index* maps the records of each stream to the batches that contain them.
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
 
 use std::future::poll_fn;
 use std::pin::Pin;

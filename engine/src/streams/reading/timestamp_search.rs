@@ -1,7 +1,6 @@
 //! Finds the first record of a stream with a given stream time, by bisection.
 //!
-//! The *stream time* of a record is derived from its client's timestamp, and never decreases within
-//! a stream. The timestamps themselves may, so they cannot be bisected.
+//! Stream time never decreases. The timestamps of clients may, so they cannot be bisected.
 //!
 //! Bounds: reads at most one batch for each halving of the stream, unless it meets damage.
 

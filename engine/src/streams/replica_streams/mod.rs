@@ -8,17 +8,6 @@
 //! table. A leader applies all records up to the end of the log, because the leader checks appends
 //! against it. Uncommitted records are rolled back when the replica stops leading.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - The *index* maps the records of each stream to the batches that contain them.
-//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
-//!   write, for example because the disk is full.
-//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
-//!   as in PostgreSQL.
-//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
-//!   logs.
-//!
 //! Invariants
 //!  STREAMS-1. The table never keeps a record that the log has lost.
 //!     Test: `no_promise_is_broken` in replication/tests/cluster.rs.

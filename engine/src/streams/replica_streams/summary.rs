@@ -4,9 +4,6 @@
 //! - A *holder* (a stream, consumer or record) pins the oldest segment, and so keeps removed
 //!   records on the disk.
 //!
-//! Terms:
-//! - The *index* maps the records of each stream to the batches that contain them.
-//!
 //! Bounds: a consumer is reported each time it begins to miss records. At most [`OVERRULED_MAX`]
 //! streams are reported because their records are removed early.
 

@@ -5,15 +5,6 @@
 //! and replicas agree, whatever their clocks show. `scan` finds the operations, `ages` tells what
 //! is old enough, and `due` checks each operation again before it is appended.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
-//! - A *renewal* is an operation that restarts the idle timer of a stream.
-//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
-//!   as in PostgreSQL.
-//!
 //! Invariants
 //!  EXPIRY-1. If the clock jumps while the log is open, no record or stream expires more than an
 //!     hour early. Records and deadlines that are added after the jump still expire on time (see

@@ -1,19 +1,10 @@
-//! Reclaims disk space: drops the oldest segments of a log when all their records are *dead*, that
-//! is, deleted, expired or trimmed in their streams.
+//! Reclaims disk space: drops the oldest segments of a log when all their records are dead.
 //!
 //! The work is done in periodic *passes*. A *plain* record is one that belongs to no stream. A
 //! deletion can be undone for [`Config::undo_seconds`](crate::Config::undo_seconds), so a record
 //! counts as dead only if a checkpoint older than that shows it as removed. If the disk is full,
 //! the newest checkpoint is used instead. Consumers of the log, other replicas and the backup keep
 //! the records that they need.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
 //!
 //! Invariants, with tests in tests/streams/dead_front.rs
 //!  RECLAIM-1. A truncation to any moment within `undo_seconds` brings back all streams of that

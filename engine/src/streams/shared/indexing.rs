@@ -1,12 +1,6 @@
 //! Keeps the index of streams up to date: adds new batches, rebuilds holes, and writes, merges and
 //! purges files.
 //!
-//! Terms:
-//! - The *index* maps the records of each stream to the batches that contain them.
-//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
-//!
 //! Threads: any thread extends the index, under its lock, and rebuilds holes, without it. Only the
 //! background work calls [`Streams::write_index`], which also works without that lock.
 

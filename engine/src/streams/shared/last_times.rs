@@ -1,11 +1,6 @@
 //! The leader's cache of the stream times of the newest records of streams. An append with
 //! timestamps needs the time of its predecessor, and the table of streams does not have it.
 //!
-//! Terms:
-//! - The *stream time* of a record is derived from its client's timestamp, and never decreases
-//!   within a stream. It may have a *floor*: it is then at least the time of the record's batch.
-//! - A stream is *uncapped* if its stream time may be in the future.
-//!
 //! Bounds: [`ENTRIES_MAX`] entries, besides those of records that are not durable yet.
 
 use std::collections::HashMap;

@@ -4,15 +4,6 @@
 //! This file contains the locks and the queries of the table. `lookup` finds records with the
 //! index, and `indexing` keeps the index up to date.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - The *index* maps the records of each stream to the batches that contain them.
-//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
-//! - A *slot* is the position of a stream in the table's vector of streams.
-//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
-//!   write, for example because the disk is full.
-//!
 //! Threads: any. The table is locked while records get their LSNs, and never while an appender
 //! waits for the disk. The table's lock is not held when the index is locked.
 
@@ -178,13 +169,13 @@ impl Streams {
         (query(&live.table), live.table.end_lsn())
     }
 
-    /// A copy of the stream with this name, for use without the lock of the table.
+    /// A clone of the stream with this name, for use without the lock of the table.
     pub(super) fn stream(&self, name: &str) -> Result<Stream, StreamError> {
         self.lock().table.find(name).cloned()
     }
 
-    /// Copies the streams with these ids, without their uncommitted records and settings. The index
-    /// has all records of such a copy, and no rollback can invalidate what is derived from it.
+    /// Clones the streams with these ids, without their uncommitted records and settings. The index
+    /// has all records of such a clone, and no rollback can invalidate what is derived from it.
     pub(super) fn committed_streams(&self, ids: &[Lsn]) -> Vec<Stream> {
         let live = self.lock();
         // Read under the lock, so that the table has not settled a later record.
@@ -223,7 +214,7 @@ impl Streams {
         max: usize,
         bytes_max: usize,
     ) -> (Result<StreamPage, StreamError>, Lsn) {
-        let mut copies = Vec::new();
+        let mut clones = Vec::new();
         let (is_partial, lsn) = self.with_table_and_lsn(|table| {
             let mut bytes = 0;
             for stream in table.list(prefix, after, max) {
@@ -231,11 +222,11 @@ impl Streams {
                     return true;
                 }
                 bytes += stream.listing_bytes();
-                copies.push(stream.clone());
+                clones.push(stream.clone());
             }
             false
         });
-        let streams: Result<_, _> = copies.iter().map(|stream| self.describe(stream)).collect();
+        let streams: Result<_, _> = clones.iter().map(|stream| self.describe(stream)).collect();
         (streams.map(|streams| StreamPage { streams, is_partial }), lsn)
     }
 

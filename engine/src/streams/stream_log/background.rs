@@ -1,13 +1,6 @@
 //! The background work of a standalone (not replicated) log with streams: writes the index, removes
 //! what has expired, and takes checkpoints of the table.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - The *index* maps the records of each stream to the batches that contain them.
-//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
-//!   write, for example because the disk is full.
-//!
 //! Crash: the next open replays the log from the last checkpoint, and indexes it from the end of
 //! the last index file.
 //! Bounds: one checkpoint for each [`CHECKPOINT_BYTES`] of the log. Checkpoints take at most

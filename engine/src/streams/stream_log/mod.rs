@@ -4,13 +4,6 @@
 //! calls without blocking, and `background` runs the maintenance. `waiting` adds the blocking: it
 //! waits for capacity in the log, and until every record that a result depends on is durable.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
-//!   write, for example because the disk is full.
-//! - A *ticket* is a handle that completes when the submitted records are durable.
-//!
 //! Invariants, with tests in tests/streams
 //!  STREAM-LOG-1. An append to several streams is atomic, also across a crash.
 //!     Test: `an_append_is_whole_after_a_power_cut`.

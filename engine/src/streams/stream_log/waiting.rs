@@ -1,14 +1,5 @@
 //! How a [`StreamLog`] waits: for capacity in the log, and until every record that a result depends
 //! on is durable.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
-//!   write, for example because the disk is full.
-//! - A change of the table is *settled* once its record can no longer be rolled back.
-//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
-//!   as operations on streams, as one atomic append, or as the work of one producer.
 
 use std::ops::Range;
 use std::sync::Arc;

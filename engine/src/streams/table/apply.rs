@@ -2,20 +2,6 @@
 //!
 //! Nothing here fails, because the records are already in the log. An operation that refers to a
 //! missing stream is ignored: a repair may have discarded the record that created the stream.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
-//! - A *slot* is the position of a stream in the table's vector of streams.
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
-//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
-//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
-//!   as in PostgreSQL.
-//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
-//!   logs.
 
 use std::sync::Arc;
 
@@ -288,7 +274,7 @@ impl StreamTable {
         }
     }
 
-    /// Changes the stream with this name, if there is one, and keeps a copy for a rollback.
+    /// Changes the stream with this name, if there is one, and keeps a clone for a rollback.
     fn change_stream(&mut self, lsn: Lsn, name: &str, change: impl FnOnce(&mut Stream)) {
         let Some(&slot) = self.slots_by_name.get(name) else {
             return;
@@ -299,7 +285,7 @@ impl StreamTable {
         self.push_undo(lsn, Undo::Changed { slot, before });
     }
 
-    /// Changes the metadata. Such changes are rare, so a full copy is kept for a rollback.
+    /// Changes the metadata. Such changes are rare, so a full clone is kept for a rollback.
     fn change_metadata(&mut self, lsn: Lsn, change: impl FnOnce(&mut Metadata)) {
         self.push_undo(lsn, Undo::Metadata { before: Box::new(self.metadata.clone()) });
         change(&mut self.metadata);

@@ -4,12 +4,6 @@
 //! after that. It does not depend on what happens to the source later. A source that is deleted is
 //! *left to its branches*: it keeps its name until its last branch is deleted.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - The *id* of a stream is the LSN of the record that created the stream.
-//! - A *slot* is the position of a stream in the table's vector of streams.
-//!
 //! Bounds: a branch has records of at most [`EXTENTS_MAX`] streams.
 
 use std::collections::HashSet;

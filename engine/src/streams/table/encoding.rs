@@ -3,11 +3,6 @@
 //! The table is saved in chunks, and may change between two chunks. A stream that changes before
 //! its chunk is written is copied first, so that the result is the table at one LSN (TABLE-3).
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *slot* is the position of a stream in the table's vector of streams.
-//!
 //! Invariants
 //!  ENCODING-1. Decoding never panics, and allocates at most a small multiple of the input.
 //!     Test: `any_bytes`.

@@ -1,8 +1,4 @@
 //! The public descriptions of a stream and its consumers.
-//!
-//! Terms:
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
 
 use std::ops::Range;
 
@@ -84,7 +80,7 @@ pub struct BranchInfo {
     /// The first sequence number that is not inherited from the source.
     pub next_sequence: u64,
     /// If the branch point lies inside a record of the source, the number of leading bytes of that
-    /// record that are copied into the first record of the branch.
+    /// record that are cloned into the first record of the branch.
     pub copied_bytes: u64,
 }
 
@@ -130,7 +126,7 @@ impl StreamInfo {
 }
 
 impl Stream {
-    /// The approximate memory for listing this stream: for a copy of it, or for its description.
+    /// The approximate memory for listing this stream: for a clone of it, or for its description.
     /// The JSON of the description is at most 6 times as long, which is the length of an escape.
     pub(in crate::streams) fn listing_bytes(&self) -> usize {
         const STREAM_BYTES: usize = 128;

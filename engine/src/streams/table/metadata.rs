@@ -1,12 +1,4 @@
 //! The part of the table that belongs to no single stream. Checkpoints store it as JSON.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
-//!   as in PostgreSQL.
-//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
-//!   logs.
 
 use std::collections::VecDeque;
 

@@ -6,20 +6,6 @@
 //! This file contains the lookups and the checks. `apply` changes the table, `undo` rolls changes
 //! back, and `encoding` saves the table to a checkpoint.
 //!
-//! Terms:
-//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
-//!   deleting it.
-//! - The *id* of a stream is the LSN of the record that created the stream.
-//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
-//! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
-//!   the name is reused or the log is restored.
-//! - A *lineage* is one history of a replicated log. Replicas of different lineages never exchange
-//!   records.
-//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
-//!   as in PostgreSQL.
-//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
-//!   logs.
-//!
 //! Invariants
 //!  TABLE-1. Tables that applied the same records are equal, however the records were grouped.
 //!     Test: `a_table_does_not_depend_on_how_records_are_grouped`.
@@ -40,7 +26,7 @@ mod info;
 mod metadata;
 mod producers;
 mod shared_options;
-mod size_marks;
+mod size_samples;
 mod stream;
 mod topics;
 mod undo;
@@ -80,14 +66,14 @@ const LINEAGE_CHARS: usize = 8;
 /// The state of all streams of a log after the records below [`StreamTable::end_lsn`].
 ///
 /// A *slot* is the index of a stream in the table. It is valid only while the table stays locked,
-/// because compaction renumbers the slots.
+/// because freeing the slots of deleted streams renumbers the others.
 #[derive(Debug)]
 pub(crate) struct StreamTable {
     /// All records below this LSN were applied.
     end_lsn: Lsn,
     /// The records below this LSN are *settled*: they are never rolled back.
     settled_lsn: Lsn,
-    /// In the order of their ids. Deleted streams stay until [`StreamTable::compact`].
+    /// In the order of their ids. Deleted streams stay until [`StreamTable::free_slots`].
     streams: Vec<Stream>,
     /// The slot of each stream that is not deleted.
     slots_by_name: HashMap<Arc<str>, u32>,

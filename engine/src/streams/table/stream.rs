@@ -1,14 +1,4 @@
 //! The entry of one stream in the table.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
-//!   copying them.
-//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
-//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
-//!   previous one, which fences stale writers.
-//! - A *renewal* is a log record that restarts the idle timer of a stream.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,7 +10,7 @@ use super::branches::Inherited;
 use super::consumers::Positions;
 use super::producers::Producers;
 use super::shared_options::{OptionsCache, SharedOptions};
-use super::size_marks::SizeMarks;
+use super::size_samples::SizeSamples;
 use crate::Lsn;
 use crate::streams::index::prorate_from;
 use crate::streams::operation::options::{OptionsChange, StreamOptions, TimestampMode};
@@ -64,8 +54,8 @@ pub(super) struct Extras {
     pub(super) consumers: Positions,
     #[serde(default, skip_serializing_if = "Producers::is_empty")]
     pub(super) producers: Producers,
-    #[serde(rename = "marks", default, skip_serializing_if = "SizeMarks::is_empty")]
-    pub(super) size_marks: SizeMarks,
+    #[serde(rename = "marks", default, skip_serializing_if = "SizeSamples::is_empty")]
+    pub(super) size_samples: SizeSamples,
     /// The greatest mark that a writer has appended with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) mark: Option<String>,
@@ -219,7 +209,7 @@ impl Stream {
             if let Some(extras) = &mut self.extras
                 && let Some(bytes_max) = extras.settings.retain_bytes
             {
-                extras.size_marks.add(sequence, bytes, bytes_max);
+                extras.size_samples.add(sequence, bytes, bytes_max);
             }
             self.next_sequence = sequence.saturating_add(1);
             self.last_lsn = first_lsn.plus(index);
@@ -272,7 +262,7 @@ impl Stream {
         self.first_sequence = first_sequence.min(self.next_sequence);
         self.first_lsn = self.first_lsn.max(first_lsn);
         if let Some(extras) = &mut self.extras {
-            extras.size_marks.trim(self.first_sequence);
+            extras.size_samples.trim(self.first_sequence);
         }
     }
 
@@ -347,7 +337,7 @@ impl Stream {
     /// The first sequence number to keep, if the stream exceeds its `retain_bytes`.
     pub(crate) fn size_trim_point(&self) -> Option<u64> {
         let extras = self.extras.as_ref()?;
-        extras.size_marks.trim_point(extras.settings.retain_bytes?)
+        extras.size_samples.trim_point(extras.settings.retain_bytes?)
     }
 
     /// Whether the stream has records that this consumer has not processed.

@@ -1,12 +1,6 @@
 //! The undo log of the table. The table is updated before a record is committed, so the update must
 //! be rolled back if the log discards the record, because the disk is full or another replica
-//! became the leader. Compaction is also here, because it renumbers the slots in the undo log.
-//!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - A *slot* is the position of a stream in the table's vector of streams.
-//! - A change of the table is *settled* once its record can no longer be rolled back.
+//! became the leader. The slots of deleted streams are freed here, as the undo log refers to slots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,12 +9,12 @@ use super::StreamTable;
 use super::batch_producers::Replaced;
 use super::consumers::{ConsumerName, Position, Positions};
 use super::metadata::{DeletedName, Metadata};
-use super::size_marks::SizeMarks;
+use super::size_samples::SizeSamples;
 use super::stream::Stream;
 use crate::Lsn;
 
-/// The table is compacted when deleted streams outnumber the others by more than this.
-const COMPACTION_SLACK: usize = 1024;
+/// Slots are freed when deleted streams outnumber the others by more than this.
+const DELETED_SLOTS_SLACK: usize = 1024;
 
 /// How to roll back a change that the record at `lsn` has made.
 #[derive(Debug)]
@@ -57,13 +51,13 @@ pub(super) struct BeforeAppend {
     last_lsn: Lsn,
     bytes: u64,
     /// `None` unless the stream has a size limit.
-    size_marks: Option<Box<SizeMarks>>,
+    size_samples: Option<Box<SizeSamples>>,
 }
 
 impl BeforeAppend {
     fn restore(&self, stream: &mut Stream) {
-        if let Some(size_marks) = &self.size_marks {
-            stream.change_extras(|extras| extras.size_marks.clone_from(size_marks));
+        if let Some(size_samples) = &self.size_samples {
+            stream.change_extras(|extras| extras.size_samples.clone_from(size_samples));
         }
         stream.next_sequence = self.next_sequence;
         stream.bytes = self.bytes;
@@ -76,13 +70,13 @@ impl Undo {
     /// Captures the fields that an append to the stream in `slot` changes.
     pub(super) fn before_append(slot: u32, stream: &Stream) -> Undo {
         let Stream { next_sequence, first_lsn, last_lsn, bytes, .. } = *stream;
-        let size_marks = match &stream.extras {
+        let size_samples = match &stream.extras {
             Some(extras) if extras.settings.retain_bytes.is_some() => {
-                Some(Box::new(extras.size_marks.clone()))
+                Some(Box::new(extras.size_samples.clone()))
             }
             _ => None,
         };
-        let before = BeforeAppend { next_sequence, first_lsn, last_lsn, bytes, size_marks };
+        let before = BeforeAppend { next_sequence, first_lsn, last_lsn, bytes, size_samples };
         Undo::Records { slot, before }
     }
 
@@ -115,7 +109,7 @@ impl StreamTable {
             self.undo_log.pop_front();
         }
         self.settled_lsn = self.settled_lsn.max(lsn.min(self.end_lsn));
-        self.compact();
+        self.free_slots();
     }
 
     /// Rolls back the changes of all records that are not settled.
@@ -137,31 +131,31 @@ impl StreamTable {
         }
     }
 
-    /// Copies the streams with these ids, with the records and settings that they had before the
+    /// Clones the streams with these ids, with the records and settings that they had before the
     /// record at `lsn`. Leaves out deleted streams, those that were created since, and those whose
-    /// later records are settled. The copies are in the order of their ids.
+    /// later records are settled. The clones are in the order of their ids.
     pub(in crate::streams) fn streams_before(&self, ids: &[Lsn], lsn: Lsn) -> Vec<Stream> {
         let slots = ids.iter().filter(|id| **id < lsn).filter_map(|id| self.slot_of(*id));
-        let mut copies: BTreeMap<u32, Stream> =
+        let mut clones: BTreeMap<u32, Stream> =
             slots.map(|slot| (slot, self.at(slot).clone())).collect();
 
         for entry in self.undo_log.iter().rev().take_while(|entry| entry.lsn >= lsn) {
             match &entry.undo {
                 Undo::Records { slot, before } => {
-                    if let Some(copy) = copies.get_mut(slot) {
-                        before.restore(copy);
+                    if let Some(clone) = clones.get_mut(slot) {
+                        before.restore(clone);
                     }
                 }
                 Undo::Changed { slot, before } => {
-                    if let Some(copy) = copies.get_mut(slot) {
-                        copy.clone_from(before);
+                    if let Some(clone) = clones.get_mut(slot) {
+                        clone.clone_from(before);
                     }
                 }
                 _ => {}
             }
         }
         // After a restart, a checkpoint may be ahead of the commit LSN that the replica knows.
-        copies.into_values().filter(|copy| copy.last_lsn < lsn).collect()
+        clones.into_values().filter(|clone| clone.last_lsn < lsn).collect()
     }
 
     fn revert(&mut self, undo: Undo) {
@@ -210,8 +204,8 @@ impl StreamTable {
     /// Frees the slots of deleted streams once these outnumber the others. A deleted stream stays
     /// while the undo log refers to it. Does nothing while a checkpoint is being saved, because the
     /// save tracks its progress by slot.
-    fn compact(&mut self) {
-        if self.saving.is_some() || self.streams.len() <= 2 * self.len() + COMPACTION_SLACK {
+    fn free_slots(&mut self) {
+        if self.saving.is_some() || self.streams.len() <= 2 * self.len() + DELETED_SLOTS_SLACK {
             return;
         }
 

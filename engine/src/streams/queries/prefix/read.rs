@@ -9,12 +9,6 @@
 //! A read also scans the batches that are cached or not indexed yet, and whenever the index is
 //! locked or damaged. It skips damaged batches that have no record of the prefix.
 //!
-//! Terms:
-//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
-//!   consumers.
-//! - The *index* maps the records of each stream to the batches that contain them.
-//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
-//!
 //! Invariants
 //!  PREFIXREAD-1. The index only selects batches: a read returns the records that a scan returns.
 //!     Test: `a_prefix_read_equals_a_scan`.

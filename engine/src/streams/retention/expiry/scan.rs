@@ -25,8 +25,8 @@ const ROUND_INTERVAL_MS: u64 = 1000;
 const PAUSE_FACTOR: u64 = 4;
 /// One scan ends after this many streams that may need an operation.
 const CANDIDATES_MAX: usize = 1000;
-/// The number of streams that are copied while the table stays locked.
-const COPIES_PER_LOCK: usize = 64;
+/// The number of streams that are cloned while the table stays locked.
+const CLONES_PER_LOCK: usize = 64;
 
 /// The progress of one round.
 #[derive(Debug)]
@@ -172,8 +172,8 @@ impl StreamRetention {
 
         let deletions = expired_ids.into_iter().map(|stream_id| Decision::Delete { stream_id });
         round.decisions.extend(deletions);
-        // The index is searched with copies, so that the table is not locked meanwhile.
-        for ids in trim_ids.chunks(COPIES_PER_LOCK) {
+        // The index is searched with clones, so that the table is not locked meanwhile.
+        for ids in trim_ids.chunks(CLONES_PER_LOCK) {
             for stream in self.streams.committed_streams(ids) {
                 // If the trim by age goes further, it makes the trim by size obsolete.
                 for trim in [self.trim_by_age(basis, &stream), self.trim_by_size(&stream)] {

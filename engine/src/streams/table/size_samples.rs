@@ -1,0 +1,83 @@
+//! Tracks where to trim a stream that has `retain_bytes`, without storing each record's length. A
+//! *sample* is a sequence number, with the number of bytes appended before it. The stream
+//! is trimmed only at samples, so it may exceed its limit by the distance between two samples.
+//!
+//! Bounds: about [`SAMPLES_PER_LIMIT`] samples for each stream.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+/// The distance between two samples is the size limit divided by this number.
+const SAMPLES_PER_LIMIT: u64 = 16;
+
+/// A record at which the stream can be trimmed. Checkpoints store it as a pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "[u64; 2]", into = "[u64; 2]")]
+struct SizeSample {
+    sequence: u64,
+    /// The value of [`SizeSamples::bytes`] before this record was appended.
+    bytes_before: u64,
+}
+
+impl From<[u64; 2]> for SizeSample {
+    fn from([sequence, bytes_before]: [u64; 2]) -> SizeSample {
+        SizeSample { sequence, bytes_before }
+    }
+}
+
+impl From<SizeSample> for [u64; 2] {
+    fn from(sample: SizeSample) -> [u64; 2] {
+        [sample.sequence, sample.bytes_before]
+    }
+}
+
+/// The trim points of one stream.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SizeSamples {
+    /// The bytes of all records that were appended since the limit was set.
+    bytes: u64,
+    /// Oldest first.
+    #[serde(rename = "marks")]
+    samples: VecDeque<SizeSample>,
+}
+
+impl SizeSamples {
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes == 0 && self.samples.is_empty()
+    }
+
+    /// Accounts for an appended record of size `bytes`, and adds a sample if one is due.
+    /// `bytes_max` is the stream's size limit.
+    pub(super) fn add(&mut self, sequence: u64, bytes: u64, bytes_max: u64) {
+        let interval_bytes = (bytes_max / SAMPLES_PER_LIMIT).max(1);
+        if self.samples.back().is_none_or(|sample| self.bytes_from(sample) >= interval_bytes) {
+            self.samples.push_back(SizeSample { sequence, bytes_before: self.bytes });
+        }
+        self.bytes = self.bytes.saturating_add(bytes);
+    }
+
+    /// Drops the samples before `first_sequence`.
+    pub(super) fn trim(&mut self, first_sequence: u64) {
+        let trimmed = self.samples.partition_point(|sample| sample.sequence < first_sequence);
+        self.samples.drain(..trimmed);
+    }
+
+    /// The first sequence number to keep: the newest sample at which a trim still leaves more than
+    /// `bytes_max` bytes. `None` if there is no such sample, or if it is the oldest sample, where a
+    /// trim is not due yet.
+    pub(super) fn trim_point(&self, bytes_max: u64) -> Option<u64> {
+        let samples_over_limit =
+            self.samples.partition_point(|sample| self.bytes_from(sample) > bytes_max);
+        if samples_over_limit <= 1 {
+            return None;
+        }
+        Some(self.samples[samples_over_limit - 1].sequence)
+    }
+
+    /// The bytes of the records from this sample on.
+    fn bytes_from(&self, sample: &SizeSample) -> u64 {
+        self.bytes - sample.bytes_before
+    }
+}
