@@ -156,6 +156,7 @@ impl Compactor {
 
     /// Plans a round, or does a step of the current one. Returns false if nothing can be done now.
     fn step(&self) -> bool {
+        let _guard = self.shared.poison_on_panic();
         let mut work = self.work.lock();
         let inputs = self.inputs.lock().clone();
         self.shared.jobs.set_pause(Job::Compaction, self.shared.scrub_cycle_ms_max());

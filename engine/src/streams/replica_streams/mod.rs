@@ -32,7 +32,7 @@ use super::reading::StreamRecords;
 use super::reading::timestamp_search::sequence_at_timestamp;
 use super::replay::{Finality, StoredTable, replay};
 use super::retention::StreamRetention;
-use super::shared::{LiveTable, Streams, timeline_of};
+use super::shared::{LiveTable, Streams, TableGuard, timeline_of};
 use super::table::{ConsumerInfo, Expiry, StreamInfo, StreamPage};
 use crate::epoch::Epoch;
 use crate::error::{AppendError, ChangeError, IoFailure};
@@ -40,7 +40,7 @@ use crate::format::version::{LEVEL_ENVELOPES, LEVEL_STREAMS};
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::replica::Replica;
-use crate::sync::plain::{Mutex, MutexGuard};
+use crate::sync::plain::Mutex;
 use crate::{Log, Lsn};
 
 /// The streams of a replica, as a server uses them.
@@ -253,10 +253,7 @@ impl ReplicaStreams {
     }
 
     /// Locks the table for appends in `epoch`. Fails unless this replica leads that epoch.
-    pub(super) fn lock_as_leader(
-        &self,
-        epoch: Epoch,
-    ) -> Result<MutexGuard<'_, LiveTable>, StreamError> {
+    pub(super) fn lock_as_leader(&self, epoch: Epoch) -> Result<TableGuard<'_>, StreamError> {
         let live = self.streams.lock();
         if live.leader_epoch() != epoch {
             return Err(AppendError::NotLeading.into());
@@ -443,6 +440,7 @@ impl ReplicaStreams {
 
     /// Adds the newest batches to the index, and writes its entries to a file as `flush` requests.
     pub(super) fn update_index(&self, flush: IndexFlush) -> Result<(), StreamError> {
+        let _guard = self.shared().poison_on_panic();
         self.streams.index_new_batches()?;
 
         let _turn = self.index_turn.lock();

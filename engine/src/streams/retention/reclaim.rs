@@ -140,6 +140,7 @@ impl StreamRetention {
             (undo_ms / CHECKPOINTS_PER_UNDO_WINDOW).max(INTERVAL_MIN_MS)
         };
 
+        let _guard = shared.poison_on_panic();
         let mut state = self.reclaim.lock();
         let now_ms = shared.disk.elapsed_ms();
         let fixed_pause_ms = if state.last_pass.made_progress {
@@ -172,6 +173,7 @@ impl StreamRetention {
     pub(in crate::streams) fn reclaim_now(&self) -> Result<Lsn, StreamError> {
         let shared = self.log.shared();
         let Some(undo_seconds) = shared.undo_seconds() else { return Ok(Lsn::NONE) };
+        let _guard = shared.poison_on_panic();
         let mut state = self.reclaim.lock();
         let pass = Pass {
             undo_ms: undo_seconds.saturating_mul(1000),

@@ -7,11 +7,13 @@
 //! Threads: any. The table is locked while records get their LSNs, and never while an appender
 //! waits for the disk. The table's lock is not held when the index is locked.
 
+mod guard;
 pub(super) mod indexing;
 pub(super) mod last_times;
 
 use std::ops::ControlFlow;
 
+pub(super) use self::guard::TableGuard;
 use self::last_times::LastTimes;
 use super::error::StreamError;
 use super::index::{Index, Purge};
@@ -23,7 +25,7 @@ use crate::error::IoFailure;
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::replica::RawReader;
-use crate::sync::plain::{Mutex, MutexGuard};
+use crate::sync::plain::Mutex;
 
 /// A scan of all streams locks the table for about this many streams and consumers at a time.
 const ENTRIES_PER_LOCK: usize = 8192;
@@ -137,8 +139,8 @@ impl Streams {
     }
 
     /// Locks the table.
-    pub(super) fn lock(&self) -> MutexGuard<'_, LiveTable> {
-        self.live.lock()
+    pub(super) fn lock(&self) -> TableGuard<'_> {
+        TableGuard::lock(self)
     }
 
     pub(super) fn view(&self) -> View {

@@ -146,6 +146,7 @@ impl Work {
 
     /// Does the work that is due. A job that fails reports its error, and does not stop the others.
     fn run_round(&self) {
+        let _guard = self.streams.log.shared().poison_on_panic();
         self.jobs().record_round(Job::Index, &self.streams.update_index(IndexFlush::WhenDue));
         self.checkpoint_if_due();
         if let Err(error) = self.enforce_stream_limits() {

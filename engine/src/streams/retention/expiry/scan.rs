@@ -147,6 +147,7 @@ impl StreamRetention {
 
     /// Advances a round by up to [`CANDIDATES_MAX`] streams that may need an operation.
     fn scan(&self, round: &mut Round) {
+        let _guard = self.log.shared().poison_on_panic();
         let Some(first_id) = round.next_id.take() else { return };
         let basis = &*round.basis;
         let mut expired_ids = Vec::new();
