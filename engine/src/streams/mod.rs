@@ -47,6 +47,9 @@
 // - `compaction`, `retention`: which records are removed.
 // - `replica_streams` owns all of these. `append`, `checkpoint` and `queries` extend it.
 // - `stream_log`, `stream_reader`: the API for embedders.
+//
+// An assertion here checks only what this process has computed, and its panic poisons the log. The
+// numbers in a checkpoint, a batch or an index file may be anything, so their checks return errors.
 
 mod append;
 mod batch;

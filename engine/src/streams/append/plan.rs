@@ -234,6 +234,7 @@ impl<'a> Plan<'a> {
                     self.positions[*part].last_lsn = lsn.plus(u64::from(*count) - 1);
 
                     let slot = table.find_slot(stream).expect("the stream was found or created");
+                    assert_eq!(table.at(slot).next_sequence, *first_sequence, "TABLE-5");
                     let records = &self.records[step.first_record as usize..][..*count as usize];
                     let lengths = records.iter().map(Payload::length);
                     table.apply_records(slot, lsn, *first_sequence, lengths);

@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use self::planning::{History, ROUND_INTERVAL_MS};
 pub(super) use self::requests::TableInputs;
-use self::round::{Purpose, Round};
+use self::round::{CheckpointLimits, Purpose, Round};
 pub use self::status::{CompactionStatus, CompactionWait, Erasure};
 use crate::Lsn;
 use crate::events::event;
@@ -205,6 +205,7 @@ impl Compactor {
         }
         // The copy is missing after a full disk. A failure is repeated with the next round.
         let _ = self.shared.ensure_horizon_copy();
+        let before = self.checkpoint_limits(inputs);
         if let Some(end_lsn) = self.pending_erasure()
             && work.erasure_wait.is_none()
         {
@@ -223,8 +224,23 @@ impl Compactor {
         if work.round.is_none() && !is_erasure_near {
             work.round = self.plan_routine(&mut work.history, inputs.undo_checkpoint_lsn)?;
         }
+        if let Some(round) = &work.round {
+            // Another thread may have raised or lowered the limits during the planning.
+            let after = self.checkpoint_limits(inputs);
+            round.assert_within(CheckpointLimits {
+                committed_lsn: before.committed_lsn.max(after.committed_lsn),
+                undo_lsn: before.undo_lsn.max(after.undo_lsn),
+            });
+        }
         self.status.lock().segments_total = work.round.as_ref().map_or(0, Round::segments_left);
         Ok(work.round.is_some())
+    }
+
+    fn checkpoint_limits(&self, inputs: &Inputs) -> CheckpointLimits {
+        CheckpointLimits {
+            committed_lsn: self.committed_lsn(),
+            undo_lsn: inputs.undo_checkpoint_lsn.max(self.shared.horizon_lsn()),
+        }
     }
 
     /// Does one step of a round, and puts it back unless it is over.
@@ -233,6 +249,7 @@ impl Compactor {
             work.round = Some(round);
             return Ok(true);
         }
+        assert_eq!(round.segments_left(), 0, "ROUND-3");
         work.history.handle_finished(&round);
         // Until the horizon has reached the checkpoint, a rollback can revive its dead records.
         if round.checkpoint_lsn() <= self.shared.horizon_lsn() {

@@ -5,6 +5,7 @@
 //!  ROUND-1. The checkpoint is checked, and has become the horizon, before a record is removed.
 //!  ROUND-2. A routine round rewrites a file only if a third of it can go. So it writes at most two
 //!      bytes for each byte that it frees.
+//!  ROUND-3. A round ends, and an erasure counts as done, only when no segment is left.
 
 use std::collections::VecDeque;
 use std::io::{self, BufReader};
@@ -41,6 +42,14 @@ pub(super) struct Obstacle {
     pub(super) wait: CompactionWait,
 }
 
+/// How new the checkpoint of a round may be.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CheckpointLimits {
+    pub(super) committed_lsn: Lsn,
+    /// Deletions from this LSN on can still be undone. An erasure ignores this limit.
+    pub(super) undo_lsn: Lsn,
+}
+
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) purpose: Purpose,
@@ -66,6 +75,20 @@ impl Round {
 
     pub(super) fn checkpoint_lsn(&self) -> Lsn {
         self.living.records.horizon_lsn()
+    }
+
+    /// Stops a round that was planned wrongly, before its first step.
+    pub(super) fn assert_within(&self, limits: CheckpointLimits) {
+        let lsn = self.checkpoint_lsn();
+        assert!(lsn <= limits.committed_lsn, "COMPACTION-1: checkpoint {lsn} is not committed");
+        assert!(
+            self.unread.iter().all(|segment| segment.extent().end_lsn <= lsn),
+            "COMPACTION-1: a segment has records after checkpoint {lsn}"
+        );
+        assert!(
+            lsn <= limits.undo_lsn || matches!(self.purpose, Purpose::Erasure(_)),
+            "COMPACTION-2: checkpoint {lsn} has deletions that can still be undone"
+        );
     }
 
     /// The number of segments that are not finished.
@@ -170,6 +193,8 @@ impl Round {
         if !self.may_compact(compactor, segment) {
             return;
         }
+        assert!(self.is_worthwhile(estimate), "ROUND-2: the new file would gain too little");
+        // The horizon can change at any moment, so `compact_segment` checks ROUND-1 under its lock.
         let old_bytes = segment.file_bytes();
         match shared.compact_segment(segment, &self.living.records) {
             Ok(()) => {
@@ -240,5 +265,38 @@ pub(super) fn living_at_horizon(shared: &LogShared) -> io::Result<LivingRecords>
         _ => Err(io::Error::other(format!(
             "the checkpoint at LSN {lsn} does not say which records are alive"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: CheckpointLimits =
+        CheckpointLimits { committed_lsn: Lsn::new(20), undo_lsn: Lsn::new(10) };
+
+    fn round(purpose: Purpose, checkpoint_lsn: u64) -> Round {
+        let records = LivingRecords::new(Lsn::new(checkpoint_lsn), Vec::new(), Vec::new());
+        let living =
+            LivingStreams { records, bytes: 0, is_compaction_on: true, consumed_lsn: Lsn::MAX };
+        Round::new(purpose, living, Vec::new())
+    }
+
+    #[test]
+    fn a_round_may_reach_its_limits() {
+        round(Purpose::Routine, 10).assert_within(LIMITS);
+        round(Purpose::Erasure(Lsn::FIRST), 20).assert_within(LIMITS);
+    }
+
+    #[test]
+    #[should_panic(expected = "COMPACTION-1")]
+    fn an_erasure_by_an_uncommitted_checkpoint_is_stopped() {
+        round(Purpose::Erasure(Lsn::FIRST), 21).assert_within(LIMITS);
+    }
+
+    #[test]
+    #[should_panic(expected = "COMPACTION-2")]
+    fn a_round_within_the_undo_window_is_stopped() {
+        round(Purpose::Routine, 11).assert_within(LIMITS);
     }
 }

@@ -34,6 +34,7 @@ pub(in crate::streams) struct Purge {
 impl Purge {
     /// `end_lsn` is the start of a batch that is not after the horizon of `living`.
     pub(in crate::streams) fn new(living: LivingRecords, end_lsn: Lsn) -> Purge {
+        assert!(end_lsn <= living.horizon_lsn(), "PURGE-1: later records may be alive");
         Purge { living, end_lsn, next_lsn: Lsn::NONE }
     }
 
@@ -89,5 +90,36 @@ impl Purge {
         };
         let sequences = entry.sequence..end_sequence.max(entry.sequence.saturating_add(1));
         entry.lsn < self.end_lsn.get() && !self.living.has_any(Lsn::new(entry.stream_id), sequences)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::wal::scan::LogPosition;
+
+    /// A purge below `end_lsn`, by a checkpoint at LSN 10 in which all records are dead.
+    fn purge_below(end_lsn: u64) -> Purge {
+        Purge::new(LivingRecords::new(Lsn::new(10), Vec::new(), Vec::new()), Lsn::new(end_lsn))
+    }
+
+    #[test]
+    #[should_panic(expected = "PURGE-1")]
+    fn a_purge_after_the_horizon_is_stopped() {
+        purge_below(11);
+    }
+
+    /// PURGE-2.
+    #[test]
+    fn a_file_is_rewritten_once_half_of_its_entries_are_dead() {
+        let end = LogPosition { lsn: Lsn::new(6), ..LogPosition::START };
+        let coverage = Coverage { start_lsn: Lsn::FIRST, end, level: 0, bytes: 0 };
+        let entries = (2..6).map(|lsn| Entry { stream_id: 1, sequence: lsn, lsn, offset: 0 });
+        let file = IndexFile::in_memory(coverage, entries.collect());
+        let disk = SimDisk::new(1);
+
+        assert!(purge_below(3).rewrite(&disk, 7, &file).unwrap().is_none());
+        assert_eq!(purge_below(4).rewrite(&disk, 7, &file).unwrap().unwrap().entries, 2);
     }
 }

@@ -43,3 +43,6 @@ impl StreamRetention {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

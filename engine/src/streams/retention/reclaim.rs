@@ -16,16 +16,18 @@
 //!     disk is full. Test: `dead_records_wait_for_others` in tests/replica/keeping.rs.
 //!  RECLAIM-5. A stream that expires when it is unused keeps the segment of its last use, unless
 //!     the disk is full. Test: `an_empty_stream_keeps_its_last_use`.
+//!  RECLAIM-6. A segment in which a stream of the current table begins is not dropped, whatever the
+//!     checkpoint says. Test: `a_wrong_checkpoint_drops_no_segment`, in this folder.
 //!
 //! Bounds: one pass reads [`SCAN_BYTES_MAX`] of the log. Passes take at most
 //! 1/[`PAUSE_FACTOR`] of the time. A saved table is read without keeping it in memory.
 //! Crash: nothing is stored. The next open starts again.
 
 use std::io::{self, BufReader};
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 
 use super::StreamRetention;
-use crate::Lsn;
 use crate::checkpoint::CheckpointReader;
 use crate::error::{IoFailure, ReadError};
 use crate::format::batch::{BatchHeader, RecordPlace, record_places};
@@ -37,6 +39,7 @@ use crate::log::shared::LogShared;
 use crate::read::LogItem;
 use crate::streams::error::StreamError;
 use crate::streams::table::StreamTable;
+use crate::{Lsn, LsnRange};
 
 /// The shortest time between two passes that find nothing to read, and between two checkpoints.
 const INTERVAL_MIN_MS: u64 = 1000;
@@ -60,6 +63,8 @@ pub(in crate::streams) struct ReclaimState {
     /// Deletions before this LSN can no longer be undone, whatever their timestamps are: the disk
     /// was full, or a sample has become old enough.
     irreversible_lsn: Lsn,
+    /// Deletions from this LSN on can still be undone, as of the last pass.
+    undo_lsn: Lsn,
     /// A checkpoint is needed that reaches this LSN; 0 if none is.
     unsaved_lsn: Lsn,
     /// Caches the first needed LSN of the checkpoint that was read last.
@@ -78,6 +83,16 @@ impl ReclaimState {
     /// The LSN of the batch at which the last scan stopped because it found a plain record.
     pub(in crate::streams) fn plain_record_lsn(&self) -> Option<Lsn> {
         self.plain_record_lsn
+    }
+
+    /// Stops a wrong decision to drop the records below `dead_lsn`.
+    fn assert_may_drop(&self, dead_lsn: Lsn) {
+        assert!(
+            self.needed_key.checkpoint_lsn <= self.undo_lsn,
+            "RECLAIM-1: the checkpoint has deletions that can still be undone"
+        );
+        assert!(dead_lsn <= self.needed_lsn, "RECLAIM-2, RECLAIM-5: a stream needs the records");
+        assert!(dead_lsn <= self.scanned_lsn, "RECLAIM-3: the records may belong to no stream");
     }
 }
 
@@ -221,13 +236,17 @@ impl StreamRetention {
             return Ok(());
         };
 
-        self.scan_for_plain_records(state, last_dead.extent().end_lsn);
+        let end_lsn = last_dead.extent().end_lsn;
+        self.scan_for_plain_records(state, end_lsn);
         if state.scanned_lsn < first_segment.extent().end_lsn {
             return Ok(());
         }
-        // The scan takes time, in which a consumer of the log may have moved backward again.
+        let dead_lsns = first_lsn..state.scanned_lsn.min(end_lsn);
+        let confirmed_lsn = self.confirm_dead(&dead_lsns, checkpoint_lsn)?;
+        // The scans take time, in which a consumer of the log may have moved backward again.
         let consumed_lsn = self.streams.with_table(StreamTable::consumed_lsn);
-        let dead_lsn = state.scanned_lsn.min(last_dead.extent().end_lsn).min(consumed_lsn);
+        let dead_lsn = confirmed_lsn.min(consumed_lsn);
+        state.assert_may_drop(dead_lsn);
         shared.trim_with_reason(dead_lsn, DropReason::Dead)?;
         if let Some(remaining) = shared.segments.first()
             && remaining.extent().end_lsn <= dead_lsn
@@ -237,6 +256,39 @@ impl StreamRetention {
             shared.record_undroppable_segment(remaining.extent().end_lsn);
         }
         Ok(())
+    }
+
+    /// Compares `lsns`, which are dead in a checkpoint, with the current table (RECLAIM-6). Returns
+    /// the LSN up to which both agree.
+    ///
+    /// # Errors
+    /// All records of a stream are among `lsns`, so the checkpoint or the table is wrong.
+    fn confirm_dead(&self, lsns: &LsnRange, checkpoint_lsn: Lsn) -> Result<Lsn, IoFailure> {
+        if self.streams.with_table(StreamTable::end_lsn) < checkpoint_lsn {
+            // The checkpoint came from another replica, and has deletions that the table lacks.
+            return Ok(lsns.end);
+        }
+        let mut confirmed_lsn = lsns.end;
+        let mut contradicting_name = None;
+        self.streams.scan(|stream| {
+            if let Some(needed_lsn) = stream.needed_lsn_from(lsns.start)
+                && lsns.contains(&needed_lsn)
+            {
+                // This alone is no error: after lost records, the LSN is only a lower bound.
+                confirmed_lsn = confirmed_lsn.min(needed_lsn);
+                if stream.records_end() <= lsns.end {
+                    contradicting_name = Some(stream.name.to_string());
+                    return ControlFlow::Break(());
+                }
+            }
+            ControlFlow::Continue(())
+        });
+        let Some(name) = contradicting_name else { return Ok(confirmed_lsn) };
+        let reason = format!(
+            "stream {name} has records that the checkpoint at LSN {checkpoint_lsn} shows as \
+             removed. The segments stay until a later checkpoint is used"
+        );
+        Err(IoFailure::new("drop", "the oldest segments", io::Error::other(reason)))
     }
 
     /// Computes the undo boundary, the LSN from which deletions can still be undone, and publishes
@@ -266,6 +318,7 @@ impl StreamRetention {
         let window_start_lsn =
             view.lsn_at_time_or_damage(shared.trusted_time_ms().saturating_sub(pass.undo_ms))?;
         let undo_lsn = window_start_lsn.max(state.irreversible_lsn).max(shared.horizon_lsn());
+        state.undo_lsn = undo_lsn;
         shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
 
         // Request the checkpoint that covers the last deletion. Otherwise an idle log would never
@@ -326,4 +379,44 @@ fn read_needed_lsn(shared: &LogShared, key: NeededKey) -> io::Result<Lsn> {
     let NeededKey { checkpoint_lsn, first_lsn, is_disk_full } = key;
     let reader = CheckpointReader::open(&*shared.disk, Kind::State, checkpoint_lsn, shared.log_id)?;
     StreamTable::needed_lsn(&mut BufReader::new(reader), first_lsn, is_disk_full)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The state after a pass that allows dropping the records below LSN 10.
+    fn state() -> ReclaimState {
+        let lsn = Lsn::new(10);
+        ReclaimState {
+            undo_lsn: lsn,
+            needed_lsn: lsn,
+            needed_key: NeededKey { checkpoint_lsn: lsn, ..NeededKey::default() },
+            scanned_lsn: lsn,
+            ..ReclaimState::default()
+        }
+    }
+
+    #[test]
+    fn dead_records_may_be_dropped() {
+        state().assert_may_drop(Lsn::new(10));
+    }
+
+    #[test]
+    #[should_panic(expected = "RECLAIM-1")]
+    fn a_drop_within_the_undo_window_is_stopped() {
+        ReclaimState { undo_lsn: Lsn::new(9), ..state() }.assert_may_drop(Lsn::new(10));
+    }
+
+    #[test]
+    #[should_panic(expected = "RECLAIM-2")]
+    fn a_drop_of_needed_records_is_stopped() {
+        ReclaimState { needed_lsn: Lsn::new(9), ..state() }.assert_may_drop(Lsn::new(10));
+    }
+
+    #[test]
+    #[should_panic(expected = "RECLAIM-3")]
+    fn a_drop_of_unscanned_records_is_stopped() {
+        ReclaimState { scanned_lsn: Lsn::new(9), ..state() }.assert_may_drop(Lsn::new(10));
+    }
 }

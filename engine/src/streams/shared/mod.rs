@@ -182,7 +182,11 @@ impl Streams {
         let live = self.lock();
         // Read under the lock, so that the table has not settled a later record.
         let committed_lsn = self.committed_lsn();
-        live.table.streams_before(ids, committed_lsn)
+        let streams = live.table.streams_before(ids, committed_lsn);
+        for stream in &streams {
+            assert!(stream.last_lsn < committed_lsn, "EXPIRY-5: a record is not committed");
+        }
+        streams
     }
 
     /// Like [`Streams::committed_streams`], for the stream with this name.

@@ -37,6 +37,7 @@ impl StreamTable {
         lengths: impl Iterator<Item = usize>,
     ) {
         let stream = self.at_mut(slot);
+        assert!(!stream.is_deleted, "TABLE-4: records for the deleted stream {}", stream.id);
         let undo = Undo::before_append(slot, stream);
         stream.append(first_lsn, first_sequence, lengths);
         self.push_undo(first_lsn, undo);
@@ -123,6 +124,18 @@ impl StreamTable {
         self.advance(lost.end);
     }
 
+    /// The slot of the stream that an operation specifies, if there is such a stream.
+    fn slot_to_change(&self, name: &str) -> Option<u32> {
+        let slot = *self.slots_by_name.get(name)?;
+        let stream = self.at(slot);
+        assert!(
+            *stream.name == *name && !stream.is_deleted,
+            "TABLE-4: a name leads to the wrong stream {}",
+            stream.id
+        );
+        Some(slot)
+    }
+
     fn create(
         &mut self,
         lsn: Lsn,
@@ -131,7 +144,7 @@ impl StreamTable {
         settings: &StreamSettings,
         branch: Option<Branch>,
     ) {
-        if let Some(&slot) = self.slots_by_name.get(name) {
+        if let Some(slot) = self.slot_to_change(name) {
             // The name can still be in use only if a repair discarded the record that deleted the
             // previous stream. Apply that deletion now.
             self.remove(lsn, slot, DeletionCause::Requested);
@@ -153,7 +166,7 @@ impl StreamTable {
     /// Deletes a stream. A stream that has branches is left to them instead, and is removed with
     /// its last branch.
     fn delete(&mut self, lsn: Lsn, name: &str, cause: DeletionCause) {
-        let Some(&slot) = self.slots_by_name.get(name) else {
+        let Some(slot) = self.slot_to_change(name) else {
             return;
         };
         if self.has_branches(self.at(slot)) {
@@ -174,6 +187,7 @@ impl StreamTable {
     /// Removes the stream in this slot, and remembers its name as deleted.
     fn remove(&mut self, lsn: Lsn, slot: u32, cause: DeletionCause) {
         let stream = self.at_mut(slot);
+        assert!(!stream.is_deleted, "TABLE-4: stream {} is deleted twice", stream.id);
         stream.is_deleted = true;
         let stream = stream.clone();
         self.unregister_branch(&stream);
@@ -198,8 +212,8 @@ impl StreamTable {
         metadata: &str,
     ) {
         let slot = match stream {
-            Some(name) => match self.slots_by_name.get(name) {
-                Some(&slot) => Some(slot),
+            Some(name) => match self.slot_to_change(name) {
+                Some(slot) => Some(slot),
                 None => return,
             },
             None => None,
@@ -229,7 +243,7 @@ impl StreamTable {
         first_sequence: u64,
         time_ms: u64,
     ) {
-        let Some(&slot) = self.slots_by_name.get(name) else {
+        let Some(slot) = self.slot_to_change(name) else {
             return;
         };
         let replaced = self
@@ -269,14 +283,14 @@ impl StreamTable {
             stream.intern_options(&mut cache);
         });
         self.options_cache = cache;
-        if let Some(&slot) = self.slots_by_name.get(name) {
+        if let Some(slot) = self.slot_to_change(name) {
             self.update_topics(slot);
         }
     }
 
     /// Changes the stream with this name, if there is one, and keeps a clone for a rollback.
     fn change_stream(&mut self, lsn: Lsn, name: &str, change: impl FnOnce(&mut Stream)) {
-        let Some(&slot) = self.slots_by_name.get(name) else {
+        let Some(slot) = self.slot_to_change(name) else {
             return;
         };
         let stream = self.at_mut(slot);

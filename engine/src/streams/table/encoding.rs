@@ -132,6 +132,7 @@ impl StreamTable {
     /// save.
     pub(crate) fn save_chunk(&mut self, streams_max: u32) -> Option<Chunk> {
         let saving = self.saving.as_mut()?;
+        assert!(saving.lsn <= self.end_lsn, "TABLE-3: saved records were rolled back");
         let end_slot = saving.slot_count.min(saving.next_slot.saturating_add(streams_max));
 
         let mut bytes = Vec::new();
@@ -146,6 +147,7 @@ impl StreamTable {
 
         let is_last = end_slot == saving.slot_count;
         if is_last {
+            assert!(saving.originals.is_empty(), "TABLE-3: a stream was saved after its change");
             bytes.extend_from_slice(&END_MARKER);
             self.saving = None;
         }

@@ -13,6 +13,9 @@
 //!     Test: `refused_records_leave_no_trace`.
 //!  TABLE-3. A saved table is the table at one LSN, whatever is appended while it is saved.
 //!     Test: `a_saved_table_is_that_of_one_lsn`.
+//!  TABLE-4. A name leads to the stream with that name, and no deleted stream changes.
+//!  TABLE-5. A leader numbers the records of a stream without a gap. A replay accepts gaps, which
+//!     a repair may have left.
 //!
 //! Bounds: [`STREAMS_MAX`] streams, and less than 512 bytes for each besides its name and its
 //! notes. Streams with equal notes share them.
@@ -73,6 +76,9 @@ pub(crate) struct StreamTable {
     end_lsn: Lsn,
     /// The records below this LSN are *settled*: they are never rolled back.
     settled_lsn: Lsn,
+    /// The undo entries of changes below this LSN were dropped. Unlike `settled_lsn`, it never
+    /// comes from a checkpoint, which may be ahead of the log.
+    forgotten_lsn: Lsn,
     /// In the order of their ids. Deleted streams stay until [`StreamTable::free_slots`].
     streams: Vec<Stream>,
     /// The slot of each stream that is not deleted.
@@ -129,6 +135,7 @@ impl StreamTable {
         StreamTable {
             end_lsn: first_lsn,
             settled_lsn: first_lsn,
+            forgotten_lsn: Lsn::NONE,
             streams: Vec::new(),
             slots_by_name: HashMap::new(),
             sorted_slots: BTreeMap::new(),
@@ -517,7 +524,7 @@ impl StreamTable {
         self.streams.partition_point(|stream| stream.id < id)
     }
 
-    fn at(&self, slot: u32) -> &Stream {
+    pub(super) fn at(&self, slot: u32) -> &Stream {
         &self.streams[slot as usize]
     }
 

@@ -78,6 +78,7 @@ impl SizeSamples {
 
     /// The bytes of the records from this sample on.
     fn bytes_from(&self, sample: &SizeSample) -> u64 {
-        self.bytes - sample.bytes_before
+        // A checkpoint may have any numbers.
+        self.bytes.saturating_sub(sample.bytes_before)
     }
 }

@@ -250,7 +250,7 @@ impl Stream {
 
     /// Removes the records before `first_sequence`. No remaining record is before `first_lsn`.
     pub(in crate::streams) fn trim(&mut self, first_sequence: u64, first_lsn: Lsn) {
-        let old_count = self.next_sequence - self.first_sequence;
+        let old_count = self.next_sequence.saturating_sub(self.first_sequence);
         let new_count = self.next_sequence.saturating_sub(first_sequence);
         if new_count >= old_count {
             return;

@@ -156,7 +156,7 @@ proptest! {
     }
 }
 
-/// A leader takes each append, and a follower the runs of whole batches.
+/// TABLE-1. A leader takes each append, and a follower the runs of whole batches.
 #[test]
 fn a_table_does_not_depend_on_how_records_are_grouped() {
     let table_of = |groups: &[usize]| {
@@ -277,4 +277,44 @@ fn equal_options_are_stored_once() {
         let [a, b, c] = ["a", "b", "c"].map(|name| table.find(name).unwrap().options());
         assert!(std::ptr::eq(a, c) && a != b);
     }
+}
+
+#[test]
+#[should_panic(expected = "TABLE-2")]
+fn a_rollback_of_settled_changes_is_stopped() {
+    let mut table = table_of(&[0]);
+    table.settle(table.end_lsn());
+    table.roll_back(Lsn::FIRST);
+}
+
+#[test]
+#[should_panic(expected = "TABLE-4")]
+fn a_deletion_of_the_wrong_stream_is_stopped() {
+    let mut table = table_of(&[0, 1]);
+    table.insert_name("s0".into(), 1);
+    table.apply_operation(table.end_lsn(), &Operation::delete("s0"));
+}
+
+#[test]
+#[should_panic(expected = "TABLE-5")]
+fn an_outdated_plan_is_stopped() {
+    let mut table = table_of(&[0]);
+    let append = [StreamAppend::to("s0").record("a plum")];
+    let mut plan = Plan::build(&table, &append, 0, &|_| unreachable!("no timestamps")).unwrap();
+    plan.apply(&mut table, Lsn::new(2));
+    plan.apply(&mut table, Lsn::new(3));
+}
+
+/// A checkpoint may be ahead of its log, and a batch may have any sequence numbers.
+#[test]
+fn stored_numbers_reach_no_assertion() {
+    let saved = table_of(&[0, 30, 30, 10]).into_saved(Lsn::FIRST);
+    let mut table = read(&saved);
+    assert_eq!(table.find("s0").unwrap().sequences(), 2..4);
+
+    table.apply_records(0, Lsn::new(2), 0, [5].into_iter());
+    let trim = Operation::Trim { stream: "s0".to_owned(), first_sequence: u64::MAX, first_lsn: 0 };
+    table.apply_operation(Lsn::new(2), &trim);
+    table.roll_back(Lsn::new(2));
+    assert_eq!(table.find("s0").unwrap().sequences(), 2..4);
 }

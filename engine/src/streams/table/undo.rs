@@ -106,7 +106,8 @@ impl StreamTable {
     /// Marks the records below this LSN as permanent, and drops their undo entries.
     pub(crate) fn settle(&mut self, lsn: Lsn) {
         while self.undo_log.front().is_some_and(|entry| entry.lsn < lsn) {
-            self.undo_log.pop_front();
+            let entry = self.undo_log.pop_front().expect("the undo log has an entry");
+            self.forgotten_lsn = self.forgotten_lsn.max(entry.lsn.next());
         }
         self.settled_lsn = self.settled_lsn.max(lsn.min(self.end_lsn));
         self.free_slots();
@@ -119,9 +120,14 @@ impl StreamTable {
 
     /// Rolls back the changes of the records from this LSN on.
     pub(crate) fn roll_back(&mut self, lsn: Lsn) {
+        assert!(
+            lsn >= self.forgotten_lsn,
+            "TABLE-2, STREAMS-1: the log has lost LSN {lsn}, but changes up to {} are settled",
+            self.forgotten_lsn
+        );
         while self.undo_log.back().is_some_and(|entry| entry.lsn >= lsn) {
             let entry = self.undo_log.pop_back().expect("the undo log has an entry");
-            self.revert(entry.undo);
+            self.revert(entry);
         }
         self.end_lsn = self.end_lsn.min(lsn);
 
@@ -158,11 +164,12 @@ impl StreamTable {
         clones.into_values().filter(|clone| clone.last_lsn < lsn).collect()
     }
 
-    fn revert(&mut self, undo: Undo) {
-        match undo {
+    fn revert(&mut self, entry: UndoEntry) {
+        match entry.undo {
             Undo::Records { slot, before } => before.restore(self.at_mut(slot)),
             Undo::Created => {
                 let stream = self.streams.pop().expect("the created stream is in the last slot");
+                assert_eq!(stream.id, entry.lsn, "TABLE-2: a rollback removes the wrong stream");
                 self.remove_name(&stream.name);
                 self.unregister_branch(&stream);
             }

@@ -12,7 +12,7 @@ use crate::Lsn;
 use crate::epoch::Epoch;
 use crate::streams::operation::Operation;
 use crate::streams::shared::LiveTable;
-use crate::streams::table::{Expiry, Stream};
+use crate::streams::table::{Expiry, Stream, StreamTable};
 
 /// An operation that the settings of a stream require.
 #[derive(Debug)]
@@ -101,13 +101,17 @@ impl DueOperation {
             Decision::EnableExpiry => (expiry == Expiry::Undecided)
                 .then(|| Operation::Expire { timeline: timeline.clone() }),
             Decision::Delete { stream_id } => {
-                let stream = live.table.find_by_id(stream_id)?;
+                let stream = scanned_stream(&live.table, stream_id)?;
                 let is_due = expiry == Expiry::Active && self.basis.has_expired(stream, state);
                 let stream = stream.name.to_string();
                 is_due.then_some(Operation::Delete { stream, is_expired: true })
             }
             Decision::Trim { stream_id, limit, first_sequence, first_lsn } => {
-                let stream = live.table.find_by_id(stream_id)?;
+                let stream = scanned_stream(&live.table, stream_id)?;
+                assert!(
+                    matches!(limit, Limit::Bytes(_)) || self.basis.ages.is_some(),
+                    "EXPIRY-2: a trim by age was decided while expiry was paused"
+                );
                 if !limit.is_in_effect(stream, expiry) || first_sequence <= stream.first_sequence {
                     return None;
                 }
@@ -116,4 +120,13 @@ impl DueOperation {
             }
         }
     }
+}
+
+/// The stream of a decision, unless it was deleted. The operation specifies the stream by name.
+fn scanned_stream(table: &StreamTable, id: Lsn) -> Option<&Stream> {
+    let stream = table.find_by_id(id)?;
+    if let Ok(named) = table.find(&stream.name) {
+        assert_eq!(named.id, id, "EXPIRY-4: the operation would reach another stream");
+    }
+    Some(stream)
 }

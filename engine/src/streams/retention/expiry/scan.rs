@@ -208,6 +208,9 @@ impl StreamRetention {
         first_sequence: u64,
         limit: Limit,
     ) -> Result<Option<Decision>, StreamError> {
+        // The number comes from an index file or a checkpoint. If it is too high, the trim must
+        // still spare the records in flight (EXPIRY-5).
+        let first_sequence = first_sequence.min(stream.next_sequence);
         if first_sequence <= stream.first_sequence {
             return Ok(None);
         }
