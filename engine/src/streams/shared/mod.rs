@@ -1,7 +1,7 @@
 //! The state shared by appenders, readers and background work: the table of streams, the index, and
 //! the view of the log.
 //!
-//! This file contains the locks and the queries of the table. `lookup` finds records with the
+//! This file contains the locks and the queries of the table. `reading` finds records with the
 //! index, and `indexing` keeps the index up to date.
 //!
 //! Threads: any. The table is locked while records get their LSNs, and never while an appender
