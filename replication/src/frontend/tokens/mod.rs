@@ -22,6 +22,7 @@ use chrono::DateTime;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Deserializer, Serialize};
+use subtle::ConstantTimeEq;
 use thiserror::Error;
 use toml::value::Datetime;
 
@@ -140,11 +141,7 @@ pub(super) fn random_text() -> Result<String, RandomUnavailable> {
 
 /// Compares in constant time (TOKENS-1).
 pub(super) fn hashes_are_equal(first: &str, second: &str) -> bool {
-    let mut differing_bits = 0;
-    for (first, second) in first.bytes().zip(second.bytes()) {
-        differing_bits |= first ^ second;
-    }
-    first.len() == second.len() && std::hint::black_box(differing_bits) == 0
+    first.as_bytes().ct_eq(second.as_bytes()).into()
 }
 
 pub(super) fn hash_of(secret: &str) -> String {
