@@ -2,11 +2,13 @@
 //!
 //! Units: milliseconds since 1970.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
-use std::time::Duration;
 
+use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
+use der::{Decode, Reader, SliceReader, Tag};
 use rustls::pki_types::{CertificateDer, UnixTime};
-use webpki::{EndEntityCert, Error, KeyUsage};
+use webpki::EndEntityCert;
 
 use super::error::TransportError;
 use super::security::Security;
@@ -36,23 +38,13 @@ impl CertificateStatus {
         name: impl Into<String>,
         certificate: &CertificateDer<'_>,
     ) -> Option<CertificateStatus> {
-        let parsed = EndEntityCert::try_from(certificate).ok()?;
-        // webpki does not expose the dates. So verify the certificate at time 0 and at the maximum
-        // time, and read the dates from the errors. webpki checks dates before anything else.
-        let error_at = |seconds| {
-            let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-            parsed.verify_for_usage(&[], &[], &[], time, KeyUsage::client_auth(), None, None).err()
-        };
-        let starts_ms = match error_at(0)? {
-            Error::CertNotValidYet { not_before, .. } => to_unix_ms(not_before),
-            // Valid since 1970 or before.
-            _ => 0,
-        };
-        let Error::CertExpired { not_after, .. } = error_at(u64::MAX)? else { return None };
+        // This checks the structure, and that the certificate has version 3.
+        EndEntityCert::try_from(certificate).ok()?;
+        let period = read_period(certificate).ok().filter(|period| !period.is_empty())?;
         Some(CertificateStatus {
             certificate: name.into(),
-            starts_ms,
-            ends_ms: to_unix_ms(not_after),
+            starts_ms: *period.start(),
+            ends_ms: *period.end(),
         })
     }
 
@@ -114,6 +106,26 @@ pub fn certificates_in(folder: &Path) -> Result<Vec<CertificateStatus>, Transpor
     Ok(Security::from_folder(folder)?.certificates())
 }
 
+/// Reads the field `validity` of a certificate of version 3 (RFC 5280, section 4.1), which webpki
+/// does not expose. The other fields are skipped: TLS accepts some that a strict parser refuses,
+/// such as long serial numbers.
+fn read_period(certificate: &[u8]) -> der::Result<RangeInclusive<u64>> {
+    let mut parts = SliceReader::new(AnyRef::from_der(certificate)?.value())?;
+    let mut signed_fields = SliceReader::new(AnyRef::decode(&mut parts)?.value())?;
+    for _skipped in ["version", "serialNumber", "signature", "issuer"] {
+        AnyRef::decode(&mut signed_fields)?;
+    }
+    signed_fields.sequence(|validity| Ok(read_time_ms(validity)?..=read_time_ms(validity)?))
+}
+
+fn read_time_ms(reader: &mut SliceReader<'_>) -> der::Result<u64> {
+    let since_1970 = match Tag::peek(reader)? {
+        Tag::UtcTime => UtcTime::decode(reader)?.to_unix_duration(),
+        _ => GeneralizedTime::decode(reader)?.to_unix_duration(),
+    };
+    Ok(to_unix_ms(UnixTime::since_unix_epoch(since_1970)))
+}
+
 fn format_duration(ms: u64) -> String {
     if ms >= 2 * DAY_MS {
         format!("{} days", ms / DAY_MS)
@@ -161,6 +173,19 @@ mod tests {
             assert_eq!(CertificateStatus::of("own", issuer.unwrap().der()), Some(expected));
         }
         assert_eq!(CertificateStatus::of("own", &CertificateDer::from(vec![0; 9])), None);
+    }
+
+    #[test]
+    fn an_unusual_certificate_has_dates() {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        // RFC 5280 allows 20 bytes.
+        params.serial_number = Some(vec![0x7f; 32].into());
+        params.not_before = date_time_ymd(1970, 1, 1);
+        params.not_after = date_time_ymd(9999, 12, 31);
+        let status = CertificateStatus::of("own", params.self_signed(&key).unwrap().der()).unwrap();
+        assert_eq!(status.starts_ms, 0);
+        assert_eq!(status.ends_ms, 253_402_214_400_000);
     }
 
     #[test]
