@@ -1,62 +1,49 @@
-//! A histogram of latencies with logarithmic buckets.
-//!
-//! A latency in nanoseconds is converted to an `f32`, whose exponent and top 6 mantissa bits select
-//! the bucket. So there are 64 buckets for each power of two, and a percentile is at most 1/64 too
-//! high.
+//! The latencies that a benchmark has measured. A percentile is at most 1/64 too high.
 
 use std::time::Duration;
 
-/// Covers up to 2^41 ns (37 minutes). Longer latencies count in the last bucket.
-const BUCKETS: usize = 41 * 64;
-/// The number of low mantissa bits (of 23) that do not affect the bucket.
-const IGNORED_BITS: u32 = 17;
-/// The bit pattern of 1.0 ns, where the first bucket begins.
-const ONE_NS_BITS: u32 = 1_f32.to_bits();
+use histogram::Histogram;
+
+/// Each doubling of the latency spans 2^6 buckets.
+const GROUPING_POWER: u8 = 6;
+/// The buckets cover 2^41 ns (37 minutes). Longer latencies count in the last bucket.
+const MAX_VALUE_POWER: u8 = 41;
+const LATENCY_NS_MAX: u64 = (1 << MAX_VALUE_POWER) - 1;
 
 #[derive(Clone, Debug)]
 pub(super) struct Latencies {
-    counts: Vec<u64>,
-    max: Duration,
+    histogram: Histogram,
+    max_ns: u64,
 }
 
 impl Latencies {
     pub(super) fn new() -> Latencies {
-        Latencies { counts: vec![0; BUCKETS], max: Duration::ZERO }
+        let histogram =
+            Histogram::new(GROUPING_POWER, MAX_VALUE_POWER).expect("the powers are valid");
+        Latencies { histogram, max_ns: 0 }
     }
 
     pub(super) fn record(&mut self, latency: Duration) {
-        // At least 1 ns, so that the subtraction below cannot underflow.
-        let ns = (latency.as_secs_f32() * 1e9).max(1.0);
-        let bucket = (ns.to_bits() - ONE_NS_BITS) >> IGNORED_BITS;
-        self.counts[(bucket as usize).min(BUCKETS - 1)] += 1;
-        self.max = self.max.max(latency);
+        let ns = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
+        self.histogram.increment(ns.min(LATENCY_NS_MAX)).expect("the latency has a bucket");
+        self.max_ns = self.max_ns.max(ns);
     }
 
     pub(super) fn add(&mut self, other: &Latencies) {
-        for (count, other_count) in self.counts.iter_mut().zip(&other.counts) {
-            *count += other_count;
-        }
-        self.max = self.max.max(other.max);
+        self.histogram.checked_add_assign(&other.histogram).expect("both have the same buckets");
+        self.max_ns = self.max_ns.max(other.max_ns);
     }
 
     pub(super) fn count(&self) -> u64 {
-        self.counts.iter().sum()
+        self.histogram.as_slice().iter().sum()
     }
 
     /// The latency in microseconds at the quantile `per_mille / 1000`. Returns 0 without samples.
     pub(super) fn percentile_us(&self, per_mille: u64) -> f64 {
-        // The 1-based rank of the wanted sample, in ascending order.
-        let rank = (self.count() * per_mille).div_ceil(1000).max(1);
-        let mut cumulative = 0;
-        for (bucket, count) in (0_u32..).zip(&self.counts) {
-            cumulative += count;
-            if cumulative >= rank {
-                let bucket_end_ns = f32::from_bits(ONE_NS_BITS + ((bucket + 1) << IGNORED_BITS));
-                // Report the bucket's upper bound, but never more than the largest sample.
-                return f64::from(bucket_end_ns).min(self.max.as_nanos() as f64) / 1000.0;
-            }
-        }
-        0.0
+        let quantile = per_mille as f64 / 1000.0;
+        let bucket = self.histogram.quantile_bucket(quantile).expect("the quantile is from 0 to 1");
+        // Report where the next bucket begins, but never more than the largest sample.
+        bucket.map_or(0, |bucket| (bucket.end() + 1).min(self.max_ns)) as f64 / 1000.0
     }
 }
 

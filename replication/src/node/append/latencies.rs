@@ -1,16 +1,21 @@
 //! A histogram of the latency of recent appends, from their arrival to their response.
 //!
 //! It covers the current window and the one before, so 5 to 10 s. A quantile is the upper bound of
-//! its bucket, which overestimates it by at most 20%.
+//! its bucket, which overestimates it by at most 1/8, or by 1 microsecond.
+//!
+//! Bounds: 2 KiB for each log. Recording does not allocate.
 
+use std::mem;
 use std::time::{Duration, Instant};
 
+use histogram::Histogram32;
 use parking_lot::Mutex;
 
 const WINDOW: Duration = Duration::from_secs(5);
-const BUCKETS: usize = 128;
-/// The buckets are logarithmic: each doubling of the latency spans this many buckets.
-const BUCKETS_PER_DOUBLING: f64 = 4.0;
+/// Each doubling of the latency spans 2^3 buckets.
+const GROUPING_POWER: u8 = 3;
+/// The buckets cover every `u32`, which is 71 minutes. Longer latencies count in the last bucket.
+const MAX_VALUE_POWER: u8 = 32;
 
 /// The latencies of the appends that this node has acknowledged as the leader.
 #[derive(Debug)]
@@ -23,20 +28,22 @@ pub(crate) struct Quantiles {
     pub(crate) p99_ms: f64,
 }
 
-/// The number of appends in each bucket.
+/// Latencies in microseconds.
 #[derive(Debug)]
 struct Windows {
     current_since: Instant,
-    current: [u32; BUCKETS],
-    previous: [u32; BUCKETS],
+    current: Histogram32,
+    previous: Histogram32,
 }
 
 impl Default for Latencies {
     fn default() -> Latencies {
+        let empty =
+            Histogram32::new(GROUPING_POWER, MAX_VALUE_POWER).expect("the powers are valid");
         Latencies(Mutex::new(Windows {
             current_since: Instant::now(),
-            current: [0; BUCKETS],
-            previous: [0; BUCKETS],
+            current: empty.clone(),
+            previous: empty,
         }))
     }
 }
@@ -45,17 +52,18 @@ impl Latencies {
     /// Records the latency of an append that arrived at `arrived`, and gets its response now.
     pub(super) fn record(&self, arrived: Instant) {
         let now = Instant::now();
-        let bucket = bucket_of(now.duration_since(arrived));
+        let latency_us = u32::try_from(now.duration_since(arrived).as_micros()).unwrap_or(u32::MAX);
         let mut windows = self.0.lock();
         windows.rotate(now);
-        windows.current[bucket] = windows.current[bucket].saturating_add(1);
+        windows.current.increment(latency_us.into()).expect("every u32 has a bucket");
     }
 
     /// `None` if there were no recent appends.
     pub(super) fn quantiles(&self) -> Option<Quantiles> {
         let mut windows = self.0.lock();
         windows.rotate(Instant::now());
-        Some(Quantiles { p50_ms: windows.percentile_ms(50)?, p99_ms: windows.percentile_ms(99)? })
+        let recent = windows.current.checked_add(&windows.previous).ok()?;
+        Some(Quantiles { p50_ms: quantile_ms(&recent, 0.5)?, p99_ms: quantile_ms(&recent, 0.99)? })
     }
 }
 
@@ -66,41 +74,20 @@ impl Windows {
         if age < WINDOW {
             return;
         }
+        mem::swap(&mut self.current, &mut self.previous);
+        self.current.reset();
         // After an idle period of two windows, the counts are too old to keep.
-        self.previous = if age < 2 * WINDOW { self.current } else { [0; BUCKETS] };
-        self.current = [0; BUCKETS];
+        if age >= 2 * WINDOW {
+            self.previous.reset();
+        }
         self.current_since = now;
     }
-
-    fn count(&self, bucket: usize) -> u64 {
-        u64::from(self.current[bucket]) + u64::from(self.previous[bucket])
-    }
-
-    fn percentile_ms(&self, percent: u64) -> Option<f64> {
-        let total: u64 = (0..BUCKETS).map(|bucket| self.count(bucket)).sum();
-        let mut count_so_far = 0;
-        for bucket in 0..BUCKETS {
-            count_so_far += self.count(bucket);
-            if count_so_far > 0 && count_so_far * 100 >= total * percent {
-                return Some(upper_bound_ms(bucket));
-            }
-        }
-        None
-    }
 }
 
-fn bucket_of(latency: Duration) -> usize {
-    // At least 1 microsecond, so that the logarithm is not negative.
-    let microseconds = (latency.as_secs_f64() * 1e6).max(1.0);
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is small")]
-    let bucket = (microseconds.log2() * BUCKETS_PER_DOUBLING) as usize;
-    bucket.min(BUCKETS - 1)
-}
-
-fn upper_bound_ms(bucket: usize) -> f64 {
-    // The upper bound of a bucket is the lower bound of the next one.
-    let microseconds = ((bucket + 1) as f64 / BUCKETS_PER_DOUBLING).exp2();
-    microseconds / 1000.0
+fn quantile_ms(latencies: &Histogram32, quantile: f64) -> Option<f64> {
+    let bucket = latencies.quantile_bucket(quantile).expect("the quantile is from 0 to 1")?;
+    // The end is inclusive, and latencies were rounded down.
+    Some((bucket.end() + 1) as f64 / 1000.0)
 }
 
 #[cfg(test)]
@@ -117,5 +104,20 @@ mod tests {
         let quantiles = latencies.quantiles().unwrap();
         assert!((50.0..62.0).contains(&quantiles.p50_ms), "{quantiles:?}");
         assert!((99.0..123.0).contains(&quantiles.p99_ms), "{quantiles:?}");
+    }
+
+    #[test]
+    fn a_latency_counts_for_two_windows() {
+        let mut windows = Latencies::default().0.into_inner();
+        let start = windows.current_since;
+        windows.current.increment(u32::MAX.into()).unwrap();
+        windows.rotate(start + WINDOW);
+        assert_eq!(quantile_ms(&windows.current, 0.5), None);
+        assert_eq!(quantile_ms(&windows.previous, 0.5), Some(4_294_967.296));
+
+        windows.current.increment(1).unwrap();
+        windows.rotate(start + 3 * WINDOW);
+        assert_eq!(quantile_ms(&windows.current, 0.5), None);
+        assert_eq!(quantile_ms(&windows.previous, 0.5), None);
     }
 }
