@@ -23,6 +23,11 @@ pub use crate::node::rejoin_advice;
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::server::predecessor::retry_while_in_use;
+#[doc(inline)]
+pub use crate::status::parsed::{
+    Nullable, ParsedArchive, ParsedBackup, ParsedCertificate, ParsedCompaction, ParsedConsumer,
+    ParsedFollower, ParsedJob, ParsedListeners, ParsedStatus, ParsedStreams,
+};
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use crate::text_file::{decode_text, describe_lookalike, is_utf16};

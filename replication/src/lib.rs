@@ -149,7 +149,6 @@ pub mod protocol;
 pub mod server;
 #[cfg(feature = "sim")]
 pub mod sim;
-#[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod status;
 #[doc(hidden)]

@@ -1,10 +1,14 @@
-//! The status of a node.
+//! The status of a node: `report` writes its JSON, and `parsed` reads it.
 //!
 //! The crate root re-exports what programs use; this module's own public names are deprecated,
-//! except for [`Role`].
+//! except for `Role`.
 
+pub(crate) mod parsed;
+#[cfg(feature = "server")]
 pub(crate) mod report;
 
+#[cfg(feature = "server")]
 pub use self::report::Role;
+#[cfg(feature = "server")]
 #[allow(deprecated, reason = "they are released")]
 pub use crate::compat::status::{AtRisk, FollowerStatus, MismatchStatus, Status};

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Once;
 use std::time::Duration;
 
+use cairnlog_replication::internals::ParsedStatus;
 use cairnlog_replication::{
     CertificateStatus, Client, ClientConfig, ClientError, SlowConnect, certificates_in,
 };
@@ -143,4 +144,9 @@ pub(super) fn deadline_for(config: &ClientConfig, deadline: Duration) -> Duratio
 /// Parses the response of a server.
 pub(super) fn parse_json(text: &str) -> Result<Value, Failure> {
     serde_json::from_str(text).context("the server's response is not valid JSON")
+}
+
+/// Parses the response to a status request.
+pub(super) fn parse_status(text: &str) -> Result<ParsedStatus, Failure> {
+    parse_json(text).map(ParsedStatus::from)
 }

@@ -10,14 +10,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cairnlog_http::health::items;
+use cairnlog_http::health::or_null;
 use cairnlog_replication::lineage::{self, LineageError};
 use cairnlog_replication::{ClientError, MembershipChange, Outcome};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::ownership::switch_to_owner_of;
 use super::server_logs::{LeftOut, report_uncovered_logs};
-use super::status::left_out;
+use super::status::{Reached, left_out};
 use super::{connecting, facts, status};
 use crate::args::{
     Cluster, Format, HandoverArgs, Location, MemberArgs, MemberChange, PromoteArgs, Servers,
@@ -140,9 +140,9 @@ fn rejection_failure(error: ClientError) -> Failure {
 /// Asks the leader to add or remove a voting member.
 pub(crate) fn change_members(args: &MemberArgs) -> Result<(), Failure> {
     let Servers { cluster, format } = &args.servers;
-    let statuses = status::query_with_leader(cluster);
-    let leader = status::leader_of(&statuses).map_err(Failure::no)?;
-    let server = leader["server"].as_str().unwrap_or_default();
+    let nodes = status::query_with_leader(cluster);
+    let leader = status::leader_of(&nodes).map_err(Failure::no)?;
+    let server = &leader.server;
     let change = MembershipChange { node: args.node, counts: args.change == MemberChange::Add };
     let response = connecting::run(async {
         let client = connecting::connect_to(cluster, server, PROMOTION_TIMEOUT).await?;
@@ -155,18 +155,20 @@ pub(crate) fn change_members(args: &MemberArgs) -> Result<(), Failure> {
 /// `handover`: chooses a follower as the next leader, and promotes it.
 pub(crate) fn hand_over(args: &HandoverArgs) -> Result<(), Failure> {
     let cluster = Cluster { log: args.log.number, ..args.servers.cluster.clone() };
-    let statuses = status::query_with_leader(&cluster);
+    let nodes = status::query_with_leader(&cluster);
     if cluster.log.is_none() {
-        left_out::report_from_statuses(&statuses);
+        left_out::report_from_statuses(nodes.iter().map(|node| &node.status));
     }
-    let is_target =
-        |status: &&Value| status["role"] == "leader" && status["node_id"].as_u64() == args.to;
-    if let Some(leader) = statuses.iter().find(is_target) {
-        print_message(format_args!("node {} is already the leader", leader["node_id"]));
+    let is_target = |node: &&Reached| node.status.is_leader() && node.status.node_id == args.to;
+    if let Some(leader) = nodes.iter().find(is_target) {
+        print_message(format_args!(
+            "node {} is already the leader",
+            or_null(leader.status.node_id)
+        ));
         return Ok(());
     }
 
-    let successor = choose_successor(&statuses, args.to).map_err(Failure::no)?;
+    let successor = choose_successor(&nodes, args.to).map_err(Failure::no)?;
     print_message(format_args!("transferring leadership to node {}", successor.node_id));
     request_promotion(&cluster, &successor.address, Mode::Promote, args.servers.format)
 }
@@ -179,22 +181,25 @@ struct Successor {
 }
 
 /// Chooses the node `to`, or else the follower with the most records.
-fn choose_successor(statuses: &[Value], to: Option<u64>) -> Result<Successor, String> {
-    let leader = status::leader_of(statuses)?;
-    let follower = items(leader, "followers")
-        .filter(|follower| to.is_none_or(|to| follower["node_id"] == to))
-        .filter(|follower| follower["connected"] == true && follower["in_service"] == true)
-        .min_by_key(|follower| follower["behind_bytes"].as_u64())
+fn choose_successor(nodes: &[Reached], to: Option<u64>) -> Result<Successor, String> {
+    let leader = status::leader_of(nodes)?;
+    let follower = leader
+        .status
+        .followers
+        .iter()
+        .filter(|follower| to.is_none_or(|to| follower.node_id == Some(to)))
+        .filter(|follower| follower.connected == Some(true) && follower.in_service == Some(true))
+        .min_by_key(|follower| follower.behind_bytes)
         .ok_or(
             "cannot transfer leadership: no eligible follower is connected and in sync with the \
              leader; check --to and `cairnlog status`",
         )?;
-    let node_id = follower["node_id"].as_u64().unwrap_or_default();
+    let node_id = follower.node_id.unwrap_or_default();
 
     // Prefer the address at which the node was just reached to the one that the leader reports.
-    let status = statuses.iter().find(|status| status["node_id"] == node_id);
-    let reached_address = status.and_then(|status| status["server"].as_str());
-    let reported_address = follower["address"].as_str().filter(|address| !address.is_empty());
+    let reached = nodes.iter().find(|node| node.status.node_id == Some(node_id));
+    let reached_address = reached.map(|node| node.server.as_str());
+    let reported_address = follower.address.as_deref().filter(|address| !address.is_empty());
     let Some(address) = reached_address.or(reported_address) else {
         return Err(format!(
             "cannot transfer leadership to node {node_id}, because its address is unknown: list \
@@ -212,10 +217,11 @@ mod tests {
     fn the_follower_with_the_most_records_is_chosen() {
         let follower = |node: u64, behind: u64, connected: bool| json!({"node_id": node, "behind_bytes": behind, "connected": connected, "in_service": true});
         let followers = [follower(1, 0, false), follower(3, 9, true), follower(4, 5, true)];
-        let leader =
-            json!({"node_id": 2, "role": "leader", "server": "b:1", "followers": followers});
-        let others = [1, 3, 4].map(|node: u64| {
-            json!({"node_id": node, "role": "follower", "server": format!("n{node}:1")})
+        let leader = json!({"node_id": 2, "role": "leader", "followers": followers});
+        let leader = Reached { server: "b:1".to_owned(), status: leader.into() };
+        let others = [1, 3, 4].map(|node: u64| Reached {
+            server: format!("n{node}:1"),
+            status: json!({"node_id": node, "role": "follower"}).into(),
         });
         let all = [&[leader][..], &others].concat();
         assert_eq!(
@@ -232,14 +238,14 @@ mod tests {
         );
         assert!(choose_successor(&all[..1], None).unwrap_err().contains("--server"));
         let mut known = all[0].clone();
-        known["followers"][2]["address"] = "n4:2".into();
+        known.status.followers[2].address = Some("n4:2".into());
         assert_eq!(
             choose_successor(&[known], None),
             Ok(Successor { node_id: 4, address: "n4:2".to_owned() })
         );
         let mut others = all[1..].to_vec();
         assert!(choose_successor(&others, None).unwrap_err().contains("--server"));
-        others[0]["not_ready_because"] = "there is no leader: start node 2".into();
+        others[0].status.not_ready_because = Some("there is no leader: start node 2".into());
         assert!(
             choose_successor(&others, None)
                 .unwrap_err()

@@ -47,8 +47,8 @@ async fn log_numbers(cluster: &Cluster) -> Result<Vec<u32>, Failure> {
     }
 
     // Only the leader has the complete list. Without a leader, the status of any node is used.
-    let status = connecting::parse_json(&client.status().await?)?;
-    if status["ready"] != true {
+    let status = connecting::parse_status(&client.status().await?)?;
+    if !status.is_ready() {
         print_message(
             "there is no leader, so the list of logs may be incomplete: only the logs on this \
              server are included",

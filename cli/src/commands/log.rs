@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use cairnlog_http::health::{ClusterHealth, Kind, Problem};
+use cairnlog_http::health::{ClusterHealth, Kind, Problem, or_null};
+use cairnlog_replication::internals::ParsedStatus;
 use cairnlog_replication::{Client, ClientError, LogChange, LogLimits, NewLogs};
 use serde_json::{Value, json};
 
@@ -146,42 +147,43 @@ fn format_size(bytes: u64) -> String {
 }
 
 /// A problem of a log, and the node that reports it.
-struct NodeProblem<'a> {
-    node_id: &'a Value,
+struct NodeProblem {
+    node_id: Option<u64>,
     problem: Problem,
 }
 
-fn problems_of<'a>(health: &ClusterHealth<'a>, log: u32) -> Vec<NodeProblem<'a>> {
+fn problems_of(health: &ClusterHealth<'_>, log: u32) -> Vec<NodeProblem> {
     let mut found = Vec::new();
     for node in health.nodes() {
         for problem in health.problems(node).into_iter().filter(|problem| problem.log == log) {
-            found.push(NodeProblem { node_id: &node["node_id"], problem });
+            found.push(NodeProblem { node_id: node.node_id, problem });
         }
     }
-    found.sort_by_key(|entry| entry.node_id.as_u64());
+    found.sort_by_key(|entry| entry.node_id);
     found
 }
 
 /// Describes a log as JSON, using its leader's status and the problems reported by all nodes.
 fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
-    let status = health.best(log).unwrap_or(&Value::Null);
-    let with_node = |entry: &NodeProblem<'_>| {
+    let unknown = ParsedStatus::default();
+    let status = health.best(log).unwrap_or(&unknown);
+    let with_node = |entry: &NodeProblem| {
         let mut problem = entry.problem.to_json();
-        problem["node_id"] = entry.node_id.clone();
+        problem["node_id"] = entry.node_id.into();
         problem
     };
     let problems = problems_of(health, log);
     let not_ready = problems.iter().find(|entry| entry.problem.kind == Kind::NotReady);
     json!({
         "log": log,
-        "leader": status["leader"],
-        "folder": status["folder"],
-        "streams": status["streams"]["streams"].as_u64().unwrap_or(0),
-        "bytes": status["log_bytes"],
-        "retain_seconds": status["retain_seconds"],
-        "retain_bytes": status["retain_bytes"],
-        "members": status["members"],
-        "ready": not_ready.is_none() && status["ready"] == true,
+        "leader": status.leader.value(),
+        "folder": status.folder,
+        "streams": count_streams(status),
+        "bytes": status.log_bytes,
+        "retain_seconds": status.retain_seconds,
+        "retain_bytes": status.retain_bytes,
+        "members": status.members,
+        "ready": not_ready.is_none() && status.is_ready(),
         "not_ready_because": not_ready.map(|entry| &entry.problem.text),
         "problems": problems.iter().map(with_node).collect::<Value>(),
     })
@@ -191,14 +193,15 @@ fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
 pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
     let mut rows = vec![HEADER.map(str::to_owned)];
     for log in health.logs() {
-        let status = health.best(log).unwrap_or(&Value::Null);
-        let folder = if log == 1 { "everything else".to_owned() } else { plain(&status["folder"]) };
+        let Some(status) = health.best(log) else { continue };
+        let folder =
+            if log == 1 { "everything else".to_owned() } else { plain(&json!(status.folder)) };
         rows.push([
             log.to_string(),
-            plain(&status["leader"]),
+            plain(&json!(status.leader.value())),
             folder,
-            status["streams"]["streams"].as_u64().unwrap_or(0).to_string(),
-            format_size(status["log_bytes"].as_u64().unwrap_or(0)),
+            count_streams(status).to_string(),
+            format_size(status.log_bytes.unwrap_or(0)),
             format_retention(log, status),
             summarize_state(&problems_of(health, log)),
         ]);
@@ -206,22 +209,26 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
     escape_controls(&table(&rows))
 }
 
-fn format_retention(log: u32, status: &Value) -> String {
+fn count_streams(status: &ParsedStatus) -> u64 {
+    status.streams.as_ref().and_then(|streams| streams.streams).unwrap_or(0)
+}
+
+fn format_retention(log: u32, status: &ParsedStatus) -> String {
     // The limits of log 1 are not replicated: each server has its own configuration.
     if log == 1 {
         return "as configured".to_owned();
     }
-    let age = status["retain_seconds"].as_u64().map(format_duration);
-    let bytes = status["retain_bytes"].as_u64().map(format_size);
+    let age = status.retain_seconds.map(format_duration);
+    let bytes = status.retain_bytes.map(format_size);
     let limits: Vec<String> = age.into_iter().chain(bytes).collect();
     if limits.is_empty() { "all".to_owned() } else { limits.join(", ") }
 }
 
 /// Summarizes the worst problem of a log. `cairnlog status` lists all problems.
-fn summarize_state(problems: &[NodeProblem<'_>]) -> String {
+fn summarize_state(problems: &[NodeProblem]) -> String {
     let not_ready = problems.iter().find(|entry| entry.problem.kind == Kind::NotReady);
     let Some(worst) = not_ready.or(problems.first()) else { return "ready".to_owned() };
-    let state = format!("on node {}: {}", worst.node_id, worst.problem.text);
+    let state = format!("on node {}: {}", or_null(worst.node_id), worst.problem.text);
     match problems.len() {
         1 => state,
         count => format!("{count} problems; {state}"),
@@ -253,10 +260,10 @@ mod tests {
             2    3       debug/           3120     210 MB   30 days           ready\n\
             3    3       s/               3120     210 MB   90 minutes, 8 GB  ready\n\
             4    3       s/               3120     210 MB   all               ready\n";
-        assert_eq!(to_text(&ClusterHealth::of([&status])), expected);
+        assert_eq!(to_text(&ClusterHealth::of([&status.clone().into()])), expected);
         status["members"] = json!([1, 2, 4]);
         status["logs"][0]["members"] = json!([1, 2, 3]);
-        let text = to_text(&ClusterHealth::of([&status]));
+        let text = to_text(&ClusterHealth::of([&status.into()]));
         assert!(
             text.contains(
                 "[1,2,3], but log 1 has [1,2,4]; run the `cairnlog member` command again"

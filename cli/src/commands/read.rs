@@ -14,6 +14,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
+use cairnlog_replication::internals::{Nullable, ParsedStatus};
 use cairnlog_replication::{Client, ReadOptions, Reader, Visibility};
 use tokio::time::timeout;
 
@@ -178,9 +179,9 @@ async fn print_records(mut reader: Reader, printer: &mut Printer) -> Result<(), 
 /// committed until a leader is elected.
 async fn warn_without_leader(client: &Client) {
     let status = client.status().await.unwrap_or_default();
-    let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
-    if status.get("leader").is_some_and(serde_json::Value::is_null) {
-        let reason = status["not_ready_because"].as_str().unwrap_or("there is no leader");
+    let status = ParsedStatus::from_text(&status);
+    if status.leader == Nullable::Null {
+        let reason = status.not_ready_because.as_deref().unwrap_or("there is no leader");
         print_message(format_args!(
             "{reason}. The result may be incomplete: without a leader, this server may not know \
              which records are committed"

@@ -17,7 +17,8 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use cairnlog_engine::format::version::LEVEL_COMPACTION;
-use cairnlog_http::health::{ClusterHealth, KnownAddress, NodeHealth, items, replicas_of};
+use cairnlog_http::health::{ClusterHealth, KnownAddress, NodeHealth, or_null, replicas_of};
+use cairnlog_replication::internals::ParsedStatus;
 use futures_util::future::join_all;
 use serde_json::Value;
 
@@ -36,8 +37,15 @@ pub(super) const LEVEL_ENVELOPES: u64 = 5;
 /// The response of a server to a status request.
 struct Response {
     server: String,
-    /// The server's JSON status, or the reason why the request failed.
-    status: Result<Value, String>,
+    /// The server's status, or the reason why the request failed.
+    status: Result<ParsedStatus, String>,
+}
+
+/// A server that has responded to a status request.
+#[derive(Clone)]
+pub(super) struct Reached {
+    pub(super) server: String,
+    pub(super) status: ParsedStatus,
 }
 
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
@@ -75,7 +83,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
 fn describe_format_levels(responses: &[Response]) -> String {
     let mut levels = BTreeMap::new();
     for replica in statuses(responses).flat_map(replicas_of) {
-        if let Some(level) = replica.status["format_level"].as_u64()
+        if let Some(level) = replica.status.format_level
             && level >= LEVEL_ENVELOPES
         {
             let highest = levels.entry(replica.log).or_insert(level);
@@ -102,21 +110,21 @@ fn describe_format_levels(responses: &[Response]) -> String {
 }
 
 /// Formats a node's full status: first log 1, then a paragraph for each additional log.
-fn to_verbose_text(node: &Value) -> String {
+fn to_verbose_text(node: &ParsedStatus) -> String {
     let mut log_1 = NodeHealth::added_to(node);
     if let Some(fields) = log_1.as_object_mut() {
         fields.remove("logs");
     }
     let mut paragraphs = vec![facts::to_text(&log_1)];
-    for status in items(node, "logs") {
-        paragraphs.push(format!("log {}:\n{}", status["log"], facts::to_text(status)));
+    for status in &node.logs {
+        paragraphs.push(format!("log {}:\n{}", or_null(status.log), facts::to_text(&status.json)));
     }
     paragraphs.join("\n")
 }
 
 /// Returns the status of every cluster member that responds, including members that the user did
 /// not specify. Prints an error for each member that does not respond.
-pub(super) fn query_cluster(cluster: &Cluster) -> Result<Vec<Value>, Failure> {
+pub(super) fn query_cluster(cluster: &Cluster) -> Result<Vec<ParsedStatus>, Failure> {
     let mut responses = query_each(cluster, &cluster.servers, REQUEST_TIMEOUT)?;
     query_other_members(cluster, &mut responses)?;
     print_failures(&responses);
@@ -136,12 +144,12 @@ fn query_other_members(cluster: &Cluster, responses: &mut Vec<Response>) -> Resu
 
 /// Returns the status of each specified server that responds. If none of them is the leader, also
 /// queries the leader that they report. Prints an error for each failed request.
-pub(super) fn query_with_leader(cluster: &Cluster) -> Vec<Value> {
+pub(super) fn query_with_leader(cluster: &Cluster) -> Vec<Reached> {
     let query =
         |servers: &[String]| query_each(cluster, servers, REQUEST_TIMEOUT).unwrap_or_default();
     let mut responses = query(&cluster.servers);
     if ClusterHealth::of(statuses(&responses)).leader(1).is_none() {
-        let address = statuses(&responses).find_map(|status| status["leader_address"].as_str());
+        let address = statuses(&responses).find_map(|status| status.leader_address.as_deref());
         if let Some(address) = address.map(str::to_owned)
             && !cluster.servers.contains(&address)
         {
@@ -149,7 +157,8 @@ pub(super) fn query_with_leader(cluster: &Cluster) -> Vec<Value> {
         }
     }
     print_failures(&responses);
-    responses.into_iter().filter_map(|response| response.status.ok()).collect()
+    let reached = |Response { server, status }| Some(Reached { server, status: status.ok()? });
+    responses.into_iter().filter_map(reached).collect()
 }
 
 /// Queries all servers concurrently, so that their timeouts do not add up.
@@ -185,17 +194,17 @@ fn print_failures(responses: &[Response]) {
     }
 }
 
-/// The status of the leader.
+/// The leader among these nodes.
 ///
 /// # Errors
 /// None of these servers is the leader. The message includes a server's reason, if there is one.
-pub(super) fn leader_of(statuses: &[Value]) -> Result<&Value, String> {
-    if let Some(leader) = statuses.iter().find(|status| status["role"] == "leader") {
+pub(super) fn leader_of(nodes: &[Reached]) -> Result<&Reached, String> {
+    if let Some(leader) = nodes.iter().find(|node| node.status.is_leader()) {
         return Ok(leader);
     }
-    for status in statuses {
-        if let Some(reason) = status["not_ready_because"].as_str() {
-            let node_id = &status["node_id"];
+    for Reached { status, .. } in nodes {
+        if let Some(reason) = status.not_ready_because.as_deref() {
+            let node_id = or_null(status.node_id);
             return Err(format!(
                 "none of the specified servers is the leader. Node {node_id} reports: {reason}"
             ));
@@ -204,14 +213,18 @@ pub(super) fn leader_of(statuses: &[Value]) -> Result<&Value, String> {
     Err("none of the specified servers is the leader: list all servers in --server".to_owned())
 }
 
-/// Requests one server's status, and adds its address as the field `server`.
-async fn query(cluster: &Cluster, server: &str, time_limit: Duration) -> Result<Value, Failure> {
+/// Requests one server's status, and adds its address to the JSON as the field `server`.
+async fn query(
+    cluster: &Cluster,
+    server: &str,
+    time_limit: Duration,
+) -> Result<ParsedStatus, Failure> {
     let client = connecting::connect_to(cluster, server, time_limit).await?;
     let mut status = connecting::parse_json(&client.status_of(server).await?)?;
     if let Value::Object(facts) = &mut status {
         facts.insert("server".to_owned(), server.into());
     }
-    Ok(status)
+    Ok(status.into())
 }
 
 /// Formats rows as a table with aligned columns, two spaces apart.
@@ -250,6 +263,6 @@ fn unqueried_addresses(responses: &[Response]) -> Vec<String> {
     found.into_iter().map(|known| known.address.to_owned()).collect()
 }
 
-fn statuses(responses: &[Response]) -> impl Iterator<Item = &Value> {
+fn statuses(responses: &[Response]) -> impl Iterator<Item = &ParsedStatus> {
     responses.iter().filter_map(|response| response.status.as_ref().ok())
 }

@@ -17,7 +17,6 @@ use cairnlog_engine::format::version::LEVEL_ENVELOPES;
 use cairnlog_engine::streams::{LogList, RESERVED_PREFIX, ReplicaStreams, StreamInfo, StreamUse};
 use cairnlog_engine::{Epoch, Lsn};
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
@@ -31,6 +30,7 @@ use crate::node::LocalNode;
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::server::node_client::DEADLINE;
+use crate::status::parsed::ParsedStatus;
 use crate::wire::prefix::Scan;
 
 /// The streams of a cluster, for a front end in the process of a node. [`Server::streams`] returns
@@ -137,9 +137,9 @@ impl NodeStreams {
             None if node.site.config.is_witness() => node.client().status().await?,
             None => return Ok(false),
         };
-        let status: Value = serde_json::from_str(&status).unwrap_or_default();
+        let status = ParsedStatus::from_text(&status);
         // Older leaders report no level.
-        Ok(status["format_level"].as_u64() >= Some(LEVEL_ENVELOPES.into()))
+        Ok(status.format_level >= Some(LEVEL_ENVELOPES.into()))
     }
 
     /// The epoch in which this node leads log 1, as far as it knows. `None` if it does not lead.

@@ -9,6 +9,7 @@ use cairnlog_engine::Epoch;
 use cairnlog_engine::streams::StreamError;
 
 use super::LocalNode;
+use crate::status::parsed::ParsedStatus;
 use crate::wire::claims::ClaimsPage;
 use crate::wire::erasure::{ErasureRequest, NodeErasure};
 use crate::wire::request::Outcome;
@@ -77,20 +78,22 @@ impl LocalNode {
         address: &str,
     ) -> Result<Option<u64>, RemoteError> {
         let status = self.other_nodes().status_of(self, address).await?;
-        // Invalid JSON becomes `null`, which is treated as a node without a replica.
-        let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
-        let Some(mut bytes) = status["log_bytes"].as_u64() else { return Ok(None) };
+        // Invalid JSON is treated as a node without a replica.
+        let status = ParsedStatus::from_text(&status);
+        let Some(mut bytes) = status.log_bytes else { return Ok(None) };
 
-        if self.site.config.engine.pack {
+        if self.site.config.engine.pack
+            && let Some(archive) = &status.archive
+        {
             // This node compresses (packs) its old segments too, so subtract the space that
             // compression saves on the other node.
-            let plain_bytes = status["archive"]["plain_bytes"].as_u64().unwrap_or(0);
-            let packed_bytes = status["archive"]["bytes"].as_u64().unwrap_or(0);
+            let plain_bytes = archive.plain_bytes.unwrap_or(0);
+            let packed_bytes = archive.bytes.unwrap_or(0);
             bytes = bytes.saturating_sub(plain_bytes.saturating_sub(packed_bytes));
         }
 
         // A log that is not open reports no id, but does report the size of its files.
-        let has_replica = bytes > 0 || !status["log_id"].is_null();
+        let has_replica = bytes > 0 || status.log_id.value().is_some();
         Ok(has_replica.then_some(bytes))
     }
 }

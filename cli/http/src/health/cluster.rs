@@ -1,14 +1,9 @@
 //! The health report of a cluster: finds leaders, replication lag and problems by comparing the
 //! JSON statuses of the nodes.
-//!
-//! A cluster runs several numbered logs, each with its own leader. A *witness* is a node that votes
-//! in elections but stores no records.
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
-use super::{Kind, NodeHealth, Problem, Replica, items, replicas_of};
+use super::{Kind, NodeHealth, ParsedStatus, Problem, Replica, replicas_of};
 
 /// A node's replication progress in one log, according to the leader of that log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,17 +28,17 @@ pub struct KnownAddress<'a> {
 /// The statuses of the nodes that have responded.
 #[derive(Debug)]
 pub struct ClusterHealth<'a> {
-    nodes: Vec<&'a Value>,
+    nodes: Vec<&'a ParsedStatus>,
 }
 
 impl<'a> ClusterHealth<'a> {
     /// Collects the statuses.
-    pub fn of(nodes: impl IntoIterator<Item = &'a Value>) -> ClusterHealth<'a> {
+    pub fn of(nodes: impl IntoIterator<Item = &'a ParsedStatus>) -> ClusterHealth<'a> {
         ClusterHealth { nodes: nodes.into_iter().collect() }
     }
 
     /// The status of each node.
-    pub fn nodes(&self) -> &[&'a Value] {
+    pub fn nodes(&self) -> &[&'a ParsedStatus] {
         &self.nodes
     }
 
@@ -56,26 +51,28 @@ impl<'a> ClusterHealth<'a> {
     pub fn logs(&self) -> Vec<u32> {
         // A witness does not know the current list of logs, and may report a log that was replaced.
         // So witnesses are consulted only if no other node has responded.
-        let has_data_node = self.replicas().any(|replica| !replica.is_witness());
-        let listed = self.replicas().filter(|replica| !has_data_node || !replica.is_witness());
+        let has_data_node = self.replicas().any(|replica| !replica.status.is_witness());
+        let listed =
+            self.replicas().filter(|replica| !has_data_node || !replica.status.is_witness());
         let logs: BTreeSet<u32> = listed.map(|replica| replica.log).collect();
         logs.into_iter().collect()
     }
 
     /// The status of a log on its leader. The highest epoch wins, because a deposed leader may
     /// still report itself as leader.
-    pub fn leader(&self, log: u32) -> Option<&'a Value> {
-        let leaders = self.replicas().filter(|replica| replica.log == log && replica.is_leader());
-        leaders.map(|replica| replica.status).max_by_key(|status| status["epoch"].as_u64())
+    pub fn leader(&self, log: u32) -> Option<&'a ParsedStatus> {
+        let leaders =
+            self.replicas().filter(|replica| replica.log == log && replica.status.is_leader());
+        leaders.map(|replica| replica.status).max_by_key(|status| status.epoch)
     }
 
     /// The most reliable status of a log: the leader's or, without a leader, the longest replica's.
-    pub fn best(&self, log: u32) -> Option<&'a Value> {
+    pub fn best(&self, log: u32) -> Option<&'a ParsedStatus> {
         self.leader(log).or_else(|| {
             let replicas = self.replicas().filter(|replica| replica.log == log);
             // `false` sorts before `true`, so every replica outranks a witness.
             let rank =
-                |replica: &Replica<'_>| (!replica.is_witness(), replica.status["end_lsn"].as_u64());
+                |replica: &Replica<'_>| (!replica.status.is_witness(), replica.status.end_lsn);
             replicas.max_by_key(rank).map(|replica| replica.status)
         })
     }
@@ -83,39 +80,39 @@ impl<'a> ClusterHealth<'a> {
     /// `None` if the log has no leader, or if the node has not reported to that leader.
     pub fn progress(&self, node_id: u64, log: u32) -> Option<Progress> {
         let leader = self.leader(log)?;
-        if leader["node_id"] == node_id {
-            let durable_lsn = leader["durable_lsn"].as_u64()?;
+        if leader.node_id == Some(node_id) {
+            let durable_lsn = leader.durable_lsn?;
             return Some(Progress { durable_lsn, behind_bytes: 0, behind_ms: 0 });
         }
         let follower =
-            items(leader, "followers").find(|follower| follower["node_id"] == node_id)?;
-        let durable_lsn = follower["durable_lsn"].as_u64()?;
+            leader.followers.iter().find(|follower| follower.node_id == Some(node_id))?;
+        let durable_lsn = follower.durable_lsn?;
         // A leader assumes an empty log (LSN 1 is the first) for a node that it has not heard from
         // since its election. That is not real progress.
-        if durable_lsn <= 1 && follower["connected"] != true {
+        if durable_lsn <= 1 && follower.connected != Some(true) {
             return None;
         }
         Some(Progress {
             durable_lsn,
-            behind_bytes: follower["behind_bytes"].as_u64()?,
-            behind_ms: follower["behind_ms"].as_u64().unwrap_or(0),
+            behind_bytes: follower.behind_bytes?,
+            behind_ms: follower.behind_ms.unwrap_or(0),
         })
     }
 
     /// The addresses of the leaders of all logs, and of their followers.
     pub fn addresses(&self) -> Vec<KnownAddress<'a>> {
         let mut addresses = Vec::new();
-        let mut add = |node_id: &Value, address: &'a Value| {
-            if let Some(node_id) = node_id.as_u64()
-                && let Some(address) = address.as_str().filter(|address| !address.is_empty())
+        let mut add = |node_id: Option<u64>, address: Option<&'a str>| {
+            if let Some(node_id) = node_id
+                && let Some(address) = address.filter(|address| !address.is_empty())
             {
                 addresses.push(KnownAddress { node_id, address });
             }
         };
         for replica in self.replicas() {
-            add(&replica.status["leader"], &replica.status["leader_address"]);
-            for follower in items(replica.status, "followers") {
-                add(&follower["node_id"], &follower["address"]);
+            add(replica.status.leader.value().copied(), replica.status.leader_address.as_deref());
+            for follower in &replica.status.followers {
+                add(follower.node_id, follower.address.as_deref());
             }
         }
         addresses
@@ -123,21 +120,21 @@ impl<'a> ClusterHealth<'a> {
 
     /// The ids of members (of any log) that have not responded.
     pub fn missing_members(&self) -> BTreeSet<u64> {
-        let members = self.replicas().flat_map(|replica| items(replica.status, "members"));
-        members.filter_map(Value::as_u64).filter(|node_id| self.node(*node_id).is_none()).collect()
+        let members = self.replicas().flat_map(|replica| replica.status.members.iter().flatten());
+        members.copied().filter(|node_id| self.node(*node_id).is_none()).collect()
     }
 
     /// The status of a node, if it has responded.
-    pub fn node(&self, node_id: u64) -> Option<&'a Value> {
-        self.nodes.iter().copied().find(|node| node["node_id"] == node_id)
+    pub fn node(&self, node_id: u64) -> Option<&'a ParsedStatus> {
+        self.nodes.iter().copied().find(|node| node.node_id == Some(node_id))
     }
 
     /// The problems of a node, for display: each cause is listed once.
-    pub fn problems(&self, node: &Value) -> Vec<Problem> {
+    pub fn problems(&self, node: &ParsedStatus) -> Vec<Problem> {
         // Peers also report a node's expiring certificate. Their reports are dropped if the node
         // reports the certificate itself, which old versions do not.
         let reports_own_certificate =
-            |node_id| self.node(node_id).is_some_and(|other| other["certificates"].is_array());
+            |node_id| self.node(node_id).is_some_and(|other| other.certificates.is_some());
         let logs = self.logs();
         let mut problems = NodeHealth::of(node).problems;
         problems.retain(|problem| {
@@ -163,9 +160,9 @@ impl<'a> ClusterHealth<'a> {
     /// Returns a problem if the id of the node's log 1 differs from that of most nodes. This
     /// happens if a wiped node was started without its peers; each log then looks healthy by
     /// itself.
-    fn detect_foreign_cluster(&self, node: &Value) -> Option<Problem> {
-        let own_id = node["log_id"].as_str()?;
-        let log_ids = || self.nodes.iter().filter_map(|other| other["log_id"].as_str());
+    fn detect_foreign_cluster(&self, node: &ParsedStatus) -> Option<Problem> {
+        let own_id = node.log_id.value()?;
+        let log_ids = || self.nodes.iter().filter_map(|other| other.log_id.value());
         let count = |log_id: &str| log_ids().filter(|other| *other == log_id).count();
         // With a tie, either side may be the wrong one, so both are reported.
         let other = log_ids().find(|other| *other != own_id && count(other) >= count(own_id))?;
@@ -177,9 +174,9 @@ impl<'a> ClusterHealth<'a> {
     }
 
     /// Returns a problem if the node may lead log 1, and lacks the listener that others have.
-    fn detect_missing_kafka(&self, node: &Value) -> Option<Problem> {
-        let serves_kafka = |node: &Value| items(&node["advertised"], "kafka").next().is_some();
-        let is_missing = node["role"] != "witness"
+    fn detect_missing_kafka(&self, node: &ParsedStatus) -> Option<Problem> {
+        let serves_kafka = |node: &ParsedStatus| !node.advertised.kafka.is_empty();
+        let is_missing = !node.is_witness()
             && !serves_kafka(node)
             && self.nodes.iter().any(|other| serves_kafka(other));
         let text = "the node runs without --kafka, so Kafka's consumer groups stop while it leads \
@@ -196,7 +193,9 @@ mod tests {
 
     #[test]
     fn a_node_of_another_cluster_is_a_problem() {
-        let node = |role: &str, id: &str| json!({"role": role, "ready": true, "log_id": id});
+        let node = |role: &str, id: &str| {
+            ParsedStatus::from(json!({"role": role, "ready": true, "log_id": id}))
+        };
         let nodes = [node("leader", "0a"), node("leader", "7f"), node("follower", "0a")];
         let health = ClusterHealth::of(&nodes);
         assert_eq!(health.problems(&nodes[0]), []);
@@ -208,9 +207,11 @@ mod tests {
 
     #[test]
     fn a_replica_without_kafka_is_a_problem_if_another_has_it() {
-        let with = json!({"role": "leader", "ready": true, "advertised": {"kafka": ["a:9092"]}});
-        let [without, witness] =
-            ["follower", "witness"].map(|role| json!({"role": role, "ready": true}));
+        let with = ParsedStatus::from(
+            json!({"role": "leader", "ready": true, "advertised": {"kafka": ["a:9092"]}}),
+        );
+        let [without, witness] = ["follower", "witness"]
+            .map(|role| ParsedStatus::from(json!({"role": role, "ready": true})));
         let health = ClusterHealth::of([&with, &without, &witness]);
         let [problem] = &health.problems(&without)[..] else { panic!("one problem") };
         assert_eq!(problem.kind, Kind::WithoutKafka);
@@ -221,11 +222,13 @@ mod tests {
     #[test]
     fn a_log_that_a_node_does_not_report_is_a_problem() {
         let log = |number: u32, role: &str| json!({"log": number, "role": role, "ready": true});
-        let knowing = json!({"role": "follower", "ready": true, "logs": [log(4, "follower")]});
-        let late = json!({"role": "follower", "ready": true});
+        let knowing = ParsedStatus::from(
+            json!({"role": "follower", "ready": true, "logs": [log(4, "follower")]}),
+        );
+        let late = ParsedStatus::from(json!({"role": "follower", "ready": true}));
         // Log 4 has replaced log 2.
-        let witness = json!({"role": "witness", "ready": true,
-            "logs": [{"log": 2, "role": "witness", "ready": false}, log(4, "witness")]});
+        let witness = ParsedStatus::from(json!({"role": "witness", "ready": true,
+            "logs": [{"log": 2, "role": "witness", "ready": false}, log(4, "witness")]}));
         let health = ClusterHealth::of([&late, &witness, &knowing]);
         assert_eq!(health.logs(), [1, 4]);
         assert_eq!(health.problems(&knowing), []);

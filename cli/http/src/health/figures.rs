@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use super::ParsedStatus;
 
 /// The sum of a field; `None` if no status contains the field.
-pub fn sum(statuses: &[&Value], field: &str) -> Option<u64> {
-    statuses.iter().filter_map(|status| status[field].as_u64()).reduce(u64::saturating_add)
+pub fn sum(statuses: &[&ParsedStatus], field: fn(&ParsedStatus) -> Option<u64>) -> Option<u64> {
+    statuses.iter().copied().filter_map(field).reduce(u64::saturating_add)
 }
 
 /// The highest value of a field; `None` if no status contains the field. Latencies cannot be added
 /// up.
-pub fn highest(statuses: &[&Value], field: &str) -> Option<f64> {
-    statuses.iter().filter_map(|status| status[field].as_f64()).reduce(f64::max)
+pub fn highest(statuses: &[&ParsedStatus], field: fn(&ParsedStatus) -> Option<f64>) -> Option<f64> {
+    statuses.iter().copied().filter_map(field).reduce(f64::max)
 }
 
 /// Tracks the increase of a per-log counter, such as the commit LSN.

@@ -1,12 +1,9 @@
 //! Derives the problems of one node, in all of its logs, from the node's JSON status.
-//!
-//! A node runs several numbered logs. Log 1 always exists. Each further log serves the streams
-//! under one name prefix, its *folder*. *Packing* compresses old segments.
 
 use cairnlog_engine::internals::Job;
 use serde_json::{Value, json};
 
-use super::{Replica, items, replicas_of};
+use super::{ParsedStatus, Replica, or_null, replicas_of};
 
 /// The failures of these jobs have their own kinds of problem.
 const JOBS_WITH_OWN_KIND: [Job; 4] =
@@ -55,7 +52,6 @@ pub enum Kind {
 
 impl Kind {
     /// The kinds that a node can find in its own status.
-    /// Every kind.
     pub const ALL: &[Kind] = &[
         Kind::NotReady,
         Kind::Refuses,
@@ -137,7 +133,7 @@ pub struct NodeHealth {
 
 impl NodeHealth {
     /// Finds the problems in the status of a node.
-    pub fn of(node: &Value) -> NodeHealth {
+    pub fn of(node: &ParsedStatus) -> NodeHealth {
         let mut problems = Vec::new();
         for replica in replicas_of(node) {
             let mut checker = Checker { replica, problems: &mut problems };
@@ -167,10 +163,10 @@ impl NodeHealth {
         self.problems.iter().any(|problem| problem.log == log && problem.kind == kind)
     }
 
-    /// Returns a copy of a node's status with the fields `all_logs_ready` and `problems` added.
-    pub fn added_to(node: &Value) -> Value {
+    /// Returns the JSON of a node's status, with the fields `all_logs_ready` and `problems` added.
+    pub fn added_to(node: &ParsedStatus) -> Value {
         let health = NodeHealth::of(node);
-        let mut node = node.clone();
+        let mut node = node.json.clone();
         if let Some(fields) = node.as_object_mut() {
             let is_ready = health.not_ready().next().is_none();
             fields.insert("all_logs_ready".to_owned(), is_ready.into());
@@ -194,136 +190,141 @@ impl Checker<'_> {
 
     fn check_availability(&mut self) {
         let status = self.replica.status;
-        let not_ready = status["not_ready_because"].as_str().unwrap_or("no reason given");
-        if status["ready"] != true {
+        let not_ready = status.not_ready_because.as_deref().unwrap_or("no reason given");
+        if !status.is_ready() {
             self.add(Kind::NotReady, not_ready);
         }
-        if let Some(reason) = status["refuses_because"].as_str() {
+        if let Some(reason) = status.refuses_because.value() {
             let text = format!("appends are rejected: {reason}");
             let problem = Problem::new(self.replica.log, Kind::Refuses, &text);
             self.problems.push(Problem { is_duplicate: not_ready.contains(reason), ..problem });
         }
-        if let Some(reason) = status["degraded_because"].as_str() {
+        if let Some(reason) = status.degraded_because.as_deref() {
             self.add(Kind::Degraded, reason);
         }
     }
 
     fn check_storage(&mut self) {
         let status = self.replica.status;
-        if let Some(lsn) = status["missing_lsn"].as_u64() {
+        if let Some(lsn) = status.missing_lsn.value() {
             let text = format!("some records below LSN {lsn} are corrupt or lost on this node");
             self.add(Kind::Damaged, &text);
         }
-        let damaged = items(status, "damaged_segments").count();
+        let damaged = status.damaged_segments.len();
         if damaged > 0 {
             self.add(Kind::Damaged, &format!("{damaged} corrupt segments"));
         }
-        let differing = items(status, "mismatches").count();
+        let differing = status.mismatches.len();
         if differing > 0 {
             self.add(Kind::Mismatch, &format!("{differing} segments differ between nodes"));
         }
-        if let Some(reason) = status["backup"]["error"].as_str() {
+        if let Some(backup) = &status.backup
+            && let Some(reason) = &backup.error
+        {
             self.add(Kind::BackupFails, &format!("the backup is failing: {reason}"));
         }
-        if let Some(reason) = status["archive"]["error"].as_str() {
+        if let Some(archive) = &status.archive
+            && let Some(reason) = &archive.error
+        {
             self.add(Kind::PackingFails, &format!("cannot compress a segment: {reason}"));
         }
     }
 
     fn check_compaction(&mut self) {
         let status = self.replica.status;
-        if let Some(reason) = status["compaction_refused_because"].as_str() {
+        if let Some(reason) = status.compaction_refused_because.as_deref() {
             self.add(Kind::CompactionFails, &format!("cannot turn compaction on: {reason}"));
         }
-        let compaction = &status["compaction"];
-        if let Some("table_differs" | "space" | "failure") = compaction["waits_for"].as_str()
-            && let Some(reason) = compaction["waits_because"].as_str()
+        let Some(compaction) = &status.compaction else { return };
+        if let Some("table_differs" | "space" | "failure") = compaction.waits_for.as_deref()
+            && let Some(reason) = compaction.waits_because.as_deref()
         {
             self.add(Kind::CompactionFails, &format!("cannot compact the log: {reason}"));
         }
     }
 
     fn check_jobs(&mut self) {
-        for job in items(self.replica.status, "jobs") {
-            let name = job["name"].as_str().unwrap_or_default();
-            if job["overdue"] == true {
-                let seconds = job["round_age_ms"].as_u64().unwrap_or(0) / 1000;
+        for job in &self.replica.status.jobs {
+            let name = job.name.as_deref().unwrap_or_default();
+            if job.overdue == Some(true) {
+                let seconds = job.round_age_ms.unwrap_or(0) / 1000;
                 let text = format!(
                     "the background job {name} is overdue: it has completed no round for \
                      {seconds} s. Check the disk and the CPU load"
                 );
                 self.add(Kind::JobOverdue, &text);
             }
-            if job["failing"] == true && !JOBS_WITH_OWN_KIND.map(Job::name).contains(&name) {
-                let error = job["last_error"].as_str().unwrap_or_default();
+            if job.failing == Some(true) && !JOBS_WITH_OWN_KIND.map(Job::name).contains(&name) {
+                let error = job.last_error.as_deref().unwrap_or_default();
                 self.add(Kind::JobFails, &format!("the background job {name} is failing: {error}"));
             }
         }
     }
 
     fn check_streams(&mut self) {
-        let streams = &self.replica.status["streams"];
+        let Some(streams) = &self.replica.status.streams else { return };
         // Every replica knows about the pause, so only the leader's report is used.
-        if self.replica.is_leader()
-            && let Some(reason) = streams["expiry_paused_because"].as_str()
+        if self.replica.status.is_leader()
+            && let Some(reason) = streams.expiry_paused_because.as_deref()
         {
             self.add(Kind::ExpiryPaused, &format!("stream expiry is paused: {reason}"));
         }
-        for text in items(streams, "overruled").filter_map(Value::as_str) {
+        for text in &streams.overruled {
             self.add(Kind::RetentionOverrules, text);
         }
-        if self.replica.is_leader()
-            && let Some(reason) = streams["held_back_because"].as_str()
+        if self.replica.status.is_leader()
+            && let Some(reason) = streams.held_back_because.as_deref()
         {
             self.add(Kind::DeletionHeldBack, reason);
         }
     }
 
     fn check_followers(&mut self) {
-        for follower in items(self.replica.status, "followers") {
-            let problem = if follower["connected"] == false {
+        for follower in &self.replica.status.followers {
+            let problem = if follower.connected == Some(false) {
                 "is not connected"
-            } else if follower["retained"] == false {
+            } else if follower.retained == Some(false) {
                 // The leader no longer retains the records that this follower needs.
                 "needs a full resync: the leader has already deleted the records that this \
                  follower lacks"
-            } else if follower["in_service"] == false {
+            } else if follower.in_service == Some(false) {
                 "is lagging behind the leader"
             } else {
                 continue;
             };
-            self.add(Kind::Follower, &format!("node {} {problem}", follower["node_id"]));
+            self.add(Kind::Follower, &format!("node {} {problem}", or_null(follower.node_id)));
         }
     }
 
     /// Detects an interrupted `log add` or `member` command. `log_1` is the status of log 1.
-    fn check_interrupted_changes(&mut self, log_1: &Value) {
+    fn check_interrupted_changes(&mut self, log_1: &ParsedStatus) {
         let status = self.replica.status;
-        if !self.replica.is_leader() {
+        if !self.replica.status.is_leader() {
             return;
         }
-        if status["folder"].is_null() {
+        if status.folder.is_none() {
             self.add(
                 Kind::Unfinished,
                 "`cairnlog log add` was interrupted before a stream prefix was assigned to this \
                  log: run that command again",
             );
         }
-        let has_members = items(log_1, "members").next().is_some();
-        if has_members && status["members"] != log_1["members"] {
+        let has_members = log_1.members.as_ref().is_some_and(|members| !members.is_empty());
+        if has_members && status.members != log_1.members {
             let text = format!(
                 "a membership change is incomplete: this log has the voting members {}, but log 1 \
                  has {}; run the `cairnlog member` command again",
-                status["members"], log_1["members"]
+                or_null(status.members.as_deref()),
+                or_null(log_1.members.as_deref())
             );
             self.add(Kind::MembersDiffer, &text);
         }
     }
 
     fn check_certificates(&mut self) {
-        for certificate in items(self.replica.status, "certificates") {
-            let Some(warning) = certificate["warning"].as_str() else { continue };
-            let name = certificate["certificate"].as_str().unwrap_or_default();
+        for certificate in self.replica.status.certificates.iter().flatten() {
+            let Some(warning) = certificate.warning.as_deref() else { continue };
+            let name = certificate.certificate.as_deref().unwrap_or_default();
             let certificate_of = name.strip_prefix("node-").and_then(|node| node.parse().ok());
             let problem = Problem::new(self.replica.log, Kind::Certificate, warning);
             self.problems.push(Problem { certificate_of, ..problem });
@@ -353,6 +354,7 @@ mod tests {
         let second = json!({"log": 2, "folder": "a/", "role": "follower", "ready": true});
         let node = json!({"ready": true, "members": [1, 2, 3], "logs": [second, third],
             "certificates": [{"certificate": "own", "warning": "it ends"}]});
+        let node = ParsedStatus::from(node);
         let health = NodeHealth::of(&node);
         for kind in Kind::ALL {
             assert_eq!(health.has(1, *kind), *kind == Kind::Certificate, "{kind:?}");

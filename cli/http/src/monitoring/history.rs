@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::NodeSnapshot;
-use crate::health::{Growth, highest, replicas_of};
+use crate::health::{Growth, ParsedStatus, highest, replicas_of};
 
 /// The time between two samples.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -44,22 +44,23 @@ struct Sample {
 impl History {
     /// Adds a sample for the time since the previous call.
     pub(super) fn add_sample(&self, observed: &NodeSnapshot) {
-        let replicas = replicas_of(&observed.status);
+        let node = observed.parse_status();
+        let replicas = replicas_of(&node);
         let mut commit_lsns = BTreeMap::new();
         for replica in replicas.iter().filter(|replica| replica.is_open()) {
-            if let Some(lsn) = replica.status["commit_lsn"].as_u64() {
+            if let Some(lsn) = replica.status.commit_lsn {
                 commit_lsns.insert(replica.log, lsn);
             }
         }
         let written_bytes = written_bytes(observed);
-        let statuses: Vec<&Value> = replicas.iter().map(|replica| replica.status).collect();
+        let statuses: Vec<&ParsedStatus> = replicas.iter().map(|replica| replica.status).collect();
 
         let mut state = self.0.lock();
         let sample = Sample {
             records: state.record_growth.advance(commit_lsns),
             bytes: state.byte_growth.advance(written_bytes),
-            append_p50_ms: highest(&statuses, "append_p50_ms"),
-            append_p99_ms: highest(&statuses, "append_p99_ms"),
+            append_p50_ms: highest(&statuses, |status| status.append_p50_ms),
+            append_p99_ms: highest(&statuses, |status| status.append_p99_ms),
         };
         if state.samples.len() == SAMPLES_MAX {
             state.samples.pop_front();

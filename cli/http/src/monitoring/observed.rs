@@ -4,6 +4,8 @@ use cairnlog_replication::frontend::NodeMonitor;
 use cairnlog_replication::{LogStatus, Status};
 use serde_json::{Value, json};
 
+use crate::health::ParsedStatus;
+
 /// A snapshot of a node's state.
 pub struct NodeSnapshot {
     /// The node's status as JSON. While the log is being opened or closed, most fields are missing.
@@ -72,6 +74,11 @@ impl NodeSnapshot {
             json!({"node_id": node_id, "live": true, "ready": false, "not_ready_because": reason});
         NodeSnapshot { status, is_open: false, counts: Vec::new(), node: None }
     }
+
+    /// Parses `status`. The snapshot keeps JSON, because the names of streams are hidden there.
+    pub(super) fn parse_status(&self) -> ParsedStatus {
+        self.status.clone().into()
+    }
 }
 
 #[cfg(test)]
@@ -91,7 +98,7 @@ mod tests {
             "jobs": [job]});
         let mut node = json!({"ready": true, "logs": [log]});
         Permissions::none().redact_status(&mut node);
-        let reported = NodeHealth::added_to(&node);
+        let reported = NodeHealth::added_to(&node.into());
         assert_eq!(reported["problems"][0]["kind"], "job_fails");
         assert_eq!(reported["problems"][1]["kind"], "retention_overrules");
         assert!(!reported.to_string().contains("salaries"), "{reported}");

@@ -38,7 +38,7 @@ impl IntoResponse for Report {
 }
 
 pub(crate) fn livez(node: &NodeSnapshot) -> Report {
-    if node.status["live"] == false {
+    if node.parse_status().live == Some(false) {
         let reason = "this node has failed, because of a storage error or a crashed thread";
         return Report::line(StatusCode::SERVICE_UNAVAILABLE, reason);
     }
@@ -46,10 +46,11 @@ pub(crate) fn livez(node: &NodeSnapshot) -> Report {
 }
 
 pub(crate) fn readyz(node: &NodeSnapshot) -> Report {
-    if node.status["ready"] == true {
+    let status = node.parse_status();
+    if status.is_ready() {
         return Report::line(StatusCode::OK, "ready");
     }
-    let reason = node.status["not_ready_because"].as_str().unwrap_or("not ready");
+    let reason = status.not_ready_because.as_deref().unwrap_or("not ready");
     Report::line(StatusCode::SERVICE_UNAVAILABLE, reason)
 }
 
@@ -57,7 +58,11 @@ pub(crate) fn readyz(node: &NodeSnapshot) -> Report {
 /// most fields are missing, and the status code is 503.
 pub(crate) fn status(node: &NodeSnapshot) -> Report {
     let code = if node.is_open { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    Report { code, content_type: JSON, body: format!("{}\n", NodeHealth::added_to(&node.status)) }
+    Report {
+        code,
+        content_type: JSON,
+        body: format!("{}\n", NodeHealth::added_to(&node.parse_status())),
+    }
 }
 
 /// Always responds with 200, because a scraper treats a failed scrape as a dead node.

@@ -9,23 +9,11 @@ use cairnlog_replication::EventKind;
 use cairnlog_replication::frontend::{Permission, Permissions, now_ms};
 use serde_json::{Value, json};
 
-use crate::health::{ClusterHealth, replicas_of};
+use crate::health::{ClusterHealth, ParsedStatus, or_null, replicas_of};
 use crate::monitoring::Monitor;
 
 /// The timeout for fetching another node's status.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The fields of a log's status that the web UI shows.
-const LOG_FIELDS: [&str; 9] = [
-    "folder",
-    "epoch",
-    "commit_lsn",
-    "log_bytes",
-    "streams",
-    "backup",
-    "at_risk_records",
-    "at_risk_bytes",
-    "at_risk_ms",
-];
 
 /// The nodes that returned no status: node id and reason.
 type Unreachable = BTreeMap<u64, String>;
@@ -53,11 +41,12 @@ pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Va
         permissions.redact_status(status);
     }
 
+    let statuses: Vec<ParsedStatus> = statuses.into_iter().map(ParsedStatus::from).collect();
     let health = ClusterHealth::of(&statuses);
     let logs: Value = health.logs().into_iter().map(|log| describe_log(&health, log)).collect();
     json!({
         "now_ms": now_ms(),
-        "status": statuses[0],
+        "status": statuses[0].json,
         "problems": describe_problems(&health, &unreachable),
         "logs": logs,
         "replicas": describe_replicas(&health, &unreachable),
@@ -90,7 +79,7 @@ fn describe_problems(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> V
     for node in health.nodes() {
         for problem in health.problems(node) {
             let log = if has_one_log { String::new() } else { format!(", log {}", problem.log) };
-            sentences.push(format!("Node {}{log}: {}", node["node_id"], problem.text));
+            sentences.push(format!("Node {}{log}: {}", or_null(node.node_id), problem.text));
         }
     }
     sentences
@@ -99,20 +88,28 @@ fn describe_problems(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> V
 /// Describes a log from its leader's status. Without a leader, uses the status of the longest
 /// replica.
 fn describe_log(health: &ClusterHealth<'_>, log: u32) -> Value {
-    let leader_id = health.leader(log).map(|leader| &leader["node_id"]);
-    let mut description = json!({"log": log, "leader": leader_id});
-
-    let status = health.best(log).unwrap_or(&Value::Null);
-    for field in LOG_FIELDS {
-        description[field] = status[field].clone();
-    }
-    description
+    let leader_id = health.leader(log).and_then(|leader| leader.node_id);
+    let unknown = ParsedStatus::default();
+    let status = health.best(log).unwrap_or(&unknown);
+    json!({
+        "log": log,
+        "leader": leader_id,
+        "folder": status.folder,
+        "epoch": status.epoch,
+        "commit_lsn": status.commit_lsn,
+        "log_bytes": status.log_bytes,
+        "streams": status.json["streams"],
+        "backup": status.json["backup"],
+        "at_risk_records": status.at_risk_records,
+        "at_risk_bytes": status.at_risk_bytes,
+        "at_risk_ms": status.at_risk_ms,
+    })
 }
 
 /// Returns one JSON object for each log on each node, sorted by node id.
 fn describe_replicas(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> Vec<Value> {
     let mut node_ids: Vec<u64> = unreachable.keys().copied().collect();
-    node_ids.extend(health.nodes().iter().filter_map(|node| node["node_id"].as_u64()));
+    node_ids.extend(health.nodes().iter().filter_map(|node| node.node_id));
     node_ids.sort_unstable();
 
     let mut rows = Vec::new();
@@ -129,7 +126,7 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
     let replicas = node.map(replicas_of).unwrap_or_default();
     let replica = replicas.iter().find(|replica| replica.log == log);
 
-    let is_ready = replica.is_some_and(|replica| replica.status["ready"] == true);
+    let is_ready = replica.is_some_and(|replica| replica.status.is_ready());
     let state = match replica.and_then(|replica| replica.role()) {
         Some(role) if is_ready => role.to_owned(),
         Some(role) => format!("{role}, not ready"),
@@ -142,7 +139,7 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
     let progress = if is_closed { None } else { health.progress(node_id, log) };
     let durable_lsn_at_leader = progress.map(|progress| progress.durable_lsn);
     let own_durable_lsn = match replica {
-        Some(replica) if replica.is_open() => replica.status["durable_lsn"].as_u64(),
+        Some(replica) if replica.is_open() => replica.status.durable_lsn,
         _ => None,
     };
 
@@ -158,10 +155,10 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         "state": state,
         "ready": is_ready,
         "problems": problems,
-        "version": node.map(|node| &node["version"]),
+        "version": node.map(|node| &node.version),
         "behind_bytes": progress.map(|progress| progress.behind_bytes),
         "behind_ms": progress.map(|progress| progress.behind_ms),
         "durable_lsn": own_durable_lsn.or(durable_lsn_at_leader),
-        "compaction": replica.map(|replica| &replica.status["compaction"]),
+        "compaction": replica.map(|replica| &replica.status.json["compaction"]),
     })
 }

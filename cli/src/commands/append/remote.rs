@@ -36,15 +36,15 @@ pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Fa
     connecting::run_with(builder.worker_threads(1), |runtime| {
         // Connect before reading, so that a failure to connect consumes no input.
         let client = runtime.block_on(connecting::connect_with(config))?;
-        let status = connecting::parse_json(&runtime.block_on(client.status())?)?;
+        let status = connecting::parse_status(&runtime.block_on(client.status())?)?;
         if let Some(buffer) = &transfer.buffer {
-            buffer.check_log(status["log_id"].as_str())?;
+            buffer.check_log(status.log_id.value().map(String::as_str))?;
         }
 
         let mut line_bytes_max =
             transfer.buffer.as_ref().map_or(RECORD_BYTES_MAX, Buffer::line_bytes_max);
         // Older servers do not report their limit, nor does a witness, which stores no records.
-        if let Ok(reported) = serde_json::from_value(status["record_bytes_max"].clone()) {
+        if let Some(reported) = status.record_bytes_max {
             line_bytes_max = line_bytes_max.min(reported);
         }
 

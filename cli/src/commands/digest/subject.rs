@@ -140,18 +140,20 @@ impl<'a> Subject<'a> {
                 open::stream_reader(directory).ok().map(|reader| u64::from(reader.level()))
             }
             Streams::Servers { runtime, client } => {
-                let mut status = connecting::parse_json(&runtime.block_on(client.status())?)?;
+                let mut status = connecting::parse_status(&runtime.block_on(client.status())?)?;
                 // A witness has no log, and so no level.
-                if status["role"] == "witness"
-                    && let Some(leader) = status["leader_address"].as_str()
+                if status.is_witness()
+                    && let Some(leader) = status.leader_address.as_deref()
                 {
-                    status = connecting::parse_json(&runtime.block_on(client.status_of(leader))?)?;
+                    status =
+                        connecting::parse_status(&runtime.block_on(client.status_of(leader))?)?;
                 }
                 let log_id = format!("{:032x}", self.log_id);
                 let replicas = replicas_of(&status);
-                let replica = replicas.iter().find(|replica| replica.status["log_id"] == log_id);
+                let replica =
+                    replicas.iter().find(|replica| replica.status.log_id.value() == Some(&log_id));
                 // Older servers report no level.
-                replica.and_then(|replica| replica.status["format_level"].as_u64())
+                replica.and_then(|replica| replica.status.format_level)
             }
         };
         Ok(level)

@@ -3,9 +3,9 @@
 
 use std::fmt::Write;
 
-use cairnlog_http::health::{ClusterHealth, replicas_of};
+use cairnlog_http::health::{ClusterHealth, or_null, replicas_of};
+use cairnlog_replication::internals::ParsedCompaction;
 use indicatif::BinaryBytes;
-use serde_json::Value;
 
 use super::table;
 use crate::output::escape_controls;
@@ -20,27 +20,24 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
     let mut waits = String::new();
     let mut is_relevant = false;
     for node in health.nodes() {
-        let node_id = &node["node_id"];
+        let node_id = or_null(node.node_id);
         for replica in replicas_of(node) {
-            let compaction = &replica.status["compaction"];
-            let streams = &replica.status["streams"];
             // Witnesses, older nodes and logs without streams report none.
-            if !compaction.is_object() {
-                continue;
-            }
-            is_relevant |= compaction["on"] == true || streams["held_back_because"].is_string();
-            let horizon_lsn = number(&compaction["horizon_lsn"]);
+            let Some(compaction) = &replica.status.compaction else { continue };
+            let streams = replica.status.streams.clone().unwrap_or_default();
+            is_relevant |= compaction.on == Some(true) || streams.held_back_because.is_some();
+            let horizon_lsn = compaction.horizon_lsn.unwrap_or(0);
             rows.push([
                 node_id.to_string(),
                 replica.log.to_string(),
-                size(&streams["bytes"]),
-                size(&streams["dead_bytes"]),
+                size(streams.bytes),
+                size(streams.dead_bytes),
                 if horizon_lsn == 0 { "-".to_owned() } else { horizon_lsn.to_string() },
-                size(&compaction["freed_bytes"]),
-                size(&compaction["written_bytes"]),
+                size(compaction.freed_bytes),
+                size(compaction.written_bytes),
                 describe_progress(compaction),
             ]);
-            if let Some(reason) = compaction["waits_because"].as_str() {
+            if let Some(reason) = compaction.waits_because.as_deref() {
                 let work = if is_erasing(compaction) { "the erasure" } else { "compaction" };
                 let reason = escape_controls(reason);
                 // Writing to a string does not fail.
@@ -52,25 +49,21 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
     if is_relevant { format!("\n{}{waits}", table(&rows)) } else { String::new() }
 }
 
-fn describe_progress(compaction: &Value) -> String {
-    if compaction["on"] != true {
+fn describe_progress(compaction: &ParsedCompaction) -> String {
+    if compaction.on != Some(true) {
         return "off".to_owned();
     }
     let state = if is_erasing(compaction) { "erasing" } else { "on" };
-    match number(&compaction["segments_total"]) {
+    match compaction.segments_total.unwrap_or(0) {
         0 => state.to_owned(),
-        total => format!("{state}, {} of {total} segments done", compaction["segments_done"]),
+        total => format!("{state}, {} of {total} segments done", or_null(compaction.segments_done)),
     }
 }
 
-fn is_erasing(compaction: &Value) -> bool {
-    number(&compaction["erased_lsn"]) < number(&compaction["erase_lsn"])
+fn is_erasing(compaction: &ParsedCompaction) -> bool {
+    compaction.erased_lsn.unwrap_or(0) < compaction.erase_lsn.unwrap_or(0)
 }
 
-fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or(0)
-}
-
-fn size(bytes: &Value) -> String {
-    BinaryBytes(number(bytes)).to_string()
+fn size(bytes: Option<u64>) -> String {
+    BinaryBytes(bytes.unwrap_or(0)).to_string()
 }

@@ -3,7 +3,7 @@
 
 use cairnlog_http::health::ClusterHealth;
 use cairnlog_replication::Client;
-use serde_json::Value;
+use cairnlog_replication::internals::ParsedStatus;
 use tokio::time::timeout;
 
 use super::{OTHERS_TIMEOUT, connecting};
@@ -11,7 +11,9 @@ use crate::args::Cluster;
 use crate::commands::server_logs::print_left_out;
 
 /// Prints the message if these node statuses mention any log other than log 1.
-pub(in crate::commands) fn report_from_statuses(nodes: &[Value]) {
+pub(in crate::commands) fn report_from_statuses<'a>(
+    nodes: impl IntoIterator<Item = &'a ParsedStatus>,
+) {
     let mut logs = ClusterHealth::of(nodes).logs();
     logs.retain(|log| *log > 1);
     if let Some(first) = logs.first() {
@@ -25,7 +27,7 @@ pub(in crate::commands) async fn report_using_client(cluster: &Cluster, client: 
     if cluster.log.is_none()
         && let Ok(Ok(status)) = timeout(OTHERS_TIMEOUT, client.status()).await
     {
-        report_from_statuses(&[connecting::parse_json(&status).unwrap_or_default()]);
+        report_from_statuses([&ParsedStatus::from_text(&status)]);
     }
 }
 

@@ -2,11 +2,10 @@
 //! server runs one or more logs, numbered from 1.
 
 use cairnlog_http::health::{ClusterHealth, replicas_of};
+use cairnlog_replication::internals::ParsedStatus;
 use indicatif::BinaryBytes;
-use serde_json::Value;
 
 use super::{Response, statuses, table};
-use crate::commands::facts::plain;
 use crate::output::escape_controls;
 
 const HEADER: [&str; 10] =
@@ -89,8 +88,8 @@ pub(super) fn to_text(responses: &[Response]) -> String {
     escape_controls(&table(&lines))
 }
 
-fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &Value) -> Vec<Row> {
-    let node_id = node["node_id"].as_u64();
+fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &ParsedStatus) -> Vec<Row> {
+    let node_id = node.node_id;
     let replicas = replicas_of(node);
     let problems = health.problems(node);
     let mut rows = Vec::new();
@@ -108,11 +107,11 @@ fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &Value) -> Vec<R
         if let Some(replica) = replicas.iter().find(|replica| replica.log == log) {
             row.role = replica.role().map(str::to_owned);
             if row.role.is_some() {
-                row.epoch = replica.status["epoch"].as_u64();
+                row.epoch = replica.status.epoch;
             }
-            row.is_ready = replica.status["ready"].as_bool();
+            row.is_ready = replica.status.ready;
             if replica.is_open() {
-                row.durable_lsn = replica.status["durable_lsn"].as_u64();
+                row.durable_lsn = replica.status.durable_lsn;
                 let progress = node_id.and_then(|node_id| health.progress(node_id, log));
                 row.behind_bytes = progress.map(|progress| progress.behind_bytes);
             }
@@ -143,10 +142,10 @@ fn row_of_unresponsive(health: &ClusterHealth<'_>, server: &str, reason: &str) -
 }
 
 /// The node's version, followed by `+COMMIT` if the build commit is known.
-fn version_of(node: &Value) -> Option<String> {
-    let version = node["version"].as_str()?;
-    match &node["build_commit"] {
-        Value::Null => Some(version.to_owned()),
-        commit => Some(format!("{version}+{}", plain(commit))),
+fn version_of(node: &ParsedStatus) -> Option<String> {
+    let version = node.version.as_deref()?;
+    match &node.build_commit {
+        None => Some(version.to_owned()),
+        Some(commit) => Some(format!("{version}+{}", commit.replace('\n', " "))),
     }
 }

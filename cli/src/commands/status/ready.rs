@@ -6,9 +6,9 @@ use axum::body::{Body, to_bytes};
 use axum::http::header::HOST;
 use axum::http::{Request, StatusCode};
 use cairnlog_http::health::NodeHealth;
+use cairnlog_replication::internals::ParsedStatus;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
-use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -40,8 +40,8 @@ fn check_readyz(http: &str) -> Result<(), Failure> {
 /// Computes readiness locally from `/status`, so that the check also works with older servers.
 fn check_all_logs(http: &str) -> Result<(), Failure> {
     let response = get(http, "/status")?;
-    let status: Value = serde_json::from_str(&response.text).unwrap_or_default();
-    if !status["ready"].is_boolean() {
+    let status = ParsedStatus::from_text(&response.text);
+    if status.ready.is_none() {
         let text = "the response to /status has an unexpected format: check that --http is the \
                     address of a Cairnlog server";
         return Err(format!("http://{http}: {text}").into());

@@ -20,7 +20,7 @@ fn follower(node: u64, behind_bytes: u64) -> Value {
 fn answers<const N: usize>(answers: [(&str, Option<Value>); N]) -> Vec<Response> {
     let answer = |(server, status): (&str, Option<Value>)| Response {
         server: server.to_owned(),
-        status: status.ok_or_else(|| "does not answer".to_owned()),
+        status: status.map(ParsedStatus::from).ok_or_else(|| "does not answer".to_owned()),
     };
     answers.map(answer).into()
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-use cairnlog_http::health::{ClusterHealth, Growth, highest, sum};
+use cairnlog_http::health::{ClusterHealth, Growth, highest, or_null, sum};
 use chrono::Local;
 
 use super::{OTHERS_TIMEOUT, nodes, query_each, query_other_members, statuses};
@@ -62,7 +62,7 @@ impl History {
         for log in health.logs() {
             let Some(leader) = health.leader(log) else { continue };
             leaders.push(leader);
-            if let Some(lsn) = leader["commit_lsn"].as_u64() {
+            if let Some(lsn) = leader.commit_lsn {
                 commit_lsns.insert(log, lsn);
             }
         }
@@ -72,13 +72,13 @@ impl History {
             Some(last_at) if at > last_at => records as f64 / (at - last_at).as_secs_f64(),
             _ => 0.0,
         };
-        let p50_ms = highest(&leaders, "append_p50_ms");
-        let p99_ms = highest(&leaders, "append_p99_ms");
+        let p50_ms = highest(&leaders, |status| status.append_p50_ms);
+        let p99_ms = highest(&leaders, |status| status.append_p99_ms);
         push(&mut self.records, rate);
         push(&mut self.p99_ms, p99_ms.unwrap_or(0.0));
 
         let ms = |value: Option<f64>| value.map_or("-".to_owned(), |ms| format!("{ms:.1}"));
-        let at_risk = sum(&leaders, "at_risk_records");
+        let at_risk = sum(&leaders, |status| status.at_risk_records);
         format!(
             "{}\n\nrecords/s  {rate:<24.0}  {}\nappend ms  {:<24}  {}\nat risk    {} records\n",
             headline(health),
@@ -93,7 +93,9 @@ impl History {
 /// Describes which node leads each log.
 fn headline(health: &ClusterHealth<'_>) -> String {
     let leader_of = |log: u32| match health.leader(log) {
-        Some(leader) => format!("node {} leads, epoch {}", leader["node_id"], leader["epoch"]),
+        Some(leader) => {
+            format!("node {} leads, epoch {}", or_null(leader.node_id), or_null(leader.epoch))
+        }
         None => "no leader responds".to_owned(),
     };
     let logs = health.logs();
@@ -139,9 +141,9 @@ mod tests {
     fn rates_follow_the_leader() {
         let mut history = History::default();
         let round_start = Instant::now();
-        history.advance(&ClusterHealth::of([&leader(100, 1.5)]), round_start);
+        history.advance(&ClusterHealth::of([&leader(100, 1.5).into()]), round_start);
         let later = round_start + Duration::from_secs(2);
-        let text = history.advance(&ClusterHealth::of([&leader(1100, 1.5)]), later);
+        let text = history.advance(&ClusterHealth::of([&leader(1100, 1.5).into()]), later);
         assert!(text.starts_with("node 2 leads, epoch 3\n"), "{text}");
         assert!(text.contains("records/s  500 ") && text.contains("▁█"), "{text}");
         assert!(text.contains("p50 0.2, p99 1.5"), "{text}");
@@ -161,9 +163,9 @@ mod tests {
         };
         let mut history = History::default();
         let round_start = Instant::now();
-        history.advance(&ClusterHealth::of([&node(10)]), round_start);
-        let text =
-            history.advance(&ClusterHealth::of([&node(30)]), round_start + Duration::from_secs(1));
+        history.advance(&ClusterHealth::of([&node(10).into()]), round_start);
+        let text = history
+            .advance(&ClusterHealth::of([&node(30).into()]), round_start + Duration::from_secs(1));
         assert!(text.contains("log 2: node 2 leads, epoch 3; log 3: no leader responds"), "{text}");
         assert!(text.contains("records/s  220 ") && text.contains("p99 9.0"), "{text}");
         assert!(text.contains("at risk    14 records"), "{text}");

@@ -82,7 +82,7 @@ async fn find_logs(client: &Client, prefix: &str) -> Result<Vec<u32>, Failure> {
 
     // The request timed out: log 1, which stores the list of logs, probably has no leader. Fall
     // back to the logs in the status of any node.
-    let status = connecting::parse_json(&client.status().await?)?;
+    let status = connecting::parse_status(&client.status().await?)?;
     let logs: Vec<u32> = replicas_of(&status).iter().map(|replica| replica.log).collect();
     if logs.len() == 1 {
         // This server knows only log 1 and may be out of date, so wait for the leader after all.

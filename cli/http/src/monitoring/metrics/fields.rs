@@ -1,316 +1,313 @@
-//! Tables of the Prometheus metrics whose values are read from the JSON status of a node.
+//! Tables of the Prometheus metrics whose values are read from the status of a node.
 //! Dashboards and alerts depend on these names, so they must not change.
-//!
-//! In the help texts, a *packed* segment is an old segment file that was compressed, and a *plain*
-//! file is an uncompressed one. A follower is *in service* if the ack level `all` waits for it.
 //!
 //! Units: seconds, bytes and LSNs. True and false are 1 and 0.
 
-use serde_json::Value;
+use self::Source::{Flag, Millis, Number, SignedMillis};
+use crate::health::{ParsedCertificate, ParsedConsumer, ParsedFollower, ParsedJob, ParsedStatus};
 
-use self::Source::{Field, IsSet, Millis};
-
-/// A metric, and the field of the JSON status that supplies its value.
-pub(super) struct Metric {
+/// A metric whose value comes from `T`, which is a status or a part of one.
+pub(super) struct Metric<T> {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
-    source: Source,
+    source: Source<T>,
 }
 
-/// A JSON pointer to a field, and how the field becomes the value of a metric.
-enum Source {
-    /// A number or a boolean, without conversion.
-    Field(&'static str),
-    /// Milliseconds, which become seconds.
-    Millis(&'static str),
-    /// Whether the field is not `null`.
-    IsSet(&'static str),
+/// Reads the field that supplies the value of a metric.
+enum Source<T> {
+    Number(fn(&T) -> Option<u64>),
+    Flag(fn(&T) -> Option<bool>),
+    Millis(fn(&T) -> Option<u64>),
+    SignedMillis(fn(&T) -> Option<i64>),
 }
 
-impl Metric {
+impl<T> Metric<T> {
     /// The value of the metric for `object`. `None` if the metric is left out, because its field is
     /// missing or has no value.
-    pub(super) fn value_in(&self, object: &Value) -> Option<String> {
-        match self.source {
-            Field(pointer) => match object.pointer(pointer)? {
-                Value::Null => None,
-                Value::Bool(flag) => Some(u8::from(*flag).to_string()),
-                number => Some(number.to_string()),
-            },
-            Millis(pointer) => {
-                // `f64` is exact up to 2^53 milliseconds.
-                let milliseconds = object.pointer(pointer)?.as_f64()?;
-                Some((milliseconds / 1000.0).to_string())
-            }
-            IsSet(pointer) => {
-                let is_set = !object.pointer(pointer)?.is_null();
-                Some(u8::from(is_set).to_string())
-            }
-        }
+    pub(super) fn value_in(&self, object: &T) -> Option<String> {
+        Some(match self.source {
+            Number(field) => field(object)?.to_string(),
+            Flag(field) => u8::from(field(object)?).to_string(),
+            // `f64` is exact up to 2^53 milliseconds.
+            Millis(field) => (field(object)? as f64 / 1000.0).to_string(),
+            SignedMillis(field) => (field(object)? as f64 / 1000.0).to_string(),
+        })
     }
 }
 
 /// Metrics that are read from the status of each log.
-pub(super) const LOG_METRICS: &[Metric] = &[
-    Metric { name: "node_id", source: Field("/node_id"), help: "ID of this node." },
+pub(super) const LOG_METRICS: &[Metric<ParsedStatus>] = &[
+    Metric { name: "node_id", source: Number(|log| log.node_id), help: "ID of this node." },
     Metric {
         name: "live",
-        source: Field("/live"),
+        source: Flag(|log| log.live),
         help: "Liveness: 0 if the storage or a thread of this node has failed.",
     },
-    Metric { name: "ready", source: Field("/ready"), help: "Whether this node can serve clients." },
+    Metric {
+        name: "ready",
+        source: Flag(|log| log.ready),
+        help: "Whether this node can serve clients.",
+    },
     Metric {
         name: "forming",
-        source: Field("/forming"),
+        source: Flag(|log| log.forming),
         help: "Whether the cluster is still being created.",
     },
     Metric {
         name: "degraded",
-        source: Field("/degraded"),
+        source: Flag(|log| log.degraded),
         help: "Whether records are stored on fewer nodes than usual.",
     },
     Metric {
         name: "refuses",
-        source: IsSet("/refuses_because"),
+        source: Flag(|log| log.refuses_because.is_set()),
         help: "Whether the log rejects appends, for example because the disk is full.",
     },
     Metric {
         name: "lacks_records",
-        source: IsSet("/missing_lsn"),
+        source: Flag(|log| log.missing_lsn.is_set()),
         help: "Whether records that were durable on this node are corrupt or lost.",
     },
     Metric {
         name: "epoch",
-        source: Field("/epoch"),
+        source: Number(|log| log.epoch),
         help: "Highest leader epoch (like Raft's term) in which this node has voted.",
     },
-    Metric { name: "first_lsn", source: Field("/first_lsn"), help: "Oldest retained LSN." },
+    Metric { name: "first_lsn", source: Number(|log| log.first_lsn), help: "Oldest retained LSN." },
     Metric {
         name: "commit_lsn",
-        source: Field("/commit_lsn"),
+        source: Number(|log| log.commit_lsn),
         help: "Records below this LSN are durable on a majority.",
     },
     Metric {
         name: "durable_lsn",
-        source: Field("/durable_lsn"),
+        source: Number(|log| log.durable_lsn),
         help: "Records below this LSN are durable on this node.",
     },
-    Metric { name: "end_lsn", source: Field("/end_lsn"), help: "LSN of the next record." },
+    Metric { name: "end_lsn", source: Number(|log| log.end_lsn), help: "LSN of the next record." },
     Metric {
         name: "log_bytes",
-        source: Field("/log_bytes"),
+        source: Number(|log| log.log_bytes),
         help: "Total size of the log's segments on this node, before compression.",
     },
     Metric {
         name: "archive_packed_segments",
-        source: Field("/archive/packed"),
+        source: Number(|log| log.archive.as_ref()?.packed),
         help: "Number of compressed segments.",
     },
     Metric {
         name: "archive_waiting_segments",
-        source: Field("/archive/waiting"),
+        source: Number(|log| log.archive.as_ref()?.waiting),
         help: "Number of old segments that are not compressed.",
     },
     Metric {
         name: "archive_bytes",
-        source: Field("/archive/bytes"),
+        source: Number(|log| log.archive.as_ref()?.bytes),
         help: "Size of the compressed segments on disk.",
     },
     Metric {
         name: "archive_plain_bytes",
-        source: Field("/archive/plain_bytes"),
+        source: Number(|log| log.archive.as_ref()?.plain_bytes),
         help: "Original size of the compressed segments, before compression.",
     },
     Metric {
         name: "archive_could_save_bytes",
-        source: Field("/archive/could_save_bytes"),
+        source: Number(|log| log.archive.as_ref()?.could_save_bytes),
         help: "Estimated disk space that compressing all old segments would free.",
     },
     Metric {
         name: "archive_fails",
-        source: IsSet("/archive/error"),
+        source: Flag(|log| Some(log.archive.as_ref()?.error.is_some())),
         help: "Whether compressing a segment has failed.",
     },
     Metric {
         name: "clock_ahead_seconds",
-        source: Millis("/clock_ahead_ms"),
+        source: SignedMillis(|log| log.clock_ahead_ms),
         help: "Clock skew: how far this node's clock is ahead of the majority's; negative if \
                behind.",
     },
     Metric {
         name: "dates_ahead_seconds",
-        source: Millis("/dates_ahead_ms"),
+        source: Millis(|log| log.dates_ahead_ms),
         help: "How far the timestamp of the newest record is in the future.",
     },
     Metric {
         name: "at_risk_records",
-        source: Field("/at_risk_records"),
+        source: Number(|log| log.at_risk_records),
         help: "Number of records that are not yet replicated to a majority of the nodes.",
     },
     Metric {
         name: "at_risk_bytes",
-        source: Field("/at_risk_bytes"),
+        source: Number(|log| log.at_risk_bytes),
         help: "Bytes of the log that are not yet replicated to a majority of the nodes.",
     },
     Metric {
         name: "at_risk_seconds",
-        source: Millis("/at_risk_ms"),
+        source: Millis(|log| log.at_risk_ms),
         help: "Time since a majority of the nodes last had all records.",
     },
     Metric {
         name: "failover_seconds",
-        source: Millis("/failover_ms"),
+        source: Millis(|log| log.failover_ms),
         help: "Estimated time for which appends would be unavailable if this leader failed now.",
     },
     Metric {
         name: "backup_age_seconds",
-        source: Millis("/backup/age_ms"),
+        source: Millis(|log| log.backup.as_ref()?.age_ms),
         help: "Backup lag: time since the backup last had every committed record.",
     },
     Metric {
         name: "backup_end_lsn",
-        source: Field("/backup/end_lsn"),
+        source: Number(|log| log.backup.as_ref()?.end_lsn),
         help: "Records below this LSN are in the backup.",
     },
     Metric {
         name: "backup_fails",
-        source: IsSet("/backup/error"),
+        source: Flag(|log| Some(log.backup.as_ref()?.error.is_some())),
         help: "Whether the backup cannot be written, read or pruned.",
     },
-    Metric { name: "streams", source: Field("/streams/streams"), help: "Number of streams." },
+    Metric {
+        name: "streams",
+        source: Number(|log| log.streams.as_ref()?.streams),
+        help: "Number of streams.",
+    },
     Metric {
         name: "stream_bytes",
-        source: Field("/streams/bytes"),
+        source: Number(|log| log.streams.as_ref()?.bytes),
         help: "Total size of the records of all streams.",
     },
     Metric {
         name: "stream_dead_bytes",
-        source: Field("/streams/dead_bytes"),
+        source: Number(|log| log.streams.as_ref()?.dead_bytes),
         help: "Size of deleted records that still use disk space, because their segments also \
                contain live records.",
     },
     Metric {
         name: "compaction_on",
-        source: Field("/compaction/on"),
+        source: Flag(|log| log.compaction.as_ref()?.on),
         help: "Whether compaction is turned on for the log.",
     },
     Metric {
         name: "compaction_horizon_lsn",
-        source: Field("/compaction/horizon_lsn"),
+        source: Number(|log| log.compaction.as_ref()?.horizon_lsn),
         help: "Compaction may have removed records below this LSN; 0 before it has.",
     },
     Metric {
         name: "compaction_erase_lsn",
-        source: Field("/compaction/erase_lsn"),
+        source: Number(|log| log.compaction.as_ref()?.erase_lsn),
         help: "What was deleted before this LSN is to be erased; 0 without an erasure.",
     },
     Metric {
         name: "compaction_erased_lsn",
-        source: Field("/compaction/erased_lsn"),
+        source: Number(|log| log.compaction.as_ref()?.erased_lsn),
         help: "What was deleted before this LSN is erased on this node.",
     },
     Metric {
         name: "compaction_round_segments",
-        source: Field("/compaction/segments_total"),
+        source: Number(|log| log.compaction.as_ref()?.segments_total),
         help: "Number of segments in the current round of compaction.",
     },
     Metric {
         name: "compaction_round_segments_done",
-        source: Field("/compaction/segments_done"),
+        source: Number(|log| log.compaction.as_ref()?.segments_done),
         help: "Number of segments that the current round of compaction has finished.",
     },
     Metric {
         name: "compaction_segments_total",
-        source: Field("/compaction/segments_compacted"),
+        source: Number(|log| log.compaction.as_ref()?.segments_compacted),
         help: "Segment files that compaction has rewritten.",
     },
     Metric {
         name: "compaction_written_bytes_total",
-        source: Field("/compaction/written_bytes"),
+        source: Number(|log| log.compaction.as_ref()?.written_bytes),
         help: "Bytes that compaction has written.",
     },
     Metric {
         name: "compaction_freed_bytes_total",
-        source: Field("/compaction/freed_bytes"),
+        source: Number(|log| log.compaction.as_ref()?.freed_bytes),
         help: "Disk space that compaction has freed.",
     },
     Metric {
         name: "stream_expiry_paused",
-        source: IsSet("/streams/expiry_paused_because"),
+        source: Flag(|log| Some(log.streams.as_ref()?.expiry_paused_because.is_some())),
         help: "Whether stream expiry is paused, for example after a restore. `cairnlog stream \
                resume-expiry` resumes it.",
     },
-    Metric { name: "consumers", source: Field("/streams/consumers"), help: "Number of consumers." },
+    Metric {
+        name: "consumers",
+        source: Number(|log| log.streams.as_ref()?.consumers),
+        help: "Number of consumers.",
+    },
     Metric {
         name: "consumers_lag_records",
-        source: Field("/streams/lag"),
+        source: Number(|log| log.streams.as_ref()?.lag),
         help: "Total consumer lag: the records that consumers have not processed yet.",
     },
 ];
 
 /// Metrics that are read from each entry of `jobs`.
-pub(super) const JOB_METRICS: &[Metric] = &[
+pub(super) const JOB_METRICS: &[Metric<ParsedJob>] = &[
     Metric {
         name: "job_round_age_seconds",
-        source: Millis("/round_age_ms"),
+        source: Millis(|job| job.round_age_ms),
         help: "Time since the background job last completed a round without an error.",
     },
     Metric {
         name: "job_failing",
-        source: Field("/failing"),
+        source: Flag(|job| job.failing),
         help: "Whether every round of the background job has errors.",
     },
     Metric {
         name: "job_overdue",
-        source: Field("/overdue"),
+        source: Flag(|job| job.overdue),
         help: "Whether the background job is due, but makes no progress.",
     },
 ];
 
 /// Metrics that are read from each entry of `followers`.
-pub(super) const FOLLOWER_METRICS: &[Metric] = &[
+pub(super) const FOLLOWER_METRICS: &[Metric<ParsedFollower>] = &[
     Metric {
         name: "follower_durable_lsn",
-        source: Field("/durable_lsn"),
+        source: Number(|follower| follower.durable_lsn),
         help: "Records below this LSN are durable on the follower.",
     },
     Metric {
         name: "follower_behind_bytes",
-        source: Field("/behind_bytes"),
+        source: Number(|follower| follower.behind_bytes),
         help: "Replication lag: bytes of the log that the follower does not have yet.",
     },
     Metric {
         name: "follower_behind_seconds",
-        source: Millis("/behind_ms"),
+        source: Millis(|follower| follower.behind_ms),
         help: "Replication lag: time since the follower last had all records.",
     },
     Metric {
         name: "follower_in_service",
-        source: Field("/in_service"),
+        source: Flag(|follower| follower.in_service),
         help: "Whether the follower is in sync, so that the ack level `all` waits for it.",
     },
     Metric {
         name: "follower_connected",
-        source: Field("/connected"),
+        source: Flag(|follower| follower.connected),
         help: "Whether the follower is connected.",
     },
     Metric {
         name: "follower_retained",
-        source: Field("/retained"),
+        source: Flag(|follower| follower.retained),
         help: "Whether this node still has the records that the follower needs next.",
     },
 ];
 
 /// Metrics that are read from each entry of `streams.slowest_consumers`.
-pub(super) const CONSUMER_METRICS: &[Metric] = &[Metric {
+pub(super) const CONSUMER_METRICS: &[Metric<ParsedConsumer>] = &[Metric {
     name: "slow_consumer_lag_records",
-    source: Field("/lag"),
+    source: Number(|consumer| consumer.lag),
     help: "Consumer lag in records, for each of the ten slowest consumers.",
 }];
 
 /// Metrics that are read from each entry of `certificates`.
-pub(super) const CERTIFICATE_METRICS: &[Metric] = &[Metric {
+pub(super) const CERTIFICATE_METRICS: &[Metric<ParsedCertificate>] = &[Metric {
     name: "certificate_end_seconds",
-    source: Millis("/ends_ms"),
+    source: Millis(|certificate| certificate.ends_ms),
     help: "Expiry time of the certificate, in Unix seconds.",
 }];

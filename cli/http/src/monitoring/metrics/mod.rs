@@ -12,14 +12,13 @@ use std::fmt::Display;
 
 use cairnlog_replication::Role;
 use cairnlog_replication::events::{EventKind, Level};
-use serde_json::Value;
 
 use self::fields::{
     CERTIFICATE_METRICS, CONSUMER_METRICS, FOLLOWER_METRICS, JOB_METRICS, LOG_METRICS, Metric,
 };
 use super::exposition::{Exposition, Label};
 use super::observed::{Counter, EventCount, LogCounts, NodeSnapshot};
-use crate::health::{Kind, NodeHealth, replicas_of};
+use crate::health::{Kind, NodeHealth, Nullable, ParsedStatus, or_null, replicas_of};
 
 const ROLES: [Role; 5] =
     [Role::Leader, Role::Follower, Role::Learner, Role::Candidate, Role::Witness];
@@ -30,8 +29,9 @@ pub(super) fn to_text(observed: &NodeSnapshot) -> String {
     let version = Label::new("version", env!("CARGO_PKG_VERSION"));
     exposition.add("build_info", "Version of the server, as a label.", &[version], 1);
 
-    let health = NodeHealth::of(&observed.status);
-    for replica in replicas_of(&observed.status) {
+    let node = observed.parse_status();
+    let health = NodeHealth::of(&node);
+    for replica in replicas_of(&node) {
         let mut writer = SampleWriter::of_log(&mut exposition, replica.log);
         writer.add_status(replica.status);
         for kind in Kind::ALL {
@@ -42,8 +42,9 @@ pub(super) fn to_text(observed: &NodeSnapshot) -> String {
     }
 
     let mut writer = SampleWriter::of_node(&mut exposition);
-    for certificate in elements(&observed.status, "/certificates") {
-        let label = Label::new("certificate", string_field(certificate, "certificate"));
+    for certificate in node.certificates.iter().flatten() {
+        let label =
+            Label::new("certificate", certificate.certificate.as_deref().unwrap_or_default());
         writer.add_fields(CERTIFICATE_METRICS, certificate, &[label]);
     }
 
@@ -80,7 +81,7 @@ impl<'a> SampleWriter<'a> {
     }
 
     /// Adds a sample for each metric whose field has a value in `object`.
-    fn add_fields(&mut self, metrics: &[Metric], object: &Value, labels: &[Label<'_>]) {
+    fn add_fields<T>(&mut self, metrics: &[Metric<T>], object: &T, labels: &[Label<'_>]) {
         for metric in metrics {
             if let Some(value) = metric.value_in(object) {
                 self.add(metric.name, metric.help, labels, value);
@@ -89,40 +90,40 @@ impl<'a> SampleWriter<'a> {
     }
 
     /// Adds the metrics in the status of a log.
-    fn add_status(&mut self, status: &Value) {
+    fn add_status(&mut self, status: &ParsedStatus) {
         self.add_fields(LOG_METRICS, status, &[]);
 
         // The field is missing while the log is not open, and `null` while no leader is known.
-        if let Some(leader) = status.get("leader") {
+        if status.leader != Nullable::Missing {
             let help = "Node ID of the leader; 0 if unknown.";
-            self.add("leader_node_id", help, &[], leader.as_u64().unwrap_or(0));
-            for role in ROLES.map(Role::name) {
+            self.add("leader_node_id", help, &[], status.leader.value().unwrap_or(&0));
+            for role in ROLES {
                 let help = "1 for the current role of this node.";
-                let is_current = status["role"] == role;
-                self.add("role", help, &[Label::new("role", role)], u8::from(is_current));
+                let is_current = status.has_role(role);
+                self.add("role", help, &[Label::new("role", role.name())], u8::from(is_current));
             }
         }
 
-        let compaction = &status["compaction"];
-        if compaction.is_object() {
+        if let Some(compaction) = &status.compaction {
             let help = "1 for what compaction waits for, which is `nothing` if it does not wait.";
-            let reason = compaction["waits_for"].as_str().unwrap_or("nothing");
+            let reason = compaction.waits_for.as_deref().unwrap_or("nothing");
             self.add("compaction_waits", help, &[Label::new("reason", reason)], 1);
         }
 
-        for job in elements(status, "/jobs") {
+        for job in &status.jobs {
             // Prometheus itself sets the label `job`.
-            self.add_fields(JOB_METRICS, job, &[Label::new("name", string_field(job, "name"))]);
+            let label = Label::new("name", job.name.as_deref().unwrap_or_default());
+            self.add_fields(JOB_METRICS, job, &[label]);
         }
 
-        for follower in elements(status, "/followers") {
-            let node_id = follower["node_id"].to_string();
+        for follower in &status.followers {
+            let node_id = or_null(follower.node_id).to_string();
             self.add_fields(FOLLOWER_METRICS, follower, &[Label::new("node", &node_id)]);
         }
 
-        for consumer in elements(status, "/streams/slowest_consumers") {
-            let stream = string_field(consumer, "stream");
-            let name = string_field(consumer, "consumer");
+        for consumer in status.streams.iter().flat_map(|streams| &streams.slowest_consumers) {
+            let stream = consumer.stream.as_deref().unwrap_or_default();
+            let name = consumer.consumer.as_deref().unwrap_or_default();
             // Both names may contain colons, so the joined name alone can be ambiguous. Each name
             // therefore gets its own label too.
             let joined = format!("{stream}:{name}");
@@ -153,16 +154,4 @@ impl<'a> SampleWriter<'a> {
 /// Whether the kind of event with this name has the level `error`.
 fn is_error_event(name: &str) -> bool {
     EventKind::all().any(|kind| kind.name() == name && kind.level() == Level::Error)
-}
-
-/// Returns the array at a JSON pointer, or an empty slice if the array is missing.
-fn elements<'a>(status: &'a Value, pointer: &str) -> &'a [Value] {
-    match status.pointer(pointer) {
-        Some(Value::Array(elements)) => elements,
-        _ => &[],
-    }
-}
-
-fn string_field<'a>(object: &'a Value, field: &str) -> &'a str {
-    object[field].as_str().unwrap_or_default()
 }

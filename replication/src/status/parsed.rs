@@ -1,0 +1,277 @@
+//! Parses the JSON status of a node of any version.
+//!
+//! The fields have the names of the JSON, which `cli/docs/monitoring.md` explains. Only those that
+//! some code reads are here.
+//!
+//! Invariants
+//!  PARSED-1. A node sends each of these fields, with this type.
+//!      Test: `a_node_sends_every_field`.
+//!  PARSED-2. Parsing never fails. A field that is missing, or has another type, is `None` or
+//!      empty, and does not affect the other fields. Test: `other_versions_are_understood`.
+
+#[cfg(all(test, feature = "server"))]
+mod tests;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+
+use crate::protocol::view::RoleKind;
+
+/// Gives structs and each of their fields the attributes for PARSED-2.
+macro_rules! lenient {
+    ($(
+        $(#[$attribute:meta])*
+        pub struct $name:ident {
+            $($(#[$field_attribute:meta])* pub $field:ident: $type:ty,)*
+        }
+    )*) => {$(
+        $(#[$attribute])*
+        #[derive(Clone, Debug, Default, Deserialize)]
+        #[cfg_attr(test, derive(serde::Serialize))]
+        #[allow(missing_docs, reason = "the manual explains the fields")]
+        pub struct $name {$(
+            $(#[$field_attribute])*
+            #[serde(default, deserialize_with = "or_default")]
+            pub $field: $type,
+        )*}
+    )*};
+}
+
+lenient! {
+    /// The status of one log on one node. That of log 1 also describes the node.
+    ///
+    /// Create it with `from` or [`ParsedStatus::from_text`], which also fill `logs` and `json`.
+    pub struct ParsedStatus {
+        pub node_id: Option<u64>,
+        pub version: Option<String>,
+        pub build_commit: Option<String>,
+        pub role: Option<String>,
+        pub leader: Nullable<u64>,
+        pub leader_address: Option<String>,
+        pub epoch: Option<u64>,
+        pub members: Option<Vec<u64>>,
+        pub failover_ms: Option<u64>,
+        pub log: Option<u32>,
+        pub log_id: Nullable<String>,
+        pub folder: Option<String>,
+        pub retain_seconds: Option<u64>,
+        pub retain_bytes: Option<u64>,
+        pub first_lsn: Option<u64>,
+        pub durable_lsn: Option<u64>,
+        pub commit_lsn: Option<u64>,
+        pub end_lsn: Option<u64>,
+        pub at_risk_records: Option<u64>,
+        pub at_risk_bytes: Option<u64>,
+        pub at_risk_ms: Option<u64>,
+        pub degraded: Option<bool>,
+        pub degraded_because: Option<String>,
+        pub refuses_because: Nullable<String>,
+        pub forming: Option<bool>,
+        pub live: Option<bool>,
+        pub ready: Option<bool>,
+        pub not_ready_because: Option<String>,
+        pub clock_ahead_ms: Option<i64>,
+        pub dates_ahead_ms: Option<u64>,
+        pub log_bytes: Option<u64>,
+        pub format_level: Option<u64>,
+        pub record_bytes_max: Option<usize>,
+        pub append_p50_ms: Option<f64>,
+        pub append_p99_ms: Option<f64>,
+        pub damaged_segments: Vec<u64>,
+        pub mismatches: Vec<Value>,
+        pub missing_lsn: Nullable<u64>,
+        pub archive: Option<ParsedArchive>,
+        pub backup: Option<ParsedBackup>,
+        pub streams: Option<ParsedStreams>,
+        pub compaction: Option<ParsedCompaction>,
+        pub compaction_refused_because: Option<String>,
+        pub jobs: Vec<ParsedJob>,
+        pub followers: Vec<ParsedFollower>,
+        pub certificates: Option<Vec<ParsedCertificate>>,
+        pub advertised: ParsedListeners,
+        /// The other logs of the node.
+        #[serde(skip)]
+        pub logs: Vec<ParsedStatus>,
+        /// The status as it was sent, for output that must keep unknown fields.
+        #[serde(skip)]
+        pub json: Value,
+    }
+
+    /// The field `archive`.
+    pub struct ParsedArchive {
+        pub packed: Option<u64>,
+        pub waiting: Option<u64>,
+        pub bytes: Option<u64>,
+        pub plain_bytes: Option<u64>,
+        pub could_save_bytes: Option<u64>,
+        pub error: Option<String>,
+    }
+
+    /// The field `backup`.
+    pub struct ParsedBackup {
+        pub end_lsn: Option<u64>,
+        pub age_ms: Option<u64>,
+        pub error: Option<String>,
+    }
+
+    /// The field `streams`.
+    pub struct ParsedStreams {
+        pub streams: Option<u64>,
+        pub bytes: Option<u64>,
+        pub dead_bytes: Option<u64>,
+        pub consumers: Option<u64>,
+        pub lag: Option<u64>,
+        pub slowest_consumers: Vec<ParsedConsumer>,
+        pub overruled: Vec<String>,
+        pub held_back_because: Option<String>,
+        pub expiry_paused_because: Option<String>,
+    }
+
+    /// An entry of `streams.slowest_consumers`.
+    pub struct ParsedConsumer {
+        pub stream: Option<String>,
+        pub consumer: Option<String>,
+        pub lag: Option<u64>,
+    }
+
+    /// The field `compaction`.
+    pub struct ParsedCompaction {
+        pub on: Option<bool>,
+        pub horizon_lsn: Option<u64>,
+        pub erase_lsn: Option<u64>,
+        pub erased_lsn: Option<u64>,
+        pub segments_done: Option<u64>,
+        pub segments_total: Option<u64>,
+        pub segments_compacted: Option<u64>,
+        pub written_bytes: Option<u64>,
+        pub freed_bytes: Option<u64>,
+        pub waits_for: Option<String>,
+        pub waits_because: Option<String>,
+    }
+
+    /// An entry of `jobs`.
+    pub struct ParsedJob {
+        pub name: Option<String>,
+        pub round_age_ms: Option<u64>,
+        pub last_error: Option<String>,
+        pub failing: Option<bool>,
+        pub overdue: Option<bool>,
+    }
+
+    /// An entry of `followers`.
+    pub struct ParsedFollower {
+        pub node_id: Option<u64>,
+        pub address: Option<String>,
+        pub durable_lsn: Option<u64>,
+        pub behind_bytes: Option<u64>,
+        pub behind_ms: Option<u64>,
+        pub in_service: Option<bool>,
+        pub connected: Option<bool>,
+        pub retained: Option<bool>,
+    }
+
+    /// An entry of `certificates`.
+    pub struct ParsedCertificate {
+        pub certificate: Option<String>,
+        pub ends_ms: Option<u64>,
+        pub warning: Option<String>,
+    }
+
+    /// The field `advertised`.
+    pub struct ParsedListeners {
+        pub kafka: Vec<String>,
+    }
+}
+
+impl ParsedStatus {
+    /// Parses the response to a status request. Invalid JSON gives a status without any field.
+    #[must_use]
+    pub fn from_text(text: &str) -> ParsedStatus {
+        serde_json::from_str::<Value>(text).unwrap_or_default().into()
+    }
+
+    fn of_one_log(json: Value) -> ParsedStatus {
+        let fields = json.as_object().and_then(|fields| ParsedStatus::deserialize(fields).ok());
+        ParsedStatus { json, ..fields.unwrap_or_default() }
+    }
+
+    /// Whether the node reports this role.
+    #[must_use]
+    pub fn has_role(&self, role: RoleKind) -> bool {
+        self.role.as_deref() == Some(role.name())
+    }
+
+    /// Whether the node reports itself as the leader. It may have been deposed since.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.has_role(RoleKind::Leader)
+    }
+
+    /// Whether the node reports itself as a witness.
+    #[must_use]
+    pub fn is_witness(&self) -> bool {
+        self.has_role(RoleKind::Witness)
+    }
+
+    /// Whether the node reports this log as ready.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.ready == Some(true)
+    }
+}
+
+impl From<Value> for ParsedStatus {
+    fn from(json: Value) -> ParsedStatus {
+        let logs = json["logs"].as_array().into_iter().flatten();
+        let logs = logs.cloned().map(ParsedStatus::of_one_log).collect();
+        ParsedStatus { logs, ..ParsedStatus::of_one_log(json) }
+    }
+}
+
+/// A field for which `null` and a missing field have different meanings.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(test, derive(serde::Serialize), serde(untagged))]
+pub enum Nullable<T> {
+    /// The node does not report the field: it is older, or is starting or stopping.
+    #[default]
+    Missing,
+    /// The node reports that there is no value.
+    Null,
+    /// The node reports this value.
+    Set(T),
+}
+
+impl<T> Nullable<T> {
+    /// The value, if there is one.
+    #[must_use]
+    pub fn value(&self) -> Option<&T> {
+        match self {
+            Nullable::Missing | Nullable::Null => None,
+            Nullable::Set(value) => Some(value),
+        }
+    }
+
+    /// Whether there is a value. `None` if the node does not report the field.
+    #[must_use]
+    pub fn is_set(&self) -> Option<bool> {
+        match self {
+            Nullable::Missing => None,
+            Nullable::Null => Some(false),
+            Nullable::Set(_) => Some(true),
+        }
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for Nullable<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Nullable<T>, D::Error> {
+        Ok(Option::deserialize(deserializer)?.map_or(Nullable::Null, Nullable::Set))
+    }
+}
+
+fn or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    let value = Value::deserialize(deserializer)?;
+    Ok(T::deserialize(&value).unwrap_or_default())
+}

@@ -1,0 +1,120 @@
+//! Compares the parsed status with the JSON that nodes send.
+
+use cairnlog_engine::answers::{Archive, JobStatus};
+use cairnlog_engine::streams::{CompactionStatus, CompactionWait, LogEntry, StreamsSummary};
+use serde_json::{Value, json};
+
+use super::{Nullable, ParsedStatus};
+use crate::status::report::{
+    BackupStatus, FollowerStatus, LogStatus, MismatchStatus, Role, Status,
+};
+use crate::transport::CertificateStatus;
+
+/// A status in which each optional field has a value, and each list an entry.
+fn full_status() -> Status {
+    let text = || "text".to_owned();
+    let mut archive = Archive::default();
+    archive.could_save_bytes = Some(1);
+    archive.error = Some(text());
+    let mut streams = StreamsSummary::default();
+    streams.slowest = vec![(Some(text()), text(), 2)];
+    streams.overruled = vec![text()];
+    streams.held_back = Some(text());
+    streams.expiry_paused = true;
+    let mut compaction = CompactionStatus::default();
+    compaction.waits_for = Some(CompactionWait::Backup);
+    let mut job = JobStatus::default();
+    job.last_error = Some(text());
+    Status {
+        build_commit: Some(text()),
+        role: Role::Leader,
+        leader: Some(1),
+        leader_address: Some(text()),
+        members: vec![1, 2],
+        failover_ms: Some(250),
+        log_id: Some(7),
+        degraded_because: Some(text()),
+        refuses_because: Some(text()),
+        not_ready_because: Some(text()),
+        clock_ahead_ms: -3,
+        log_bytes: u64::MAX,
+        format_level: Some(6),
+        record_bytes_max: Some(4096),
+        append_p50_ms: Some(0.5),
+        append_p99_ms: Some(1.5),
+        damaged_segments: vec![4],
+        mismatches: vec![MismatchStatus { segment: 5, node_id: Some(2) }],
+        missing_lsn: Some(9),
+        followers: vec![FollowerStatus::default()],
+        // It has expired, and so has a warning.
+        certificates: vec![CertificateStatus::default()],
+        archive: Some(archive),
+        backup: Some(BackupStatus { error: Some(text()), ..BackupStatus::default() }),
+        streams: Some(streams),
+        compaction: Some(compaction),
+        compaction_refused_because: Some(text()),
+        jobs: vec![job],
+        advertised: [("kafka".to_owned(), vec![text()])].into(),
+        ..Status::default()
+    }
+}
+
+/// Asserts that each field below `parsed` has a value, which is the one that was sent.
+fn assert_was_sent(parsed: &Value, sent: &Value, path: &str) {
+    let is_empty = parsed.is_null() || *parsed == json!([]);
+    assert!(!is_empty, "{path} has a wrong name or type, or `full_status` does not set it");
+    match parsed {
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                assert_was_sent(field, &sent[name], &format!("{path}.{name}"));
+            }
+        }
+        Value::Array(entries) => {
+            for (index, entry) in entries.iter().enumerate() {
+                assert_was_sent(entry, &sent[index], &format!("{path}[{index}]"));
+            }
+        }
+        _ => assert_eq!(parsed, sent, "{path}"),
+    }
+}
+
+/// PARSED-1. Log 2 has all fields of log 1, and those of its entry.
+#[test]
+fn a_node_sends_every_field() {
+    let entry = LogEntry {
+        number: 2,
+        log_id: 7,
+        folder: Some("orders/".to_owned()),
+        first: 2,
+        count: 1,
+        retain_seconds: Some(60),
+        retain_bytes: Some(1 << 30),
+    };
+    let node = Status { logs: vec![LogStatus { entry, status: full_status() }], ..full_status() };
+    let sent = node.to_json();
+    let parsed = ParsedStatus::from_text(&sent.to_string());
+    assert!(parsed.is_leader());
+    assert_was_sent(&json!(parsed.logs), &sent["logs"], "logs");
+}
+
+/// PARSED-2.
+#[test]
+fn other_versions_are_understood() {
+    let sent = json!({"node_id": 3, "role": "observer", "unknown": [1], "epoch": "7.1",
+        "leader": null, "jobs": null, "backup": {"error": {"code": 5}, "end_lsn": 9},
+        "logs": [{"log": 2, "ready": true, "unknown": 4}]});
+    let parsed = ParsedStatus::from(sent.clone());
+    assert_eq!(parsed.node_id, Some(3));
+    assert_eq!(parsed.role.as_deref(), Some("observer"));
+    assert_eq!(parsed.epoch, None);
+    assert_eq!(parsed.leader, Nullable::Null);
+    assert_eq!(parsed.log_id, Nullable::Missing);
+    assert!(!parsed.is_ready() && parsed.logs[0].is_ready());
+    assert_eq!(parsed.backup.unwrap().end_lsn, Some(9));
+    assert_eq!(parsed.json, sent);
+    assert_eq!(parsed.logs[0].json, sent["logs"][0]);
+
+    for text in ["", "{", "{}", "null", "[3]", "3"] {
+        assert_eq!(ParsedStatus::from_text(text).node_id, None, "{text}");
+    }
+}
