@@ -1,8 +1,6 @@
 //! `backup`: copy a log to a directory or a bucket, and list, verify and prune the copies.
 //!
-//! A server may have several numbered logs, each with its own backup under the same URL. A backup
-//! consists of objects and a *manifest* that lists them. A *span* is a gap-free range of records in
-//! a backup. A *lineage* is one history of a log: a restore or a rollback starts a new one.
+//! Each log of a server has its own backup under the same URL.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,6 @@
 //! `fork`: list the records that truncations have removed, print them, or append them again.
 //!
-//! When a rollback or a leader change truncates a log, the removed records are saved in a file, a
-//! *fork*. A fork is identified by its first LSN and its epoch.
+//! A fork is identified by its first LSN and its epoch.
 
 use std::ops::Range;
 use std::path::Path;

@@ -1,8 +1,4 @@
 //! `inspect`: print what the files of a log contain, one item per line.
-//!
-//! Besides segments and checkpoints, a log has a *superblock* (its metadata), a *watermark* (an LSN
-//! below which records are known to be durable), *parity* files (error correction for segments) and
-//! *forks* (records saved from a truncation).
 
 mod json;
 

@@ -1,5 +1,4 @@
-//! Lists the logs at a location (a directory or servers), for commands that cover all of them. A
-//! server runs one or more logs, numbered from 1.
+//! Lists the logs at a location (a directory or servers), for commands that cover all of them.
 
 use cairnlog_http::health::replicas_of;
 use tokio::time::timeout;

@@ -1,7 +1,6 @@
 //! `log`: add logs to a cluster, change their retention limits, and list them.
 //!
-//! Every cluster has log 1. Each additional log stores the streams under one name prefix, which the
-//! output calls its *folder*.
+//! The output calls the prefix of a log its folder.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

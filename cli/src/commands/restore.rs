@@ -1,8 +1,7 @@
 //! `restore`: restore a log from a backup.
 //!
-//! A server has one or more numbered logs; all are restored unless `--log` selects one. The
-//! *manifest* of a backup lists its objects. `--salvage` restores what is intact in a damaged
-//! backup.
+//! All logs of a server are restored, unless `--log` selects one. `--salvage` restores what is
+//! intact in a damaged backup.
 
 mod streams;
 

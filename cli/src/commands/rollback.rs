@@ -1,9 +1,8 @@
-//! `rollback`: remove the newest records of a stopped log. They are saved in a file, a *fork*, from
-//! which `cairnlog fork --restore` can append them again.
+//! `rollback`: remove the newest records of a stopped log. They are saved in a fork, from which
+//! `cairnlog fork --restore` can append them again.
 //!
 //! This file finds the first record to remove, and reports the result with the steps that follow.
-//! The truncation itself is done by `cairnlog_replication::lineage`. (A *lineage* is one history of
-//! a log, and a rollback starts a new one.)
+//! The truncation itself is done by `cairnlog_replication::lineage`.
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -1,8 +1,7 @@
 //! Finds the logs in a server's directory, for the commands that accept `--dir`.
 //!
 //! Log 1 is stored in the directory itself, and each additional log in `logs/N`, possibly on
-//! another disk. An additional log stores the streams under one name prefix, its *folder*. The
-//! *list of logs* records the number, id and folder of each additional log.
+//! another disk.
 //!
 //! Invariants
 //!  SERVERLOGS-1. A command with `--dir` covers all logs, or reports which ones it leaves out.

@@ -1,9 +1,9 @@
 //! `trim`: delete the oldest records of a directory.
 //!
 //! Refuses a log that another program owns, because only that program knows which records it needs.
-//! Such a log has a non-empty *cell*, the value that a log persists for its application. Also
-//! refuses a log with only one checkpoint, because all records would be needed if that checkpoint
-//! were damaged. Keeps the records that a consumer of the whole log has not processed.
+//! Such a log has a non-empty cell. Also refuses a log with only one checkpoint, because all
+//! records would be needed if that checkpoint were damaged. Keeps the records that a consumer of
+//! the whole log has not processed.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! `unpack`: decompress the *packed* (compressed) segments in all logs of a stopped server, so that
-//! versions without compression can open them. Uncompressed segments are called *plain*.
+//! `unpack`: decompress the packed segments in all logs of a stopped server, so that versions
+//! without compression can open them.
 
 use std::path::Path;
 

@@ -1,8 +1,7 @@
 //! `verify`: check every byte of each log in a directory, and print the engine's reports.
 //! `digest::compare` compares the records with earlier digests.
 //!
-//! A server has one or more numbered logs. In the output, "whole" means intact. The engine's
-//! *verdict* says how a log ends: cleanly, with a torn write, or at corruption.
+//! In the output, "whole" means intact.
 //!
 //! Invariants
 //!  VERIFYCMD-1. The verdict and the exit code cover all logs of a server, unless `--log` chooses

@@ -1,8 +1,6 @@
 //! `work`: runs the user's command on the records of streams, as one of several queue workers.
 //!
-//! A *claim* is a lease on a range of records, which no other worker receives while the lease
-//! lasts. A *run* is one execution of the command. A *commit* advances the consumer's position past
-//! the processed records.
+//! A *run* is one execution of the command.
 //!
 //! This file connects to the servers and requests claims. The submodules do the rest:
 //! - `processing` handles one claim, up to its commit.

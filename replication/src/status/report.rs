@@ -1,8 +1,6 @@
 //! The status that a node reports about itself. This file only defines the types and their JSON.
 //!
-//! The JSON fields are a public interface: operators depend on them. An *epoch* is like a Raft
-//! term, and a *witness* is a node that votes but stores no records. A server can host several
-//! logs, numbered from 1.
+//! The JSON fields are a public interface: operators depend on them.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +17,14 @@ use crate::transport::CertificateStatus;
 /// The version of this program.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// A sealed segment that differs between replicas, although each copy is intact. An operator has to
-/// find out why.
+/// A sealed segment that differs between replicas, although each is intact. An operator has to find
+/// out why.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct MismatchStatus {
     /// The number of the segment.
     pub segment: u64,
-    /// The node whose copy differs from the majority. `None` if that is not known, as with two
+    /// The node whose replica differs from the majority. `None` if that is not known, as with two
     /// replicas.
     pub node_id: Option<u64>,
 }

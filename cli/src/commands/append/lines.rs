@@ -21,9 +21,9 @@ pub(super) struct TooLong;
 
 /// Part of an overlong line that is being skipped.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Piece<'a> {
+pub(super) struct LinePart<'a> {
     pub(super) bytes: &'a [u8],
-    /// Whether the line ends with this piece.
+    /// Whether the line ends with this part.
     pub(super) is_last: bool,
 }
 
@@ -113,12 +113,12 @@ impl Lines {
     }
 
     /// Skips the next line, or as much of it as has arrived.
-    pub(super) fn skip_line(&mut self) -> Piece<'_> {
+    pub(super) fn skip_line(&mut self) -> LinePart<'_> {
         let newline = self.find_newline();
         let skipped = self.start..newline.unwrap_or(self.end);
         self.start = newline.map_or(self.end, |newline| newline + 1);
         self.searched = self.start;
-        Piece { bytes: &self.buffer[skipped], is_last: newline.is_some() }
+        LinePart { bytes: &self.buffer[skipped], is_last: newline.is_some() }
     }
 
     /// The text after the last newline, if any. Call this at end of file.
@@ -147,20 +147,20 @@ impl Lines {
 mod tests {
     use super::*;
 
-    /// A reader that returns its bytes in pieces of the given length.
-    struct Pieces<'a>(&'a [u8], usize);
+    /// A reader that returns at most the given number of bytes at a time.
+    struct ShortReads<'a>(&'a [u8], usize);
 
-    impl Read for Pieces<'_> {
+    impl Read for ShortReads<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             let length = self.1.min(self.0.len()).min(buffer.len());
-            let (piece, rest) = self.0.split_at(length);
-            buffer[..length].copy_from_slice(piece);
+            let (part, rest) = self.0.split_at(length);
+            buffer[..length].copy_from_slice(part);
             self.0 = rest;
             Ok(length)
         }
     }
 
-    fn batches(lines: &mut Lines, mut input: Pieces<'_>) -> Result<Vec<Vec<Vec<u8>>>, TooLong> {
+    fn batches(lines: &mut Lines, mut input: ShortReads<'_>) -> Result<Vec<Vec<Vec<u8>>>, TooLong> {
         let mut batches = Vec::new();
         while lines.fill(&mut input).unwrap() {
             loop {
@@ -176,27 +176,27 @@ mod tests {
     }
 
     #[test]
-    fn pieces_do_not_matter() {
+    fn lengths_of_reads_do_not_matter() {
         let long = vec![b'x'; 700_000];
         let mut text = b"one\n\n\ntwo\n".to_vec();
         text.extend_from_slice(&long);
         text.extend_from_slice(b"\nthree\nrest");
         let expected: Vec<&[u8]> = text.split(|byte| *byte == b'\n').collect();
-        for piece in [1, 2, 7, 4096, 1 << 20] {
+        for length in [1, 2, 7, 4096, 1 << 20] {
             let mut lines = Lines::new(1 << 20, 1000);
-            let found = batches(&mut lines, Pieces(&text, piece)).unwrap().concat();
-            assert_eq!(found, expected, "{piece}");
+            let found = batches(&mut lines, ShortReads(&text, length)).unwrap().concat();
+            assert_eq!(found, expected, "{length}");
         }
     }
 
     #[test]
     fn batches_are_bounded() {
         let text = "line\n".repeat(2000);
-        let found = batches(&mut Lines::new(100, 1 << 20), Pieces(text.as_bytes(), 1 << 20));
+        let found = batches(&mut Lines::new(100, 1 << 20), ShortReads(text.as_bytes(), 1 << 20));
         assert_eq!(found.unwrap().iter().map(Vec::len).collect::<Vec<_>>(), [512, 512, 512, 464]);
         let found = batches(
             &mut Lines::new(100, 20),
-            Pieces(b"1234\n1234\n1234\n12345678901234567\nx", 99),
+            ShortReads(b"1234\n1234\n1234\n12345678901234567\nx", 99),
         );
         assert_eq!(found.unwrap().iter().map(Vec::len).collect::<Vec<_>>(), [2, 1, 1, 1]);
     }
@@ -211,15 +211,15 @@ mod tests {
         assert_eq!(lines.next_batch(), Ok(Vec::new()));
         assert!(lines.fill(&mut input).unwrap());
         assert_eq!(lines.next_batch(), Err(TooLong));
-        assert_eq!(lines.skip_line(), Piece { bytes: &[b'x'; CHUNK_BYTES], is_last: false });
+        assert_eq!(lines.skip_line(), LinePart { bytes: &[b'x'; CHUNK_BYTES], is_last: false });
         assert!(lines.fill(&mut &b"xx\nnext\n"[..]).unwrap());
-        assert_eq!(lines.skip_line(), Piece { bytes: b"xx", is_last: true });
+        assert_eq!(lines.skip_line(), LinePart { bytes: b"xx", is_last: true });
         assert_eq!(lines.next_batch(), Ok(vec![&b"next"[..]]));
         let mut lines = Lines::new(3, 1000);
         assert!(lines.fill(&mut &b"abc\nabcd\nabc\n"[..]).unwrap());
         assert_eq!(lines.next_batch(), Ok(vec![&b"abc"[..]]));
         assert_eq!(lines.next_batch(), Err(TooLong));
-        assert_eq!(lines.skip_line(), Piece { bytes: b"abcd", is_last: true });
+        assert_eq!(lines.skip_line(), LinePart { bytes: b"abcd", is_last: true });
         assert_eq!(lines.next_batch(), Ok(vec![&b"abc"[..]]));
         assert_eq!(lines.rest(), None);
     }

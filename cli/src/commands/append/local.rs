@@ -1,5 +1,4 @@
-//! Appends lines to a log or a stream in a local directory. A *ticket* is a handle for waiting
-//! until a submitted batch is durable. To *publish* an LSN is to queue it for `--print-lsn`.
+//! Appends lines to a log or a stream in a local directory.
 //!
 //! Bounds: [`TICKETS_MAX`] batches in flight, within the log's own limit on bytes in flight.
 

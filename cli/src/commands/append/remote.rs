@@ -1,7 +1,6 @@
 //! Appends lines to a log or a stream on servers.
 //!
-//! The lines come from the user's input or, with `--buffer`, from a local log that spools them. A
-//! buffer's *mark* records its idempotent producer and how many lines the servers have stored.
+//! The lines come from the user's input or, with `--buffer`, from a local log that spools them.
 
 use cairnlog_engine::RECORD_BYTES_MAX;
 use cairnlog_replication::{

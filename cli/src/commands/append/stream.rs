@@ -1,8 +1,5 @@
 //! Appends lines to a stream, one batch at a time: in a directory, or from a buffer to servers.
 //! Other appends to a stream on servers use `pipeline`.
-//!
-//! With `--buffer`, the lines come from a local log that spools them. Its *mark* records the
-//! idempotent producer and how many lines were stored; a *pass* is one attempt to send the rest.
 
 use std::sync::mpsc::channel;
 

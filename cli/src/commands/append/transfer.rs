@@ -1,7 +1,7 @@
 //! The loop that moves lines from the input to a log or a stream, and its input thread.
 //!
 //! With `--buffer`, the input is a local log that spools the user's lines, and the loop runs once
-//! per *pass*: one attempt to send them as one idempotent producer.
+//! per pass.
 //!
 //! Threads: the input thread calls the submit function, and the main thread receives the responses.
 

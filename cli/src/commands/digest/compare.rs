@@ -1,7 +1,4 @@
 //! `verify --against`: compares the records of logs with digest files.
-//!
-//! Each *line* of a digest file holds the hash of a range of records. The file's *subject* is what
-//! it covers: one stream, or all records outside of streams.
 
 use std::ops::Range;
 

@@ -1,5 +1,4 @@
-//! Reads the *subject* of a digest file, that is, the records whose hashes the file holds: those of
-//! one stream, or all records outside of streams.
+//! Reads the records of the subject of a digest file.
 //!
 //! Units: the *number* of a record is its sequence number in the stream, or without a stream its
 //! LSN.

@@ -1,8 +1,4 @@
 //! The JSON form of the items that `inspect` prints.
-//!
-//! The items are the on-disk structures of a log: segments, batches, checkpoints, the *superblock*
-//! (metadata), the *watermark* (the durable LSN), *parity* (error correction for a segment) and
-//! *forks* (records saved from a truncation).
 
 use cairnlog_engine::answers::ConsumerPosition;
 use cairnlog_engine::format::batch::{BatchHeader, Kind};

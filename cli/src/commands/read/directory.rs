@@ -1,7 +1,6 @@
 //! Prints the records of a log in a directory. The log may be damaged, and another process may
 //! append to, trim or repair it during the read.
 //!
-//! The reader's *verdict* says how the log ends: cleanly, with a torn write, or at corruption.
 //! `--salvage` skips damaged records instead of stopping at them.
 
 use std::fmt::Display;

@@ -1,5 +1,4 @@
-//! Formats the table that `status` prints: one row for each log on each node, with its problems. A
-//! server runs one or more logs, numbered from 1.
+//! Formats the table that `status` prints: one row for each log on each node, with its problems.
 
 use cairnlog_http::health::{ClusterHealth, replicas_of};
 use cairnlog_replication::internals::ParsedStatus;

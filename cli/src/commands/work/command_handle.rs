@@ -1,5 +1,5 @@
-//! The worker's handle to the user's command. The command's parent is a *supervisor*, a helper
-//! process that reports over a socket and kills the command if the worker dies.
+//! The worker's handle to the user's command. The command's parent is the supervisor, which reports
+//! over a socket and kills the command if the worker dies.
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;

@@ -1,5 +1,5 @@
-//! Prepares the standard input for a *run* (one execution of the user's command), and decides which
-//! records go into one run.
+//! Prepares the standard input for a run of the user's command, and decides which records go into
+//! one run.
 //!
 //! The input is written completely before the command starts, so the command never sees a partial
 //! record. It is a pipe, because scripts test for a pipe (`[ -p /dev/stdin ]`) or reopen

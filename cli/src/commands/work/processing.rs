@@ -1,7 +1,6 @@
 //! Processes one claim: runs the user's command on its records, and commits them or releases them.
 //!
-//! A *claim* is a lease on a range of records in a stream; it is renewed in the background. A *run*
-//! is one execution of the command. A claim usually needs one run. If its records do not fit into
+//! The claim is renewed in the background. It usually needs one run. If its records do not fit into
 //! one input (see [`records_for_next_run`]), it is split into *parts*, each with its own run and
 //! commit. A record that keeps failing goes to the dead-letter stream, `--failed`.
 

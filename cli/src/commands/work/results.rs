@@ -1,7 +1,6 @@
 //! Commits processed records atomically with their outcome: the command's output lines for
 //! `--results`, or a dead letter for `--failed`.
 //!
-//! A *claim* is a lease on a range of records, and committing it advances the consumer's position.
 //! A dead letter is an unchanged copy of the record, with its key, headers and timestamp. Its
 //! *origin* (stream, sequence, consumer and reason) is stored as JSON in a companion stream.
 

@@ -1,8 +1,8 @@
-//! Executes the user's command once (a *run*), and decides whether the run succeeded.
+//! Executes the user's command once, and decides whether the run succeeded.
 //!
-//! The exit code is not enough: signals, the timeout and unread input also count. The records come
-//! from a *claim*, a lease that the worker can lose during the run. The command is started by a
-//! *supervisor* process, which reports its exit status and the signals that it received.
+//! The exit code is not enough: signals, the timeout and unread input also count. The worker can
+//! lose its claim during the run. The command is started by the supervisor, which reports its exit
+//! status and the signals that it received.
 
 use std::os::fd::AsFd;
 use std::time::Duration;

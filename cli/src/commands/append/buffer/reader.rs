@@ -1,7 +1,6 @@
 //! Reads the lines that `append --buffer` has spooled in its local log, for one pass.
 //!
-//! A *pass* sends lines as one idempotent producer, and ends at the first line that needs a
-//! different producer.
+//! The pass ends at the first line that needs a different producer.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};

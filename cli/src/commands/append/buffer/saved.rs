@@ -1,6 +1,5 @@
-//! The state that `append --buffer` persists across restarts: the [`Mark`] (how far the spooled
-//! lines were sent) and their destination. It is stored in the *cell* of the local log, a small
-//! value that the log keeps for its application.
+//! The state that `append --buffer` persists across restarts: the [`Mark`] and the destination of
+//! the lines. It is stored in the cell of the local log.
 
 use std::path::Path;
 
