@@ -1,5 +1,4 @@
-//! `stream erase`: remove the dead records from the files of all nodes and backups. A record is
-//! *dead* if it was deleted, has expired or was trimmed.
+//! `stream erase`: remove the dead records from the files of all nodes and backups.
 //!
 //! | module | does |
 //! | --- | --- |

@@ -2,9 +2,9 @@
 //! them.
 //!
 //! The input thread adds lines to the buffer (`writer`). The main thread sends them in *passes*
-//! (`reader`): a pass uses one connection and one idempotent producer. The *mark* (`mark`) records
-//! that producer and how many lines were sent, and `saved` persists the mark across restarts.
-//! `directory` opens the log, and `damage` finds lines that corruption has destroyed.
+//! (`reader`): a pass uses one connection and one idempotent producer. The *bookmark* (`bookmark`)
+//! records that producer and how many lines were sent, and `saved` persists the bookmark across
+//! restarts. `directory` opens the log, and `damage` finds lines that corruption has destroyed.
 //!
 //! Invariants
 //!  LINEBUFFER-1. The servers store every line exactly once, even after a kill: they know how
@@ -19,9 +19,9 @@
 //!
 //! Units: lines are counted from 0, so line N is the record with LSN N + 1.
 
+mod bookmark;
 mod damage;
 mod directory;
-mod mark;
 mod reader;
 mod saved;
 mod writer;
@@ -43,8 +43,8 @@ use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, remote};
 use crate::args::Cluster;
 use crate::exit::Failure;
 use crate::output::print_message;
+pub(super) use bookmark::Bookmark;
 use damage::end_of_damage;
-pub(super) use mark::Mark;
 use reader::PassReader;
 use saved::{Destination, Saved};
 use writer::BufferWriter;
@@ -53,7 +53,7 @@ use writer::BufferWriter;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between two attempts to send the lines.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The minimum time between two periodic saves of the mark.
+/// The minimum time between two periodic saves of the bookmark.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Spools the input in the buffer at `directory`, and sends the spooled lines to the servers.
@@ -140,8 +140,8 @@ pub(super) struct Buffer {
 struct Sending {
     saved: Saved,
     saved_at: Instant,
-    /// Whether the mark's producer may already have appended lines to the servers.
-    is_mark_used: bool,
+    /// Whether the bookmark's producer may already have appended lines to the servers.
+    is_bookmark_used: bool,
     /// Whether the current pass has read the last line of the input.
     is_drained: Arc<AtomicBool>,
     /// The number of unsent lines that were lost to corruption.
@@ -160,8 +160,8 @@ impl Buffer {
         directory::add_label(directory);
 
         let sending = Sending {
-            // The mark has an end only if an earlier run left unsent lines behind.
-            is_mark_used: saved.mark.end().is_some(),
+            // The bookmark has an end only if an earlier run left unsent lines behind.
+            is_bookmark_used: saved.bookmark.end().is_some(),
             saved,
             saved_at: Instant::now(),
             is_drained: Arc::default(),
@@ -175,13 +175,13 @@ impl Buffer {
             line_bytes_max: Arc::new(RECORD_BYTES_MAX.into()),
             writer_token,
         };
-        // Save the mark before adding lines, so that after a restart the lines of this run can be
-        // told apart from those of earlier runs.
+        // Save the bookmark before adding lines, so that after a restart the lines of this run can
+        // be told apart from those of earlier runs.
         buffer.save(&mut buffer.sending.lock())?;
         Ok(buffer)
     }
 
-    /// Saves the mark, and adds the numbers of unsent and lost lines to the command's result.
+    /// Saves the bookmark, and adds the numbers of unsent and lost lines to the command's result.
     fn finish(&self, mut result: Result<(), Failure>) -> Result<(), Failure> {
         let unsent = self.unsent_lines();
         let mut sending = self.sending.lock();
@@ -245,7 +245,7 @@ impl Buffer {
 
     /// The number of lines that the servers are not known to have.
     fn unsent_lines(&self) -> u64 {
-        let sent = self.sending.lock().saved.mark.sent();
+        let sent = self.sending.lock().saved.bookmark.sent();
         self.end_line().saturating_sub(sent)
     }
 
@@ -254,53 +254,53 @@ impl Buffer {
     }
 
     /// Starts a pass: points `input` at the first intact line that the servers have not stored.
-    /// `fetch_number` asks the servers for the sequence or epoch of a mark's producer (see
-    /// [`Mark::number_at`]). Returns the mark of the pass.
+    /// `fetch_number` asks the servers for the sequence or epoch of a bookmark's producer (see
+    /// [`Bookmark::number_at`]). Returns the bookmark of the pass.
     pub(super) fn resume(
         &self,
         input: &mut Input,
-        fetch_number: impl FnOnce(&Mark) -> Result<u64, Failure>,
-    ) -> Result<Mark, Failure> {
+        fetch_number: impl FnOnce(&Bookmark) -> Result<u64, Failure>,
+    ) -> Result<Bookmark, Failure> {
         let sending = self.sending.lock();
-        let mut mark = sending.saved.mark;
-        let is_used = sending.is_mark_used;
+        let mut bookmark = sending.saved.bookmark;
+        let is_used = sending.is_bookmark_used;
         drop(sending);
         // Do not query an unused producer: the servers might scan their whole log for it.
         if is_used {
-            mark = mark.confirmed(fetch_number(&mark)?, self.end_line());
+            bookmark = bookmark.confirmed(fetch_number(&bookmark)?, self.end_line());
         }
 
-        let first_intact = self.first_intact_line(mark.sent())?;
-        let lost = first_intact - mark.sent();
+        let first_intact = self.first_intact_line(bookmark.sent())?;
+        let lost = first_intact - bookmark.sent();
         if lost > 0 {
             print_message(format_args!(
                 "{}: {lost} unsent lines are lost, because the buffer is corrupt: lines {} to \
                  {first_intact} of the buffer",
                 self.directory.display(),
-                mark.sent() + 1
+                bookmark.sent() + 1
             ));
         }
         // A producer's sequence numbers must have no gaps, so lost lines require a new producer.
-        if lost > 0 || mark.is_finished() {
-            mark = Mark::new(first_intact);
+        if lost > 0 || bookmark.is_finished() {
+            bookmark = Bookmark::new(first_intact);
         }
 
         let mut sending = self.sending.lock();
-        let is_new_producer = mark.id() != sending.saved.mark.id();
-        sending.saved.mark = mark;
-        sending.is_mark_used = true;
+        let is_new_producer = bookmark.id() != sending.saved.bookmark.id();
+        sending.saved.bookmark = bookmark;
+        sending.is_bookmark_used = true;
         sending.is_drained = Arc::default();
         sending.lost_lines += lost;
         if is_new_producer {
             self.save(&mut sending)?;
         }
 
-        let start = Lsn::FIRST.plus(mark.sent());
-        let end = mark.end().map_or(Lsn::MAX, |end| Lsn::FIRST.plus(end));
+        let start = Lsn::FIRST.plus(bookmark.sent());
+        let end = bookmark.end().map_or(Lsn::MAX, |end| Lsn::FIRST.plus(end));
         let is_drained = Arc::clone(&sending.is_drained);
         let reader = PassReader::new(&self.log, start..end, self.writer_token.clone(), is_drained)?;
-        input.continue_with(Box::new(reader), mark.sent());
-        Ok(mark)
+        input.continue_with(Box::new(reader), bookmark.sent());
+        Ok(bookmark)
     }
 
     /// The first line at or after `line` that is not corrupt.
@@ -329,8 +329,8 @@ impl Buffer {
             return Ok(false);
         }
         let mut sending = self.sending.lock();
-        sending.saved.mark = Mark::new(next_line);
-        sending.is_mark_used = false;
+        sending.saved.bookmark = Bookmark::new(next_line);
+        sending.is_bookmark_used = false;
         self.save(&mut sending)?;
         Ok(true)
     }
@@ -338,19 +338,19 @@ impl Buffer {
     /// Records that every line before `next_line` is stored on the servers, or was skipped.
     pub(super) fn record_sent(&self, next_line: u64) {
         let mut sending = self.sending.lock();
-        sending.saved.mark.set_sent(next_line);
+        sending.saved.bookmark.set_sent(next_line);
         if sending.saved_at.elapsed() > SAVE_INTERVAL {
             // If this fails, the next start learns from the servers how many lines they have.
             let _ = self.save(&mut sending);
         }
     }
 
-    /// Persists the mark, and trims the lines that were sent. The caller holds the `sending` lock,
-    /// so an older mark cannot overwrite a newer one.
+    /// Persists the bookmark, and trims the lines that were sent. The caller holds the `sending`
+    /// lock, so an older bookmark cannot overwrite a newer one.
     fn save(&self, sending: &mut Sending) -> Result<(), Failure> {
         sending.saved_at = Instant::now();
         self.log.set_cell(&sending.saved.encode())?;
-        match self.log.trim(Lsn::FIRST.plus(sending.saved.mark.sent())) {
+        match self.log.trim(Lsn::FIRST.plus(sending.saved.bookmark.sent())) {
             // If the disk is too full to trim, the next save retries.
             Ok(_) | Err(ChangeError::Full(_)) => Ok(()),
             Err(error) => Err(error.into()),

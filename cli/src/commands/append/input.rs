@@ -215,15 +215,15 @@ impl Input {
 
         // Rejected lines are reported and saved in the order of the input.
         self.wait_for_earlier_lines();
-        let mut piece = lines.skip_line();
+        let mut part = lines.skip_line();
         let mut rejected = self.source.rejected();
-        rejected.report(number, piece.bytes, reason.into());
+        rejected.report(number, part.bytes, reason.into());
         loop {
-            rejected.save(piece.bytes);
-            if piece.is_last || !lines.fill(&mut self.reader).context(self.source.name())? {
+            rejected.save(part.bytes);
+            if part.is_last || !lines.fill(&mut self.reader).context(self.source.name())? {
                 break;
             }
-            piece = lines.skip_line();
+            part = lines.skip_line();
         }
         rejected.save(b"\n");
         Ok(())

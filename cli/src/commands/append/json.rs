@@ -1,8 +1,6 @@
 //! Parses a line of `append --input-format json`, as `read --format json` prints it or a person
 //! writes it.
 //!
-//! The *envelope* of a record holds its key, its headers and its client's timestamp.
-//!
 //! Invariants
 //!  JSONLINE-1. A printed record is parsed to the same body, key, headers and timestamp.
 //!              Test: `a_copy_through_json_is_exact` in tests/whole_records.rs.

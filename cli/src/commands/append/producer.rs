@@ -1,8 +1,7 @@
 //! `append --producer NAME`: makes a rerun with the same input idempotent.
 //!
 //! The name identifies an idempotent producer, whose sequence numbers are the line numbers. This
-//! file skips the lines that the log already holds, and finds their LSNs. To *publish* an LSN is to
-//! queue it for `--print-lsn`.
+//! file skips the lines that the log already holds, and finds their LSNs.
 //!
 //! Invariants
 //!  NAMEDINPUT-1. An input with fewer lines than the log holds under its name is refused.

@@ -87,14 +87,14 @@ fn append_to_log(
     }
     let mut next_line = 0;
     if let Some(buffer) = &transfer.buffer {
-        let mark = buffer.resume(&mut transfer.input, |mark| {
-            match runtime.block_on(client.next_sequence(mark.id(), ack)) {
+        let bookmark = buffer.resume(&mut transfer.input, |bookmark| {
+            match runtime.block_on(client.next_sequence(bookmark.id(), ack)) {
                 Err(error) if error.kind() == ErrorKind::UnknownProducer => Ok(0),
                 result => Ok(result?),
             }
         })?;
-        next_line = mark.sent();
-        options = options.with_sequence(mark.id(), mark.number_at(next_line));
+        next_line = bookmark.sent();
+        options = options.with_sequence(bookmark.id(), bookmark.number_at(next_line));
     }
 
     let (mut submitter, mut receiver) = runtime.block_on(client.appender(options))?.split();

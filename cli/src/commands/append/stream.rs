@@ -7,7 +7,7 @@ use cairnlog_replication::{
     Ack, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
 
-use super::buffer::Mark;
+use super::buffer::Bookmark;
 use super::input::Submitted;
 use super::json::{self, Requirements};
 use super::lines::Lines;
@@ -34,9 +34,9 @@ pub(super) fn append(
     let buffer = transfer.buffer.clone();
     let mut producer = None;
     if let Some(buffer) = &buffer {
-        let mark =
-            buffer.resume(&mut transfer.input, |mark| fetch_stored_epoch(&append, name, mark))?;
-        producer = Some(BufferProducer { name: mark.producer(), mark });
+        let bookmark = buffer
+            .resume(&mut transfer.input, |bookmark| fetch_stored_epoch(&append, name, bookmark))?;
+        producer = Some(BufferProducer { name: bookmark.producer(), bookmark });
     }
 
     let (response_sender, responses) = channel();
@@ -46,7 +46,7 @@ pub(super) fn append(
         let mut batch = StreamAppend::to(&name).records(lines);
         if let Some(producer) = &producer {
             // The epoch counts the lines. Each batch starts a new epoch, so its sequence is 0.
-            batch = batch.by_producer(&producer.name, producer.mark.number_at(next_line), 0);
+            batch = batch.by_producer(&producer.name, producer.bookmark.number_at(next_line), 0);
         }
         let ack = match append(batch) {
             Ok(ack) => ack,
@@ -54,7 +54,7 @@ pub(super) fn append(
                 return Ok(Submitted::NotJson(error.into()));
             }
             // A clone of this buffer, for example from a machine image, has fenced the producer.
-            // End this pass; the next one reconciles the mark with the stream.
+            // End this pass; the next one reconciles the bookmark with the stream.
             Err(ClientError::Stream(StreamError::Fenced { .. })) if buffer.is_some() => {
                 return Ok(Submitted::Stopped);
             }
@@ -144,17 +144,17 @@ pub(super) fn create_or_check(
 /// The producer that makes the appends from a buffer idempotent. Its epoch counts the lines.
 struct BufferProducer {
     name: String,
-    mark: Mark,
+    bookmark: Bookmark,
 }
 
-/// Returns the stream's current epoch for the mark's producer. The probe is an empty append with
-/// epoch 0: a stream with a higher epoch refuses it, and reports that epoch.
+/// Returns the stream's current epoch for the bookmark's producer. The probe is an empty append
+/// with epoch 0: a stream with a higher epoch refuses it, and reports that epoch.
 fn fetch_stored_epoch(
     append: impl Fn(StreamAppend<'_>) -> Result<Ack, ClientError>,
     stream: &str,
-    mark: &Mark,
+    bookmark: &Bookmark,
 ) -> Result<u64, Failure> {
-    match append(StreamAppend::to(stream).by_producer(&mark.producer(), 0, 0)) {
+    match append(StreamAppend::to(stream).by_producer(&bookmark.producer(), 0, 0)) {
         Ok(_) => Ok(0),
         Err(ClientError::Stream(StreamError::Fenced { epoch, .. })) => Ok(epoch),
         Err(error) => Err(error.into()),

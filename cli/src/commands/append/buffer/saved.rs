@@ -1,5 +1,5 @@
-//! The state that `append --buffer` persists across restarts: the [`Mark`] and the destination of
-//! the lines. It is stored in the cell of the local log.
+//! The state that `append --buffer` persists across restarts: the [`Bookmark`] and the destination
+//! of the lines. It is stored in the cell of the local log.
 
 use std::path::Path;
 
@@ -7,8 +7,8 @@ use cairnlog_engine::{Log, Lsn};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+use super::bookmark::Bookmark;
 use super::directory;
-use super::mark::Mark;
 use crate::exit::Failure;
 use crate::output::print_message;
 
@@ -51,9 +51,9 @@ fn saved_name(stream: &str) -> String {
     }
 }
 
-/// The content of the cell, which is the JSON array `[mark, destination]`.
+/// The content of the cell, which is the JSON array `[bookmark, destination]`.
 pub(super) struct Saved {
-    pub(super) mark: Mark,
+    pub(super) bookmark: Bookmark,
     pub(super) destination: Destination,
 }
 
@@ -66,17 +66,19 @@ impl Saved {
         let requested = Destination::new(stream);
 
         match Saved::decode(&log.cell()) {
-            Some(Saved { mark, destination }) if mark.sent() < end_line => {
+            Some(Saved { bookmark, destination }) if bookmark.sent() < end_line => {
                 if destination.stream != requested.stream {
-                    return Err(destination.mismatch(end_line - mark.sent()));
+                    return Err(destination.mismatch(end_line - bookmark.sent()));
                 }
-                Ok(Saved { mark: mark.restarted(end_line, stream), destination })
+                Ok(Saved { bookmark: bookmark.restarted(end_line, stream), destination })
             }
             // All lines were sent, so the buffer is free for any destination.
-            Some(Saved { mark, .. }) => {
-                Ok(Saved { mark: mark.restarted(end_line, stream), destination: requested })
+            Some(Saved { bookmark, .. }) => {
+                Ok(Saved { bookmark: bookmark.restarted(end_line, stream), destination: requested })
             }
-            None if end_line == 0 => Ok(Saved { mark: Mark::new(0), destination: requested }),
+            None if end_line == 0 => {
+                Ok(Saved { bookmark: Bookmark::new(0), destination: requested })
+            }
             // The cell is lost, but a marker file shows that this log is a buffer.
             None if directory::has_label(path) => {
                 print_message(format_args!(
@@ -84,7 +86,7 @@ impl Saved {
                      sent again, so the servers may store duplicates",
                     end_line - first_line
                 ));
-                Ok(Saved { mark: Mark::new(first_line), destination: requested })
+                Ok(Saved { bookmark: Bookmark::new(first_line), destination: requested })
             }
             None => Err(format!(
                 "cannot use {} as --buffer: it contains a log that was not created by `append \
@@ -96,12 +98,12 @@ impl Saved {
     }
 
     pub(super) fn decode(cell: &[u8]) -> Option<Saved> {
-        let (mark, destination) = serde_json::from_slice(cell).ok()?;
-        Some(Saved { mark, destination })
+        let (bookmark, destination) = serde_json::from_slice(cell).ok()?;
+        Some(Saved { bookmark, destination })
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(&(&self.mark, &self.destination))
+        serde_json::to_vec(&(&self.bookmark, &self.destination))
             .expect("numbers and strings always serialize")
     }
 }

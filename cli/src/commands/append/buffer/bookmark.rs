@@ -1,5 +1,5 @@
-//! The *mark* of a buffer (the local log in which `append --buffer` spools lines): the idempotent
-//! producer that sends the lines, and how many lines the servers have stored.
+//! Keeps the [`Bookmark`] of a buffer: the idempotent producer that sends the lines, and how many
+//! lines the servers have stored.
 //!
 //! The servers deduplicate by number, not by content. In a plain log that number is the producer's
 //! sequence; in a stream it is the producer's epoch, used as a line counter. A buffer may have been
@@ -17,7 +17,7 @@
 //! that copy switches to a new producer.
 //!
 //! Invariants
-//!  MARK-1. A line counts as stored only if the servers got that line.
+//!  BOOKMARK-1. A line counts as stored only if the servers got that line.
 //!          Test: `a_copy_of_a_buffer_loses_no_line` in tests/buffer.rs.
 
 use std::hash::{BuildHasher, RandomState};
@@ -28,14 +28,14 @@ use serde::{Deserialize, Serialize};
 const EPOCH_JUMP_MAX: u64 = 1 << 48;
 /// A new producer is used once the epoch exceeds this limit, which takes about 32,000 restarts.
 const FIRST_EPOCH_MAX: u64 = 1 << 62;
-/// If the servers are at most this many lines past the end of a mark, assume that the buffer from
-/// which this one was copied kept sending. A random epoch jump lands in this range with a
+/// If the servers are at most this many lines past the end of a bookmark, assume that the buffer
+/// from which this one was copied kept sending. A random epoch jump lands in this range with a
 /// probability of 1 in 16 million.
 const CONTINUED_LINES_MAX: u64 = 1 << 24;
 
 /// The sending position of a buffer. Lines are numbered from 0, from the buffer's first line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::commands::append) struct Mark {
+pub(in crate::commands::append) struct Bookmark {
     /// The id of the producer that sends the lines starting at `base`.
     id: u128,
     /// The number of the first line that this producer sends.
@@ -65,10 +65,10 @@ fn random() -> u64 {
     RandomState::new().hash_one(())
 }
 
-impl Mark {
+impl Bookmark {
     /// A new producer, for the lines from `sent` on.
-    pub(super) fn new(sent: u64) -> Mark {
-        Mark { id: random().into(), base: sent, sent, continued: None, end: None }
+    pub(super) fn new(sent: u64) -> Bookmark {
+        Bookmark { id: random().into(), base: sent, sent, continued: None, end: None }
     }
 
     /// The producer id to use when appending to a plain log.
@@ -110,34 +110,37 @@ impl Mark {
         self.first_number().saturating_add(line.saturating_sub(self.base))
     }
 
-    /// Returns the mark to use after a restart. `end` is the number of the line after the last
+    /// Returns the bookmark to use after a restart. `end` is the number of the line after the last
     /// buffered one, and `stream` is the destination of new lines.
-    pub(super) fn restarted(self, end: u64, stream: Option<&str>) -> Mark {
+    pub(super) fn restarted(self, end: u64, stream: Option<&str>) -> Bookmark {
         // Unsent lines keep their producer, but it must not send lines that are added later.
         if self.sent < end {
-            return Mark { end: Some(self.end.unwrap_or(end).min(end)), ..self };
+            return Bookmark { end: Some(self.end.unwrap_or(end).min(end)), ..self };
         }
         // All lines were sent. Jump ahead at random, so that clones choose different epochs.
         let epoch = self.number_at(self.sent).saturating_add(1 + random() % EPOCH_JUMP_MAX);
         if stream.is_none() || self.end.is_some() || epoch > FIRST_EPOCH_MAX {
-            return Mark::new(end);
+            return Bookmark::new(end);
         }
-        Mark { continued: Some(Continued { id: self.id_in_stream(), epoch }), ..Mark::new(end) }
+        Bookmark {
+            continued: Some(Continued { id: self.id_in_stream(), epoch }),
+            ..Bookmark::new(end)
+        }
     }
 
-    /// Returns the mark reconciled with `number`, which the servers have reported for its producer.
-    /// `end` is the number of the line after the last buffered one.
-    pub(super) fn confirmed(self, number: u64, end: u64) -> Mark {
+    /// Returns the bookmark reconciled with `number`, which the servers have reported for its
+    /// producer. `end` is the number of the line after the last buffered one.
+    pub(super) fn confirmed(self, number: u64, end: u64) -> Bookmark {
         let stored = self.base.saturating_add(number.saturating_sub(self.first_number()));
         if (self.sent..=self.end.unwrap_or(end)).contains(&stored) {
-            return Mark { sent: stored, ..self };
+            return Bookmark { sent: stored, ..self };
         }
         match self.end {
             // This buffer is a clone, and the original has already sent all lines that they share.
-            Some(end) if stored > end && stored - end <= CONTINUED_LINES_MAX => Mark::new(end),
+            Some(end) if stored > end && stored - end <= CONTINUED_LINES_MAX => Bookmark::new(end),
             // The servers have forgotten the producer, their log was rolled back, or a clone of
             // this buffer has taken over the producer.
-            _ => Mark::new(self.sent),
+            _ => Bookmark::new(self.sent),
         }
     }
 
@@ -154,24 +157,26 @@ mod tests {
     const STREAM: Option<&str> = Some("events");
 
     /// Has sent `sent` lines under one producer.
-    fn after(sent: u64) -> Mark {
-        Mark { sent, ..Mark::new(0) }
+    fn after(sent: u64) -> Bookmark {
+        Bookmark { sent, ..Bookmark::new(0) }
     }
 
     #[test]
     fn a_stream_keeps_its_producer_through_many_starts() {
         let first = after(3);
-        let mut mark = first;
+        let mut bookmark = first;
         for end in 3..10_000 {
-            let number = mark.number_at(end);
-            mark = mark.restarted(end, STREAM);
-            assert!(mark.producer() == first.producer() && mark.number_at(end) > number);
+            let number = bookmark.number_at(end);
+            bookmark = bookmark.restarted(end, STREAM);
+            assert!(bookmark.producer() == first.producer() && bookmark.number_at(end) > number);
             // The stream does not know the new epochs yet.
-            assert_eq!(mark.confirmed(number, end + 1), mark);
-            mark.sent += 1;
+            assert_eq!(bookmark.confirmed(number, end + 1), bookmark);
+            bookmark.sent += 1;
         }
-        let worn =
-            Mark { continued: Some(Continued { id: first.id, epoch: FIRST_EPOCH_MAX }), ..first };
+        let worn = Bookmark {
+            continued: Some(Continued { id: first.id, epoch: FIRST_EPOCH_MAX }),
+            ..first
+        };
         assert_ne!(worn.restarted(3, STREAM).producer(), first.producer());
         assert_ne!(first.restarted(3, None).producer(), first.producer());
     }
@@ -191,16 +196,16 @@ mod tests {
     #[test]
     fn the_original_confirms_only_the_lines_that_were_copied() {
         let copy = after(7).restarted(20, STREAM).restarted(60, STREAM);
-        assert_eq!(copy.confirmed(12, 90), Mark { sent: 12, ..copy });
+        assert_eq!(copy.confirmed(12, 90), Bookmark { sent: 12, ..copy });
         assert!(copy.confirmed(20, 90).is_finished());
         let passed = copy.confirmed(45, 90);
         assert!(passed.sent == 20 && passed.id != copy.id);
     }
 
     #[test]
-    fn a_mark_without_epoch_and_end_is_read() {
-        let mark: Mark = serde_json::from_str(r#"{"id":255,"base":4,"sent":9}"#).unwrap();
-        assert_eq!(mark.producer(), "append-ff");
-        assert_eq!(mark.restarted(30, STREAM).confirmed(11, 40).sent, 15);
+    fn a_bookmark_without_epoch_and_end_is_read() {
+        let bookmark: Bookmark = serde_json::from_str(r#"{"id":255,"base":4,"sent":9}"#).unwrap();
+        assert_eq!(bookmark.producer(), "append-ff");
+        assert_eq!(bookmark.restarted(30, STREAM).confirmed(11, 40).sent, 15);
     }
 }
